@@ -1,40 +1,63 @@
 """The routes that heartbeat targets call, in the forms of Healthchecks' ping API."""
 
 from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
 
 from flask import Blueprint, Response, jsonify
-from werkzeug.exceptions import BadRequest, NotFound
+from werkzeug.exceptions import NotFound
+from werkzeug.routing import PathConverter
 
-from comun.config.targets import Heartbeat, Targets
+from comun.config.targets import Heartbeat, Target, Targets, compose_name
 from comun.i18n.language import _
 from comun.text import clean
-from monitor.middleware import HEARTBEATS, split_heartbeat_path
+from monitor.middleware import HEARTBEATS, parse_report, split_heartbeat_path
 from monitor.web import allow_parameters
 
-MAX_EXIT_STATUS = 255
+
+class _RestConverter(PathConverter):
+    """Matches stray slashes too. Werkzeug would redirect, and `curl -f` takes a redirect for a success."""
+
+    regex = "(?s:.+)"
+    part_isolating = False
 
 
 def make_heartbeats(targets: Targets, record: Callable[..., object]) -> Blueprint:
     """Return the blueprint of `/heartbeat/…`. `record` is `TargetCalls.record`; the guard has checked the token."""
     blueprint = Blueprint("heartbeats", __name__)
+    blueprint.record_once(lambda state: state.app.url_map.converters.update(heartbeat=_RestConverter))
 
     def record_call(name: str, report: str = "") -> Response:
         allow_parameters("token", "rid", "create")  # Healthchecks' clients send the last two
-        _token, name, report = split_heartbeat_path(f"{name}/{report}")
-        target = targets.named(name)
-        if target is None or not isinstance(target.probe, Heartbeat):
+        _token, name, report = split_heartbeat_path(f"{name}/{report}", _Tokens(targets))
+        if (target := _find_heartbeat(targets, name)) is None:
             raise NotFound(_("No hay ningún destino de latido llamado «{name}».", name=clean(name, 64)))
-        if report.isdecimal() and int(report) > MAX_EXIT_STATUS:
-            raise BadRequest(_("Un código de salida va de 0 a {most}.", most=MAX_EXIT_STATUS))
         if not report:
             record(target)
-        elif report != "log":
-            record(target, str(int(report)) if report.isdecimal() else report)
-        return jsonify(status="ok", target=name)
+        elif (outcome := parse_report(report)) is None:
+            raise NotFound(_("Tras el nombre del destino solo puede ir start, fail, log o un código de salida."))
+        elif outcome != "log":
+            record(target, outcome)
+        return jsonify(status="ok", target=target.name)
 
-    for rule in ("<name>", "<name>/<path:report>"):  # Flask adds HEAD
+    for rule in ("<heartbeat:name>", "<name>/<path:report>"):  # Flask adds HEAD
         blueprint.add_url_rule(HEARTBEATS + rule, view_func=record_call, methods=["GET", "POST"])
     return blueprint
+
+
+def _find_heartbeat(targets: Targets, name: str) -> Target | None:
+    """Return the heartbeat target with this name, or else the only one whose name differs from it in case."""
+    name = compose_name(name)
+    target = targets.named(name) or _index_by_folded_name(targets.current()).get(name.casefold())
+    return target if target and isinstance(target.probe, Heartbeat) else None
+
+
+@lru_cache(maxsize=1)
+def _index_by_folded_name(version: Targets) -> dict[str, Target | None]:
+    index: dict[str, Target | None] = {}
+    for target in version:
+        name = target.name.casefold()
+        index[name] = None if name in index else target
+    return index
 
 
 class _Tokens(Mapping[str, str]):
@@ -42,8 +65,8 @@ class _Tokens(Mapping[str, str]):
         self._targets = targets
 
     def __getitem__(self, name: str) -> str:
-        target = self._targets.named(name)
-        if target and isinstance(target.probe, Heartbeat) and target.probe.token:
+        target = _find_heartbeat(self._targets, name)
+        if target and isinstance(target.probe, Heartbeat):
             return target.probe.token
         raise KeyError(name)
 
@@ -55,5 +78,5 @@ class _Tokens(Mapping[str, str]):
 
 
 def map_heartbeat_tokens(targets: Targets) -> Mapping[str, str]:
-    """Return a view of the token of each heartbeat target that has one, by name. It follows edits."""
+    """Return a view of the token of each heartbeat target, by name; empty if it has none. It follows edits."""
     return _Tokens(targets)

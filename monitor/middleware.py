@@ -29,7 +29,14 @@ Wsgi = Callable[[Environ, Start], Iterable[bytes]]
 ACCEPTED = Hop.REQUESTED.message()
 CHECKS = "/status"  # always answered in Spanish
 HEARTBEATS = "/heartbeat/"  # + a target's name
-_HEARTBEAT_PATH = re.compile(r"(?:([^/]{16,})/)??([^/]+)(?:/(start|fail|log|[0-9]{1,9}))?/?")
+_SHORTEST_TOKEN = 16  # characters
+_REPORTS = {
+    "start": "start",
+    "fail": "fail",
+    "log": "log",
+    "true": "0",
+    "false": "fail",
+}  # PowerShell's $? is a boolean
 PAGES = ("/", "/docs")  # these accept a `lang` query parameter
 LONGEST_HOST = 255 + len(":65535")  # characters; a longer Host header is invalid and must not be cached
 OPEN_PREFIX = "/health/"  # health probes need no token
@@ -39,7 +46,8 @@ UNTRANSLATED_PREFIXES = ("/static/", "/metrics", REPORTS)  # independent of the 
 PROBLEM = "application/problem+json"
 # The monitor's own routes and static files. Those that a user adds get none of our headers.
 OWN_PATHS = re.compile(
-    r"/*(|docs|metrics|openapi\.json|status(/[^/]+)?|heartbeat(/[^/]+){1,3}|health/(live|ready)|badge/availability\.(svg|json)"
+    r"/*(|docs|metrics|openapi\.json|status(/[^/]+)?|heartbeat(/+[^/]+){1,3}/*|health/(live|ready)"
+    r"|badge/availability\.(svg|json)"
     r"|api/(state|history|budget|checks|incidents|targets(/[^/]+)?|comparison|runs(/[^/]+/stop)?)"
     r"|runs/[^/]+/(faults|([^/]+/[^/]+/)?report)\.html"
     r"|static/((base|docs|flow|panel|runs|targets)\.css|favicon\.svg|vendor/uPlot\.[^/]+"
@@ -216,8 +224,8 @@ def make_guard(
     `allow_public` is set. The client address is checked on every request because the application cannot know which
     address `flask run --host` listens on. `hosts` are the accepted host names besides localhost.
 
-    `heartbeat_tokens` maps target names to their own tokens. Such a token replaces the monitor's on that target's
-    route, and opens no other.
+    `heartbeat_tokens` maps the names of heartbeat targets to their own tokens, which may be empty. Such a token
+    replaces the monitor's on that target's route, and opens no other.
     """
     names = {"localhost", *(host.lower() for host in hosts)}
 
@@ -236,7 +244,7 @@ def make_guard(
             return Forbidden(_("Una página de otro sitio o una precarga del navegador no hace consultas."))
         if heartbeat_tokens is not None and route.startswith("heartbeat/"):
             path = route.partition("/")[2].encode("latin-1", "replace").decode(errors="replace")
-            given, name, _report = split_heartbeat_path(path)
+            given, name, _report = split_heartbeat_path(path, heartbeat_tokens)
             if own := heartbeat_tokens.get(name):
                 return _check_target_token(own, environ, given)
         return check_access(environ)
@@ -252,10 +260,22 @@ def make_guard(
     return refusal
 
 
-def split_heartbeat_path(path: str) -> tuple[str, str, str]:
-    """Split what follows HEARTBEATS, `[TOKEN/]NAME[/REPORT]`. The token and the report may be empty."""
-    match = _HEARTBEAT_PATH.fullmatch(path)
-    return (match[1] or "", match[2], match[3] or "") if match else ("", path, "")
+def split_heartbeat_path(path: str, names: Container[str]) -> tuple[str, str, str]:
+    """Split what follows HEARTBEATS, `[TOKEN/]NAME[/REPORT]`. The token and the report may be empty.
+
+    `names` are those of the heartbeat targets. The guard and the view must pass the same, to agree on the target.
+    """
+    segments = [segment for part in path.split("/") if (segment := part.strip())] or [""]
+    has_token = len(segments) > 1 and len(segments[0]) >= _SHORTEST_TOKEN and segments[0] not in names
+    token = segments.pop(0) if has_token and (segments[1] in names or not parse_report(segments[1])) else ""
+    return token, segments[0], "/".join(segments[1:])
+
+
+def parse_report(text: str) -> str | None:
+    """Return `start`, `fail`, `log` or an exit status for the last part of a heartbeat's path; None if it is none."""
+    if re.fullmatch(r"[-+]?[0-9]{1,10}", text):  # a signal gives a negative status, and Windows has 32 bits
+        return str(int(text))
+    return _REPORTS.get(text.lower())
 
 
 def _check_target_token(token: str, environ: Environ, in_path: str) -> HTTPException | None:

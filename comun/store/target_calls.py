@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Iterator, Sequence
+from itertools import cycle
 from typing import NamedTuple
 
 import redis
@@ -204,7 +205,11 @@ class TargetCalls:
         pipe.time()
         with store.translate_errors():
             texts, until, gaps, (seconds, microseconds) = pipe.execute()
-        times = [(text and entries.decode_single(TARGET_CALLS, text, _parse_time)) or 0.0 for text in texts]
+        parsers = cycle(_parse_exit_status if name == "exit" else _parse_time for name in CallRecord._fields)
+        times = [
+            (text and entries.decode_single(TARGET_CALLS, text, parse)) or 0.0
+            for text, parse in zip(texts, parsers, strict=False)
+        ]
         size = len(CallRecord._fields)
         records = [CallRecord(*times[at : at + size]) for at in range(0, len(times), size)]
         return seconds + microseconds / 1e6, listening.decode(until, gaps), records
@@ -224,6 +229,12 @@ def _find_due(heartbeat: Heartbeat, called: float) -> float:
 
 def _parse_time(text: str) -> float:
     return float(text) and entries.parse_time(float(text))
+
+
+def _parse_exit_status(text: str) -> float:
+    if not math.isfinite(status := float(text)):
+        raise ValueError("not an exit status")
+    return status
 
 
 def _get_heartbeat(target: Target) -> Heartbeat:

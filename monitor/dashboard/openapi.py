@@ -205,7 +205,7 @@ def _describe_target_paths(second: Json) -> Json:
     beat = _describe_get(
         _("Anota un latido de un destino"), {200: _describe_success(responses.Beat)}, [name, token], 404, 503
     )["get"]
-    forms = {"type": "string", "pattern": "^(start|fail|log|[0-9]{1,3})$", "description": "start, fail, log, 0-255"}
+    forms = {"type": "string", "pattern": "^(start|fail|log|-?[0-9]{1,10})$", "description": "start, fail, log, 0, 1…"}
     report = _describe_parameter("report", forms, _("Lo que informa el trabajo, o su código de salida."), "path")
     reported = _describe_get(
         _("Anota el comienzo o el resultado de un trabajo"),

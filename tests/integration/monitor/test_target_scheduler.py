@@ -112,6 +112,13 @@ def test_a_failure_that_a_success_follows_at_once_is_still_reported_once(broker_
     assert [calls.causes([job]) for _check in range(2)] == [[Cause(Code.REPORTED, "/fail")], [None]]
 
 
+@pytest.mark.parametrize("status", ["-9", "-1073741819", "4294967295"])
+def test_the_exit_status_of_a_signal_or_of_windows_is_kept(broker_url, status):
+    job, calls = Target("job", Heartbeat(3_600, 0)), TargetCalls(store.connect(broker_url))
+    calls.record(job, status)
+    assert calls.causes([job]) == [Cause(Code.REPORTED, f"exit {status}")]
+
+
 def test_an_edit_changes_the_schedule_of_the_edited_targets_only(broker_url):
     slow, edited = (Target(name, parse("tcp://127.0.0.1:1"), interval=1_000) for name in ("slow", "edited"))
     scheduled = Scheduled(broker_url, slow, edited, WEB)

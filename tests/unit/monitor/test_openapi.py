@@ -105,7 +105,8 @@ def test_every_route_is_described_and_nothing_else():
 def test_only_the_routes_of_runs_and_heartbeats_accept_post():
     """Those keep to rules of their own: see "Runs started from the panel" in decision 0038."""
     acting = {rule.rule for rule in make_app().url_map.iter_rules() if rule.methods - {"GET", "HEAD", "OPTIONS"}}
-    assert acting == {"/api/runs", "/api/runs/<run_id>/stop", "/heartbeat/<name>", "/heartbeat/<name>/<path:report>"}
+    heartbeats = {"/heartbeat/<heartbeat:name>", "/heartbeat/<name>/<path:report>"}
+    assert acting == {"/api/runs", "/api/runs/<run_id>/stop", *heartbeats}
 
 
 def test_the_state_is_what_is_described():

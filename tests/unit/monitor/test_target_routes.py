@@ -129,11 +129,26 @@ def test_a_heartbeat_that_cannot_be_stored_is_told_to_retry():
         ("job/0", 200, [(JOB, "0")]),
         ("job/137", 200, [(JOB, "137")]),
         ("job/log", 200, []),
-        ("job/256", 400, []),
+        ("job/", 200, [(JOB,)]),
+        ("/job//fail/", 200, [(JOB, "fail")]),  # a redirect would pass for a success in `curl -f`
+        ("JOB/FAIL", 200, [(JOB, "fail")]),
+        ("job/Start", 200, [(JOB, "start")]),
+        ("job/-9", 200, [(JOB, "-9")]),  # Python's return code for a signal
+        ("job/-0", 200, [(JOB, "0")]),
+        ("job/256", 200, [(JOB, "256")]),  # `os.system`'s wait status
+        ("job/3221225477", 200, [(JOB, "3221225477")]),  # Windows
+        ("job/True", 200, [(JOB, "0")]),  # PowerShell's `$?`
+        ("job/False", 200, [(JOB, "fail")]),
+        ("job/1%0D", 200, [(JOB, "1")]),  # a script with CRLF
+        ("job/fail/now", 404, []),
         ("job/failed", 404, []),
         ("facturación/fail", 401, []),
         ("facturación/fail/", 401, []),
-        ("facturación/fail%0A", 404, []),
+        ("facturación/fail%0A", 401, []),
+        ("FACTURACIÓN/", 401, []),
+        ("/facturacio\u0301n", 401, []),
+        (f"{OWN}/facturación/", 200, [(GUARDED,)]),
+        (f"{OWN}/Facturación/-9/", 200, [(GUARDED, "-9")]),
         (f"{OWN}/facturación", 200, [(GUARDED,)]),
         (f"{OWN}/facturación/fail", 200, [(GUARDED, "fail")]),
         (f"{MONITORS}/facturación/fail", 401, []),
@@ -143,3 +158,20 @@ def test_the_url_forms_of_healthchecks_are_understood(path, status, recorded):
     api = Api()
     assert api.client.post(f"/heartbeat/{path}").status_code == status
     assert [call.args for call in api.record.call_args_list] == recorded
+
+
+@pytest.mark.parametrize("report", ["", "/", "/FAIL", "/-9"])
+def test_a_targets_token_opens_every_spelling_of_its_route(report):
+    api = Api(MONITORS)
+    assert api.client.get(f"/heartbeat/facturación{report}", headers=bearer(OWN)).status_code == 200
+    assert api.record.call_args.args[0] is GUARDED
+
+
+def test_an_unknown_report_is_not_blamed_on_the_token_or_the_name():
+    response = Api(MONITORS).client.get("/heartbeat/facturación/failed", headers=bearer(OWN))
+    assert (response.status_code, "start, fail, log" in response.json["detail"]) == (404, True)
+
+
+def test_names_that_differ_only_in_case_stay_apart():
+    tokens = map_heartbeat_tokens(Targets([JOB, Target("Job", Heartbeat(60, 6, OWN))]))
+    assert [tokens.get(name) for name in ("job", "Job", "JOB")] == ["", OWN, None]
