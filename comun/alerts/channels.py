@@ -10,7 +10,9 @@ from contextlib import suppress
 from email.utils import parsedate_to_datetime
 from functools import partial
 from typing import Any
+from urllib.parse import unquote, urlsplit
 
+from comun.config.addresses import encode_wide_login
 from comun.config.parsers import split_urls
 from comun.config.settings import Settings, get_bare_environment
 from comun.i18n.language import _
@@ -106,7 +108,10 @@ def post(address: str, alert: Mapping[str, Any]) -> None:
     """
     import requests  # noqa: PLC0415 takes 50 ms to import, and only webhooks need it
 
-    response = requests.post(address, json=alert, timeout=TIMEOUT, allow_redirects=False)
+    parts, headers = urlsplit(address), {}
+    if login := encode_wide_login(unquote(parts.username or ""), unquote(parts.password or "")):
+        address, headers = parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl(), {"Authorization": login}
+    response = requests.post(address, json=alert, headers=headers, timeout=TIMEOUT, allow_redirects=False)
     if not 200 <= response.status_code < 300:
         raise requests.HTTPError(f"status {response.status_code}", response=response)
 

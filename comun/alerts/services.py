@@ -10,6 +10,7 @@ from urllib.parse import unquote
 import apprise
 
 from comun.alerts.wording import describe_alert
+from comun.config.addresses import add_login_hint
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.secrets import mask
@@ -29,14 +30,13 @@ class Service:
         self._apprise = apprise.Apprise(asset=apprise.AppriseAsset(app_id="Monitor", async_mode=False))
         service = apprise.Apprise.instantiate(url, asset=self._apprise.asset)
         if service is None or not self._apprise.add(service):
-            raise ConfigurationError(
-                _(
-                    "ALERT_URLS: Apprise no acepta la dirección {position} ({scheme}://…). Cada servicio tiene su "
-                    "formato: https://appriseit.com/services. Para un webhook propio, use ALERT_WEBHOOK",
-                    position=position,
-                    scheme=scheme,
-                )
+            message = _(
+                "ALERT_URLS: Apprise no acepta la dirección {position} ({scheme}://…). Cada servicio tiene su "
+                "formato: https://appriseit.com/services. Para un webhook propio, use ALERT_WEBHOOK",
+                position=position,
+                scheme=scheme,
             )
+            raise ConfigurationError(add_login_hint(message, url))
         self.name = f"{scheme.lower()}-{hashlib.sha256(url.encode()).hexdigest()[:8]}"
         self._secrets = {part for text in (rest, unquote(rest)) for part in re.split(r"[/:@?&=,#]", text)}
 

@@ -14,6 +14,7 @@ from kombu.transport.redis import SentinelChannel
 from kombu.utils.url import parse_ssl_cert_reqs
 from redis.connection import URL_QUERY_ARGUMENT_PARSERS
 
+from comun.config import addresses
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 
@@ -66,6 +67,8 @@ class BrokerAddress:
         """
         urls = [url.strip() for url in self.url.split(";") if url.strip()]
         try:
+            if any(map(addresses.has_cut_login, urls)) or any("@" in url and "://" not in url for url in urls[1:]):
+                raise ValueError("unencoded password")
             if not (self.is_redis or self.is_rabbitmq):
                 return [self._build_connection([url], dict(self.options), self.tls, timeout) for url in urls]
             if self.url.startswith("sentinel://"):
@@ -77,10 +80,7 @@ class BrokerAddress:
             return [self._build_from_urls([url], timeout) for url in urls]
         except (ValueError, TypeError, LookupError, ImportError):
             raise ConfigurationError(
-                _(
-                    "kombu no entiende la dirección del broker; en la contraseña, los signos % / # ? @ ; se escriben "
-                    "%25 %2F %23 %3F %40 %3B"
-                )
+                _("kombu no entiende la dirección del broker; {escapes}", escapes=addresses.describe_login_escapes())
             ) from None
 
     def _build_from_urls(self, urls: list[str], timeout: float) -> Connection:

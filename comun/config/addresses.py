@@ -1,15 +1,23 @@
 """Validate the URLs in settings. Each parser returns its input, or raises ValueError with the allowed form."""
 
 import re
+from base64 import b64encode
 from urllib.parse import SplitResult, urlsplit
 
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
+from comun.inputs.doubts import Doubt
+from comun.secrets import MASK, mask_url
 
 _HOST = r"(?:[\w.-]+|\[[\da-fA-F:]+\])(?::\d{1,5})?"
 _OPTION = r"(?:primary=[\w.-]+|sentinel_(?:username|password)=[^&#@\s]+)"
 # Groups: login, hosts, database number and options. See https://valkey.io/topics/sentinel/
 SENTINELS = re.compile(rf"sentinel://([^/?#@]*@)?({_HOST}(?:,{_HOST})*)(/\d*)?(?:\?({_OPTION}(?:&{_OPTION})*))?")
+# A URL with an `@` after the `/`, `?` or `#` that ends its authority. That mark may belong to a password.
+_CUT_LOGIN = re.compile(
+    r"(?P<scheme>[\w+]+)://(?P<user>[^/?#:\[]*):(?P<password>(?P<head>[^/?#]*)(?P<mark>[/?#])(?P<tail>[^@]*))"
+    r"@(?:[^/?#]*@)?(?P<server>[^/?#]*)"
+)
 
 
 def is_rabbitmq(broker_url: str) -> bool:
@@ -35,7 +43,9 @@ def broker(text: str) -> str:
         return store(text)
     parts = _split(text)
     if parts is None or parts.query or parts.fragment:
-        raise ValueError(_("una dirección amqp://[usuario:contraseña@]servidor:puerto/anfitrión-virtual"))
+        raise ValueError(
+            add_login_hint(_("una dirección amqp://[usuario:contraseña@]servidor:puerto/anfitrión-virtual"), text)
+        )
     return text
 
 
@@ -78,11 +88,11 @@ def _has_known_options(text: str) -> bool:
 
 
 def _check_socket_url(text: str) -> str:
-    if not re.fullmatch(r"unix://([^/?#@]*@)?/[^?#@]+(\?db=\d+)?", text):
+    if not re.fullmatch(r"unix://([^/?#@]*@)?/[^?#@]+(\?db=\d+)?", text) or not can_split(text):
         raise ValueError(
             _(
                 "una dirección unix://usuario:contraseña@/camino/del/socket?db=número; en la contraseña, los signos "
-                "% / # ? @ se escriben %25 %2F %23 %3F %40, y en el camino % # ? @ también"
+                "% / # ? @ [ ] se escriben %25 %2F %23 %3F %40 %5B %5D, y en el camino % # ? @ también"
             )
         )
     return text
@@ -90,12 +100,12 @@ def _check_socket_url(text: str) -> str:
 
 def _check_sentinel_url(text: str) -> str:
     ports = re.findall(r":(\d+)(?=[,/?]|$)", text.partition("?")[0].rpartition("@")[2])
-    if not SENTINELS.fullmatch(text) or any(int(port) > 65_535 for port in ports):
+    if not SENTINELS.fullmatch(text) or any(int(port) > 65_535 for port in ports) or not can_split(text):
         raise ValueError(
             _(
                 "una dirección sentinel://usuario:contraseña@servidor:puerto,otro:puerto/número?primary=nombre, y "
                 "&sentinel_password=… si los Sentinel tienen otra contraseña; en las contraseñas, los signos "
-                "% / # ? @ & se escriben %25 %2F %23 %3F %40 %26"
+                "% / # ? @ & [ ] se escriben %25 %2F %23 %3F %40 %26 %5B %5D"
             )
         )
     return text
@@ -104,8 +114,81 @@ def _check_sentinel_url(text: str) -> str:
 def http(text: str) -> str:
     """Validate an HTTP or HTTPS URL."""
     if not text.startswith(("http://", "https://")) or _split(text) is None:
-        raise ValueError(_("una dirección http://… o https://…"))
+        raise ValueError(add_login_hint(_("una dirección http://… o https://…"), text))
     return text
+
+
+def encode_wide_login(user: str, password: str) -> str:
+    """Return the Authorization header of a login beyond Latin-1, in UTF-8 as curl sends it; else an empty string.
+
+    aiohttp and requests fail on such a login, with an error that quotes one of its characters.
+    """
+    login = f"{user}:{password}"
+    return f"Basic {b64encode(login.encode(errors='surrogateescape')).decode()}" if max(login) > "\xff" else ""
+
+
+def describe_login_escapes() -> str:
+    return _(
+        "en el usuario y la contraseña, los signos % / # ? @ ; [ ] se escriben %25 %2F %23 %3F %40 %3B %5B %5D, y "
+        "también se codifica lo que no es ASCII"
+    )
+
+
+def add_login_hint(message: str, url: str) -> str:
+    """Complete the message about an invalid URL with its likely cause, if it has a login."""
+    return f"{message}; {describe_login_escapes()}" if "@" in url else message
+
+
+def hide_login(url: str) -> str:
+    """Return an invalid URL for a message. Its password may hold any mark, so all up to the last `@` is masked."""
+    return mask_url(re.sub(r"^([\w+]+://)?.*@", rf"\1{MASK}@", url, flags=re.DOTALL))
+
+
+def find_cut_login(url: str) -> Doubt | None:
+    """Recognise a password with an unescaped `/`, `?` or `#` in a URL that parses all the same.
+
+    `http://user:12#ab@host` is port 12 of the host `user`: the probe would call it, and show the password as its
+    address. The doubt refuses unless the `@` may as well belong to a path, as in `http://web:8080/ana@example.org`.
+    """
+    match = _CUT_LOGIN.match(url)
+    if not match or match["scheme"].lower().endswith(("unix", "socket")):
+        return None
+    scheme, head, mark, tail, server = match.group("scheme", "head", "mark", "tail", "server")
+    host = f"{match['user']}:{head}".rpartition("@")[2].partition(":")[0]
+    if head and host and re.search(r"\?[^?]*=|://", mark + tail):  # a parameter's value, or a further URL
+        return None
+    could_be_user = host != "localhost" and not re.search(r"[.\[]", host)
+    is_certain = (
+        not (head and host)
+        or mark != "/"
+        or scheme.lower().startswith(("redis", "sentinel"))  # the path is a number
+        or (could_be_user and bool(re.search(r":\d{1,5}$", server) or re.fullmatch(r"[0-7]?\d", head)))  # port below 80
+    )
+    if not is_certain and not (could_be_user and tail and "/" not in tail):
+        return None
+    reason = _("una parte de la contraseña parece leerse como el servidor; {escapes}", escapes=describe_login_escapes())
+    return Doubt(reason, refuses=is_certain)
+
+
+def has_cut_login(url: str) -> bool:
+    """Return whether `find_cut_login` refuses a URL."""
+    doubt = find_cut_login(url)
+    return doubt is not None and doubt.refuses
+
+
+def list_cut_passwords(url: str) -> list[str]:
+    """Return the text that is a password if `find_cut_login` is right, to be masked."""
+    match = _CUT_LOGIN.match(url)
+    return [match["password"]] if match and find_cut_login(url) else []
+
+
+def can_split(url: str) -> bool:
+    """Return whether Python splits a URL. It refuses stray brackets, and characters that NFKC turns into marks."""
+    try:
+        urlsplit(url)
+    except ValueError:
+        return False
+    return True
 
 
 def _split(url: str) -> SplitResult | None:
@@ -113,6 +196,6 @@ def _split(url: str) -> SplitResult | None:
     try:
         parts = urlsplit(url)
         (parts.hostname or "").encode("idna")  # the socket module will encode it this way
-        return parts if parts.hostname and parts.port != 0 else None
+        return parts if parts.hostname and parts.port != 0 and not has_cut_login(url) else None
     except ValueError:
         return None

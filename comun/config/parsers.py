@@ -4,6 +4,7 @@ import re
 from collections.abc import Callable
 from functools import partial
 
+from comun.config import addresses
 from comun.config.receptor_model import parse as parse_model
 from comun.i18n.language import N_, _
 from comun.inputs import quantities
@@ -78,7 +79,9 @@ def names(text: str) -> str:
 
 
 def receptor(text: str) -> str:
-    parse_model(text)
+    model = parse_model(text)
+    if addresses.has_cut_login(text):
+        raise ValueError(addresses.add_login_hint(_("una dirección {kind}://servidor:puerto…", kind=model.kind), text))
     return text
 
 

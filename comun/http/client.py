@@ -16,6 +16,7 @@ from urllib.response import addinfourl
 import aiohttp
 from yarl import URL
 
+from comun.config import addresses
 from comun.config.settings import is_loopback
 from comun.errors import ConfigurationError
 from comun.http.body import BODY_LIMIT, CorruptBody, UnsupportedCoding, decompress, to_utf8
@@ -61,7 +62,9 @@ def parse_url(url: str) -> URL:
         if parsed.scheme not in ("http", "https") or not parsed.raw_host or parsed.port == 0:
             raise ValueError(parsed.scheme or "—")
     except ValueError as exc:
-        raise ConfigurationError(_("{url}: no es una dirección que se pueda pedir ({why})", url=url, why=exc)) from exc
+        why = addresses.describe_login_escapes() if "@" in url else exc  # the error may quote a part of the password
+        message = _("{url}: no es una dirección que se pueda pedir ({why})", url=addresses.hide_login(url), why=why)
+        raise ConfigurationError(message) from None
     return parsed
 
 

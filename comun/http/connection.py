@@ -14,6 +14,7 @@ import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
+from comun.config.addresses import encode_wide_login
 from comun.http import keep_alive
 from comun.http.body import BODY_LIMIT
 from comun.http.errors import ClientLimit, translate
@@ -104,6 +105,8 @@ class Connection:
         Raises HttpError or ConfigurationError. The caller sets the timeout.
         """
         route = self._destination.route(url)
+        if (url.raw_user or url.raw_password) and (login := encode_wide_login(url.user or "", url.password or "")):
+            url, headers = url.with_user(None), {"Authorization": login, **headers}
         if self._is_spent or not self._keeps_alive:
             await self.close()
         await self._drop_if_stale()

@@ -6,8 +6,10 @@ import sys
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
-from urllib.parse import urlsplit
 
+from yarl import URL
+
+from comun.config.addresses import add_login_hint
 from comun.config.settings import get_user_environment, is_loopback
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
@@ -90,11 +92,14 @@ def proxy_for(scheme: str, host: str, port: int) -> str | None:
         return None
     proxy = proxy if "://" in proxy else f"http://{proxy}"
     with suppress(ValueError):
-        parts = urlsplit(proxy)
-        if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
+        url = URL(proxy)
+        f"{url.user}{url.password}".encode("latin-1")  # aiohttp will encode them this way
+        has_whole_login = "@" not in url.path_qs + url.fragment  # a proxy has no path
+        if url.scheme in ("http", "https") and url.raw_host and url.port != 0 and has_whole_login:
             return proxy
     # The value is not shown: it may hold a password.
-    raise ConfigurationError(_("{name}: debe ser la dirección de un proxy HTTP, como http://proxy:3128", name=name))
+    message = _("{name}: debe ser la dirección de un proxy HTTP, como http://proxy:3128", name=name)
+    raise ConfigurationError(add_login_hint(message, proxy))
 
 
 def _is_excepted(entry: str, host: str, port: int) -> bool:

@@ -37,7 +37,7 @@ from experimento.exits import Exit
 from experimento.output.terminal import make_painter
 from experimento.runs.records import NAME
 from experimento.system.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
-from experimento.system.suite import OWN, is_own_suite
+from experimento.system.suite import OWN, is_own_suite, split_url_option
 
 _TIMEOUT = 5.0  # seconds to wait for the application or its broker
 _JOURNALS = "celery-accounting"
@@ -124,6 +124,7 @@ def command(
         if os.path.lexists(path) and not force:
             raise ConfigurationError(_("{path}: ya existe; elija otro con --out, o reemplácelo con --force", path=path))
     if url:
+        split_url_option(url, "init")
         _write(out, files.read_text(OWN) if is_own_suite(url, Settings.load()) else _generate_from_url(url, order))
     else:
         paint = make_painter()

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 
+from comun.config.addresses import add_login_hint, has_cut_login
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.text import clean
@@ -156,8 +157,9 @@ def _parse_url(urls: Sequence[str], *, has_globs: bool) -> tuple[str, str]:
         is_usable = False
     if unset := words.UNSET.search(text.partition("://")[2].partition("/")[0]):
         raise ConfigurationError(_("falta la variable de entorno {name}", name=unset[1]))
-    if not is_usable or "{{" in parts.netloc:
-        raise ConfigurationError(_("el comando curl no lleva una URL como http://127.0.0.1:8000/orders"))
+    if not is_usable or "{{" in parts.netloc or has_cut_login(urls[0]):
+        message = _("el comando curl no lleva una URL como http://127.0.0.1:8000/orders")
+        raise ConfigurationError(add_login_hint(message, urls[0]))
     login, _at, host = parts.netloc.rpartition("@")
     rest = text.partition("://")[2].removeprefix(parts.netloc)
     return f"{parts.scheme}://{host}{rest}", unquote(login, errors="surrogateescape")

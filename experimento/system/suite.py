@@ -9,11 +9,12 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
-from urllib.parse import parse_qs, quote, urlsplit, urlunsplit
+from urllib.parse import SplitResult, parse_qs, quote, urlsplit, urlunsplit
 
 from rich.console import Console
 
 from comun import store
+from comun.config import addresses
 from comun.config.settings import Settings, variable
 from comun.config.targets import DEFAULT
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
@@ -53,14 +54,25 @@ def load_suite_system(settings: Settings, url: str | None = None) -> System:
 
 def complete_status_url(url: str) -> str:
     """Return the URL to request, adding `/status` if it has no path. Raises ConfigurationError."""
+    parts = split_url_option(url)
+    return urlunsplit(parts._replace(path="/status") if parts.path in ("", "/") else parts)
+
+
+def split_url_option(url: str, label: str = "--url") -> SplitResult:
+    """Split an HTTP URL of the command line. Raises ConfigurationError, which does not quote its login."""
     try:
         parts = urlsplit(url)
         usable = parts.scheme in ("http", "https") and (parts.hostname or "").encode("idna") and parts.port != 0
     except ValueError:
         usable = False
-    if not usable:
-        raise ConfigurationError(_("--url {url}: no es una dirección como http://127.0.0.1:5000/status", url=url))
-    return urlunsplit(parts._replace(path="/status") if parts.path in ("", "/") else parts)
+    if not usable or addresses.has_cut_login(url):
+        message = _(
+            "{label} {url}: no es una dirección como http://127.0.0.1:5000/status",
+            label=label,
+            url=addresses.hide_login(url),
+        )
+        raise ConfigurationError(addresses.add_login_hint(message, url))
+    return parts
 
 
 def make_variable_lookup(settings: Settings, url: str | None = None) -> Callable[[str], str | None]:

@@ -4,6 +4,7 @@ A witness takes request ids and returns the number of effects for each. It may i
 its tasks.
 """
 
+import re
 import time
 import uuid
 from collections import Counter
@@ -29,6 +30,9 @@ _TIMEOUT = 60.0  # timeout in seconds
 _BATCH_SIZE = 500  # ids per query: older SQLite builds allow 999 parameters
 _BARE_UUID = (32, 36)  # characters, without and with hyphens
 _NO_KEY, _NO_EXPIRY = -2, -1  # replies of PTTL
+_AT_IN_PASSWORD = re.compile(
+    r"[\w+]+://[^:/]*:[^@]*@(?:[^@/?]*@|[^@=]*@[^@/]*/)"
+)  # SQLAlchemy ends it at the first `@`
 _DRIVERS = {  # module → package, where they differ
     "psycopg": "psycopg[binary]",
     "psycopg2": "psycopg2-binary",
@@ -53,6 +57,8 @@ def connect_sql(database: str) -> Iterator[Any]:
     from sqlalchemy.exc import NoSuchModuleError, SQLAlchemyError  # noqa: PLC0415
     from sqlalchemy.pool import NullPool  # noqa: PLC0415
 
+    if _AT_IN_PASSWORD.match(database):  # the driver would quote the password's end as the name of the server
+        raise ConfigurationError(_("en la contraseña de la base de datos del testigo, el signo @ se escribe %40"))
     try:
         with create_engine(database, poolclass=NullPool).connect() as connection:
             yield connection

@@ -12,7 +12,7 @@ from comun.config.settings import Settings
 from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.system.reading import System, read_system
-from experimento.system.suite import load_suite_system, make_variable_lookup
+from experimento.system.suite import load_suite_system, make_variable_lookup, split_url_option
 
 DEFAULT_FILE = Path("experiment.toml")  # what `init` writes, and what `check` and `diagnose` read without a name
 
@@ -68,4 +68,7 @@ def choose_system(described: System | None, url: str | None, settings: Settings)
     """Return the system under test: `described`, or by default the suite itself. `url` overrides its address."""
     if described is None:
         return load_suite_system(settings, url)
-    return described.at(url) if url else described
+    if not url:
+        return described
+    split_url_option(url)
+    return described.at(url)
