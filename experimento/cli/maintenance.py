@@ -10,7 +10,7 @@ import redis
 
 from comun import store
 from comun.alerts.wording import format_local_time
-from comun.config import targets_file
+from comun.config import durations, targets_file
 from comun.config.settings import Settings
 from comun.config.targets import compose_name
 from comun.errors import ConfigurationError
@@ -100,7 +100,10 @@ def _check_names(names: Sequence[str], settings: Settings) -> None:
     for name in names:
         if name not in known:
             message = _("no hay ningún destino llamado «{name}»", name=clean(name, 64))
-            near = get_close_matches(name, known, n=1)
+            if quantities.has_unit(name) and durations.seconds_of(name):
+                raise click.UsageError(message + _("; la duración va tras --for"))
+            near = [other for other in known if other.casefold() == name.casefold()]
+            near = near or get_close_matches(name, known, n=1)
             raise click.UsageError(message + (_("; ¿será «{near}»?", near=near[0]) if near else ""))
 
 
