@@ -13,6 +13,7 @@ from functools import partial
 from typing import ClassVar, NamedTuple
 from urllib.parse import SplitResult, parse_qsl, unquote_plus, urlsplit
 
+from comun.config import addresses
 from comun.i18n.language import N_, _
 from comun.inputs import quantities
 from comun.inputs.quantities import or_none
@@ -36,6 +37,7 @@ LATENCIES = {"lognormal": 2, "uniform": 2, "exponential": 1}  # distribution →
 TIMEOUTS = (0.05, 5.0)  # timeout range in seconds; above it the supervisor would see a hung worker
 LONGEST = 3_600.0  # maximum seconds of any other duration
 _WRONG = N_("un modelo cuyo {name} sea {wanted}")
+_PROBE_OPTIONS = ("expect", "timeout")
 _NEXT = re.compile(
     r"""(?:[,;|+&]|\s)["' ]*(?:(?:https?|tcp|rediss?)://|python:\w)""", re.IGNORECASE
 )  # a further component
@@ -164,7 +166,7 @@ def _has_several(text: str) -> bool:
 def parse_target(text: str) -> Model | Component:
     """Parse the `url` of a named target. Unlike `parse`, it leaves an HTTP address whole.
 
-    Its `timeout` and `expect` parameters are the service's, and also the probe's options where they are valid ones.
+    Its `timeout` and `expect` parameters are also the probe's options where they are valid ones.
     """
     kind = text.partition(":")[0].lower()
     if kind not in WEB or _has_several(text):
@@ -178,6 +180,30 @@ def parse_target(text: str) -> Model | Component:
     return component
 
 
+def read_probe_options(component: Component) -> list[tuple[str, str]]:
+    """Return the `expect` and `timeout` parameters of an HTTP address as it was written."""
+    query = urlsplit(component.text).query if component.kind in WEB else ""
+    return [pair for pair in _split_query(query) if pair[0] in _PROBE_OPTIONS]
+
+
+def withhold_probe_options(component: Component) -> Component:
+    """Remove `expect` and `timeout` from a target's address if `expect` is one valid status.
+
+    Such an address was written for the probe. In any other, the two parameters may be the service's own.
+    """
+    statuses = [value for name, value in read_probe_options(component) if name == "expect"]
+    with suppress(ValueError):
+        if len(statuses) == 1 and 100 <= quantities.count(statuses[0]) <= 599:
+            return replace(component, target=_remove_probe_options(urlsplit(component.text)).geturl())
+    return component
+
+
+def _remove_probe_options(parts: SplitResult) -> SplitResult:
+    """Keep the other parameters as they are written, because a signature may cover them."""
+    others = (pair for pair in parts.query.split("&") if unquote_plus(pair.partition("=")[0]) not in _PROBE_OPTIONS)
+    return parts._replace(query="&".join(others))
+
+
 def _parse_component(text: str, kind: str) -> Component:
     if kind == "python":
         target, _mark, query = text[len("python:") :].partition("?")
@@ -186,19 +212,11 @@ def _parse_component(text: str, kind: str) -> Component:
             raise ValueError(_("python:paquete.módulo:función, quizá con ?timeout=2s"))
         return Component(text, kind, target, timeout=_parse_timeout(options))
     parts = _split_address(text, kind)
-    probe_options = _collect_options(pair for pair in _split_query(parts.query) if pair[0] in ("timeout", "expect"))
-    others = "&".join(
-        pair for pair in parts.query.split("&") if unquote_plus(pair.partition("=")[0]) not in probe_options
-    )
-    if kind not in WEB and (others or "expect" in probe_options):
-        raise ValueError(_("de {kind}:// solo se admite la opción timeout", kind=kind))
-    return Component(
-        text,
-        kind,
-        parts._replace(query=others).geturl(),
-        _parse_timeout(probe_options),
-        _parse_expected_status(probe_options),
-    )
+    probe_options = _collect_options(pair for pair in _split_query(parts.query) if pair[0] in _PROBE_OPTIONS)
+    address = _remove_probe_options(parts)
+    if kind not in WEB and (address.query or "expect" in probe_options):
+        raise ValueError(addresses.add_login_hint(_("de {kind}:// solo se admite la opción timeout", kind=kind), text))
+    return Component(text, kind, address.geturl(), _parse_timeout(probe_options), _parse_expected_status(probe_options))
 
 
 def _split_address(text: str, kind: str) -> SplitResult:
@@ -207,7 +225,7 @@ def _split_address(text: str, kind: str) -> SplitResult:
         has_port = parts.port is not None
         if parts.hostname and (has_port or kind != "tcp") and not re.search(r"[\s\x00-\x1f]", text):
             return parts
-    raise ValueError(_("una dirección {kind}://servidor:puerto…", kind=kind))
+    raise ValueError(addresses.add_login_hint(_("una dirección {kind}://servidor:puerto…", kind=kind), text))
 
 
 def _parse_expected_status(options: Mapping[str, str]) -> int:

@@ -4,20 +4,20 @@ import hashlib
 import json
 import math
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from datetime import UTC, datetime, tzinfo
+from datetime import UTC, tzinfo
 from pathlib import Path
 from typing import Annotated, Any, Self
 from urllib.parse import urlsplit
 
-from pydantic import ConfigDict, Field, model_validator
+from pydantic import ConfigDict, Field, ValidationInfo, model_validator
 
 from comun import formats, secrets
-from comun.config import parsers, receptor_model
+from comun.config import addresses, parsers, receptor_model
 from comun.config.receptor_model import QUEUE, WEB, Component, Model
-from comun.config.schedules import Cron, Window, parse_cron, parse_zone
+from comun.config.schedules import Cron, Window, find_cron_doubt, parse_cron
 from comun.config.target_values import (
     DAY,
     flatten_json,
@@ -28,7 +28,6 @@ from comun.config.target_values import (
     parse_headers,
     parse_length,
     parse_method,
-    parse_moment,
     parse_name,
     parse_pattern,
     parse_probe,
@@ -41,7 +40,9 @@ from comun.config.target_values import (
 from comun.config.targets import CeleryQueue, Conditions, Heartbeat, JsonValue, Target, Targets, compose_name
 from comun.i18n.language import _
 from comun.ids import target_key
-from comun.inputs import quantities, variables
+from comun.inputs import bodies, quantities, variables
+from comun.inputs.doubts import Doubt
+from comun.inputs.moments import Moment, find_local_time_doubt, find_zone_doubt, parse_moment, parse_zone
 from comun.inputs.toml_reader import KeyPath
 from comun.inputs.typed_file import BadKeyError, Table, TypedFile, parsed_by
 from comun.text import clean
@@ -52,6 +53,7 @@ QUEUE_TIMEOUT = 6.0  # default seconds for a check of a queue
 INTERVAL = 10.0  # default seconds between checks
 LONGEST_TIMEOUT = 20.0  # seconds; below the default CHECK_DEADLINE
 
+_ACCEPTED = "accepted"  # the validation context of a supervisor's copy
 _COMMON = ("name", "interval", "failures", "successes", "objective")
 _OF_PROBES = ("url", "timeout", "max_latency")
 _OF_HTTP = ("method", "body", "headers", "status", "body_contains", "body_matches", "json", "external_redirects")
@@ -83,10 +85,25 @@ _ESCAPES: Mapping[str | int, variables.Escape] = {
 }
 
 
-class TargetTable(Table):
-    """One `[[target]]`. A key that is None has a default that depends on the kind of target."""
+class _CheckedTable(Table):
+    """A table whose valid values may still be mistakes."""
 
     model_config = ConfigDict(use_attribute_docstrings=False)  # which would read this file in every process
+
+    def find_doubts(self) -> Iterator[tuple[str, Doubt | None]]:
+        """Yield each key that was examined, with its doubt if it has one."""
+        raise NotImplementedError
+
+    @model_validator(mode="after")
+    def _is_unambiguous(self, info: ValidationInfo) -> Self:
+        for key, doubt in self.find_doubts() if info.context != _ACCEPTED else ():
+            if doubt and doubt.refuses:
+                raise BadKeyError(key, doubt.reason)
+        return self
+
+
+class TargetTable(_CheckedTable):
+    """One `[[target]]`. A key that is None has a default that depends on the kind of target."""
 
     name: Annotated[str, parsed_by(parse_name)]
     interval: Annotated[float | None, parsed_by(make_time_parser(0.1, DAY))] = None
@@ -150,6 +167,19 @@ class TargetTable(Table):
             raise BadKeyError("method", _("la respuesta a HEAD no tiene un cuerpo que comprobar"))
         return self
 
+    def find_doubts(self) -> Iterator[tuple[str, Doubt | None]]:
+        if self.cron:
+            yield "cron", find_cron_doubt(self.cron)
+            yield "timezone", find_zone_doubt(self.timezone)
+        if self.body:
+            yield "body", _find_body_doubt(self.body, _find_content_type(self.headers))
+        if self.body_matches and "\b" in self.body_matches.pattern:
+            yield "body_matches", Doubt(_("entre comillas dobles, \\b es un retroceso; use comillas simples"))
+        yield "broker", addresses.find_cut_login(self.broker)
+        yield "url", addresses.find_cut_login(self.url.text) if self.url else None
+        if isinstance(self.url, Component) and not (self.status or self.timeout):
+            yield "url", _find_ignored_timeout(self.url)
+
     def build_target(self, default_timeout: float, values: list[str]) -> Target:
         """Return the target. `values` are those of the variables that may hold its secrets."""
         if self.url:
@@ -189,6 +219,7 @@ class TargetTable(Table):
     def _build_probed(self, probe: Model | Component, timeout: float) -> Target:
         statuses = self.status
         if isinstance(probe, Component):
+            probe = probe if statuses else receptor_model.withhold_probe_options(probe)
             timeout = probe.timeout or timeout
             statuses = statuses or frozenset([probe.expect] if probe.kind in WEB else [])
         conditions = Conditions(
@@ -202,15 +233,13 @@ class TargetTable(Table):
         return Target(self.name, probe, INTERVAL, self.timeout or timeout, self.headers, conditions)
 
 
-class MaintenanceTable(Table):
+class MaintenanceTable(_CheckedTable):
     """One `[[maintenance]]`."""
-
-    model_config = ConfigDict(use_attribute_docstrings=False)
 
     targets: Annotated[tuple[str, ...], parsed_by(lambda value: tuple(map(compose_name, parse_texts(value))))] = ()
     cron: Annotated[str, parsed_by(parse_cron)] = ""
-    start: Annotated[datetime | None, parsed_by(parse_moment)] = None
-    end: Annotated[datetime | None, parsed_by(parse_moment)] = None
+    start: Annotated[Moment | None, parsed_by(parse_moment)] = None
+    end: Annotated[Moment | None, parsed_by(parse_moment)] = None
     duration: Annotated[float, parsed_by(parse_length)] = 0.0
     timezone: Annotated[tzinfo, parsed_by(parse_zone)] = Field(default_factory=lambda: UTC)
 
@@ -226,6 +255,26 @@ class MaintenanceTable(Table):
             raise BadKeyError("end", _("debe ser posterior a start"))
         return self
 
+    def find_doubts(self) -> Iterator[tuple[str, Doubt | None]]:
+        yield "cron", find_cron_doubt(self.cron)
+        yield "timezone", find_zone_doubt(self.timezone)
+        for key, moment in (("start", self.start), ("end", self.end)):
+            if moment:
+                yield key, moment.doubt if moment.range_length is None else self._find_range_doubt(moment)
+            if moment and "timezone" in self.model_fields_set:
+                yield key, find_local_time_doubt(moment.time, self.timezone)
+        if self.end and not self.end.has_hour:
+            yield "end", Doubt(_("sin hora, la ventana termina al empezar ese día; para incluirlo, añada 24:00"))
+
+    def _find_range_doubt(self, moment: Moment) -> Doubt | None:
+        """Decide from the other keys whether `02:00-04:00` is a time with its offset, or a range."""
+        other = self.end if moment is self.start else self.start
+        offsets = [other.time.utcoffset()] if other else []
+        offsets += [moment.time.astimezone(self.timezone).utcoffset()] if "timezone" in self.model_fields_set else []
+        if moment.doubt is None or moment.time.utcoffset() in offsets:
+            return None
+        return moment.doubt._replace(refuses=not self.end and self.duration in (0, moment.range_length))
+
     def build_window(self) -> Window:
         keys = frozenset(map(target_key, self.targets))
         if self.start is None:
@@ -233,8 +282,8 @@ class MaintenanceTable(Table):
         start = self._to_seconds(self.start)
         return Window(start, self._to_seconds(self.end) - start if self.end else self.duration, keys)
 
-    def _to_seconds(self, moment: datetime) -> float:
-        return moment.replace(tzinfo=moment.tzinfo or self.timezone).timestamp()
+    def _to_seconds(self, moment: Moment) -> float:
+        return moment.time.replace(tzinfo=moment.time.tzinfo or self.timezone).timestamp()
 
 
 class _Document(Table):
@@ -268,13 +317,14 @@ class TargetsFile(TypedFile):
     )
     synonyms = _SYNONYMS
 
-    def load_targets(self, timeout: float, deadline: float) -> Targets:
+    def load_targets(self, timeout: float, deadline: float, *, is_accepted: bool = False) -> Targets:
         """Return the targets. `timeout` is the default of each, and a given one must be below `deadline`.
 
-        Raises ConfigurationError, with a line per error.
+        `is_accepted` is for a supervisor's copy, which an earlier release may have written: an ambiguous value keeps
+        the reading that it was accepted with. Raises ConfigurationError, with a line per error.
         """
         formats.check_version(self.path, self.data.get("version"), VERSION)
-        document = self.load(_Document)
+        document = self.load(_Document, _ACCEPTED if is_accepted else None)
         tables = document.target
         values: list[list[str]] = [[] for _table in tables]
         for key_path, _variable, value in self.substitutions:
@@ -296,7 +346,16 @@ class TargetsFile(TypedFile):
         ]
         if errors:
             raise self.make_error(errors)
+        if not is_accepted:
+            self._warn_of_doubts("target", tables)
+            self._warn_of_doubts("maintenance", document.maintenance)
         return Targets(by_key.values(), (window.build_window() for window in document.maintenance), self._hash_data())
+
+    def _warn_of_doubts(self, kind: str, tables: Sequence[_CheckedTable]) -> None:
+        for index, table in enumerate(tables):
+            for key, doubt in table.find_doubts():
+                if doubt:
+                    self.warn((kind, index, key), doubt.reason)
 
     def _hash_data(self) -> str:
         """Return a short hash that depends on neither comments, layout nor the values of variables."""
@@ -338,6 +397,27 @@ def _guess_content_type(body: str) -> str:
     return "application/json" if variables.is_json_text(body) else "application/x-www-form-urlencoded"
 
 
+def _find_body_doubt(body: str, content_type: str) -> Doubt | None:
+    remedy = _("pegue el contenido del archivo entre ''' y ''', o declare Content-Type: text/plain si es ese texto")
+    return (
+        bodies.find_file_reference(body, content_type, remedy)
+        or bodies.find_typographic_quotes(body, content_type)
+        or bodies.find_type_mismatch(body, content_type)
+    )
+
+
+def _find_ignored_timeout(probe: Component) -> Doubt | None:
+    """Recognise a `timeout=` that is neither sent to the service nor valid for the probe."""
+    is_ignored = probe.timeout is None and "timeout" in dict(receptor_model.read_probe_options(probe))
+    if not is_ignored or receptor_model.withhold_probe_options(probe) is probe:
+        return None
+    low, high = receptor_model.TIMEOUTS
+    reason = _(
+        "timeout= no se usa, porque no está entre {low:g}s y {high:g}s; use la clave timeout", low=low, high=high
+    )
+    return Doubt(reason)
+
+
 def _find_conflicts(target: Target, same_key: Target, deadline: float | None) -> Iterator[tuple[str, str]]:
     """Yield each key whose value conflicts with another key, target or setting, and the reason."""
     if same_key is not target and same_key.name == target.name:
@@ -360,6 +440,8 @@ def _list_secrets(target: Target, values: list[str]) -> tuple[str, ...]:
         # Of a variable that holds the start of the address, or all of it, only the path may be a secret.
         starts = {text for text in texts if target.probe.text.startswith(text)}
         texts = {text for text in texts - starts if text not in origin}
-        texts |= {urlsplit(text).path.strip("/") for text in starts if "://" in text and target.kind != QUEUE}
+        if target.kind != QUEUE:
+            texts |= {urlsplit(text).path.strip("/") for text in starts if "://" in text and addresses.can_split(text)}
         texts |= {parts.query, *secrets.list_url_secrets(target.probe.target)}
+        texts |= {*addresses.list_cut_passwords(target.probe.target)}
     return tuple(sorted(text for text in texts if len(text) >= secrets.SHORTEST))

@@ -3,11 +3,9 @@
 import math
 import re
 from collections.abc import Callable, Iterator
-from contextlib import suppress
-from datetime import datetime
 from typing import Any
 
-from comun.config import parsers, receptor_model
+from comun.config import addresses, parsers, receptor_model
 from comun.config.receptor_model import Component, Model
 from comun.config.targets import DEFAULT, JsonValue, compose_name
 from comun.i18n.language import _
@@ -69,6 +67,12 @@ def parse_broker(value: object) -> str:
     if not _BROKER.match(address := parse_text(value).strip()):
         example = '"redis://localhost:6379/0"'
         raise ValueError(_("la dirección de un broker Redis o RabbitMQ, como {example}", example=example))
+    if not all(map(addresses.can_split, [address, *address.split(";")])):
+        raise ValueError(
+            addresses.add_login_hint(
+                _("una dirección {kind}://servidor:puerto…", kind=address.partition(":")[0]), address
+            )
+        )
     return address
 
 
@@ -82,13 +86,14 @@ def make_table_parser(example: str) -> Callable[[Any], dict[str, Any]]:
 
 
 def parse_tls(value: object) -> dict[str, Any] | bool:
-    return value if isinstance(value, bool) else make_table_parser('{ ca_certs = "ca.pem" }')(value)
+    is_on = quantities.or_none(quantities.boolean, value)
+    return make_table_parser('{ ca_certs = "ca.pem" }')(value) if is_on is None else is_on
 
 
 def parse_statuses(value: object) -> frozenset[int]:
     statuses: set[int] = set()
-    for item in value if isinstance(value, list) and value else [value]:
-        match = re.fullmatch(r"([1-5])xx|([1-5][0-9]{2})(?: *- *([1-5][0-9]{2}))?", str(item).strip().lower())
+    for item in ",".join(map(str, value if isinstance(value, list) else [value])).split(","):
+        match = re.fullmatch("([1-5])xx|([1-5][0-9]{2})(?: *[-\u2013] *([1-5][0-9]{2}))?", item.strip().lower())
         if match and match[1]:
             statuses.update(range(int(match[1]) * 100, int(match[1]) * 100 + 100))
         elif match and int(match[2]) <= int(match[3] or match[2]):
@@ -133,13 +138,6 @@ def parse_headers(value: object) -> tuple[tuple[str, str], ...]:
             return headers
     example = '{ Authorization = "Bearer ${TOKEN}" }'
     raise ValueError(_("una tabla de cabeceras de HTTP, en ASCII y de una línea, como {example}", example=example))
-
-
-def parse_moment(value: object) -> datetime:
-    with suppress(ValueError):
-        if 2000 <= (moment := datetime.fromisoformat(str(value).strip())).year < 2100:
-            return moment
-    raise ValueError(_('una fecha con su hora, como "2027-03-01 22:00"'))
 
 
 def parse_length(value: object) -> float:

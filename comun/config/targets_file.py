@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from comun.config import discovery
 from comun.config.settings import Settings, variable
@@ -21,6 +21,9 @@ from comun.errors import ConfigurationError, exit_if_misconfigured
 from comun.i18n.language import _
 from comun.ids import target_key
 from comun.inputs import toml_reader, variables
+
+if TYPE_CHECKING:
+    from comun.config.target_table import TargetsFile
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -64,19 +67,23 @@ class FollowedTargets(Targets):
     def __init__(self, path: Path, settings: Settings) -> None:
         """Raises ConfigurationError."""
         super().__init__()
-        self._file = _FollowedFile(path, lambda path: load(settings, toml_reader.read(path)))
+        self._file = _FollowedFile(path, lambda path: load(settings, toml_reader.read(path), is_accepted=True))
 
     def current(self) -> Targets:
         return self._file.get()
 
 
-def load(settings: Settings, text: str | None = None) -> Targets:
-    """Read the targets of these settings, or parse `text` in place of their file. Raises ConfigurationError."""
+def load(settings: Settings, text: str | None = None, *, is_accepted: bool = False) -> Targets:
+    """Read the targets of these settings, or parse `text` in place of their file. Raises ConfigurationError.
+
+    `is_accepted` is for the text of a supervisor's copy, in which no value is refused as ambiguous.
+    """
     if not settings.targets:
         return NO_TARGETS
     path = Path(settings.targets)
     text = toml_reader.read(path) if text is None else text
-    return _parse(text, path, variable, settings.receptor_timeout, settings.check_deadline)
+    file = _parse(text, path, variable)
+    return file.load_targets(settings.receptor_timeout, settings.check_deadline, is_accepted=is_accepted)
 
 
 @cache
@@ -113,13 +120,13 @@ def read(path: Path, lookup: Callable[[str], str | None], *, timeout: float = 2.
 
     `lookup` returns a variable's value. `timeout` is the default of each target, and must be below `deadline`.
     """
-    return _parse(toml_reader.read(path), path, lookup, timeout, deadline)
+    return _parse(toml_reader.read(path), path, lookup).load_targets(timeout, deadline)
 
 
-def _parse(text: str, path: Path, lookup: Callable[[str], str | None], timeout: float, deadline: float) -> Targets:
+def _parse(text: str, path: Path, lookup: Callable[[str], str | None]) -> "TargetsFile":
     from comun.config.target_table import TargetsFile  # noqa: PLC0415 a suite without targets does not load pydantic
 
-    return TargetsFile(text, path, lookup).load_targets(timeout, deadline)
+    return TargetsFile(text, path, lookup)
 
 
 def locate_accepted(settings: Settings) -> Path:

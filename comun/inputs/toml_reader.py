@@ -31,6 +31,7 @@ _REPEATED = re.compile("overwrite|twice|mutate|Duplicate")  # tomllib's messages
 _LINE = re.compile(r"line (\d+)")
 _PASTED = re.compile("[\u00a0\u200b\u202f\u2018\u2019\u201c\u201d]")
 _UNQUOTED = re.compile(r"^[^\"'=]*=\s*[0-9][0-9.]*\s*[,%/a-z]")  # `duration = 30s`
+_UNQUOTED_SCHEDULE = re.compile(r"^[^\"'=]*=\s*(?:[@*]|[0-9]+ +[0-9*]|[0-9]{4}-[0-9]|[0-9]+:)")  # `cron = 30 3 * * *`
 _UNQUOTED_TEXT = re.compile(r"^[^\"'=]*=\s*(?!(?i:true|false)\b)[A-Za-z$/]")  # `task = shop.ship`
 KeyPath = Sequence[str | int]  # path to a value: table names, keys and list indices
 
@@ -66,6 +67,8 @@ def _guess_cause(line: str, error: str) -> str:
         return _("; quite las líneas ``` del bloque que copió")
     if pasted := _PASTED.search(line):
         return _("; lleva un espacio o unas comillas de un procesador de textos (U+{code:04X})", code=ord(pasted[0]))
+    if _UNQUOTED_SCHEDULE.search(line) and not _UNQUOTED.search(line):
+        return _("; una fecha, una hora o una expresión de cron va entre comillas")
     if _UNQUOTED_TEXT.search(line) and "Invalid value" in error:
         return _("; un texto va entre comillas")
     return _("; un valor con unidad o con coma va entre comillas") if _UNQUOTED.search(line) else ""

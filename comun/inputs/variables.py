@@ -18,7 +18,7 @@ Escape = Callable[[str, str, str], str]  # (value, expanded text before it, temp
 _SPECIAL = re.compile(r"\$\{(?:\w{1,256}\})?|\{[A-Za-z_]\w{0,256}\}|\$[A-Z][A-Z0-9_]{2,256}")
 _ENCODED = re.compile(r"(?:[\w.~!$&'()*+,;=:-]|%[0-9A-Fa-f]{2})*", re.ASCII).fullmatch
 _NEXT_URL = re.compile(r";(?=[\w+]+://)")  # kombu's list of brokers
-_JSON_STRING = re.compile(r'"(?>[^"\\]|\\.)*+"', re.DOTALL)
+JSON_STRING = re.compile(r'"(?>[^"\\]|\\.)*+"', re.DOTALL)
 _USERINFO_REST = re.compile(r"([^/@]*)@")
 
 
@@ -72,7 +72,7 @@ def escape_for_query(value: str, before: str, _after: str) -> str:
 
 def is_json_text(body: str) -> bool:
     """Return whether a body starts like a JSON object or array, and not with a placeholder."""
-    return bool(re.match(r'\s*(?:\{\s*"|\[)', body))
+    return bool(re.match(r'\s*(?:\{\s*["}]|\[)', body))
 
 
 def choose_body_escape(text: str, content_type: str) -> Escape | None:
@@ -84,7 +84,7 @@ def choose_body_escape(text: str, content_type: str) -> Escape | None:
 
 def _escape_for_json(value: str, before: str, _after: str) -> str:
     """Escape a value inside a JSON string; elsewhere it is JSON itself, such as a number."""
-    return json.dumps(value)[1:-1] if '"' in _JSON_STRING.sub("", before) else value
+    return json.dumps(value)[1:-1] if '"' in JSON_STRING.sub("", before) else value
 
 
 def _percent_encode(value: str, safe: str) -> str:

@@ -30,12 +30,14 @@ def apply_targets_option(settings: Settings, file: Path | None) -> Settings:
     return replace(settings, targets=str(file.absolute())) if file else settings
 
 
-def load_checked(settings: Settings, *, functions: bool = True, text: str | None = None) -> Targets:
+def load_checked(
+    settings: Settings, *, functions: bool = True, text: str | None = None, is_accepted: bool = False
+) -> Targets:
     """Load the targets and, with `functions`, check that their Python functions exist. Raises ConfigurationError.
 
-    `text` is the file's content, if it has been read already.
+    `text` is the file's content, if it has been read already. `is_accepted` is as in `targets_file.load`.
     """
-    targets = targets_file.load(settings, text)
+    targets = targets_file.load(settings, text, is_accepted=is_accepted)
     names = {
         target.probe.target: target.name
         for target in targets
@@ -50,7 +52,7 @@ def load_checked(settings: Settings, *, functions: bool = True, text: str | None
         )
         for function, reason in _find_import_errors(list(names), settings).items()
     ]
-    errors += _find_broker_errors(targets, settings)
+    errors += () if is_accepted else _find_broker_errors(targets, settings)
     if errors:
         raise ConfigurationError("\n".join(errors))
     return targets

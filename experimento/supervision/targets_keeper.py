@@ -1,16 +1,17 @@
 """Validate each edit of the targets file, and keep the accepted version for the suite's processes (decision 0036)."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import redis
 
 from comun import files, store
-from comun.config import discovery, targets_file
+from comun.config import discovery, receptor_model, targets_file
+from comun.config.receptor_model import Component
 from comun.config.settings import Settings
-from comun.config.targets import Targets
+from comun.config.targets import NO_TARGETS, Targets
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
@@ -55,6 +56,8 @@ class TargetsKeeper:
     def start(self, say: Callable[[str], object]) -> None:
         """Publish the version in force, before any process starts, and follow the file."""
         self._say, client = say, store.connect(self.store_url)
+        for notice in _describe_url_options(NO_TARGETS, self.targets):
+            say(notice)
         try:
             self._remove_copies()
             files.replace(self._accepted, self._text)
@@ -102,11 +105,15 @@ class TargetsKeeper:
             return
         if self._errors or targets.version != self.targets.version:
             self._say(_describe_edit(self.targets, targets))
+        for notice in _describe_url_options(self.targets, targets):
+            self._say(notice)
         self._text, self.targets, self._errors = text, targets, ""
 
     def _validate(self, path: Path) -> tuple[str, Targets]:
         text = toml_reader.read(path)
-        return text, target_checks.load_checked(self._settings, functions=self._functions, text=text)
+        return text, target_checks.load_checked(
+            self._settings, functions=self._functions, text=text, is_accepted=path == self._accepted
+        )
 
     def _read_leftover(self) -> tuple[str, Targets] | None:
         with suppress(OSError, ConfigurationError):
@@ -118,6 +125,33 @@ class TargetsKeeper:
     def _remove_copies(self) -> None:
         for path in self._accepted.parent.glob(targets_file.ACCEPTED.format("[0-9a-f]" * 8)):
             path.unlink()
+
+
+def _describe_url_options(before: Targets, after: Targets) -> Iterator[str]:
+    """Yield whether `expect=` and `timeout=` are sent, for the targets in which they are new or treated differently."""
+    known = set(_list_url_options(before))
+    changes = [item for item in _list_url_options(after) if item not in known]
+    if names := [name for name, is_sent in changes if not is_sent]:
+        yield _(
+            "{names}: expect= y timeout= son opciones de la consulta y no se envían al servicio. Con la clave status, "
+            "la url se envía entera.",
+            names=target_status.list_names(names, len(names)),
+        )
+    if names := [name for name, is_sent in changes if is_sent]:
+        yield _(
+            "{names}: la url se envía entera, también su expect= o timeout=. Si el servicio no los admite, use en su "
+            "lugar las claves status y timeout.",
+            names=target_status.list_names(names, len(names)),
+        )
+
+
+def _list_url_options(targets: Targets) -> list[tuple[str, bool]]:
+    """Return the name of each target whose URL has `expect=` or `timeout=`, and whether they are sent."""
+    return [
+        (target.name, probe.target == probe.text)
+        for target in targets
+        if isinstance(probe := target.probe, Component) and receptor_model.read_probe_options(probe)
+    ]
 
 
 def _describe_edit(before: Targets, after: Targets) -> str:

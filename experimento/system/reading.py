@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 from comun import formats
 from comun.brokers.address import BrokerAddress, add_key_prefix
 from comun.i18n.language import _
-from comun.inputs import toml_reader
+from comun.inputs import bodies, toml_reader
 from comun.inputs.toml_reader import KeyPath
 from comun.inputs.typed_file import TypedFile
 from comun.inputs.variables import Lookup
@@ -18,6 +18,8 @@ from comun.secrets import mask
 from comun.text import clean
 from experimento.account.structure import DeclaredTask
 from experimento.system import env_file, expansion, shell
+from experimento.system.http_request import get_header
+from experimento.system.http_tables import HttpRequest
 from experimento.system.schema import DEFAULT_BROKER, Experiment
 
 if TYPE_CHECKING:
@@ -143,7 +145,11 @@ def parse_system(text: str, path: Path, variable: Callable[[str], str | None]) -
         app.setdefault("broker", DEFAULT_BROKER)  # before expansion, because the default contains a variable
     if isinstance(name := file.expand("env_file"), str) and name:
         file.stored = env_file.read(path.resolve().parent / name)
-    return System(path, file.load(Experiment), tuple(file.secrets))
+    tables = file.load(Experiment)
+    file.check_body(("put", "body"), tables.put)
+    for index, step in enumerate(tables.setup):
+        file.check_body(("setup", index, "body"), step)
+    return System(path, tables, tuple(file.secrets))
 
 
 class _ExperimentFile(TypedFile):
@@ -151,6 +157,14 @@ class _ExperimentFile(TypedFile):
         ("url", "headers", "token", "cookies", "body", "form", "files", "args", "kwargs", "where", "text", "down", "up")
     ) | {"command", "inject", "undo", "database", "redis", "result_backend", "sql"}
     stored: Mapping[str, str] = {}  # the variables of `env_file`
+
+    def check_body(self, key_path: KeyPath, request: HttpRequest) -> None:
+        """Warn about a body that looks mistyped. It is never refused: `init --curl` writes what curl would send."""
+        if isinstance(body := request.body, str):
+            content_type = get_header(request.headers, "content-type")
+            doubt = bodies.find_file_reference(body, content_type, _("un archivo se envía con body_file"))
+            if doubt := doubt or bodies.find_typographic_quotes(body, content_type):
+                self.warn(key_path, doubt.reason)
 
     def substitute(self, text: str, key_path: KeyPath, lookup: Lookup) -> str:
         keys = _drop_table_index(key_path)

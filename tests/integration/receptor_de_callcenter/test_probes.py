@@ -274,3 +274,22 @@ def test_a_pattern_that_backtracks_without_end_fails_alone():
         (first, quick), (second, slow) = finished.get(timeout=60), finished.get(timeout=60)
     assert (first, second) == (None, Cause(Code.BODY, 'body_matches > 1 s CPU: "(a|aa)+$"'))
     assert quick.latency < slow.latency
+
+
+@pytest.mark.parametrize(
+    ("query", "keys", "sent"),
+    [
+        ("?expect=200&timeout=5s", {}, ""),
+        ("?timeout=5s&q=a%20b&expect=200&full", {}, "?q=a%20b&full"),
+        ("?expect=200&timeout=5s", {"timeout": 20}, ""),
+        ("?expect=200&timeout=5s", {"status": 200}, "?expect=200&timeout=5s"),
+        ("?expect=all&timeout=5s", {}, "?expect=all&timeout=5s"),
+        ("?expect=0", {}, "?expect=0"),
+        ("?expect=204&expect=200", {}, "?expect=204&expect=200"),
+        ("?wait_for_status=green&timeout=5s", {}, "?wait_for_status=green&timeout=5s"),
+    ],
+)
+def test_expect_and_timeout_are_sent_unless_they_were_written_for_the_probe(query, keys, sent):
+    with answering(OK) as server:
+        assert cause_of(server.url + query, **keys) is None
+    assert [request.path for request in server.received] == [f"/status{sent}"]
