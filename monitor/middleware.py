@@ -30,13 +30,8 @@ ACCEPTED = Hop.REQUESTED.message()
 CHECKS = "/status"  # always answered in Spanish
 HEARTBEATS = "/heartbeat/"  # + a target's name
 _SHORTEST_TOKEN = 16  # characters
-_REPORTS = {
-    "start": "start",
-    "fail": "fail",
-    "log": "log",
-    "true": "0",
-    "false": "fail",
-}  # PowerShell's $? is a boolean
+# What a job can report in words. PowerShell's `$?` is True or False.
+_JOB_REPORTS = {"start": "start", "fail": "fail", "log": "log", "true": "0", "false": "fail"}
 PAGES = ("/", "/docs")  # these accept a `lang` query parameter
 LONGEST_HOST = 255 + len(":65535")  # characters; a longer Host header is invalid and must not be cached
 OPEN_PREFIX = "/health/"  # health probes need no token
@@ -275,7 +270,7 @@ def parse_report(text: str) -> str | None:
     """Return `start`, `fail`, `log` or an exit status for the last part of a heartbeat's path; None if it is none."""
     if re.fullmatch(r"[-+]?[0-9]{1,10}", text):  # a signal gives a negative status, and Windows has 32 bits
         return str(int(text))
-    return _REPORTS.get(text.lower())
+    return _JOB_REPORTS.get(text.lower())
 
 
 def _check_target_token(token: str, environ: Environ, in_path: str) -> HTTPException | None:

@@ -67,7 +67,7 @@ class BrokerAddress:
         """
         urls = [url.strip() for url in self.url.split(";") if url.strip()]
         try:
-            if any(map(addresses.has_cut_login, urls)) or any("@" in url and "://" not in url for url in urls[1:]):
+            if any(map(_has_unescaped_login, urls)):
                 raise ValueError("unencoded password")
             if not (self.is_redis or self.is_rabbitmq):
                 return [self._build_connection([url], dict(self.options), self.tls, timeout) for url in urls]
@@ -143,6 +143,11 @@ class BrokerAddress:
 def add_key_prefix(options: Mapping[str, Any], prefix: str) -> dict[str, Any]:
     """Return transport options with this `global_keyprefix`, unless it is empty."""
     return {**options, "global_keyprefix": prefix} if prefix else dict(options)
+
+
+def _has_unescaped_login(url: str) -> bool:
+    """Recognise what kombu would misread, or fail on only when it connects. A `;` in a password leaves no scheme."""
+    return addresses.has_cut_login(url) or not addresses.can_split(url) or ("@" in url and "://" not in url)
 
 
 def _split_sentinel_hosts(url: str) -> list[str]:

@@ -7,6 +7,7 @@ from urllib.parse import SplitResult, urlsplit
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs.doubts import Doubt
+from comun.inputs.variables import NEXT_URL
 from comun.secrets import MASK, mask_url
 
 _HOST = r"(?:[\w.-]+|\[[\da-fA-F:]+\])(?::\d{1,5})?"
@@ -150,7 +151,7 @@ def find_cut_login(url: str) -> Doubt | None:
     `http://user:12#ab@host` is port 12 of the host `user`: the probe would call it, and show the password as its
     address. The doubt refuses unless the `@` may as well belong to a path, as in `http://web:8080/ana@example.org`.
     """
-    match = _CUT_LOGIN.match(url)
+    match = _CUT_LOGIN.match(NEXT_URL.split(url)[0])  # `BrokerAddress` checks each server of a list
     if not match or match["scheme"].lower().endswith(("unix", "socket")):
         return None
     scheme, head, mark, tail, server = match.group("scheme", "head", "mark", "tail", "server")

@@ -67,12 +67,9 @@ def parse_broker(value: object) -> str:
     if not _BROKER.match(address := parse_text(value).strip()):
         example = '"redis://localhost:6379/0"'
         raise ValueError(_("la dirección de un broker Redis o RabbitMQ, como {example}", example=example))
-    if not all(map(addresses.can_split, [address, *address.split(";")])):
-        raise ValueError(
-            addresses.add_login_hint(
-                _("una dirección {kind}://servidor:puerto…", kind=address.partition(":")[0]), address
-            )
-        )
+    if not addresses.can_split(address):
+        expected = _("una dirección {kind}://servidor:puerto…", kind=address.partition(":")[0])
+        raise ValueError(addresses.add_login_hint(expected, address))
     return address
 
 

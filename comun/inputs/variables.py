@@ -17,7 +17,7 @@ Escape = Callable[[str, str, str], str]  # (value, expanded text before it, temp
 
 _SPECIAL = re.compile(r"\$\{(?:\w{1,256}\})?|\{[A-Za-z_]\w{0,256}\}|\$[A-Z][A-Z0-9_]{2,256}")
 _ENCODED = re.compile(r"(?:[\w.~!$&'()*+,;=:-]|%[0-9A-Fa-f]{2})*", re.ASCII).fullmatch
-_NEXT_URL = re.compile(r";(?=[\w+]+://)")  # kombu's list of brokers
+NEXT_URL = re.compile(r";(?=[\w+]+://)")  # kombu's list of brokers
 JSON_STRING = re.compile(r'"(?>[^"\\]|\\.)*+"', re.DOTALL)
 _USERINFO_REST = re.compile(r"([^/@]*)@")
 
@@ -50,7 +50,7 @@ def escape_literal(text: str) -> str:
 
 def escape_for_url(value: str, before: str, after: str) -> str:
     """Percent-encode a user, a password, a query value or an HTTP path. A scheme, host, port or file stays as it is."""
-    scheme, mark, rest = _NEXT_URL.split(before)[-1].partition("://")
+    scheme, mark, rest = NEXT_URL.split(before)[-1].partition("://")
     if not mark:
         return value
     if "?" in rest:

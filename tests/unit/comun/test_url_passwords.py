@@ -16,6 +16,7 @@ from comun.http.client import fetch, parse_url
 from comun.http.network import proxy_for
 from experimento.account.witnesses.databases import query_rows
 from experimento.cli.options.system import choose_system
+from experimento.discovery.curl import _parse_url
 from experimento.supervision.target_checks import load_checked
 from experimento.system.reading import parse_system
 from experimento.system.suite import complete_status_url
@@ -41,6 +42,7 @@ READERS = {
     "redis queue": lambda rest: load_target("broker", f"redis://{rest}/0"),
     "rabbitmq queue": lambda rest: load_target("broker", f"amqp://{rest}//"),
     "failover queue": lambda rest: load_target("broker", f"redis://127.0.0.1:2/0;redis://{rest}/0"),
+    "sentinel queue": lambda rest: load_target("broker", f"sentinel://127.0.0.1:2;sentinel://{rest}"),
     "http target": lambda rest: load_target("url", f"http://{rest}/health"),
     "redis target": lambda rest: load_target("url", f"redis://{rest}"),
     "redis": lambda rest: Settings.load({"BROKER_URL": f"redis://{rest}/0"}),
@@ -51,6 +53,7 @@ READERS = {
     "receptor": lambda rest: Settings.load({"RECEPTOR_MODEL": f"http://{rest}/"}),
     "put": lambda rest: load_experiment(f"http://{rest}/"),
     "app": lambda rest: BrokerAddress(f"redis://{rest}/0").connections(1),
+    "curl": lambda rest: _parse_url([f"http://{rest}/"], has_globs=True),
     "--url": lambda rest: complete_status_url(f"http://{rest}"),
     "--url with a file": lambda rest: choose_system(load_experiment("http://a/"), f"http://{rest}/", Settings()),
 }
@@ -99,6 +102,8 @@ def test_an_at_sign_in_a_database_password_is_refused(password):
         "https://user:secret@api.example:8443/ana@example.org",
         "http://[::1]:8080/ana@example.org",
         "redis://one:6379/0;redis://:secret@two:6379/0",
+        "sentinel://:secret@one:26379;sentinel://:secret@two:26379",
+        "amqp://user:secret@one;amqp://user:secret@two",
         "redis://one:6379/0?password=a@b",
     ],
 )
