@@ -1,54 +1,84 @@
 """Keep credentials out of the journals and the worker settings.
 
-The suite cannot do this when it reads them, because only the worker knows its own environment.
+The suite cannot do this when it reads them, because only the worker knows its own environment and a task's arguments.
 """
 
 from __future__ import annotations
 
-import json
 import re
-from collections.abc import Iterable, Mapping
-from urllib.parse import quote, quote_plus, unquote
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
+from urllib.parse import unquote
 
-MASK = "***"
-_SHORTEST = 6  # characters; masking a shorter value would garble other text
-_SECRET_NAME = re.compile(r"PASS|SECRET|TOKEN|CREDENTIAL|APIKEY|CONTRASE|(?<![A-Z])(?:KEYS?|AUTH|CLAVE|DSN)(?![A-Z])")
+from celery_accounting.secret_patterns import (
+    MASK,
+    find_anchor,
+    find_named_values,
+    find_secrets,
+    find_tokens,
+    is_secret,
+    is_secret_field,
+    list_parts,
+    replace_spans,
+)
+
+__all__ = ["MASK", "list_argument_secrets", "list_secrets", "mask_message", "without_secrets"]
+
+_MAX_ARGUMENTS = 2_000  # values searched for credentials, those nearest the top first
+_MAX_ARGUMENT_LENGTH = 4_096  # characters; a longer value cannot be quoted whole in the recorded text
+_SHELL_VARIABLE = re.compile(r"PWD=/|(?:XDG|DESKTOP)_SESSION")  # named like credentials, but folders and plain words
 _SCHEME = re.compile(r"[\w+.-]+")
 _NEXT_URL = re.compile(r";(?=[\w+.-]+://)")
 _PLAIN_SCHEMES = re.compile(r"rediss?|redis\+socket|sentinel|(py)?amqps?|db\+[\w+]+|file")  # secrets only before the @
 _USERINFO = re.compile(r"(?<=://)[^/\s]*(?=@)")
-# Any parameter may be a key, whatever its name. `password=` is also how a database's connection string spells it.
-_VALUE = re.compile(r"""((?:[?&][\w.\[\]%-]{1,64}|(?i:password))=)[^&\s'"<>]+""")
-_BEARER = re.compile(r"(?<=Bearer )[\w.~+/=-]{8,}|eyJ[\w-]{6,}\.[\w-]{6,}\.[\w-]*")
+_QUERY_VALUE = re.compile(r"""[?&][\w.\[\]%-]{1,64}=([^&\s'"<>]+)""")  # any parameter may be a key, whatever its name
 _PATH = re.compile(r"""(?:https?://[^/\s]*|(?<=url: ))/[^\s?'"]*""")  # urllib3 names only the path, after `url: `
 _TOKEN_IN_PATH = re.compile(r"(?<=/)(?=[^/]*\d)(?=[^/]*[A-Za-z])[\w:%~=+-]{16,}(?=/|$)")
 
 
 def list_secrets(environ: Mapping[str, str]) -> list[str]:
-    """Return the spellings of the credentials in an environment, the longest first."""
-    values = {value for name, value in environ.items() if _SECRET_NAME.search(name.upper())}
+    """Return the credentials in an environment."""
+    values = []
     for name, value in environ.items():
-        values.update(unquote(login.partition(":")[2]) for login in _USERINFO.findall(value))
+        if (is_secret(name) or "PASS" in name.upper()) and not _SHELL_VARIABLE.match(f"{name}={value}"):
+            values.append(value)
+        values += [unquote(login.partition(":")[2]) for login in _USERINFO.findall(value)]
         if "HOOK" in name.upper() and "://" in value:  # a webhook's path is its credential
-            values.add(value.partition("://")[2].partition("/")[2].partition("?")[0])
-    raw_values = {value: value.encode(errors="replace") for value in values if len(value) >= _SHORTEST}
-    spellings = {
-        spelling
-        for value, raw in raw_values.items()
-        for spelling in (
-            *(value, quote(raw), quote(raw, safe=""), quote_plus(raw)),
-            *(json.dumps(value)[1:-1], repr(value)[1:-1], repr(raw)[2:-1], re.escape(value)),
-        )
-    }
-    return sorted(spellings, key=len, reverse=True)
+            values.append(value.partition("://")[2].partition("/")[2].partition("?")[0])
+    return list_parts(values)
+
+
+def list_argument_secrets(arguments: Iterable[tuple[str, object]]) -> list[str]:
+    """Return the values, at any depth, that a task's named arguments hold under the name of a credential."""
+    return list_parts(_find_argument_secrets(arguments))
+
+
+def _find_argument_secrets(arguments: Iterable[tuple[str, object]]) -> Iterator[str]:
+    pending = deque(islice(arguments, _MAX_ARGUMENTS))
+    room = _MAX_ARGUMENTS - len(pending)
+    while pending:
+        name, value = pending.popleft()
+        if isinstance(value, (dict, list, tuple)):
+            items = value.items() if isinstance(value, dict) else ((name, item) for item in value)
+            children = [(str(key), item) for key, item in islice(items, room)]
+            room -= len(children)
+            pending += children
+        elif type(value) in (str, bytes, int) and is_secret_field(name[-80:]):
+            text = value.decode(errors="replace") if isinstance(value, bytes) else str(value)
+            yield text[:_MAX_ARGUMENT_LENGTH]
 
 
 def mask_message(text: str, secrets: Iterable[str]) -> str:
-    """Return an exception's message without these secrets, nor the login, query values and tokens of any URL."""
-    for secret in secrets:
-        text = text.replace(secret, MASK)
-    text = _BEARER.sub(MASK, _VALUE.sub(rf"\1{MASK}", _USERINFO.sub(MASK, text)))
-    return _PATH.sub(lambda path: _TOKEN_IN_PATH.sub(MASK, path[0]), text)
+    """Return an exception's message without these secrets, values named like credentials, and the keys of any URL."""
+    spans = [
+        *find_secrets(text, ((secret, find_anchor(secret)) for secret in secrets)),
+        *find_named_values(text),
+        *find_tokens(text),
+        *(match.span() for match in _USERINFO.finditer(text)),
+        *(match.span(1) for match in _QUERY_VALUE.finditer(text)),
+    ]
+    return _PATH.sub(lambda path: _TOKEN_IN_PATH.sub(MASK, path[0]), replace_spans(text, spans))
 
 
 def without_secrets(urls: object) -> str:

@@ -7,6 +7,7 @@ tests/integration/celery_accounting/test_celery_accounting.py.
 from __future__ import annotations
 
 import atexit
+import inspect
 import logging
 import os
 import re
@@ -28,7 +29,7 @@ from celery_accounting.delivery import consumed, describe
 from celery_accounting.event import BROADCAST, ETA, IGNORED, REDELIVERED, REPLACED, REQUEUED, Kind
 from celery_accounting.identity import HEADER, belongs_to, carried_by, current
 from celery_accounting.journal import Journal
-from celery_accounting.masking import mask_message
+from celery_accounting.masking import list_argument_secrets, mask_message
 from celery_accounting.worker_record import WorkerRecord
 
 LONGEST_TEXT = 200  # maximum characters of an exception message
@@ -158,7 +159,7 @@ class Receivers:
         self._record_unsent()
         state, active_exception = kwargs["state"], sys.exc_info()[1]
         if active_exception is not outer_exception:  # includes SystemExit and greenlet timeouts
-            self.journal.write(Kind.FAILED, *columns, self._format_exception(active_exception))
+            self.journal.write(Kind.FAILED, *columns, self._format_exception(active_exception, task=kwargs["task"]))
         elif state in {states.SUCCESS, states.IGNORED}:
             result = kwargs["retval"]
             was_replaced = isinstance(result, Ignore) and str(result) == "Replaced by new task"  # Celery's message
@@ -178,7 +179,7 @@ class Receivers:
             return
         columns = _get_task_columns(task, request)
         if reason:
-            self.journal.write(Kind.RETRIED, *columns, self._format_exception(reason.exc or reason))
+            self.journal.write(Kind.RETRIED, *columns, self._format_exception(reason.exc or reason, task=task))
         else:  # the worker cancels running tasks when it loses the broker or shuts down
             self.journal.write(Kind.REJECTED, *columns, REQUEUED if task.acks_late else "cancelled")
 
@@ -189,7 +190,7 @@ class Receivers:
             return  # `_on_postrun` records rejections, since it knows whether they are requeued
         is_current_task = task.request.id == task_id  # false when the main process reports a lost pool child
         columns = _get_task_columns(task, task.request) if is_current_task else (task_id, "", "", "", task.name)
-        self.journal.write(Kind.FAILED, *columns, self._format_exception(exception))
+        self.journal.write(Kind.FAILED, *columns, self._format_exception(exception, task=task))
 
     @_never_raises
     def _on_revoked(self, kwargs: _SignalArgs) -> None:
@@ -267,15 +268,18 @@ class Receivers:
     def _describe_rejection(self, task: Any, reject: Reject) -> str:
         if reject.requeue:
             return REQUEUED if task.acks_late else "not requeued: acknowledged before"
-        return self._format_exception(reject, reject.reason)
+        return self._format_exception(reject, reject.reason, task)
 
     @cached_property
     def _secrets(self) -> list[str]:
         """Read at the first failure, when the application has loaded its own `.env` file."""
         return settings.list_own_secrets()
 
-    def _format_exception(self, exc: BaseException | None, reason: object = None) -> str:
-        """Format an exception as `Type: message`, without credentials. `reason` replaces the message."""
+    def _format_exception(self, exc: BaseException | None, reason: object = None, task: Any = None) -> str:
+        """Format an exception as `Type: message`, without credentials, such as those in the running task's arguments.
+
+        `reason` replaces the message.
+        """
         if exc is None:
             return "unknown"
         kind = type(exc).__name__
@@ -285,7 +289,8 @@ class Receivers:
             text = str(exc if reason is None else reason)
         except Exception:  # noqa: BLE001 - a custom __str__ may raise anything
             text = ""
-        return f"{kind}: {mask_message(text[:_SCANNED_LENGTH], self._secrets)}"[:LONGEST_TEXT] if text else kind
+        secrets = [*self._secrets, *list_argument_secrets(_name_arguments(task) if task else ())]
+        return f"{kind}: {mask_message(text[:_SCANNED_LENGTH], secrets)}"[:LONGEST_TEXT] if text else kind
 
 
 RECEIVERS = Receivers()
@@ -295,6 +300,15 @@ RECEIVERS = Receivers()
 def _get_task_columns(task: Any, request: Any) -> _Columns:
     request_id = carried_by(request.headers) or carried_by(vars(request))  # Celery 5.2 makes a header an attribute
     return request.id, request_id, request.parent_id or "", request.root_id or "", task.name
+
+
+def _name_arguments(task: Any) -> list[tuple[str, object]]:
+    """Return the arguments of a task's current run, each with its parameter's name."""
+    args, kwargs = task.request.args or (), task.request.kwargs or {}
+    try:
+        return list(inspect.signature(task.run).bind_partial(*args, **kwargs).arguments.items())
+    except (TypeError, ValueError):  # the call does not fit the task, which may be why it failed
+        return [("", args), ("", kwargs)]
 
 
 def _describe_attempt(task: Any, request: Any) -> str:

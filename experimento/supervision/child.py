@@ -37,7 +37,7 @@ class Child:
         self.created: float | None = None  # psutil's creation time of the current process
         self.failure = ""  # the end of its output, if its last start ended before it was ready
         self.progress: Progress | None = None
-        self._voice = console.voice(spec.name)
+        self._voice = console.voice(spec.name, is_service=spec.is_service)
         self._lock = lock
         self._nursery = nursery
         self._process: Process | ForkedProcess | None = None

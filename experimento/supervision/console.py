@@ -75,12 +75,12 @@ class Console:
         self._outlet.put(self._format_screen_line(text))
         self._own_file.write(self._format_log_line(text))
 
-    def voice(self, name: str) -> "ProcessOutput":
+    def voice(self, name: str, *, is_service: bool = False) -> "ProcessOutput":
         """Create the output handler of a process. On a terminal, process names cycle through COLOURS."""
         prefix = name.ljust(NAME_WIDTH) + " │ "
         if self._coloured:
             prefix = f"\x1b[{COLOURS[len(self._outputs) % len(COLOURS)]}m{prefix}\x1b[0m"
-        self._outputs[name] = ProcessOutput(self, name, prefix.encode(), as_json=self._as_json)
+        self._outputs[name] = ProcessOutput(self, name, prefix.encode(), as_json=self._as_json, is_service=is_service)
         return self._outputs[name]
 
     def cause(self, name: str, lines: int = LAST_LINES) -> str:
@@ -188,14 +188,14 @@ class Console:
 class ProcessOutput:
     """The output handler of one process: log its lines, echo them if `verbose`, and keep the most recent ones."""
 
-    def __init__(self, console: Console, name: str, prefix: bytes, *, as_json: bool) -> None:
+    def __init__(self, console: Console, name: str, prefix: bytes, *, as_json: bool, is_service: bool = False) -> None:
         self.file = console.file(name)
         self.last: deque[str] = deque(maxlen=KEPT_LINES)
         self._console = console
         self._name = name
         self._prefix = prefix
         self._as_json = as_json
-        self._lines = LineSplitter(LONGEST_OBJECT if as_json else LONGEST_LINE)
+        self._lines = LineSplitter(LONGEST_OBJECT if as_json else LONGEST_LINE, is_foreign=is_service)
 
     def feed(self, chunk: bytes) -> None:
         self._write(self._lines.feed(chunk))

@@ -2,8 +2,9 @@
 
 import json
 import re
+from collections.abc import Callable
 
-from comun.secrets import mask_registered
+from comun.secrets import mask, mask_registered
 from comun.text import escape_lines
 
 LONGEST_LINE = 4_096  # bytes; longer lines are truncated
@@ -13,10 +14,12 @@ LONGEST_OBJECT = 131_072  # the limit for JSON logs, where a whole traceback is 
 class LineSplitter:
     """Split a byte stream into lines, a whole chunk at a time for speed.
 
-    The content is untrusted, so it is sanitised: it cannot set colours, move the cursor or forge a new line.
+    The content is untrusted, so it is sanitised: it cannot set colours, move the cursor or forge a new line. The
+    suite's processes mask their own logs; `is_foreign` output is searched for credentials here.
     """
 
-    def __init__(self, longest: int = LONGEST_LINE) -> None:
+    def __init__(self, longest: int = LONGEST_LINE, *, is_foreign: bool = False) -> None:
+        self._mask = _mask_each_line if is_foreign else mask_registered
         self._max_length = longest
         self._too_long = re.compile(rb"^([^\n]{%d})([^\n]+)" % longest, re.MULTILINE)
         self._partial = b""  # the current incomplete line
@@ -29,13 +32,13 @@ class LineSplitter:
             return b""
         lines, newline, rest = others.rpartition(b"\n")
         whole = self._too_long.sub(_truncate, lines) + newline
-        complete_lines = _clean(self._take_line() + b"\n" + whole)
+        complete_lines = _clean(self._take_line() + b"\n" + whole, self._mask)
         self._extend_partial(rest)
         return complete_lines
 
     def end(self) -> bytes:
         """Return the text after the last newline as a final line."""
-        return _clean(self._take_line() + b"\n") if self._partial else b""
+        return _clean(self._take_line() + b"\n", self._mask) if self._partial else b""
 
     def _extend_partial(self, part: bytes) -> None:
         room = self._max_length - len(self._partial)
@@ -76,8 +79,13 @@ def _to_json(line: bytes, component: str, now: str) -> bytes:
 _PLAIN = b"\n" + bytes(range(0x20, 0x7F)) + b"\xc3" + bytes(range(0x80, 0xC0))
 
 
-def _clean(lines: bytes) -> bytes:
-    text = mask_registered(lines.decode(errors="backslashreplace"))
+def _mask_each_line(text: str) -> str:
+    """Mask line by line, so that an unclosed quote hides no other line. A registered secret may span several."""
+    return "\n".join(map(mask, mask_registered(text).split("\n")))
+
+
+def _clean(lines: bytes, mask_text: Callable[[str], str]) -> bytes:
+    text = mask_text(lines.decode(errors="backslashreplace"))
     return (escape_lines(text) if lines.translate(None, _PLAIN) else text).encode()
 
 

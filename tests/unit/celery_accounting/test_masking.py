@@ -5,7 +5,9 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 import requests
+from celery import Celery
 
+from celery_accounting.masking import list_argument_secrets
 from celery_accounting.receivers import Receivers
 
 CANARY = "canary/Zq8 7x+é"
@@ -24,10 +26,10 @@ def origin():
         server.shutdown()
 
 
-def record(exc):
+def record(exc, task=None):
     receivers = Receivers()
     receivers.exception_texts = True
-    return receivers._format_exception(exc)
+    return receivers._format_exception(exc, task=task)
 
 
 @pytest.mark.parametrize("is_listening", [True, False])
@@ -54,6 +56,30 @@ def test_a_credential_of_the_environment_is_masked_anywhere(monkeypatch, variabl
     monkeypatch.setenv(variable, value)
     assert "canary" not in record(exc)
     assert "***" in record(exc)
+
+
+@pytest.mark.parametrize(
+    ("args", "kwargs"),
+    [
+        (["ana", CANARY], {}),
+        (["ana"], {"password": CANARY}),
+        ([{"logins": [{"name": "ana", "api_key": CANARY}]}], {}),
+        (["ana"], {"token": [CANARY.encode()]}),
+        (["ana", "", "one too many"], {"token": CANARY}),
+    ],
+)
+def test_a_credential_among_the_arguments_is_masked_without_its_name(args, kwargs):
+    @Celery(set_as_current=False).task(bind=True, shared=False)
+    def log_in(_self, user, password="", **options): ...
+
+    log_in.push_request(args=args, kwargs=kwargs)
+    assert record(ValueError(f"no ana with {CANARY}"), log_in) == "ValueError: no ana with ***"
+
+
+def test_arguments_that_contain_themselves_are_searched_in_part():
+    payload = {"password": CANARY}
+    payload["again"] = [payload, payload]
+    assert set(list_argument_secrets([("payload", payload)])) == {CANARY}
 
 
 def test_other_text_is_kept():

@@ -11,6 +11,7 @@ from urllib.parse import quote, quote_plus
 import markupsafe
 import pytest
 
+from celery_accounting.masking import mask_message
 from comun import secrets
 from comun.i18n.language import _
 from comun.log_lines import LONGEST_TRACE, CleanRecord
@@ -36,11 +37,12 @@ ENCODERS = {
 
 
 @pytest.mark.parametrize("encoder", ENCODERS)
-def test_a_secret_is_masked_however_it_is_escaped(encoder):
+@pytest.mark.parametrize("mask", [secrets.mask, mask_message])
+def test_a_secret_is_masked_however_it_is_escaped(mask, encoder):
     chance = random.Random(encoder)
     for _round in range(50):
         secret = "Kq7" + "".join(chance.choices("aZ09-_./+=&?#%@:;'\"\\ <>$*()[]{}|^\nñ€😀", k=8)) + "Wz4"
-        masked = secrets.mask(f"before {ENCODERS[encoder](secret)} after", [secret])
+        masked = mask(f"before {ENCODERS[encoder](secret)} after", [secret])
         assert re.fullmatch(r"""before b?["'\\]*\*\*\*["'\\]* after""", masked), secret
 
 

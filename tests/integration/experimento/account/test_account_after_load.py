@@ -3,6 +3,7 @@
 import os
 import shutil
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -15,8 +16,9 @@ from experimento.journal.segments import LOAD_FOLDER
 from experimento.runs import records
 from experimento.system.reading import read_system
 from experimento.workload.client import send_one_request
-from tests.support import forks
+from tests.support import accounted, forks
 from tests.support.evidence import application, declare, run_account, write_experiment, write_journal
+from tests.support.waiting import wait_until
 
 RUN = ("received", "started", "finished")
 
@@ -109,13 +111,75 @@ def test_the_loads_journal_is_not_the_applications(tmp_path, broker_url):
         Journals((tmp_path / "celery-accounting",)).check()
 
 
-def test_a_secret_in_an_older_journal_reaches_no_report(tmp_path, broker_url):
+def list_outputs(folder, journal, broker_url):
+    """Return what `account` prints, and its report in each format."""
+    reports = [word for suffix in ("html", "md", "xml") for word in ("--out", folder / f"account.{suffix}")]
+    _code, output, _fates = run_account(folder, journal, "--broker", broker_url, *reports)
+    return [output, *(path.read_text() for path in folder.glob("account.*"))]
+
+
+@pytest.mark.parametrize(
+    ("error", "shown"),
+    [
+        ("HTTPError: 403 for url: https://bank.example/pay?api_key=canary1234&n=1", "api_key=***"),
+        ("ValueError: invalid payload: {'password': 'a canary', 'api_key': 'canary cut sho", "'password': '***'"),
+    ],
+)
+def test_a_secret_in_an_older_journal_reaches_no_report(tmp_path, broker_url, error, shown):
     declare(broker_url)
     journal = write_journal(tmp_path, order=("published", "received", "started"))
-    error = "HTTPError: 403 for url: https://bank.example/pay?api_key=canary1234&n=1"
     with (journal / "host.1.tsv").open("ab") as segment:
         segment.write(compose("7.a", 4, 2**51, "failed", "order", "order", "", "order", "shop.pay", error))
-    reports = [word for suffix in ("html", "md", "xml") for word in ("--out", tmp_path / f"account.{suffix}")]
-    _code, output, _fates = run_account(tmp_path, journal, "--broker", broker_url, *reports)
-    assert "api_key=***" in output
-    assert not any("canary" in text for text in (output, *(path.read_text() for path in tmp_path.glob("account.*"))))
+    outputs = list_outputs(tmp_path, journal, broker_url)
+    assert shown in outputs[0]
+    assert not any("canary" in text for text in outputs)
+
+
+SIGN_UP = """
+import os
+from celery import Celery
+from celery.exceptions import Reject
+
+app = Celery("signup")
+
+
+@app.task
+def validate(payload):
+    raise ValueError(f"invalid payload: {payload}")
+
+
+@app.task(autoretry_for=[OSError], max_retries=1, default_retry_delay=0)
+def connect(user, password):
+    raise OSError(f"{user} cannot log in with {password} or {os.environ['MYSQL_PWD']}")
+
+
+@app.task
+def refuse(payload):
+    raise Reject(f"no key {payload['api_key']}")
+"""
+SEND = """from signup import *
+payload = {"user": "ana", "password": "canary one", "api_key": "canary-2"}
+[validate.delay(payload).id, connect.delay("ana", "canary three").id, refuse.delay(payload).id]"""
+
+
+def test_the_secrets_of_a_failed_task_reach_neither_the_journal_nor_a_report(tmp_path, tcp_url):
+    (tmp_path / "signup.py").write_text(SIGN_UP)
+    loader, journal = "celery_accounting.loader:Loader", tmp_path / "journal"
+    variables = accounted.environment(tmp_path, BROKER_URL=tcp_url, CELERY_BROKER_URL=tcp_url, CELERY_LOADER=loader)
+    expected = {
+        ("failed", "ValueError: invalid payload: {'user': 'ana', 'password': '***', 'api_key': '***'}"),
+        ("retried", "OSError: ana cannot log in with *** or ***"),
+        ("failed", "OSError: ana cannot log in with *** or ***"),
+        ("rejected", "Reject: no key ***"),
+    }
+
+    def list_errors():
+        return {(event.kind, event.detail) for event in accounted.events(journal) if ": " in event.detail}
+
+    with accounted.worker("signup", variables | {"MYSQL_PWD": "canary-4"}, output=tmp_path / "worker.txt"):
+        accounted.produce(SEND, variables, tmp_path)
+        wait_until(lambda: len(list_errors()) >= len(expected), 60)
+    assert list_errors() == expected
+    outputs = list_outputs(tmp_path, journal, tcp_url)
+    assert "invalid payload" in outputs[0]
+    assert not any("canary" in text for text in (*outputs, *map(Path.read_text, journal.iterdir())))

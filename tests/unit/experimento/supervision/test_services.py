@@ -113,6 +113,11 @@ def test_a_secret_that_a_service_prints_is_masked(tmp_path, monkeypatch):
     assert LineSplitter().feed(b"using canary-1\n") == b"using ***\n"
 
 
+def test_a_payload_that_a_service_logs_is_masked_line_by_line():
+    lines = LineSplitter(is_foreign=True).feed(b"invalid: {'password': 'one', 'api_key': 'tw\nready.\n")
+    assert lines == b"invalid: {'password': '***', 'api_key': '***\nready.\n"
+
+
 def test_a_missing_file_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match=r"missing\.toml"):
         services.read(tmp_path / "missing.toml", {})
