@@ -4,7 +4,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from flask import request
+from flask import Response, current_app, request
 from werkzeug.exceptions import BadRequest, MethodNotAllowed
 
 from comun.i18n.language import _
@@ -18,15 +18,22 @@ EARLIER_OUTCOME = "monitor.earlier_outcome"
 
 
 class CheckView:
-    """The Flask view of a handler. Put your own logic in the handler: the shortcut does not call the view."""
+    """The Flask view of a handler. To a decorator it is a plain function that returns a `Response`.
+
+    The shortcut calls only the handler, so it turns itself off for a decorated view.
+    """
 
     def __init__(self, intake: Intake, handler: Handler) -> None:
         self.intake, self.handler = intake, handler
-        self.__name__ = handler.__name__  # Flask names the endpoint after it
+        for name in ("__module__", "__name__", "__qualname__", "__doc__"):  # Flask and extensions identify a view so
+            setattr(self, name, getattr(handler, name))
 
-    def __call__(self) -> Any:
+    def __call__(self) -> Response:
         if request.method == "HEAD":  # Flask routes HEAD to GET views, but HEAD must not create a check
             raise MethodNotAllowed(valid_methods=["GET"])
+        return current_app.make_response(self._run_handler())
+
+    def _run_handler(self) -> Any:
         result = self.handler(read_query(), self._accept)
         if not inspect.iscoroutine(result):  # a decorator has answered in the handler's place
             return result

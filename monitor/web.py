@@ -58,7 +58,7 @@ def create_app(
     waiter_slots = threading.Semaphore(MAX_WAITERS)
 
     @app.get("/status")
-    @partial(CheckView, intake)
+    @partial(CheckView, intake)  # put your own decorators above this line
     async def request_check(query: Query, accept: Accept) -> ResponseReturnValue:
         """Without a query, `up` runs this on its event loop, where it must not block (docs/performance.md)."""
         wait = _parse_wait(query) if query else None

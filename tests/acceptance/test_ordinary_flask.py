@@ -79,6 +79,12 @@ def endless():
 def stamped(wsgi, name):
     return lambda environ, start: wsgi(environ, lambda status, headers: start(status, [*headers, (name, "yes")]))
 
+def decorated_view(view=app.view_functions["request_check"]):
+    response = view()
+    response.headers["X-View"] = "yes"
+    return response
+
+app.view_functions["request_check"] = decorated_view
 app.wsgi_app = stamped(app.wsgi_app, "X-Middleware")
 app = stamped(app, "X-Rebound")
 """
@@ -155,10 +161,10 @@ def test_an_edit_of_the_view_applies_to_a_plain_check(launch_suite, tmp_path):
     assert (response.status_code, response.headers["X-Path"]) == (202, "/status")
 
 
-def test_hooks_signals_and_middleware_see_a_plain_check(url):
+def test_decorators_hooks_signals_and_middleware_see_a_plain_check(url):
     response = get(f"{url}/status")
     assert response.status_code == 200
-    assert [response.headers.get(name) for name in ("X-Web", "X-Middleware", "X-Rebound")] == ["yes"] * 3
+    assert [response.headers.get(name) for name in ("X-View", "X-Web", "X-Middleware", "X-Rebound")] == ["yes"] * 4
     assert {"started /status", "teardown /status"} <= set(get(f"{url}/mine").json()["events"])
 
 

@@ -11,6 +11,7 @@ from flask.sessions import SecureCookieSessionInterface
 from flask_cors import CORS
 from werkzeug.middleware.proxy_fix import ProxyFix
 
+from comun.errors import StoreUnavailable
 from monitor import middleware, web
 from monitor.intake import Intake
 from monitor.serving.asgi import make_asgi_app
@@ -170,7 +171,7 @@ def edit_module(module, old, new, monkeypatch):
 
 ACCEPT = "            check_id = await accept()\n"
 RETURN = 'return build_accepted_response(check_id, name or "")'
-ROUTE, ADAPTER = '    @app.get("/status")\n', "    @partial(CheckView, intake)\n"
+ROUTE, HANDLER = '    @app.get("/status")\n', "    async def request_check("
 AUTHENTICATE = 'flask.request.headers.get("X-Key") or flask.abort(401)'
 GUARD, MIDDLEWARE = "        if error := find_refusal(environ):\n", "        language = choose_language(environ)\n"
 
@@ -206,7 +207,7 @@ def test_an_edit_applies_to_a_plain_check_which_is_accepted_once(module, old, ne
         (web, ACCEPT, f"            if request: {AUTHENTICATE}\n{ACCEPT}"),
         (web, ACCEPT, f"            with suppress(RuntimeError): {AUTHENTICATE}\n{ACCEPT}"),
         (web, ROUTE, f"{ROUTE}    @(lambda view: lambda: ({AUTHENTICATE}) and view())\n"),
-        (web, ADAPTER, f"{ADAPTER}    @(lambda f: lambda *a: f(*a) if 'X-Key' in request.headers else ('', 401))\n"),
+        (web, HANDLER, f"    @(lambda f: lambda *a: f(*a) if 'X-Key' in request.headers else ('', 401))\n{HANDLER}"),
         (web, "    return app\n", f"    app.before_request(lambda: ({AUTHENTICATE}) and None)\n    return app\n"),
         (middleware, GUARD, f"        {AUTHENTICATE}\n{GUARD}"),
         (middleware, GUARD, f"        if 'HTTP_X_KEY' not in environ: return '', 401\n{GUARD}"),
@@ -224,6 +225,40 @@ def test_authentication_is_never_skipped_wherever_it_is_written(module, old, new
     assert served.ways == []
     assert served.get(headers=[(b"x-key", b"open")]).status == 200
     assert (served.get().status, len(served.ways)) == (401, 1)
+
+
+def stamp(view):
+    """Set a header on the view's response, or on the one that Flask makes of its error."""
+
+    def add_header(response):
+        response.headers["X-View"] = view.__qualname__.rpartition(".")[2]
+        return response
+
+    @functools.wraps(view)
+    def stamped():
+        try:
+            return add_header(view())
+        except StoreUnavailable:
+            flask.after_this_request(add_header)
+            raise
+
+    return stamped
+
+
+@pytest.mark.parametrize("is_in_source", [True, False])
+def test_a_decorator_of_the_view_gets_its_response_or_its_error(is_in_source, monkeypatch):
+    if is_in_source:
+        edit_module(web, ROUTE, f"{ROUTE}    @flask.stamp\n", monkeypatch)
+        monkeypatch.setattr(flask, "stamp", stamp, raising=False)
+    served = Served()
+    if not is_in_source:
+        served.app.view_functions["request_check"] = stamp(served.app.view_functions["request_check"])
+    answers = [served.get(), served.get(query_string=b"target=default")]
+    served.outcome = StoreUnavailable("away")
+    answers.append(served.get())
+    assert [answer.status for answer in answers] == [200, 200, 503]
+    assert all((b"x-view", b"request_check") in answer.headers for answer in answers)
+    assert served.ways == ["flask"] * 3
 
 
 @pytest.mark.parametrize(
