@@ -146,6 +146,10 @@ class TypedFile:
     def describe_missing(self, name: str) -> str:
         return _("falta la variable de entorno {name}", name=name)
 
+    def resolve_missing(self, reference: re.Match[str], key_path: KeyPath) -> str:
+        """Return the text for a reference that has neither a value nor a default. Raises ValueError to refuse it."""
+        raise ValueError(self.describe_missing(reference[1]))
+
     def is_private(self, key_path: KeyPath) -> bool:
         """Return whether a variable in this value may be a secret, whatever its name."""
         return not self.private_keys.isdisjoint(key_path)
@@ -181,7 +185,7 @@ class TypedFile:
         def lookup(reference: re.Match[str]) -> str | None:
             value = self.get_variable(reference[1], key_path) or None
             if value is None and reference[2] is None:
-                raise ValueError(self.describe_missing(reference[1]))
+                return self.resolve_missing(reference, key_path)
             if value:
                 self.substitutions.append((key_path, reference[1], value))
             return value

@@ -22,6 +22,7 @@ from comun.inputs import quantities, text_reader, toml_reader, variables
 from comun.inputs.toml_reader import KeyPath
 from comun.inputs.typed_file import Table, TypedFile, parsed_by
 from comun.messages import Role
+from comun.secrets import is_secret
 from comun.text import clean
 from experimento.supervision.plan import WORKERS, ChildSpec
 
@@ -108,7 +109,22 @@ class _ServicesFile(TypedFile):
             if isinstance(service_variables[name], str)
             else str(service_variables[name]).lower()
         )
-        return variables.substitute(value, lambda match: self._variable(match[1]))
+        # The value's own references are reported where it is defined.
+        return variables.substitute(value, lambda match: self._variable(match[1]) or _keep_without_default(match))
+
+    def resolve_missing(self, reference: re.Match[str], key_path: KeyPath) -> str:
+        """Keep the reference, which may be the service's own syntax. A missing credential is still an error."""
+        if is_secret(reference[1]):
+            return super().resolve_missing(reference, key_path)
+        literal = f"${{'{reference[0]}'}}"
+        reason = _(
+            "{written} se deja tal cual, porque la variable {name} no tiene valor; si es ese texto, escriba {literal}",
+            written=reference[0],
+            name=reference[1],
+            literal=literal,
+        )
+        self.warn(key_path, reason)
+        return reference[0]
 
     def is_shell_source(self, key_path: KeyPath) -> bool:
         if len(key_path) != 4 or key_path[2] != "command" or not isinstance(index := key_path[3], int):
@@ -119,6 +135,10 @@ class _ServicesFile(TypedFile):
     def substitute(self, text: str, key_path: KeyPath, lookup: variables.Lookup) -> str:
         """Leave a shell's script to the shell, which has the same variables and never parses their values."""
         return text if self.is_shell_source(key_path) else variables.substitute(text, lookup)
+
+
+def _keep_without_default(reference: re.Match[str]) -> str | None:
+    return reference[0] if reference[2] is None else None
 
 
 def read(path: Path, environment: Mapping[str, str]) -> list[Service]:

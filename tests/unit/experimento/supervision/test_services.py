@@ -1,3 +1,4 @@
+import re
 import socket
 import sys
 from pathlib import Path
@@ -60,7 +61,8 @@ def test_a_file_declares_services_relative_to_its_own_folder(tmp_path: Path) -> 
             (f'[services.mine]\ncommand = "sh {rest}"', "no pasa por un shell")
             for rest in ("a && sh b", "a&&b", "> out.log", ">out.log", "2>/dev/null", "&>x", "<in", "|cat", "&", "$(a)")
         ),
-        ('[services.mine]\ncommand = "sh ${SOME_UNSET_NAME}"', "línea 2: services.mine.command: falta la variable"),
+        ('[services.mine]\ncommand = "sh ${UNSET_TOKEN}"', "línea 2: services.mine.command: falta la variable"),
+        (MINE + 'env = { A = "${unsetPassword}" }', "services.mine.env.A: falta la variable de entorno unsetPassword"),
         ('[services.mine]\ncommand = "no-such-program"', "«no-such-program»"),
         ('[services.mine]\ncommand = "./services.toml"', "no es ejecutable"),
         pytest.param(MINE + "env = " + "[" * 600 + "]" * 600, "100 niveles como máximo", id="nested"),
@@ -96,6 +98,25 @@ def test_variables_are_expanded_and_stay_one_word(tmp_path, monkeypatch):
     assert web.command == ("sh", "hello; there", "--port=8000", "a b", Settings().broker_url, "${HOME}")
     assert (web.env, web.ready_port) == ({"PORT": "8000", "DEBUG": "true", "KEY": "hello; there"}, 8000)
     assert script.command[2] == "for x in a; do echo ${x} $GREETING; done"
+
+
+def test_an_unset_name_stays_as_written_with_a_warning_whose_advice_silences_it(tmp_path, caplog, monkeypatch):
+    monkeypatch.setenv("GREETING", "hello")
+    text = """
+        [services.web]
+        command = "sh --format ${FORMAT} ${levelname:raw}"
+        env = { FORMAT = "${asctime} ${GREETING} ${UNSET_NAME:-a}" }
+    """
+    (web,) = read(tmp_path, text)
+    assert web.env == {"FORMAT": "${asctime} hello a"}
+    assert web.command == ("sh", "--format", "${asctime} hello a", "${levelname:raw}")
+    assert "línea 4: services.web.env.FORMAT: ${asctime} se deja tal cual" in caplog.text
+    advice = dict(re.findall(r"(\S+) se deja tal cual.* escriba (\S+)", caplog.text))
+    assert len(advice) == len(caplog.records) == 2
+    caplog.clear()
+    for written, literal in advice.items():
+        text = text.replace(written, literal)
+    assert (read(tmp_path, text), caplog.text) == ([web], "")
 
 
 @pytest.mark.parametrize(
