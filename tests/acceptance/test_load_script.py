@@ -76,7 +76,8 @@ def test_the_lines_of_the_student_come_first_and_last_exactly_as_they_always_wer
     seven = LAST_LINES.format(threads=5, requests=20, total=100, good=90, bad=10, share="90.0", verdict="no cumple")
     before, _seven, after = done.stdout.partition(seven)
     assert before.splitlines()[-2].startswith("Petición 100: ")
-    assert len(after.splitlines()) <= 8
+    assert len(after.splitlines()) <= 10
+    assert "\nVeredicto: No cumple\n" in after
     assert "Código de salida 1: el requisito no se cumple.\n" in after
     assert after.endswith("python -m experimento capacity\n")
     assert "\x1b" not in done.stdout + done.stderr  # colours are for terminals
@@ -201,6 +202,8 @@ def test_on_the_running_suite_every_check_is_accounted_for(suite: Suite, tmp_pat
     seven = LAST_LINES.format(threads=50, requests=10, total=500, good=500, bad=0, share="100.0", verdict="cumple")
     for part in ("Conciliación: ", "Disponibilidad del servicio: ", "Código de salida 0: el requisito se cumple."):
         assert part in done.stdout.partition(seven)[2]
+    assert re.search(r"^Consultas aceptadas: 500 = Disponible :\) \d+ \+ .*Sin rastro 0$", done.stdout, re.MULTILINE)
+    assert "\nVeredicto: Cumple\n" in done.stdout
     run_folder = records.find_folder(Path(suite.env["RUNS_DIR"]) / "latest")
     summary = json.loads((run_folder / "summary.json").read_text())
     assert summary["accounting"]["clean"]
