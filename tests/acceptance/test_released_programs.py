@@ -6,23 +6,27 @@ import shutil
 
 import pytest
 
-from comun.installation import ROOT
 from experimento.exits import Exit
 from tests.support.edited_project import copied
+from tests.support.releases import FIRST, FIXTURES, RELEASES
 from tests.support.waiting import free_port, wait_until
 
 pytestmark = pytest.mark.elsewhere
-PROGRAMS = ROOT / "tests" / "fixtures" / "a53dd44" / "programs"
-FIRST_PROGRAMS = ROOT / "tests" / "fixtures" / "789c1e5" / "programs"
+FIRST_PROGRAMS = FIXTURES / FIRST / "programs"
 COPIES = ("test_monitor.py", "locustfile.py", "monitor/app.py", "plataforma_de_mensajes/app.py")
 
 
+@pytest.fixture(scope="module", params=RELEASES[1:])
+def programs(request):
+    return FIXTURES / request.param / "programs"
+
+
 @pytest.fixture(scope="module")
-def project(tmp_path_factory):
+def project(programs, tmp_path_factory):
     """A running suite whose monitor and platform start from the released launchers."""
     with copied(tmp_path_factory.mktemp("released")) as project:
         for name in COPIES:
-            shutil.copy(PROGRAMS / f"{name.replace('/', '.')}.txt", project.folder / name)
+            shutil.copy(programs / f"{name.replace('/', '.')}.txt", project.folder / name)
         project.env["PYTHONPATH"] = str(project.folder)  # for `chaos`, which does not search the working directory
         project.up()
         yield project
@@ -48,6 +52,7 @@ def test_the_released_locustfile_writes_a_judged_run(project):
     assert latest_accounting(project.folder / "locust-run")["lost"]["count"] == 0
 
 
+@pytest.mark.parametrize("programs", RELEASES[-1:], indirect=True)
 def test_the_load_scripts_of_the_first_release_write_reconciled_runs(project):
     for name in ("test_monitor.py", "locustfile.py"):
         shutil.copy(FIRST_PROGRAMS / f"{name}.txt", project.folder / f"first_{name}")
@@ -63,8 +68,8 @@ def test_the_load_scripts_of_the_first_release_write_reconciled_runs(project):
         assert accounting["clean"]
 
 
-def test_the_released_fault_file_kills_the_platform_and_loses_nothing(project):
-    document = (PROGRAMS / "platform-kill.json").read_text().replace("/srv/suite", str(project.folder))
+def test_the_released_fault_file_kills_the_platform_and_loses_nothing(project, programs):
+    document = (programs / "platform-kill.json").read_text().replace("/srv/suite", str(project.folder))
     (project.folder / "fault.json").write_text(document)
     before = project.processes()["platform"].pid
     done = project.run("chaos --no-version-check --settings none.yaml run fault.json")

@@ -9,7 +9,9 @@ from pathlib import Path
 import redis
 
 FIXTURES = Path(__file__).parents[1] / "fixtures"
-FIRST, SECOND = RELEASES = ("789c1e5", "a53dd44")
+RELEASES = ("789c1e5", "a53dd44", "bce1f6a", "853cafe3")
+FIRST, SECOND, *_, LAST = RELEASES
+DOCUMENTED = RELEASES[2:]  # those with `documented.json` and `samples/`
 
 
 def copy(release, folder):

@@ -19,11 +19,12 @@ from comun.messaging.envelope import unwrap
 from comun.store import requirements as store_requirements
 from comun.store.outbox import Outbox
 from experimento.exits import Exit
+from experimento.journal.worker_records import read_beats, read_workers
 from monitor.counters import call_center
 from monitor.dashboard import history
 from tests.support import releases
 from tests.support.monitor import Monitor
-from tests.support.releases import FIRST, RELEASES, SECOND
+from tests.support.releases import DOCUMENTED, FIRST, FIXTURES, RELEASES, SECOND
 from tests.support.waiting import wait_until
 from tests.support.workers import APPS, workers
 
@@ -146,19 +147,32 @@ def test_one_slow_check_after_the_upgrade_does_not_become_the_median(release, da
     assert found["p99"] == pytest.approx(35_000, rel=0.02)
 
 
-@pytest.mark.parametrize("release", [SECOND])
+@pytest.mark.parametrize("release", RELEASES[1:])
 def test_the_journal_and_the_experiment_file_give_the_same_account(release, data, run):
     (requests,) = data.glob("runs/*-carga/records.jsonl")
     ids = [json.loads(line)["id"] for line in requests.read_text().splitlines()]
     (data / "shop.py").write_text(f"print(*{ids}, sep='\\n')")  # the file's witness
-    # That release's `load` kept no journal, so only its run's records show who published the first tasks.
-    run("account", "--experiment", data / "experiment.toml", code=Exit.INCONCLUSIVE)
+    if release == SECOND:  # its `load` kept no journal, so only its run's records show who published the first tasks
+        run("account", "--experiment", data / "experiment.toml", code=Exit.INCONCLUSIVE)
     run("account", "--experiment", data / "experiment.toml", "--out", data / "now.json", "--runs", data / "runs")
     now, released = json.loads((data / "now.json").read_text()), releases.document(release, "account.json")
     assert (now["requests"], now["fates"]["done"]) == (released["requests"], released["fates"]["done"]) == (3, 3)
     assert {task["name"]: task["finished"] for task in now["tasks"]} == {
         task["name"]: task["finished"] for task in released["tasks"]
     }
+
+
+@pytest.mark.parametrize("release", DOCUMENTED)
+def test_the_settings_of_a_worker_are_read(release):
+    (worker,) = read_workers([FIXTURES / release / "celery-accounting"])
+    assert worker.stopped > worker.started
+
+
+@pytest.mark.parametrize("release", RELEASES[3:])
+def test_the_publications_of_beat_are_read(release):
+    (beat,) = read_beats([FIXTURES / release / "beat"])
+    first, previous, last = beat.sent["shop.tick"]
+    assert 0 < first <= previous <= last
 
 
 @pytest.mark.parametrize("release", [SECOND])

@@ -1,0 +1,184 @@
+"""What the READMEs, manual and help of a release showed (tests/fixtures) still works on today's code."""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import sys
+import tomllib
+from functools import cache
+from itertools import takewhile
+from pathlib import Path
+
+import click
+import pytest
+import requests
+
+from comun.config import targets_file
+from comun.config.settings import Settings
+from comun.errors import SuiteError
+from comun.installation import ROOT
+from experimento.__main__ import main
+from experimento.cli.options.requirements import parse_requirements
+from experimento.exits import Exit
+from experimento.runs.latency import HOPS
+from experimento.supervision import services
+from experimento.system.reading import read_system
+from test_monitor import command as load_script
+from tests.support import forks, releases
+from tests.support.releases import DOCUMENTED, FIXTURES, LAST
+from tests.support.waiting import free_port, wait_until
+
+each_release = pytest.mark.parametrize("release", DOCUMENTED)
+each_language = pytest.mark.parametrize("language", ["es", "en"])
+SAMPLES = sorted(path.relative_to(FIXTURES) for path in FIXTURES.glob("*/samples/**/*.toml"))
+EXAMPLE = "examples/store/experiment.toml"
+
+
+@cache
+def read_documented(release):
+    return releases.document(release, "documented.json")
+
+
+def assert_shows(output, release, language, command):
+    """Check that the output has each line that the README showed after a command, whatever its figures and paths."""
+    for line in read_documented(release)["output"][language][command]:
+        parts = re.split(r"\S*runs/\S+|\d(?:[\d.,\s]*\d)?", line)
+        assert re.search("^" + r"(?:[\d.,\s]+|\S+)".join(map(re.escape, parts)) + "$", output, re.MULTILINE), line
+
+
+@pytest.fixture(scope="module")
+def interface():
+    done = forks.run([sys.executable, str(FIXTURES / "describe.py")], env=os.environ | {"PYTHONPATH": str(ROOT)})
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)["interface"]
+
+
+@each_release
+def test_every_option_fault_setting_route_and_python_name_is_still_there(release, interface):
+    released = read_documented(release)["interface"]
+    missing = [entry for kind, entries in released.items() for entry in entries if entry not in interface[kind]]
+    assert not missing, "\n".join(missing)
+
+
+def parse(command, words, parent=None):
+    """Parse a command line as click does before it runs the command."""
+    if isinstance(command, click.Group) and words and not words[0].startswith("-"):
+        context = click.Context(command, parent)
+        _name, subcommand, rest = command.resolve_command(context, words)
+        return parse(subcommand, rest, context)
+    with command.make_context(command.name, words, parent) as context:
+        system = context.params.get("described")
+        return parse_requirements(context.params.get("texts") or (), system.hops if system else HOPS, with_fault=True)
+
+
+@each_release
+def test_every_documented_command_line_is_accepted(release, tmp_path, monkeypatch):
+    monkeypatch.chdir(shutil.copytree(FIXTURES / release / "samples", tmp_path / "samples"))
+    for name in ("experiment.toml", "mine.toml"):  # the files that the lines name
+        shutil.copy(EXAMPLE, name)
+    for name in ("services.toml", "targets.toml", "login.txt", "upload.txt"):
+        Path(name).touch()
+    Path("aceptadas.txt").write_text("019b5a3c-7e21-7145-9c0d-52f1a8e4b6d7\n")
+    shutil.copytree(next(FIXTURES.glob(f"{release}/runs/*")), "runs/latest")
+    refused = []
+    for line in read_documented(release)["commands"]:
+        words = shlex.split(line.replace("$EXPERIMENT", EXAMPLE), comments=True)
+        variables = dict(word.split("=", 1) for word in takewhile(lambda word: "=" in word, words))
+        words = list(takewhile(lambda word: word not in (">", ">>", "|", "&&"), words))
+        try:
+            Settings.load(variables)
+            for name, command in {"experimento": main, "test_monitor.py": load_script}.items():
+                if name in words:
+                    parse(command, words[words.index(name) + 1 :])
+        except (click.ClickException, SuiteError) as exc:
+            refused.append(f"{line}: {exc!r:.200}")
+    assert not refused, "\n".join(refused)
+
+
+def look_up(name):
+    """Give a value to the variables that the samples require, and leave the others to their defaults."""
+    if name == "APP_BROKER_URL":
+        return "redis://127.0.0.1:1/0"
+    return "sample-secret-0123" if re.search("TOKEN|PASSWORD", name) else None
+
+
+@pytest.mark.parametrize("sample", SAMPLES, ids=str)
+def test_every_sample_file_loads_without_a_warning(sample, tmp_path, caplog):
+    text, path = (FIXTURES / sample).read_text(), tmp_path / sample.name
+    tables = tomllib.loads(text)
+    for name in ("experiment.env", "clip.mp4", "ca.pem"):
+        (tmp_path / name).touch()
+    if "services" in tables:
+        assert services.read(FIXTURES / sample, services.build_environment(Settings()))
+    elif "target" in tables:
+        assert targets_file.read(FIXTURES / sample, look_up)
+    else:  # the manual shows an experiment file in parts
+        name = "" if "name" in tables else 'name = "sample"\n'
+        path.write_text(name + text + ("" if "put" in tables else '[put]\ncommand = "echo {id}"\n'))
+        read_system(path, look_up)
+    assert not caplog.text
+
+
+@each_language
+def test_the_availability_test_prints_the_lines_of_every_readme(suite, language, tmp_path):
+    argv = [sys.executable, str(ROOT / "test_monitor.py"), "--threads", "50", "--pause", "50ms"]
+    done = forks.run(argv, cwd=tmp_path, env=suite.env | {"LANGUAGE": language})
+    assert done.returncode == Exit.MET, done.stdout[-3_000:] + done.stderr
+    for release in DOCUMENTED:
+        assert_shows(done.stdout, release, language, "python test_monitor.py")
+
+
+def test_the_availability_test_of_the_last_release_runs_unchanged(suite, tmp_path):
+    script = shutil.copy(FIXTURES / LAST / "programs" / "test_monitor.py.txt", tmp_path / "test_monitor.py")
+    argv = [sys.executable, str(script), "--threads", "50", "--pause", "50ms"]
+    done = forks.run(argv, cwd=tmp_path, env=suite.env | {"PYTHONPATH": str(ROOT)})
+    assert done.returncode == Exit.MET, done.stdout[-3_000:] + done.stderr
+    assert_shows(done.stdout, LAST, "es", "python test_monitor.py")
+
+
+@each_release
+def test_a_check_gets_the_response_of_the_readme(release, suite):
+    status, *headers, body = read_documented(release)["output"]["en"]["curl -i http://127.0.0.1:5000/status"]
+    response = requests.get(f"{suite.url}/status", timeout=60)
+    ids = json.loads(body)["id"], response.json()["id"]
+    assert f"HTTP/1.1 {response.status_code} {response.reason}" == status
+    assert {header.replace(*ids) for header in headers} <= {f"{key}: {text}" for key, text in response.headers.items()}
+    assert response.text.strip() == body.replace(*ids)
+
+
+@each_release
+def test_every_route_answers_with_its_released_fields_and_metrics(release, suite):
+    def list_missing(path, fields):
+        response = requests.get(suite.url + path, timeout=60)
+        assert response.status_code == 200, path
+        is_json = "json" in response.headers["Content-Type"]
+        return set(fields) - set(response.json() if is_json else re.findall(r"(?m)^# TYPE (\w+)", response.text))
+
+    missing = {path: list_missing(path, fields) for path, fields in read_documented(release)["responses"].items()}
+    assert {path: fields for path, fields in missing.items() if fields} == {}
+
+
+def test_the_targets_of_the_readme_and_a_released_service_run_as_they_did(launch_suite, tmp_path):
+    """The service's file is from bce1f6a, which expanded no variables."""
+    targets = (FIXTURES / LAST / "samples" / "README-1.toml").read_text().replace("8001", str(free_port()))
+    (tmp_path / "targets.toml").write_text(re.sub(r"(?m)^name = .*", r'\g<0>\ninterval = "0.5s"', targets))
+    (tmp_path / "services.toml").write_text("""
+        [services.logger]
+        command = ["sh", "-c", "echo format $FORMAT; exec sleep 600"]
+        env = { FORMAT = "${asctime}" }
+    """)
+    options = ("--targets", str(tmp_path / "targets.toml"), "--services", str(tmp_path / "services.toml"))
+    suite = launch_suite(options=options, MONITOR_WORKERS="1").wait_ready()
+    wait_until(lambda: "format ${asctime}\n" in suite.log("logger"), 30)
+    assert suite.output().count("${asctime} se deja tal cual") == 1
+
+    def read_states():
+        items = requests.get(f"{suite.url}/api/targets", timeout=60).json()["items"]
+        return {item["name"]: item["state"] for item in items if item["name"] != "default"}
+
+    assert requests.get(f"{suite.url}/heartbeat/backup", timeout=60).ok
+    wait_until(lambda: read_states() == {"site": "down", "backup": "up"}, 60, step=0.2)
+    for language in ("es", "en"):
+        assert_shows(suite.run("status", LANGUAGE=language).stdout, LAST, language, "python -m experimento status")
