@@ -7,6 +7,7 @@ import shlex
 import shutil
 import sys
 import tomllib
+from contextlib import suppress
 from functools import cache
 from itertools import takewhile
 from pathlib import Path
@@ -156,8 +157,11 @@ def test_every_route_answers_with_its_released_fields_and_metrics(release, suite
         is_json = "json" in response.headers["Content-Type"]
         return set(fields) - set(response.json() if is_json else re.findall(r"(?m)^# TYPE (\w+)", response.text))
 
-    missing = {path: list_missing(path, fields) for path, fields in read_documented(release)["responses"].items()}
-    assert {path: fields for path, fields in missing.items() if fields} == {}
+    requests.get(f"{suite.url}/status?wait=30", timeout=60)  # some figures appear with the first check
+    for path, fields in read_documented(release)["responses"].items():
+        with suppress(AssertionError):
+            wait_until(lambda path=path, fields=fields: not list_missing(path, fields), 20, step=0.2)
+        assert list_missing(path, fields) == set(), path
 
 
 def test_the_targets_of_the_readme_and_a_released_service_run_as_they_did(launch_suite, tmp_path):
