@@ -19,12 +19,13 @@ _SECRET_NAME = re.compile(
     r"|contrase|(?<![a-z])(?:pass|pwd?|keys?|auth|sig|sid|pin|otp|clave|dsn|cvv|cvc|salt)(?![a-z])"
 )
 _NAME_HINT = re.compile(re.sub(r"\(\?<?!\[a-z\]\)", "", _SECRET_NAME.pattern))  # any such name, in a whole text
-_SEPARATOR_HINT = re.compile(r"[:=,>%]|--")
+_SEPARATOR_HINT = re.compile(r"""[:=,>%'"]|--""")
 # Names that `is_secret` accepts, but whose values help to diagnose an error and open nothing.
 _HARMLESS_NAME = re.compile(
     r"(?:routing|primary|foreign|cache|sort|partition|idempotency|public)[_-]?keys?$|(?:max|total|num)[_-]?tokens$"
     r"|[_-](?:error|exception|warning|file|path|dir|type|count|length|timeout|ttl|enabled|required)$"
 )
+# Names whose value is a secret even if it is a plain word, and those whose value fills the rest of the line.
 _PASSWORD_NAME = re.compile(
     r"(?:pass(?:word|wd|phrase|code)|secret|api[_-]?key|contraseña|(?<![a-z])(?:pwd|pin|otp|cvv|cvc))$"
 )
@@ -42,10 +43,10 @@ _FIELD = re.compile(
     rf"(?:(?<![\w-])|(?<=\\[nrt]))(?!(?<=\\)[nrt])(?P<name>(?:[\w-]|{_ESCAPE}){{1,80}})(?![\w-])(?:"
     rf"\]?{_QUOTE}\]?{_SPACE}(?::|=>|=(?!=)|%3A\+?"  # 'name': value
     rf"|(?P<pair>,)(?P<labelled> ?{_QUOTE}value{_QUOTE}:)?){_SPACE}"  # 'name', value or 'name', 'value': value
-    r"|\]?(?P<assignment>=(?![=>])|%3D| {1,40}=>? {1,40})"  # name=value
+    r"|\]?(?P<assignment>=(?![=>])|%3D| {1,40}=(?!=)>? {0,40})"  # name=value
     r"|(?P<colon>:(?!//|:) {0,40})"  # name: value
     r"|(?P<element>>)"  # <name>value
-    r"|(?P<option> )"  # --name value
+    r"|(?P<space> )"  # --name value or name 'value'
     r")"
 )
 _STRING = re.compile(rf"[bru]?({_QUOTE})")
@@ -61,11 +62,12 @@ _END_OF_WORD = re.compile(
 _END_OF_LINE = re.compile(r"[\r\n]|\\{1,8}[nr]|, [\w-]{1,64}: |\Z")
 _END_OF_ELEMENT = re.compile(r"</|\Z")
 _SCHEME = re.compile(r"(?i:basic|bearer|token|digest|negotiate|apikey|aws4-hmac-sha256) (?![a-z]{1,14} )")
-_PROSE = re.compile(r"[^\W\d_]{1,20}[,;]? \S|[«$]")
+_PROSE = re.compile(r"[^\W\d_]{1,20}[,;]? \S|[«$]")  # a word and more, or a quotation in one of the suite's messages
+# A word that may be a key: it mixes letters and digits or is long, and is neither a path nor a URL.
 _OPAQUE = re.compile(r"(?![/.~]|\w{1,20}://)(?:(?=\S{0,40}\d)(?=\S{0,40}[A-Za-z])\S{6}|[^\s.]{20})")
 _NO_VALUE = re.compile(  # nothing, a constant, a mask or a placeholder
     r"(?:Bearer(?: header| token| )?|Basic ?)?(?:None|null|[Tt]rue|[Ff]alse|\*{3,40}|…|\.\.\.|\[\]|\{\}|\(\)"
-    r"|\$\{\w{1,80}\}|\$[A-Z_]{3,80}|\{[a-z_]{1,40}\}|<[a-zA-Z_ ]{1,40}>)?[.,;:»”`]{0,2}"
+    r"|\$\{\w{1,80}\}|\$[A-Z]{1,40}_[A-Z_]{1,40}|\{[a-z_]{1,40}\}|<[a-zA-Z_ ]{1,40}>)?[.,;:»”`]{0,2}"
 )
 
 
@@ -125,12 +127,12 @@ class _ValueReader:
         if field["element"]:
             end = self._find(_END_OF_ELEMENT, start)
             return (start, end) if before.endswith(("<", ":")) and text.startswith("</", end) else None
-        if field["option"] and not field["name"].startswith("--"):
-            return None
         string = _STRING.match(text, start)
+        if field["space"] and not field["name"].startswith("--"):  # as in `wrong password 'one'`
+            return self._read_string(string) if string and _PASSWORD_NAME.search(field["name"].lower()) else None
         if field["pair"] and not field["labelled"] and not _PAIR_START.search(before):  # an argument list, or names
             return self._read_string(string) if string and field["name"].startswith("--") else None
-        if field["colon"] or field["option"]:
+        if field["colon"] or field["space"]:
             return self._read_unquoted_field(field, before, string)
         if string:
             return self._read_string(string)

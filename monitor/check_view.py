@@ -25,7 +25,7 @@ class CheckView:
 
     def __init__(self, intake: Intake, handler: Handler) -> None:
         self.intake, self.handler = intake, handler
-        for name in ("__module__", "__name__", "__qualname__", "__doc__"):  # Flask and extensions identify a view so
+        for name in ("__module__", "__name__", "__qualname__", "__doc__"):  # Flask and its extensions read these
             setattr(self, name, getattr(handler, name))
 
     def __call__(self) -> Response:

@@ -69,6 +69,7 @@ MASKED = [
     ("X-Api-Key: one\nHost: h", "X-Api-Key: ***\nHost: h"),
     ("user: ana\npassword: two words\nn: 1", "user: ana\npassword: ***\nn: 1"),
     ("{ token: 'one', n: 1 }", "{ token: '***', n: 1 }"),
+    ("wrong password 'a b' for ana", "wrong password '***' for ana"),
     ("invalid key: sk_live_4eC39H", "invalid key: ***"),
     ("sent Bearer a1b2c3d4e5", "sent Bearer ***"),
     ("<user>ana</user><password>a b</password>", "<user>ana</user><password>***</password>"),
