@@ -24,10 +24,9 @@ from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.requirements import outage, parse_requirements
 from experimento.exits import Exit
-from experimento.judgement.models import Summary
 from experimento.output.progress import ProgressBar
 from experimento.output.terminal import make_painter
-from experimento.reports.text import EXIT_COLOURS, _describe_accounting, get_headline, list_brief_lines
+from experimento.reports.text import list_brief_lines
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.outage import DeclaredOutage
 from experimento.system.reading import System
@@ -113,7 +112,7 @@ def command(
     print()
     if made := done.attack.records:
         print("\n".join(closing_lines(threads, requests, made)), end="\n\n")
-    print("\n".join(list_verdict_lines(done.summary)))
+    print("\n".join(list_brief_lines(done.summary, make_painter())))
     print(_("Informe: {path}", path=done.folder / "report.html"))
     code, meaning = int(done.exit), MEANINGS[done.exit]
     print(_("El porcentaje por sí solo no decide. Código de salida {code}: {meaning}.", code=code, meaning=meaning))
@@ -161,14 +160,6 @@ def closing_lines(threads: int, requests: int, made: list[Record]) -> list[str]:
         f"Porcentaje de disponibilidad: {shown}%",
         f"El sistema {'cumple' if exact >= EXPECTED else 'no cumple'} con la disponibilidad esperada",
     ]
-
-
-def list_verdict_lines(summary: Summary) -> list[str]:
-    """Return how the accepted requests ended, the evidence in brief, and the verdict."""
-    paint = make_painter()
-    verdict = paint(get_headline(summary), EXIT_COLOURS[Exit(summary["exit"])])
-    accepted = _describe_accounting(summary)[1:2]
-    return [*accepted, *list_brief_lines(summary, paint), _("Veredicto: {verdict}", verdict=verdict)]
 
 
 if __name__ == "__main__":

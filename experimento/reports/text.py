@@ -76,12 +76,14 @@ def render_text(summary: Summary, paint: Paint = plain) -> str:
 
 
 def list_brief_lines(summary: Summary, paint: Paint = plain) -> list[str]:
-    """Return what the bare share of accepted requests hides: losses, the interval, and each unmet requirement."""
-    lines = [*_describe_accounting(summary)[2:], _describe_availability(summary)[0], *_list_refusal_reasons(summary)]
+    """Return what the bare share of accepted requests hides: losses, the interval, unmet requirements, the verdict."""
+    lines = [*_describe_accounting(summary)[1:], _describe_availability(summary)[0], *_list_refusal_reasons(summary)]
     unmet = [item for item in summary["requirements"] if item["verdict"] != Verdict.MET and not _is_evident(item)]
     lines += [f"{format_requirement(item, paint)} ({item['reason']})" for item in unmet]
     lines += [mark_with_verdict(Verdict.INCONCLUSIVE, gap, paint) for gap in get_gaps(summary)]
-    return lines + [_("Aviso: {warning}", warning=warning) for warning in summary["run"]["warnings"]]
+    lines += [_("Aviso: {warning}", warning=warning) for warning in summary["run"]["warnings"]]
+    verdict = paint(get_headline(summary), EXIT_COLOURS[Exit(summary["exit"])])
+    return [*lines, _("Veredicto: {verdict}", verdict=verdict)]
 
 
 def _is_evident(item: RequirementResult) -> bool:

@@ -22,7 +22,7 @@ import itertools, os
 from celery import Celery
 from flask import Flask
 
-celery, app, numbers = Celery("shop", broker=os.environ["SHOP_BROKER"]), Flask("shop"), itertools.count(1)
+celery, app, numbers = Celery("shop", broker=os.environ["BROKER_URL"]), Flask("shop"), itertools.count(1)
 
 @celery.task(name="shop.mail")
 def mail(is_paid):
@@ -60,10 +60,10 @@ def serve(answer):
 
 
 @pytest.fixture(autouse=True)
-def _own_state(tmp_path, monkeypatch, broker_url):
+def _own_state(tmp_path, monkeypatch, tcp_url):
     monkeypatch.setenv("VAR_DIR", str(tmp_path / "var"))
     monkeypatch.setenv("RUNS_DIR", str(tmp_path / "runs"))
-    monkeypatch.setenv("BROKER_URL", broker_url)
+    monkeypatch.setenv("BROKER_URL", tcp_url)
 
 
 @pytest.mark.parametrize("length", [["--duration", "4s"], ["--duration", "12s", "--until-decided"]])
@@ -113,8 +113,8 @@ def test_init_says_that_only_the_status_is_checked_and_its_suggestion_works(tmp_
 @pytest.mark.parametrize("place", ["json = '/id'", "task = 'shop.mail'"])
 def test_the_mails_of_refused_orders_are_unexpected(place, tmp_path, tcp_url):
     (tmp_path / "shop.py").write_text(SHOP)
-    broker, port, mails = tcp_url, free_port(), tmp_path / "mails.txt"
-    variables = {"SHOP_BROKER": broker, "CELERY_LOADER": "celery_accounting.loader:Loader", "PYTHONPATH": str(ROOT)}
+    port, mails = free_port(), tmp_path / "mails.txt"
+    variables = {"CELERY_LOADER": "celery_accounting.loader:Loader", "PYTHONPATH": str(ROOT)}
     options = {"cwd": tmp_path, "env": os.environ | variables}
     worker = forks.Fork([sys.executable, "-m", "celery", "-A", "shop.celery", "worker", "--pool=solo"], **options)
     try:
@@ -122,7 +122,7 @@ def test_the_mails_of_refused_orders_are_unexpected(place, tmp_path, tcp_url):
             [sys.executable, "-m", "flask", "--app", "shop", "run", "--port", str(port)], port, **options
         ) as url:
             tables = f"[put]\nmethod = 'POST'\nurl = '{url}/orders'\n[request]\nid = {{ {place} }}\n"
-            tables += f"[app]\nbroker = '{broker}'"
+            tables += f"[app]\nbroker = '{tcp_url}'"
             words = ("--experiment", str(write_experiment(tmp_path, tables)), "--rate", "10/s", "--duration", "3s")
             code, output = experimento(tmp_path, "load", *words, "--settle", "30s", "--require", "unexpected==0")
         wait_until(lambda: mails.exists() and len(mails.read_text().split()) == 30, 5)
