@@ -65,6 +65,7 @@ _SCHEME = re.compile(r"(?i:basic|bearer|token|digest|negotiate|apikey|aws4-hmac-
 _PROSE = re.compile(r"[^\W\d_]{1,20}[,;]? \S|[«$]")  # a word and more, or a quotation in one of the suite's messages
 # A word that may be a key: it mixes letters and digits or is long, and is neither a path nor a URL.
 _OPAQUE = re.compile(r"(?![/.~]|\w{1,20}://)(?:(?=\S{0,40}\d)(?=\S{0,40}[A-Za-z])\S{6}|[^\s.]{20})")
+_STORE_KEY = re.compile(r"key=[a-z_.-]{1,40}(?::|\s|\Z)")  # `key=orders:17` or `key=platform` names an entry
 _NO_VALUE = re.compile(  # nothing, a constant, a mask or a placeholder
     r"(?:Bearer(?: header| token| )?|Basic ?)?(?:None|null|[Tt]rue|[Ff]alse|\*{3,40}|…|\.\.\.|\[\]|\{\}|\(\)"
     r"|\$\{\w{1,80}\}|\$[A-Z]{1,40}_[A-Z_]{1,40}|\{[a-z_]{1,40}\}|<[a-zA-Z_ ]{1,40}>)?[.,;:»”`]{0,2}"
@@ -108,7 +109,9 @@ def find_named_values(text: str) -> Iterator[tuple[int, int]]:
         return
     reader = _ValueReader(text)
     for field in _FIELD.finditer(text):
-        if is_secret_field(field["name"]) and (span := reader.read(field)) and not _NO_VALUE.fullmatch(text, *span):
+        if not is_secret_field(field["name"]) or _STORE_KEY.match(text, field.start()):
+            continue
+        if (span := reader.read(field)) and not _NO_VALUE.fullmatch(text, *span):
             yield span
 
 

@@ -50,8 +50,7 @@ def run(directory: Path, *words: str) -> subprocess.CompletedProcess[str]:
     [
         ("ok", "--threads 40 --requests 10", Exit.MET, "el requisito se cumple"),
         ("slow:0.1", "--threads 3 --requests 1", Exit.INCONCLUSIVE, "las pruebas no bastan"),  # three prove nothing
-        ("error:500", "--threads 29 --requests 1", Exit.INCONCLUSIVE, "las pruebas no bastan"),  # nor refute
-        ("error:500", "--threads 6 --requests 5", Exit.NOT_MET, "el requisito no se cumple"),
+        ("error:500", "--threads 3 --requests 1", Exit.NOT_MET, "el requisito no se cumple"),  # but they can refute
         ("hang", "--threads 30 --requests 1 --timeout 3s", Exit.NOT_MET, "el requisito no se cumple"),
     ],
 )
@@ -101,11 +100,11 @@ def test_the_file_of_a_system_says_what_is_required(tmp_path: Path) -> None:
             name = "shop"
             put = {{ url = "{stub.url}" }}
             request = {{ id = {{ json = "/id" }} }}
-            require = {{ that = ["service>=90%", "p50<1ms"] }}
+            require = {{ that = ["service>=90%", "p99<1ms"] }}
         """)
         done = run(tmp_path, "--experiment", str(path), "--threads", "20", "--requests", "5", "--pause", "0")
     assert done.returncode == Exit.NOT_MET, done.stdout + done.stderr
-    assert "p50<1ms: no cumple" in done.stdout
+    assert "p99<1ms: no cumple" in done.stdout
 
 
 def test_the_records_hold_every_request(tmp_path: Path) -> None:

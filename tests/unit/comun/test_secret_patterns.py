@@ -81,6 +81,7 @@ MASKED = [
 READABLE = [
     "KeyError: 'password'",
     "KeyError: 'user_42'",
+    "store key=suite:events type=string, key=platform type=hash",
     "InvalidTokenError: Signature has expired",
     "NoCredentials: Unable to locate credentials",
     "missing fields: ['password', 'email']",
