@@ -5,9 +5,11 @@ The suite cannot do this when it reads them, because only the worker knows its o
 
 from __future__ import annotations
 
+import json
 import re
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from itertools import islice
 from urllib.parse import unquote
 
@@ -16,7 +18,9 @@ from celery_accounting.secret_patterns import (
     find_anchor,
     find_named_values,
     find_secrets,
+    find_slashed_logins,
     find_tokens,
+    is_lookup_key,
     is_secret,
     is_secret_field,
     list_parts,
@@ -27,6 +31,7 @@ __all__ = ["MASK", "list_argument_secrets", "list_secrets", "mask_message", "wit
 
 _MAX_ARGUMENTS = 2_000  # values searched for credentials, those nearest the top first
 _MAX_ARGUMENT_LENGTH = 4_096  # characters; a longer value cannot be quoted whole in the recorded text
+_MAX_SEARCHED_TEXT = 65_536  # characters of all the strings that are searched for credentials inside them
 _SHELL_VARIABLE = re.compile(r"PWD=/|(?:XDG|DESKTOP)_SESSION")  # named like credentials, but folders and plain words
 _SCHEME = re.compile(r"[\w+.-]+")
 _NEXT_URL = re.compile(r";(?=[\w+.-]+://)")
@@ -43,20 +48,33 @@ def list_secrets(environ: Mapping[str, str]) -> list[str]:
     for name, value in environ.items():
         if (is_secret(name) or "PASS" in name.upper()) and not _SHELL_VARIABLE.match(f"{name}={value}"):
             values.append(value)
-        values += [unquote(login.partition(":")[2]) for login in _USERINFO.findall(value)]
+        values += _list_url_passwords(value)
         if "HOOK" in name.upper() and "://" in value:  # a webhook's path is its credential
             values.append(value.partition("://")[2].partition("/")[2].partition("?")[0])
     return list_parts(values)
 
 
+def _list_url_passwords(text: str) -> list[str]:
+    return [unquote(text[start:end].partition(":")[2]) for start, end in _find_logins(text)]
+
+
+def _find_logins(text: str) -> Iterator[tuple[int, int]]:
+    yield from (match.span() for match in _USERINFO.finditer(text))
+    yield from find_slashed_logins(text)
+
+
 def list_argument_secrets(arguments: Iterable[tuple[str, object]]) -> list[str]:
-    """Return the values, at any depth, that a task's named arguments hold under the name of a credential."""
+    """Return the values, at any depth, that a task's named arguments hold under the name of a credential.
+
+    A string is searched too, since it may be JSON, a form or a URL.
+    """
     return list_parts(_find_argument_secrets(arguments))
 
 
 def _find_argument_secrets(arguments: Iterable[tuple[str, object]]) -> Iterator[str]:
     pending = deque(islice(arguments, _MAX_ARGUMENTS))
     room = _MAX_ARGUMENTS - len(pending)
+    text_room = _MAX_SEARCHED_TEXT
     while pending:
         name, value = pending.popleft()
         if isinstance(value, (dict, list, tuple)):
@@ -64,9 +82,28 @@ def _find_argument_secrets(arguments: Iterable[tuple[str, object]]) -> Iterator[
             children = [(str(key), item) for key, item in islice(items, room)]
             room -= len(children)
             pending += children
-        elif type(value) in (str, bytes, int) and is_secret_field(name[-80:]):
-            text = value.decode(errors="replace") if isinstance(value, bytes) else str(value)
-            yield text[:_MAX_ARGUMENT_LENGTH]
+        elif type(value) in (str, bytes, int):
+            is_named = is_secret_field(name[-80:])
+            if isinstance(value, int) and not is_named:
+                continue
+            text = value[:_MAX_SEARCHED_TEXT].decode(errors="replace") if isinstance(value, bytes) else str(value)
+            if is_named and not is_lookup_key(name, text):
+                yield text[:_MAX_ARGUMENT_LENGTH]
+            text = text[:text_room]
+            text_room -= len(text)
+            if document := _parse_json(text):
+                pending.append((name, document))
+            else:
+                yield from (text[start:end][:_MAX_ARGUMENT_LENGTH] for start, end in find_named_values(text))
+                yield from _list_url_passwords(text)
+
+
+def _parse_json(text: str) -> object:
+    """Return the object or array that a text holds, or None."""
+    with suppress(ValueError, RecursionError):
+        if text.lstrip().startswith(("{", "[")):
+            return json.loads(text)
+    return None
 
 
 def mask_message(text: str, secrets: Iterable[str]) -> str:
@@ -75,7 +112,7 @@ def mask_message(text: str, secrets: Iterable[str]) -> str:
         *find_secrets(text, ((secret, find_anchor(secret)) for secret in secrets)),
         *find_named_values(text),
         *find_tokens(text),
-        *(match.span() for match in _USERINFO.finditer(text)),
+        *_find_logins(text),
         *(match.span(1) for match in _QUERY_VALUE.finditer(text)),
     ]
     return _PATH.sub(lambda path: _TOKEN_IN_PATH.sub(MASK, path[0]), replace_spans(text, spans))

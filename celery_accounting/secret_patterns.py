@@ -32,6 +32,16 @@ _PASSWORD_NAME = re.compile(
 _LINE_NAME = re.compile(r"(?:proxy-|http_)?authorization|(?:set-|http_)?cookie|pass(?:word|wd|phrase)|contraseña")
 _JWT = re.compile(r"(?<![\w-])eyJ[\w-]{6,}\.[\w-]{6,}\.[\w-]*")
 _BEARER = re.compile(r"(?<=Bearer )(?![a-z]{1,14}(?![\w~+/=-]|\.\w))[\w.~+/=-]{8,}")  # not `Bearer authentication`
+_PREFIXED_KEY = re.compile(  # OpenAI and Anthropic, Stripe, GitHub, GitLab, Slack, Google and AWS
+    r"(?:sk-|[sr]k_(?:live|test)_|whsec_|gh[pousr]_|github_pat_|glpat-|xox[abprs]-|AIza)"
+    r"(?=[\w-]{0,40}[A-Z0-9])[\w-]{16,}|A[KS]IA[A-Z0-9]{16}"
+)
+_WORD_START = re.compile(r"(?<![A-Za-z0-9])|(?<=%[0-9A-Fa-f]{2})|(?<=\\[nrt])")
+# `://user:head/tail@server`, up to the last `@` before a further URL.
+_SLASHED_LOGIN = re.compile(
+    r"""://(?P<login>(?P<user>[^/\s:"\[]{0,128}):(?P<head>[^/\s"]{0,256})(?!(?<=:)//)/(?P<tail>(?:(?!://)[^\s"]){0,256}))"""
+    r"@(?P<server>[\w.-]{1,255}|\[[\da-fA-F:]{2,45}\])(?P<port>:\d)?"
+)
 _LONG_PART = re.compile(r"[^\s;=]{16,}")  # one cookie of a Cookie header, or the token after `Bearer`
 _ALPHANUMERIC = re.compile(r"[A-Za-z0-9]+")
 _SHORT_ESCAPES = {"\n": "n", "\r": "r", "\t": "t"}
@@ -66,6 +76,30 @@ _PROSE = re.compile(r"[^\W\d_]{1,20}[,;]? \S|[«$]")  # a word and more, or a qu
 # A word that may be a key: it mixes letters and digits or is long, and is neither a path nor a URL.
 _OPAQUE = re.compile(r"(?![/.~]|\w{1,20}://)(?:(?=\S{0,40}\d)(?=\S{0,40}[A-Za-z])\S{6}|[^\s.]{20})")
 _STORE_KEY = re.compile(r"key=[a-z_.-]{1,40}(?::|\s|\Z)")  # `key=orders:17` or `key=platform` names an entry
+_FILE_NAME = re.compile(r"\.[a-z][a-z0-9]{1,3}\Z|\.(?:JPE?G|PNG|PDF|CSV|parquet)\Z")
+_RANDOM_PART = re.compile(r"[A-Za-z]\d|\d[A-Za-z]|[A-Za-z]{16}|\d{16}|-----BEGIN")
+_LONGEST_LOOKUP_KEY = 256  # characters
+# The first word of an explanation, as in `Invalid password: too short`. A passphrase may start with any other.
+_EXPLANATION = re.compile(
+    r"(?i:too|not?|must|should|cannot|can't|could|does|is|was|has|the|this|that|it|an?|at|failed|missing|invalid|wrong"
+    r"|incorrect|expired|denied|required|expected|unknown|unable|minimum|maximum|el|la|los|las|una?|es|est[aeá]|debe"
+    r"|demasiado|muy|falta|falló|se) \w"
+)
+# What failed, as in `Could not reset password: …`. Its cause follows the colon.
+_FAILED_ACTION = re.compile(
+    r"(?i:(?:not|n't|(?:failed|unable) to|error al|pudo|puede) (?!use |usar )\w+|(?:error|failed) (?!using )\w+ing)"
+    r" (?:(?:the|your|user|la|su) )?\Z"
+)
+_CAUSE = re.compile(r"[^\W\d_]{1,20} (?!(?:for|of|on|to|in|at|is|was|para|de|en|es) )[^\W\d_]")  # not `one for ana`
+_MYSQL_FLAG = re.compile(r"(?<=using password: )(?:YES|NO)\b")
+_NAMES_LABEL = re.compile(rf"(?i:fields|columns|missing|required|campos|faltan):? \({_QUOTE}\Z")
+_LISTED_NAME = re.compile(rf"{_QUOTE}[a-z_]{{1,40}}{_QUOTE}")
+# A form's errors, which Django and its REST framework list under the name of the field.
+_FORM_ERROR = (
+    rf"(?:ErrorDetail\(string=)?{_QUOTE}(?=[^.]{{0,200}}\b(?i:field|password|value|campo|contraseña|valor)s?\b)"
+    rf"[A-Z]\w{{0,20}}(?: [\w,.-]{{1,30}}){{2,30}}\.{_QUOTE}(?:, code={_QUOTE}\w{{1,40}}{_QUOTE}\))?"
+)
+_FORM_ERRORS = re.compile(rf"\[{_SPACE}{_FORM_ERROR}(?:,{_SPACE}{_FORM_ERROR}){{0,9}}{_SPACE}\]")
 _NO_VALUE = re.compile(  # nothing, a constant, a mask or a placeholder
     r"(?:Bearer(?: header| token| )?|Basic ?)?(?:None|null|[Tt]rue|[Ff]alse|\*{3,40}|…|\.\.\.|\[\]|\{\}|\(\)"
     r"|\$\{\w{1,80}\}|\$[A-Z]{1,40}_[A-Z_]{1,40}|\{[a-z_]{1,40}\}|<[a-zA-Z_ ]{1,40}>)?[.,;:»”`]{0,2}"
@@ -83,6 +117,13 @@ def is_secret_field(name: str) -> bool:
     return is_secret(name) and not _HARMLESS_NAME.search(_to_snake_case(name))
 
 
+def is_lookup_key(name: str, value: str) -> bool:
+    """Return whether a field called just `key` names a file or an entry, such as `a/cat.jpg` or `orders:17`."""
+    if name.lower() != "key" or len(value) > _LONGEST_LOOKUP_KEY:
+        return False
+    return bool(_FILE_NAME.search(value)) or not _RANDOM_PART.search(value)
+
+
 def _to_snake_case(name: str) -> str:
     return re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name).lower()
 
@@ -93,10 +134,27 @@ def list_parts(values: Iterable[str]) -> list[str]:
 
 
 def find_tokens(text: str) -> Iterator[tuple[int, int]]:
-    """Yield the spans of JSON Web Tokens and bearer tokens."""
+    """Yield the spans of JSON Web Tokens, bearer tokens and keys with a well-known prefix."""
     for start, pattern in (("eyJ", _JWT), ("Bearer ", _BEARER)):
         if start in text:
             yield from (match.span() for match in pattern.finditer(text))
+    yield from (key.span() for key in _PREFIXED_KEY.finditer(text) if _WORD_START.match(text, key.start()))
+
+
+def find_slashed_logins(text: str) -> Iterator[tuple[int, int]]:
+    """Yield the spans of the `user:password` of URLs whose password has an unescaped `/`.
+
+    If what precedes the `/` is a valid server, the `@` may belong to a path, as in `http://web:8080/ana@example.org`.
+    That is the reading for a web address, unless a port follows the `@`.
+    """
+    for url in _SLASHED_LOGIN.finditer(text) if "@" in text else ():
+        _login, at, address = f"{url['user']}:{url['head']}".rpartition("@")
+        if re.fullmatch(r"[\w.-]+(?::\d{1,5})?", address):
+            is_web = text[max(0, url.start() - 5) : url.start()].lower().endswith(("http", "https", "ws", "wss"))
+            is_host = not at and ("." in url["user"] or url["user"] == "localhost")
+            if is_host or (is_web and not url["port"]) or re.search(r"\?\w+=|[',]", url["tail"]):
+                continue
+        yield url.span("login")
 
 
 def find_named_values(text: str) -> Iterator[tuple[int, int]]:
@@ -111,7 +169,9 @@ def find_named_values(text: str) -> Iterator[tuple[int, int]]:
     for field in _FIELD.finditer(text):
         if not is_secret_field(field["name"]) or _STORE_KEY.match(text, field.start()):
             continue
-        if (span := reader.read(field)) and not _NO_VALUE.fullmatch(text, *span):
+        if not (span := reader.read(field)) or _NO_VALUE.fullmatch(text, *span) or _FORM_ERRORS.fullmatch(text, *span):
+            continue
+        if not is_lookup_key(field["name"], text[span[0] : min(span[1], span[0] + _LONGEST_LOOKUP_KEY + 1)]):
             yield span
 
 
@@ -133,7 +193,7 @@ class _ValueReader:
         string = _STRING.match(text, start)
         if field["space"] and not field["name"].startswith("--"):  # as in `wrong password 'one'`
             return self._read_string(string) if string and _PASSWORD_NAME.search(field["name"].lower()) else None
-        if field["pair"] and not field["labelled"] and not _PAIR_START.search(before):  # an argument list, or names
+        if field["pair"] and not field["labelled"] and not self._is_pair(before, start):  # an argument list, or names
             return self._read_string(string) if string and field["name"].startswith("--") else None
         if field["colon"] or field["space"]:
             return self._read_unquoted_field(field, before, string)
@@ -141,6 +201,23 @@ class _ValueReader:
             return self._read_string(string)
         terminator = (_get_enclosing_end(before) or _END_OF_WORD) if field["assignment"] else _END_OF_ITEM
         return start, self._find(terminator, self._skip_group(start))
+
+    def _is_pair(self, before: str, start: int) -> bool:
+        """Return whether two items are a name and its value, unlike those of `missing fields: ('token', 'email')`."""
+        if not _PAIR_START.search(before):
+            return False
+        return not (_LISTED_NAME.match(self._text, start) and _NAMES_LABEL.search(before))
+
+    def _is_explanation(self, name: str, before: str, start: int) -> bool:
+        """Return whether the text after `name:` continues a sentence."""
+        text = self._text
+        if before.endswith((": ", ".", "/")):  # as in `line 3: password: unknown key`
+            return bool(_PROSE.match(text, start))
+        if not _PASSWORD_NAME.search(name):  # a header's value does not start with a plain word
+            return bool(_EXPLANATION.match(text, start))
+        if _EXPLANATION.match(text, start):
+            return before.endswith(" ") and before[-2:-1].islower()  # after a word, but not a log level
+        return bool(_CAUSE.match(text, start) and _FAILED_ACTION.search(before))
 
     def _read_unquoted_field(
         self, field: re.Match[str], before: str, string: re.Match[str] | None
@@ -150,8 +227,9 @@ class _ValueReader:
         if string:
             is_lookup = name in ("key", "keys", "clave") and not _OPAQUE.match(text, string.end())
             return None if is_lookup else self._read_string(string)
-        is_label = before.endswith((": ", ".", "/"))  # as in `line 3: password: unknown key`
-        if _SCHEME.match(text, start) or (_LINE_NAME.fullmatch(name) and not (is_label and _PROSE.match(text, start))):
+        if _MYSQL_FLAG.match(text, start):
+            return None
+        if _SCHEME.match(text, start) or (_LINE_NAME.fullmatch(name) and not self._is_explanation(name, before, start)):
             return start, self._find(_get_enclosing_end(before) or _END_OF_LINE, start)
         end = self._find(_END_OF_WORD, start)
         is_password = _PASSWORD_NAME.search(name) and "." not in before[-1:] and not _PROSE.match(text, start)

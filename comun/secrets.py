@@ -19,6 +19,7 @@ from comun.secret_patterns import (
     find_anchor,
     find_named_values,
     find_secrets,
+    find_slashed_logins,
     find_tokens,
     is_secret,
     list_parts,
@@ -70,6 +71,7 @@ def list_url_secrets(url: str, *, is_private: bool = False) -> list[str]:
     scheme, login, _host, path, query, fragment = parts.groups("")
     user, colon, password = login.partition(":")
     values = [unquote(password if colon else user if _is_opaque(user) else "")]
+    values += [unquote(url[start:end].partition(":")[2]) for start, end in find_slashed_logins(url)]
     if login:  # as the Authorization header spells it
         values.append(base64.b64encode(unquote(f"{user}:{password}").encode(errors="replace")).decode())
     for pair in re.split("[&;]", f"{query}&{fragment}"):
@@ -129,6 +131,7 @@ def _select_registered(text: str) -> Iterator[tuple[str, str]]:
 def _find_credentials(text: str) -> Iterator[tuple[int, int]]:
     if "@" in text:
         yield from (match.span(1) for match in _USERINFO.finditer(text))
+        yield from find_slashed_logins(text)
     if "=" in text:
         yield from (match.span(2) for match in _PARAMETER.finditer(text) if is_secret(match[1]))
     yield from find_tokens(text)

@@ -82,6 +82,21 @@ def test_arguments_that_contain_themselves_are_searched_in_part():
     assert set(list_argument_secrets([("payload", payload)])) == {CANARY}
 
 
+@pytest.mark.parametrize(
+    ("argument", "secrets"),
+    [
+        ('{"password":"Zpwinjson1"}', ["Zpwinjson1"]),
+        (b'{"user": "anabel", "api_keys": ["a\\u00f1o-1"]}', ["año-1"]),
+        ("user=anabel&password=Zpwinform1", ["Zpwinform1"]),
+        ("postgres://app:Zpw/k9Q@db/shop", ["Zpw/k9Q"]),
+        ({"key": "photos/cat.jpg"}, []),
+        ({"key": "4eC39HqLyj"}, ["4eC39HqLyj"]),
+    ],
+)
+def test_the_content_of_an_argument_decides_what_is_secret(argument, secrets):
+    assert list_argument_secrets([("payload", argument)]) == secrets
+
+
 def test_other_text_is_kept():
     text = "order 17 at https://shop.example/api/v2/orders/17 needs size=3"
     assert record(ValueError(text)) == f"ValueError: {text}"

@@ -73,12 +73,47 @@ MASKED = [
     ("invalid key: sk_live_4eC39H", "invalid key: ***"),
     ("sent Bearer a1b2c3d4e5", "sent Bearer ***"),
     ("<user>ana</user><password>a b</password>", "<user>ana</user><password>***</password>"),
+    # Sentences that quote a secret, and keys that are one
+    ("password: hunter2", "password: ***"),
+    ("password: the quick fox", "password: ***"),
+    ("INFO password: the quick fox", "INFO password: ***"),
+    ("Invalid password: correct horse battery", "Invalid password: ***"),
+    ("Could not reset password: hunter2 rejected", "Could not reset password: ***"),
+    ("Could not set password: letmein for ana", "Could not set password: ***"),
+    ("login using password: letmein", "login using password: ***"),
+    ("{'password': ['Correct horse battery.']}", "{'password': ***}"),
+    ("bad pair: ('password', 'letmein')", "bad pair: ('password', '***')"),
+    ("fields: [('password', 'letmein')]", "fields: [('password', '***')]"),
+    ("{'key': 'wJalrXUtnFEMI/K7MDENG/bPxRfiCY'}", "{'key': '***'}"),
+    ("Incorrect API key provided: sk-Zak1234567890abcdefghijkl.", "Incorrect API key provided: ***."),
+    ("refused ghp_Zak1234567890abcdefghijkl and AKIAIOSFODNN7EXAMPLE", "refused *** and ***"),
+    # A slash in a URL's password
+    ("no postgres://app:Zpw/k9Q@db:5432/shop now", "no postgres://***@db:5432/shop now"),
+    ("postgres://app:123/k9Q@db/shop", "postgres://***@db/shop"),
+    ("postgres://app:a@b/c@db/shop", "postgres://***@db/shop"),
+    ("redis://:/a/b@cache/0;redis://:c/d@other/0", "redis://***@cache/0;redis://***@other/0"),
+    ("https://ana:Zpw/k9Q@web/", "https://***@web/"),
+    ("http://ana:one@web/ana@example.org", "http://***@web/ana@example.org"),
     # Cut short
     ("{'user': 'ana', 'password': 'on", "{'user': 'ana', 'password': '***"),
     ("{'auth': ('ana', 'on", "{'auth': ***"),
     ("ssword': 'x', 'api_key': 'two'}", "ssword': 'x', 'api_key': '***'}"),
 ]
 READABLE = [
+    "http://web:8080/ana@example.org",
+    "http://[::1]:8080/ana@example.org",
+    "['redis://cache:6379/0','ana@example.org']",
+    "Could not reset password: SMTP server timed out after 30s",
+    "Error al cambiar la contraseña: el usuario no existe",
+    "Invalid password: too short",
+    "Authorization: failed for order 1234",
+    "Access denied for user 'app'@'db' (using password: YES)",
+    "{'password': ['This field is required.']}",
+    "{'password': [ErrorDetail(string='This field may not be blank.', code='blank')]}",
+    "{'Bucket': 'photos', 'Key': 'a/cat.jpg'}",
+    "get(key='2027/img01.png'), {'key': 'orders:17'}",
+    "missing fields: ('password', 'email')",
+    "task-1234567890abcdefghijkl needs sk-learn-compatible-estimator",
     "KeyError: 'password'",
     "KeyError: 'user_42'",
     "store key=suite:events type=string, key=platform type=hash",
@@ -118,6 +153,11 @@ def test_a_name_means_the_same_in_the_environment_and_in_a_payload(name):
     outputs = [mask(repr({name: "canary"})) for mask in MASKERS.values()]
     outputs.append(mask_message("refused canary", list_secrets({name: "canary"})))
     assert {secrets.is_secret(name), *("canary" not in output for output in outputs)} == {name in SECRET_NAMES}
+
+
+def test_a_password_with_a_slash_is_known_from_its_url():
+    url = "postgres://app:Zpw/k9Q@db:5432/shop"
+    assert list_secrets({"DATABASE_URL": url}) == secrets.list_url_secrets(url) == ["Zpw/k9Q"]
 
 
 def test_the_working_directory_is_no_password():
@@ -198,7 +238,7 @@ def test_the_suites_own_messages_stay_readable():
     [
         *("token", "token ", "token=", "token:", "token: a ", "token='", 'token="a ', "'token', ", "token=(", "\\"),
         *("'token': [", "token=(a) ", "<token>", "Cookie: ", "--token ", "eyJ", "://", "Bearer ", ",", " ", "?a="),
-        *("""token=["a" '""", "token=[[]"),
+        *("""token=["a" '""", "token=[[]", "://a:b/", "://a:/@", "sk-", "key='", "a password: a ", "'token': ['A "),
     ],
 )
 @pytest.mark.timeout(120)
