@@ -114,9 +114,13 @@ class _ServicesFile(TypedFile):
 
     def resolve_missing(self, reference: re.Match[str], key_path: KeyPath) -> str:
         """Keep the reference, which may be the service's own syntax. A missing credential is still an error."""
-        if is_secret(reference[1]):
-            return super().resolve_missing(reference, key_path)
         literal = f"${{'{reference[0]}'}}"
+        if is_secret(reference[1]):
+            cause = _(
+                "; tiene nombre de credencial, así que no se deja tal cual. Si es ese texto, escriba {literal}",
+                literal=literal,
+            )
+            raise ValueError(self.describe_missing(reference[1]) + cause)
         reason = _(
             "{written} se deja tal cual, porque la variable {name} no tiene valor; si es ese texto, escriba {literal}",
             written=reference[0],
