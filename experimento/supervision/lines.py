@@ -4,11 +4,14 @@ import json
 import re
 from collections.abc import Callable
 
-from comun.secrets import mask, mask_registered
+from comun.secret_patterns import find_named_values
+from comun.secrets import MASK, mask, mask_registered
 from comun.text import escape_lines
 
 LONGEST_LINE = 4_096  # bytes; longer lines are truncated
 LONGEST_OBJECT = 131_072  # the limit for JSON logs, where a whole traceback is one line
+LONGEST_VALUE = 50  # lines that are masked after a credential's opening bracket
+_STRING = re.compile(r"""'(?:[^'\\]|\\.)*+'?|"(?:[^"\\]|\\.)*+"?""")
 
 
 class LineSplitter:
@@ -19,7 +22,7 @@ class LineSplitter:
     """
 
     def __init__(self, longest: int = LONGEST_LINE, *, is_foreign: bool = False) -> None:
-        self._mask = _mask_each_line if is_foreign else mask_registered
+        self._mask = _OutputMasker().mask_lines if is_foreign else mask_registered
         self._max_length = longest
         self._too_long = re.compile(rb"^([^\n]{%d})([^\n]+)" % longest, re.MULTILINE)
         self._partial = b""  # the current incomplete line
@@ -79,9 +82,41 @@ def _to_json(line: bytes, component: str, now: str) -> bytes:
 _PLAIN = b"\n" + bytes(range(0x20, 0x7F)) + b"\xc3" + bytes(range(0x80, 0xC0))
 
 
-def _mask_each_line(text: str) -> str:
-    """Mask line by line, so that an unclosed quote hides no other line. A registered secret may span several."""
-    return "\n".join(map(mask, mask_registered(text).split("\n")))
+class _OutputMasker:
+    """Masks a service's output, in which a credential's list or object may continue on indented lines."""
+
+    def __init__(self) -> None:
+        self._depth = 0  # brackets that the value has left open
+        self._indent = 0  # of the line that opened it
+        self._lines_left = 0
+
+    def mask_lines(self, text: str) -> str:
+        """Mask line by line, so that an unclosed quote hides no other line. A registered secret may span several."""
+        return "\n".join(line and self._mask_line(line) for line in mask_registered(text).split("\n"))
+
+    def _mask_line(self, line: str) -> str:
+        indent = len(line) - len(line.lstrip())
+        if self._depth > 0 and self._lines_left and indent > self._indent:
+            self._lines_left -= 1
+            self._depth += _count_open_brackets(line)
+            if self._depth <= 0:  # another value may start where this one ends
+                self._note_open_value(line, indent)
+            return line[:indent] + MASK
+        self._depth = 0
+        masked = mask(line)
+        if masked.endswith(MASK):
+            self._note_open_value(line, indent)
+        return masked
+
+    def _note_open_value(self, line: str, indent: int) -> None:
+        start = next((start for start, end in find_named_values(line) if end == len(line)), len(line))
+        if line.startswith(("[", "{", "("), start):
+            self._depth, self._indent, self._lines_left = _count_open_brackets(line[start:]), indent, LONGEST_VALUE
+
+
+def _count_open_brackets(text: str) -> int:
+    code = _STRING.sub("", text)
+    return sum(map(code.count, "[{(")) - sum(map(code.count, "]})"))
 
 
 def _clean(lines: bytes, mask_text: Callable[[str], str]) -> bytes:

@@ -1,14 +1,16 @@
+import json
 import re
 import socket
 import sys
 from pathlib import Path
+from pprint import pformat
 
 import pytest
 
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from experimento.supervision import services
-from experimento.supervision.lines import LineSplitter
+from experimento.supervision.lines import LONGEST_VALUE, LineSplitter
 from experimento.supervision.services import Service
 
 MINE = '[services.mine]\ncommand = "sh"\n'
@@ -128,6 +130,11 @@ def test_an_argument_that_a_shell_would_change_is_passed_with_a_warning(tmp_path
     assert warning in caplog.text if warning else not caplog.text
 
 
+def test_an_unset_credential_is_refused_with_the_reason_and_the_escape(tmp_path):
+    with pytest.raises(ConfigurationError, match=r"key; tiene nombre de credencial.*\$\{'\$\{key\}'\}"):
+        read(tmp_path, MINE + 'env = { FORMAT = "${key}" }')
+
+
 def test_a_secret_that_a_service_prints_is_masked(tmp_path, monkeypatch):
     monkeypatch.setenv("API_KEY", "canary-1")
     read(tmp_path, MINE + 'env = { KEY = "${API_KEY}" }')
@@ -137,6 +144,21 @@ def test_a_secret_that_a_service_prints_is_masked(tmp_path, monkeypatch):
 def test_a_payload_that_a_service_logs_is_masked_line_by_line():
     lines = LineSplitter(is_foreign=True).feed(b"invalid: {'password': 'one', 'api_key': 'tw\nready.\n")
     assert lines == b"invalid: {'password': '***', 'api_key': '***\nready.\n"
+
+
+@pytest.mark.parametrize("render", [lambda data: json.dumps(data, indent=2), lambda data: pformat(data, width=20)])
+@pytest.mark.parametrize("size", [1, 1_000])
+def test_a_credential_that_a_service_prints_on_several_lines_is_masked(render, size):
+    output = render({"api_keys": ["Za]k1", "Zak2"], "credentials": {"p": "Zpw", "q": ["Z"]}, "user": "ana"}).encode()
+    lines = LineSplitter(is_foreign=True)
+    shown = b"".join(lines.feed(output[start : start + size]) for start in range(0, len(output), size)) + lines.end()
+    assert (b"Z" in shown, b"ana" in shown, b"credentials" in shown) == (False, True, True)
+
+
+def test_an_unclosed_bracket_hides_only_a_few_indented_lines():
+    lines = LineSplitter(is_foreign=True)
+    assert lines.feed(b"'token': [\n  one\nready\n  two\n") == b"'token': ***\n  ***\nready\n  two\n"
+    assert lines.feed(b"'token': [\n" + b"  one\n" * (LONGEST_VALUE + 3)).count(b"one") == 3
 
 
 def test_a_missing_file_is_refused(tmp_path: Path) -> None:
