@@ -3,14 +3,14 @@
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
 
-from flask import Blueprint, Response, jsonify
+from flask import Blueprint, Response, jsonify, request
 from werkzeug.exceptions import NotFound
 from werkzeug.routing import PathConverter
 
 from comun.config.targets import Heartbeat, Target, Targets, compose_name
 from comun.i18n.language import _
 from comun.text import clean
-from monitor.middleware import HEARTBEATS, parse_report, split_heartbeat_path
+from monitor.middleware import HEARTBEATS, parse_report, split_heartbeat_path, split_query_token
 from monitor.web import allow_parameters
 
 
@@ -31,6 +31,7 @@ def make_heartbeats(targets: Targets, record: Callable[..., object]) -> Blueprin
         _token, name, report = split_heartbeat_path(f"{name}/{report}", _Tokens(targets))
         if (target := _find_heartbeat(targets, name)) is None:
             raise NotFound(_("No hay ningún destino de latido llamado «{name}».", name=clean(name, 64)))
+        report = report or split_query_token(request.args.get("token", ""), _Tokens(targets)[name])[1]
         if not report:
             record(target)
         elif (outcome := parse_report(report)) is None:

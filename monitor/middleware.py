@@ -273,9 +273,20 @@ def parse_report(text: str) -> str | None:
     return _JOB_REPORTS.get(text.lower())
 
 
+def split_query_token(text: str, token: str) -> tuple[str, str]:
+    """Split the `TOKEN/REPORT` that results from appending `/$?` to a URL with `?token=`. The report may be empty.
+
+    `token` is the target's, which may itself end like a report.
+    """
+    given, slash, report = text.rpartition("/")
+    if slash and parse_report(report) and not carries_token(token, f"Bearer {text}"):
+        return given, report
+    return text, ""
+
+
 def _check_target_token(token: str, environ: Environ, in_path: str) -> HTTPException | None:
     """Return the error for a heartbeat call that has the target's token in no header, query or path."""
-    in_url = in_path or Request(environ).args.get("token", "")
+    in_url = in_path or split_query_token(Request(environ).args.get("token", ""), token)[0]
     if carries_token(token, environ.get("HTTP_AUTHORIZATION")) or carries_token(token, f"Bearer {in_url}"):
         return None
     return Unauthorized(_("Hace falta el token de ese destino."), www_authenticate=list(list_challenges()))

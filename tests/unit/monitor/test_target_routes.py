@@ -12,7 +12,7 @@ from comun.errors import StoreUnavailable
 from comun.ids import add_target_key, new_id
 from comun.messages import make_failed
 from monitor.heartbeats import make_heartbeats, map_heartbeat_tokens
-from monitor.middleware import PROBLEM, make_guard, protect
+from monitor.middleware import PROBLEM, make_guard, protect, split_query_token
 from monitor.web import create_app
 from tests.support.monitor import check
 
@@ -114,6 +114,11 @@ def test_a_targets_token_opens_its_own_route_and_no_other(token, path, headers, 
     assert api.record.called == (status == 200)
 
 
+def test_a_token_that_ends_like_a_report_is_left_whole():
+    token = f"{OWN}/1"
+    assert [split_query_token(text, token) for text in (token, f"{token}/2")] == [(token, ""), (token, "2")]
+
+
 def test_a_heartbeat_that_cannot_be_stored_is_told_to_retry():
     api = Api()
     api.record.side_effect = StoreUnavailable("el broker no responde")
@@ -142,6 +147,10 @@ def test_a_heartbeat_that_cannot_be_stored_is_told_to_retry():
         ("job/1%0D", 200, [(JOB, "1")]),  # a script with CRLF
         ("job/fail/now", 404, []),
         ("job/failed", 404, []),
+        (f"facturación?token={OWN}/1", 200, [(GUARDED, "1")]),  # `/$?` appended to the whole URL
+        (f"facturación?token={OWN}/start", 200, [(GUARDED, "start")]),
+        ("job?token=unused/1", 200, [(JOB, "1")]),
+        ("facturación?token=wrong/1", 401, []),
         ("facturación/fail", 401, []),
         ("facturación/fail/", 401, []),
         ("facturación/fail%0A", 401, []),
