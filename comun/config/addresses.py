@@ -70,8 +70,8 @@ def store(text: str) -> str:
     ):
         raise ValueError(
             _(
-                "una dirección redis://usuario:contraseña@servidor:puerto/número; en la contraseña, los signos "
-                "% / # ? @ : [ ] se escriben %25 %2F %23 %3F %40 %3A %5B %5D"
+                "una dirección redis://usuario:contraseña@servidor:puerto/número; {escapes}",
+                escapes=describe_login_escapes(),
             )
         )
     return text
@@ -92,8 +92,9 @@ def _check_socket_url(text: str) -> str:
     if not re.fullmatch(r"unix://([^/?#@]*@)?/[^?#@]+(\?db=\d+)?", text) or not can_split(text):
         raise ValueError(
             _(
-                "una dirección unix://usuario:contraseña@/camino/del/socket?db=número; en la contraseña, los signos "
-                "% / # ? @ [ ] se escriben %25 %2F %23 %3F %40 %5B %5D, y en el camino % # ? @ también"
+                "una dirección unix://usuario:contraseña@/camino/del/socket?db=número; {escapes}; en el camino se "
+                "codifican % # ? @",
+                escapes=describe_login_escapes(),
             )
         )
     return text
@@ -105,8 +106,8 @@ def _check_sentinel_url(text: str) -> str:
         raise ValueError(
             _(
                 "una dirección sentinel://usuario:contraseña@servidor:puerto,otro:puerto/número?primary=nombre, y "
-                "&sentinel_password=… si los Sentinel tienen otra contraseña; en las contraseñas, los signos "
-                "% / # ? @ & [ ] se escriben %25 %2F %23 %3F %40 %26 %5B %5D"
+                "&sentinel_password=… si los Sentinel tienen otra contraseña; {escapes}",
+                escapes=describe_login_escapes(),
             )
         )
     return text
@@ -130,8 +131,8 @@ def encode_wide_login(user: str, password: str) -> str:
 
 def describe_login_escapes() -> str:
     return _(
-        "en el usuario y la contraseña, los signos % / # ? @ ; [ ] se escriben %25 %2F %23 %3F %40 %3B %5B %5D, y "
-        "también se codifica lo que no es ASCII"
+        "en el usuario y la contraseña, los signos % / # ? @ : ; & [ ] y el espacio se escriben "
+        "%25 %2F %23 %3F %40 %3A %3B %26 %5B %5D y %20, y también se codifica lo que no es ASCII"
     )
 
 
