@@ -186,6 +186,16 @@ def read_probe_options(component: Component) -> list[tuple[str, str]]:
     return [pair for pair in _split_query(query) if pair[0] in _PROBE_OPTIONS]
 
 
+def has_unusable_status(component: Component) -> bool:
+    """Return whether `expect` seems meant for the probe but is not one status, as `2xx` or `200,204`."""
+    options = dict(read_probe_options(component))
+    try:
+        _parse_expected_status(options)
+    except ValueError:
+        return options["expect"].lstrip("[ ")[:1].isdigit()
+    return False
+
+
 def withhold_probe_options(component: Component) -> Component:
     """Remove `expect` and `timeout` from a target's address if `expect` is one valid status.
 

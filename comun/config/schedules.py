@@ -114,10 +114,13 @@ def parse_cron(value: object) -> str:
     raise ValueError(_('una expresión de cron, como "30 3 * * MON-FRI" o "@daily"') + _explain_error(words))
 
 
-def find_cron_doubt(expression: str) -> Doubt | None:
-    """Recognise a valid expression that has one star too many, or a step that its field cannot take."""
+def find_cron_doubt(expression: str, *, is_window: bool = False) -> Doubt | None:
+    """Recognise a valid expression that has one star too many, or a step that its field cannot take.
+
+    A maintenance window that may be hourly by mistake is refused, because it would silence alerts all day.
+    """
     words = expression.split()
-    if len(words) == 6 and (doubt := _find_extra_star(words)):
+    if len(words) == 6 and (doubt := _find_extra_star(words, is_window=is_window)):
         return doubt
     for word, field in zip(reversed(words), reversed(_FIELDS), strict=False):
         if any(int(step) > len(field.values) for step in re.findall(r"/([0-9]+)", word)):
@@ -126,7 +129,7 @@ def find_cron_doubt(expression: str) -> Doubt | None:
     return None
 
 
-def _find_extra_star(words: list[str]) -> Doubt | None:
+def _find_extra_star(words: list[str], *, is_window: bool) -> Doubt | None:
     """Recognise six fields, the first of which is seconds, that are also five fields and a stray `*`."""
     star = max((index for index, word in enumerate(words) if word == "*"), default=0)
     if star < 2 or not _is_valid(five := " ".join(words[:star] + words[star + 1 :])):
@@ -135,8 +138,11 @@ def _find_extra_star(words: list[str]) -> Doubt | None:
     if words[2] != "*":
         return Doubt(reason)
     reason += _('; si no, "{six}"', six=" ".join([*words[:2], "0-23", *words[3:]]))
+    if words[1] == "*" or "/" in words[1]:  # a period in minutes, and no time of day
+        return Doubt(reason)
+    reason += _(". Tal como está, se ejecuta cada hora, no una vez al día")
     # A schedule with seconds starts with 0 or a step. `30 3 * …` is a time of day, not 3 min 30 s past each hour.
-    return Doubt(reason, refuses=bool(re.fullmatch(r"[0-9,]*[1-9][0-9,]*", words[0])) and words[1] != "*")
+    return Doubt(reason, refuses=is_window or bool(re.fullmatch(r"[0-9,]*[1-9][0-9,]*", words[0])))
 
 
 def _respell_field(word: str, field: _Field) -> str:

@@ -179,6 +179,12 @@ class TargetTable(_CheckedTable):
         yield "url", addresses.find_cut_login(self.url.text) if self.url else None
         if isinstance(self.url, Component) and not (self.status or self.timeout):
             yield "url", _find_ignored_timeout(self.url)
+        if isinstance(self.url, Component) and not self.status and receptor_model.has_unusable_status(self.url):
+            reason = _(
+                "expect= no es un único código de HTTP y no se usa, así que se espera 200; use la clave status, como "
+                'status = "2xx" o status = [200, 204]'
+            )
+            yield "url", Doubt(reason)
 
     def build_target(self, default_timeout: float, values: list[str]) -> Target:
         """Return the target. `values` are those of the variables that may hold its secrets."""
@@ -256,7 +262,7 @@ class MaintenanceTable(_CheckedTable):
         return self
 
     def find_doubts(self) -> Iterator[tuple[str, Doubt | None]]:
-        yield "cron", find_cron_doubt(self.cron)
+        yield "cron", find_cron_doubt(self.cron, is_window=True)
         yield "timezone", find_zone_doubt(self.timezone)
         for key, moment in (("start", self.start), ("end", self.end)):
             if moment:

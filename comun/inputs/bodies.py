@@ -15,10 +15,11 @@ _TYPOGRAPHIC = re.compile("[\u2018-\u201f«»\uff02]")
 
 def find_file_reference(body: str, content_type: str, remedy: str) -> Doubt | None:
     """Recognise curl's `@FILE`. `remedy` says how this kind of file sends a file's content."""
-    if not _POSSIBLE_FILE.fullmatch(text := body.strip()) and not _FILE.fullmatch(text):
+    is_file, is_text = bool(_FILE.fullmatch(body.strip())), content_type.lower().startswith("text/plain")
+    if not is_file and (is_text or not _POSSIBLE_FILE.fullmatch(body.strip())):
         return None
     reason = _("«@» no lee un archivo como en curl: el texto se enviaría tal cual; {remedy}", remedy=remedy)
-    return Doubt(reason, refuses=bool(_FILE.fullmatch(text)) and not content_type.lower().startswith("text/plain"))
+    return Doubt(reason, refuses=is_file and not is_text)
 
 
 def find_typographic_quotes(body: str, content_type: str) -> Doubt | None:
@@ -35,9 +36,13 @@ def find_typographic_quotes(body: str, content_type: str) -> Doubt | None:
 
 def find_type_mismatch(body: str, content_type: str) -> Doubt | None:
     """Recognise a body that is not of the type that it is sent with. An empty `content_type` is guessed."""
-    if not content_type and not is_json_text(body) and re.match(r"""[\s\ufeff'"`]*[{<]""", body):
+    if re.match(r"""[\s\ufeff'"`]*<""", body) and not content_type and not is_json_text(body):
+        return Doubt(_("parece XML y se envía como formulario; indique su Content-Type en headers"))
+    if not content_type and not is_json_text(body) and re.match(r"""[\s\ufeff'"`]*\{""", body):
         return Doubt(_("no es JSON válido y se envía como formulario; corríjalo, o indique su Content-Type en headers"))
     is_sent_as_json = content_type.lower().startswith("application/json") if content_type else is_json_text(body)
+    if is_sent_as_json and body.lstrip().startswith("<"):
+        return Doubt(_("parece XML, pero su Content-Type es el de JSON"))
     if is_sent_as_json and not _is_json(body):
         return Doubt(_("se envía como JSON, pero no es JSON válido"))
     return None

@@ -23,6 +23,7 @@ _MOMENT = re.compile(
     re.ASCII,
 )
 _RANGE = re.compile(rf"(?:{_DATE})\D{{1,7}}{_TIME} ?(?:-|/|\.\.|to|a|hasta) ?\d.*", re.ASCII)
+_WITHOUT_DATE = re.compile(rf"(?!\d{{5}}){_TIME}(?: ?(?:-|to|a|hasta) ?\d\d?(?:[:.h]?\d\d){{0,2}}[ apmh.]*)?", re.ASCII)
 _YEAR_LAST = re.compile(r"\d\d?[-/.]\d\d?[-/.]\d\d")
 _ZONE_NAME = re.compile(r".*\d [a-z][a-z_/]{2,}")
 _YEARS = range(2000, 2100)
@@ -100,6 +101,8 @@ def _describe_expected(text: str) -> str:
         return _('un solo momento, como "2027-03-01 22:00", y no un intervalo: el final va en end o en duration')
     if _YEAR_LAST.match(text):
         return _('una fecha con el año primero, luego el mes y el día, como "2027-03-01 22:00"')
+    if _WITHOUT_DATE.fullmatch(text):
+        return _('una fecha con su hora, como "2027-03-01 22:00": falta la fecha; una ventana diaria usa cron')
     if _ZONE_NAME.fullmatch(text):
         return _('una fecha con su hora, como "2027-03-01 22:00"; la zona horaria va en timezone')
     return _('una fecha con su hora, como "2027-03-01 22:00"')

@@ -71,7 +71,13 @@ def test_a_schedule_runs_when_its_author_meant(caplog, cron, zone, runs):
 
 @pytest.mark.parametrize(
     ("cron", "run"),
-    [("*/10 * * * * *", "03-01 00:00:10"), ("0 15 * * * *", "03-01 00:15"), ("0 0 3 * * *", "03-01 03:00")],
+    [
+        ("*/10 * * * * *", "03-01 00:00:10"),
+        ("0 15 * * * *", "03-01 00:15"),
+        ("0 0 3 * * *", "03-01 03:00"),
+        ("30 */5 * * * *", "03-01 00:00:30"),
+        ("30 0/5 * * * *", "03-01 00:00:30"),
+    ],
 )
 def test_the_usual_forms_with_seconds_keep_their_meaning_with_a_warning(caplog, cron, run):
     assert list_runs(load(job(cron)), 1) == [run]
@@ -114,6 +120,18 @@ def test_a_body_with_one_meaning_is_sent_as_written(caplog, body, content_type):
     assert (target.body, target.headers, caplog.text) == (body.encode(), (("Content-Type", content_type),), "")
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        post("@here", "text/plain"),
+        WEB.replace("health", "health?expect=all"),  # the service's own parameter
+        WEB.replace("health", "health?expect=2xx") + 'status = "2xx"',
+    ],
+)
+def test_a_value_whose_meaning_is_clear_gets_no_warning(caplog, text):
+    assert (len(load(text)), caplog.text) == (1, "")
+
+
 def test_statuses_and_tls_take_the_usual_spellings():
     assert load(WEB + 'status = "200, 301\u2013302"').named("a").conditions.statuses == {200, 301, 302}
     assert load('[[target]]\nname = "a"\nbroker = "redis://127.0.0.1:1"\nssl = "True"').named("a").probe.tls is True
@@ -126,6 +144,7 @@ AMBIGUOUS = [  # release 1.3.0 accepted each
     ),
     (job("15 9 * * * MON-FRI"), 'escriba "15 9 * * MON-FRI"; si no, "15 9 0-23 * * MON-FRI"'),
     (WEB + '[[maintenance]]\ncron = "30 3 * * * *"\nduration = "30min"', "cron: tiene seis campos"),
+    (WEB + '[[maintenance]]\ncron = "0 2 * * * *"\nduration = "30min"', "se ejecuta cada hora"),
     (window("2027-03-01 22:00-23:00"), "start: debe ser un solo momento"),
     (window("2027-03-01T22:00-22:30"), "start: debe ser un solo momento"),
     (window("2027-03-01 02:00-03:00"), "«-03:00» puede ser la diferencia con UTC o la hora final"),
@@ -153,6 +172,7 @@ AMBIGUOUS = [  # release 1.3.0 accepted each
         (job("@daily", "UTC+25"), "timezone: debe ser una zona horaria"),
         (window("2027-03-01 02:00-04:00", ""), "la hora final"),
         (window("2027-03-01 22:00\u201302:00"), "un solo momento"),
+        *((window(time), "falta la fecha; una ventana diaria usa cron") for time in ("22:00-23:00", "9:00", "10pm")),
         (window("01/03/2027 22:00"), "con el año primero"),
         (window("2027-03-01 22:00 CET"), "la zona horaria va en timezone"),
         (window("2027-02-30 22:00"), "una fecha con su hora"),
@@ -186,7 +206,11 @@ def test_a_copy_that_an_earlier_supervisor_accepted_still_opens(text, _cause):
         (post("@payload"), "«@» no lee un archivo"),
         (post("@notes.txt", "text/plain"), "«@» no lee un archivo"),
         (post("{'query': 'lamp'}"), "se envía como formulario"),
-        (post("<order/>"), "se envía como formulario"),
+        (post("<order/>"), "body: parece XML y se envía como formulario"),
+        (post("<order/>", "application/json"), "body: parece XML, pero"),
+        (job("0 2 * * * *"), "Tal como está, se ejecuta cada hora"),
+        (WEB.replace("health", "health?expect=2xx"), "expect= no es un único código de HTTP y no se usa"),
+        (WEB.replace("health", "health?expect=200,204"), "use la clave status"),
         (post('{"query": "lamp",}'), "se envía como JSON, pero no es JSON válido"),
         (WEB + r'body_matches = "\bok\b"', "use comillas simples"),
         (WEB.replace("health", "health?expect=200&timeout=10s"), "timeout= no se usa"),
