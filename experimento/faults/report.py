@@ -207,7 +207,7 @@ def _iter_reasons(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
     if fault_run.exit is Exit.BROKEN and "accounting" not in failed_conditions:
         yield _name_accounting_problem(fault_run)
     yield from (_(SHORTFALLS[name], **figures) for name in failed_conditions)
-    for item in result.summary.get("requirements", ()):
+    for item in sorted(result.summary.get("requirements", ()), key=lambda item: item["verdict"] != Verdict.NOT_MET):
         if item["verdict"] != Verdict.MET and fault_run.exit is not Exit.BROKEN:
             yield f"{item['text']} {Verdict(item['verdict']).text} ({item['reason']})"
     if gaps := result.summary.get("gaps"):

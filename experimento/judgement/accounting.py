@@ -60,16 +60,16 @@ def _elide_numbers(code: int | None, reason: str) -> str:
     return head + _NUMBER.sub("…", reason.removeprefix(head))
 
 
-_LOOKS_LOST = N_("sin diarios, una petición que falló o que aún espera parece perdida")
+_ENDS_UNSEEN = N_("un testigo de efectos no ve cómo terminó cada tarea; hacen falta diarios o un backend de resultados")
 _BLIND_SPOTS = {
     "duplicated": N_("los testigos no cuentan los efectos; añada diarios, o un testigo sql, file o command"),
     "unexpected": N_(
         "no se sabe si las rechazadas tuvieron efecto; hacen falta diarios y ningún otro cliente, o que la petición "
-        "lleve su id"
+        "lleve su id y --settle cubra su plazo"
     ),
     "altered": N_("una sola fuente no puede contradecirse; hacen falta diarios y un testigo"),
-    "unanswered": _LOOKS_LOST,
-    "in_flight": _LOOKS_LOST,
+    "unanswered": _ENDS_UNSEEN,
+    "in_flight": _ENDS_UNSEEN,
 }
 _SAMPLES = 20  # maximum samples per kind of finding
 _WRITTEN = (Status.AVAILABLE.text, Status.UNAVAILABLE.text)  # quoted from log files, so never translated

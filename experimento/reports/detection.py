@@ -9,6 +9,7 @@ from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.detection_verdicts import describe_hourly_interval
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.models import Detection, IncidentEntry, Incidents, Percentile, ReportTimes, Summary
+from experimento.judgement.requirements import MASKED
 from experimento.judgement.wording import describe_interval, describe_served_counts, format_latency
 from experimento.stats.formatting import format_duration
 
@@ -27,7 +28,8 @@ def list_detection_rows(summary: Summary) -> list[tuple[str, str]]:
     if masked := summary.get("masked"):
         interval = describe_interval(masked["low"], masked["high"])
         served = describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0))
-        notes = "; ".join(filter(None, (served, interval, masked.get("doubt"))))
+        is_refuted = any(item["subject"] == MASKED and item.get("refutes") for item in summary["requirements"])
+        notes = "; ".join(filter(None, (served, interval, "" if is_refuted else masked.get("doubt"))))
         rows.append((_("Enmascaramiento"), f"{percent(masked['ratio'])} ({notes})"))
     if detection := summary.get("detection"):
         rows += _iter_detection_rows(detection)

@@ -177,16 +177,21 @@ def _size_longer_run(judgement: Judgement, succeeded: Flags, target: float) -> J
     """Add to an inconclusive judgement the length of a run that would decide, if this run shows one."""
     rate, outage = judgement.estimate, judgement.outage
     failures, effect = rate.total - rate.good, rate.effect
-    if effect not in (1, outage) and count_spent_budgets(rate.failed, target) > 1:
+    if effect not in (1, outage):
         # The design effect is estimated from blocks of a tenth of the run, so it understates longer outages.
         first, last = _find_main_outage(~succeeded, effect)
-        length = last - first + 1
-        if np.count_nonzero(~succeeded[first : last + 1]) >= _DOMINANT * failures:
+        length, misses = last - first + 1, count_spent_budgets(rate.failed, target) > 1
+        is_lone = np.count_nonzero(~succeeded[first : last + 1]) >= _DOMINANT * failures
+        if is_lone and misses:
             # An overload does not end, while one finished outage says nothing about how often they occur.
             if more := _count_requests_to_refute(succeeded, first, last, target):
                 return replace(judgement, more=more, is_ongoing=True)
             return replace(judgement, lone_outage=length)
-        effect = max(effect, longest_failure_run(~succeeded))
+        size = max(outage, longest_failure_run(~succeeded))
+        is_short_outage = (is_lone or outage > 1) and rate.bounded and not misses
+        if is_short_outage and (needed := count_requests_needed(failures, target, size)) > rate.total:
+            return replace(judgement, outage=size, needed=needed)
+        effect = max(effect, size) if misses else effect
     elif outage > 1 and (needed := count_requests_needed(failures, target, outage)) > rate.total:
         return replace(judgement, needed=needed)
     return replace(judgement, more=estimate_extra_requests(rate.good, rate.total, target, effect))

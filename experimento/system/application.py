@@ -121,6 +121,8 @@ class ApplicationEvidence:
         requests = []
         with suppress(UnreadableRun):
             requests = records.read_records(folder)
+            if not interrupt.asked:
+                self._wait_for_late_effects(requests, records.read_plan(folder).get("requirements", ()), deadline)
         document = self._reconcile_account(account, names, ids, list(tasks), requests)
         records.write_document(folder / run_folder.RECONCILIATION, document)
         fields = {"interrupted": interrupt.asked and bool(account.of(Outcome.UNDER_WAY)), "hops": hops}
@@ -285,16 +287,30 @@ class ApplicationEvidence:
             unchecked["duplicated"] = sum(task is None or task.is_unseen for task in tasks)
         if (tables.app is not None) + has_results + has_effects < 2:  # one source cannot contradict another
             unchecked["altered"] = counts.total()
-        if tables.app is None and not has_results:  # a request that failed or still waits looks lost
-            unchecked |= dict.fromkeys(("unanswered", "in_flight"), counts[Outcome.LOST])
+        if tables.app is None and not has_results:  # an effect does not show how its task ended
+            unchecked |= dict.fromkeys(("unanswered", "in_flight"), counts.total())
         return unchecked
+
+    def _wait_for_late_effects(self, requests: Sequence[Record], requirements: Sequence[str], end: float) -> None:
+        """Without journals, nothing shows that a refused request has no task left. Wait if a requirement needs it.
+
+        `end` is the monotonic time at which the wait for the run's evidence is over.
+        """
+        tables = self.system.tables
+        times = [record.intended for record in requests if record.id and is_refusal(record, tables.request)]
+        if times and tables.app is None and any(text.lower().startswith("unexpected") for text in requirements):
+            with Interrupt() as interrupt:
+                due = max(times) / 1e6 + tables.require.deadline
+                while time.time() < due and time.monotonic() < end and not interrupt.asked:
+                    time.sleep(_POLL_INTERVAL)
 
     def _audit_refusals(self, requests: Sequence[Record], names: Mapping[str, str]) -> RefusalAudit:
         """Look for work on the refused requests. `names` has the application's ids of the accepted ones."""
         table = self.system.tables.request
         try:
             others = self.known_as([record.id for record in requests if record.id and record.id not in names])
-            return audit_refusals(requests, table, {**others, **names}, *self.question((), 0))
+            settled = round((time.time() - self.system.tables.require.deadline) * 1e6)
+            return audit_refusals(requests, table, {**others, **names}, *self.question((), 0), settled=settled)
         except (ConfigurationError, StoreUnavailable, OSError):  # the accepted requests are still accounted for
             return RefusalAudit([], sum(is_refusal(record, table) for record in requests))
 

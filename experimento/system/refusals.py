@@ -61,12 +61,18 @@ def is_refusal(record: Record, table: Request) -> bool:
 
 
 def audit_refusals(
-    requests: Sequence[Record], table: Request, names: Mapping[str, str], journals: Journals, query: AccountQuery
+    requests: Sequence[Record],
+    table: Request,
+    names: Mapping[str, str],
+    journals: Journals,
+    query: AccountQuery,
+    *,
+    settled: int,
 ) -> RefusalAudit:
     """Look for every refused request in the journals and the witnesses.
 
-    `names` maps the ids that the client saw to those of the application. Raises ConfigurationError, StoreUnavailable
-    or OSError.
+    `names` maps the ids that the client saw to those of the application. Without journals, only a request from before
+    `settled` can be cleared, since its effect may come late. Raises ConfigurationError, StoreUnavailable or OSError.
     """
     refused = [record for record in requests if is_refusal(record, table)]
     if not refused:
@@ -77,6 +83,7 @@ def audit_refusals(
     findings, answered = _ask_witnesses(ids, query)
     if not journals.folders:
         checked = {name for name in answered if table.known_as is None or names[name] != name}
+        checked -= {record.id for record in refused if record.intended > settled}
         checked.update(findings)
         return RefusalAudit(list(findings.values()), sum(record.id not in checked for record in refused))
     journals.read()

@@ -33,7 +33,9 @@ def describe_next_step(summary: Summary, order: RunSpec, program: str, words: Se
 
 
 def _advise_after_failure(summary: Summary, order: RunSpec, options: str) -> str:
-    """A smaller load cannot help if no request at all was accepted."""
+    """A smaller load cannot help if no request at all was accepted, or if only the receptor's answers are bad."""
+    if all(item["subject"] == "reported" for item in summary["requirements"] if item["refutes"]):
+        return ""
     if summary["requests"]["accepted"]:
         return _("Para hallar la carga con la que cumple: python -m experimento capacity{options}", options=options)
     if not order.system.is_suite:

@@ -215,6 +215,20 @@ def test_a_witness_cannot_find_a_refusal_without_an_id(tmp_path, broker_url):
     assert f"Inesperado: no se puede comprobar en {refused} peticiones" in formats.render(summary, "text")
 
 
+@pytest.mark.parametrize(("age", "verdict"), [(200, "met"), (13, "inconclusive")])
+def test_a_witness_clears_a_refusal_only_after_its_deadline(age, verdict, tmp_path, broker_url):
+    application = Application(tmp_path, broker_url, ["file"])
+    application.now = time.time_ns() // 1_000 - age * 1_000_000
+    load_with_refusals(application, random.Random(4), code=402, **NOTHING)
+    assert application.judge("unexpected==0")["verdict"] == verdict
+
+
+def test_a_witness_of_effects_cannot_tell_that_no_task_failed(tmp_path, broker_url):
+    application = Application(tmp_path, broker_url, ["file"])
+    application.request(events=FAILED)  # after its effect
+    assert application.judge("unanswered==0")["verdict"] == "inconclusive"
+
+
 def test_a_run_stored_without_the_search_for_refusals_does_not_meet_it():
     run = make_run(400, fails=lambda number: number % 3 == 2, available=1, experiment="shop")
     assert judged(run, "unexpected==0")["verdict"] == "inconclusive"

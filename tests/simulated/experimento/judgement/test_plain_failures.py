@@ -169,6 +169,12 @@ def test_one_finished_outage_gets_no_promise_that_a_longer_run_decides():
     assert decide_verdict(np.abs(np.arange(55_717) - 449.5) > 50, 0.99)[0] is Verdict.MET
 
 
+def test_a_cold_start_is_advised_the_length_that_proves_the_target():
+    needed = judge_rate(np.arange(1_600) >= 6, 0.99).needed
+    assert needed < 4_000
+    assert decide_verdict(np.arange(needed) >= 6, 0.99)[0] is Verdict.MET
+
+
 def test_the_pause_after_a_fault_is_not_charged_to_its_last_request():
     observations = SimulatedMonitor().observe(6, poll=50_000, hold=5 * SECOND)
     undos = [(repetition["recovery"]["end"] - START) // 10_000 for repetition in observations["repetitions"]]
