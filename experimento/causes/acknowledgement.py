@@ -12,9 +12,11 @@ from experimento.causes.model import (
     Cause,
     Change,
     Context,
+    CrashFacts,
     Deployment,
     Fact,
     Prediction,
+    Rank,
     Trial,
 )
 from experimento.journal.tasks import Stage, Task
@@ -174,6 +176,19 @@ def _detect_silent_loss(context: Context, ending: Ending, task: Task) -> Case | 
             worker, task, Fact.of_worker("worker_killed" if worker.was_killed else "worker_ended", worker)
         )
     return case._replace(evidence=(*case.evidence, Fact("only_counted"))) if ending.cause is Reason.SOME_WAIT else case
+
+
+@KILLED_CHILD.explains_crash(Outcome.LOST, Outcome.FAILED, rank=Rank.SPECIFIC)
+def _explain_dropped_message(crash: CrashFacts) -> list[Fact] | None:
+    if crash.trial is not Trial.CHILD_KILL or not crash.is_dropped:
+        return None
+    return [Fact("child_died"), Fact("acked_when_lost") if crash.acks_late else Fact.of("acked_early", task=crash.task)]
+
+
+@EARLY_ACK.explains_crash(Outcome.LOST, Outcome.FAILED)
+def _explain_early_ack(crash: CrashFacts) -> list[Fact] | None:
+    is_gone = crash.was_in_pool and crash.was_cut and not (crash.acks_late or crash.was_restarted)
+    return [Fact.of("acked_early", task=crash.task)] if is_gone else None
 
 
 def _blame_early_ack(worker: Worker | None, task: Task, evidence: Fact) -> Case:

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from enum import Enum
 
 from comun.i18n.language import _
+from experimento.account.outcomes import Outcome
 from experimento.causes import (
     acknowledgement,
     chord_body,
@@ -112,6 +113,15 @@ class Remedy(Enum):
     def price(self) -> str:
         """The translated cost of following the advice."""
         return _(_ADVICE[self.value].price)
+
+
+def find_crash_cause(crash: model.CrashFacts, outcome: Outcome) -> model.Case | None:
+    """Return the case of the first rule that explains the harm of a deliberate crash."""
+    rules = [(rule, diagnosis.cause) for diagnosis in Diagnosis for rule in diagnosis.cause.crash_rules]
+    for (_rank, own_outcome, explain), cause in sorted(rules, key=lambda pair: pair[0][0]):
+        if own_outcome is outcome and (evidence := explain(crash)) is not None:
+            return cause.blame(*evidence, remedy=cause.choose_remedy(crash.worker, crash.task))
+    return None
 
 
 def respell_settings(text: str, names: Mapping[str, str]) -> str:

@@ -1,4 +1,4 @@
-"""What only a deliberate crash reveals: a body that ran twice unobserved, and the evidence of each crash."""
+"""What only a deliberate crash reveals: a body that ran twice unobserved."""
 
 from comun.i18n.language import N_
 from experimento.causes.model import Advice, Cause, Trial
@@ -24,10 +24,5 @@ UNCOUNTED_REPEAT = Cause(
             "El cuerpo de una tarea se ejecutó dos veces, y no se sabe si repitió su efecto. Un backend de resultados, "
             "una `url` o una clave de Redis no cuentan efectos."
         ),
-        "would_hold": N_(
-            "En producción, su mensaje no habría vuelto a la cola antes de {until}: el plazo de visibilidad es de "
-            "{limit}. La prueba lo devolvió enseguida."
-        ),
-        "gone_with_broker": N_("Su mensaje esperaba en la cola, y ya no estaba tras reiniciar el broker."),
     },
 )

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
-from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank, Trial
+from experimento.causes.model import Advice, Case, Cause, Context, CrashFacts, Deployment, Fact, Prediction, Rank, Trial
 from experimento.causes.redelivery import ETA_BEYOND_TIMEOUT, RUN_BEYOND_TIMEOUT
 from experimento.journal.tasks import Task
 
@@ -87,3 +87,8 @@ def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
 def _detect_unrecorded(_context: Context, ending: Ending) -> Case | None:
     is_duplicate = ending.fate is Outcome.EFFECT_TWICE
     return Case.undecided((NOT_IDEMPOTENT, PUBLISHED_TWICE), Fact("several_effects")) if is_duplicate else None
+
+
+@NOT_IDEMPOTENT.explains_crash(Outcome.EFFECT_TWICE)
+def _explain_second_effect(_crash: CrashFacts) -> list[Fact]:
+    return [Fact("several_effects")]

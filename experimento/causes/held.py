@@ -76,6 +76,10 @@ HELD = Cause(
             "El plazo de visibilidad es de {limit}: el último mensaje vuelve a su cola a partir de {until}, dentro de "
             "{seconds}."
         ),
+        "would_hold": N_(
+            "En producción, su mensaje no habría vuelto a la cola antes de {until}: el plazo de visibilidad es de "
+            "{limit}. La prueba lo devolvió enseguida."
+        ),
         "overdue": N_("El plazo de visibilidad, de {limit}, venció en {until}."),
         "sweep": N_(
             "Por omisión, un trabajador busca los mensajes vencidos al arrancar y luego cada 100 s, más o menos."
@@ -159,6 +163,15 @@ def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
         case = _blame_holder(context, taken_at, Fact.of("holder_unseen", seconds=age))
         return Case.undecided((HELD,), *case.evidence)._replace(weight=case.weight)
     return None
+
+
+def explain_hold(worker: Worker | None, crashed_at: float, *, held: float, is_stranded: bool) -> Iterator[Case]:
+    """Yield why a crash would have delayed its message. `held` is 0 if that delay is tolerated."""
+    if held:
+        fact = Fact.of("would_hold", limit=held, until=crashed_at + held)
+        yield HELD.blame(fact, remedy=HELD.choose_remedy(worker))
+    if is_stranded and worker:
+        yield HELD.blame(Fact.of("no_sweep", pool=worker.pool), remedy=ADD_RESTORER)
 
 
 def _blame_holder(context: Context, taken_at: float | None, holder: Fact) -> Case:

@@ -162,6 +162,24 @@ class Deployment(NamedTuple):
         return ((worker, *task) for worker in self.task_workers for task in worker.own_tasks.items())
 
 
+class CrashFacts(NamedTuple):
+    """What a deliberate crash did to one task. Unlike an account, the proof knows how far the task had got."""
+
+    trial: Trial
+    task: str  # its name
+    worker: Worker | None
+    ending: Ending  # of the request, by the account
+    was_in_pool: bool  # the worker had started it
+    was_cut: bool  # its process was killed, and did not shut down by itself
+    was_restarted: bool  # it started again afterwards
+    is_dropped: bool  # the worker outlived its pool process, and did not requeue the message
+
+    @property
+    def acks_late(self) -> bool:
+        return self.worker is not None and self.worker.task(self.task).acks_late
+
+
+CrashRule = Callable[[CrashFacts], Sequence[Fact] | None]
 Rule = Callable[["Context", Ending, Task], Case | None]
 UnrecordedRule = Callable[["Context", Ending], Case | None]
 Predictor = Callable[[Deployment], Iterable[Prediction]]
@@ -181,6 +199,7 @@ class Cause:
     settings: Mapping[str, str] = field(default_factory=dict)  # the sentence of each fact of its predictions
     rules: list[tuple[Rank, Outcome, Rule]] = field(default_factory=list, init=False)
     unrecorded_rules: list[UnrecordedRule] = field(default_factory=list, init=False)
+    crash_rules: list[tuple[Rank, Outcome, CrashRule]] = field(default_factory=list, init=False)
     predictors: list[Predictor] = field(default_factory=list, init=False)
     adviser: Adviser | None = field(default=None, init=False)
 
@@ -197,6 +216,15 @@ class Cause:
         """Register a rule for a request that no journal has."""
         self.unrecorded_rules.append(rule)
         return rule
+
+    def explains_crash(self, *outcomes: Outcome, rank: Rank = Rank.USUAL) -> Callable[[CrashRule], CrashRule]:
+        """Register a rule for crashes with these outcomes. It returns the evidence, or None if it does not apply."""
+
+        def register(rule: CrashRule) -> CrashRule:
+            self.crash_rules += [(rank, outcome, rule) for outcome in outcomes]
+            return rule
+
+        return register
 
     def predicts(self, predictor: Predictor) -> Predictor:
         """Register a function that finds the settings that allow this cause."""

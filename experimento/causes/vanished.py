@@ -13,6 +13,7 @@ from experimento.causes.model import (
     Cause,
     Change,
     Context,
+    CrashFacts,
     Deployment,
     Fact,
     Prediction,
@@ -62,6 +63,7 @@ BROKER_RESTART = Cause(
     (APPEND_ONLY, KEEP_BROKER_DATA, PERSISTENT_MESSAGES, CONFIRM_PUBLISH),
     Trial.BROKER_KILL,
     evidence={
+        "gone_with_broker": N_("Su mensaje esperaba en la cola, y ya no estaba tras reiniciar el broker."),
         "vanished": N_("El mensaje ya no está en el broker, y ningún trabajador registró su final."),
         "restarted": N_("Redis arrancó en {at}, después de la publicación."),
         "prefetch_discarded": N_(
@@ -313,3 +315,8 @@ def _explain_on_rabbitmq(context: Context, task: Task | None) -> Case:
     if transient and reconnections:
         return BROKER_RESTART.blame(*evidence, remedy=BROKER_RESTART.choose_remedy(transient[0]))
     return Case.undecided((BROKER_RESTART, REMOVED), *evidence, Fact("uptime_unknown"))
+
+
+@BROKER_RESTART.explains_crash(Outcome.LOST, Outcome.FAILED, rank=Rank.SPECIFIC)
+def _explain_broker_crash(crash: CrashFacts) -> list[Fact] | None:
+    return [Fact("gone_with_broker")] if crash.trial is Trial.BROKER_KILL and not crash.was_restarted else None

@@ -3,66 +3,21 @@
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
-from comun.config.durations import spoken
 from comun.i18n.figures import count
-from comun.i18n.language import N_, _, ngettext
+from comun.i18n.language import _, ngettext
 from comun.text import clean
 from experimento.causes.catalogue import respell_settings
 from experimento.causes.findings import format_evidence
-from experimento.causes.model import Trial
-from experimento.faults.crash_points import CrashOutcome, CrashPoint, CrashRow, CrashStep
 from experimento.output import junit
 from experimento.output.document import Styled, Table, Text, Untrusted
-
-ABSENT = "—"
-_STEPS = {
-    CrashStep.NONE: N_("sin caída"),
-    CrashStep.QUEUED: N_("en la cola"),
-    CrashStep.RESERVED: N_("reservada"),
-    CrashStep.STARTED: N_("empezada"),
-    CrashStep.FINISHED: N_("cuerpo terminado"),
-    CrashStep.PUBLISHED: N_("sucesora publicada"),
-    CrashStep.STORED: N_("resultado guardado"),
-    CrashStep.RUNNING: N_("en ejecución"),
-}
-_VICTIMS = {
-    Trial.CHILD_KILL: N_("proceso del pool"),
-    Trial.WORKER_KILL: N_("trabajador"),
-    Trial.DEPLOY: N_("despliegue"),
-    Trial.BROKER_KILL: N_("broker"),
-}
-_OUTCOMES = {
-    CrashOutcome.LOST: N_("perdida"),
-    CrashOutcome.FAILED: N_("fallida"),
-    CrashOutcome.EFFECT_TWICE: N_("efecto doble"),
-    CrashOutcome.RAN_TWICE: N_("ejecutada dos veces"),
-    CrashOutcome.UNKNOWN: N_("desconocido"),
-    CrashOutcome.HELD: N_("retenida"),
-    CrashOutcome.ONCE: N_("una sola vez"),
-}
-
-
-def format_point(point: CrashPoint) -> str:
-    """Name a crash in one line."""
-    return " · ".join(clean(cell, 200) for cell in _list_point_cells(point) if cell != ABSENT)
-
-
-def format_outcome(row: CrashRow) -> str:
-    """Return a row's outcome, with the time for which its message would have been held."""
-    parts = [] if row.outcome is CrashOutcome.HELD else [_(_OUTCOMES[row.outcome])]
-    if row.outcome is CrashOutcome.RAN_TWICE:
-        parts.append(_("un solo efecto") if row.is_counted else _("sin decidir"))
-    if row.is_stranded:
-        parts.append(_("retenida {time} o más", time=spoken(row.held)))
-    elif row.held:
-        parts.append(_("retenida {time}", time=spoken(row.held)))
-    return ", ".join(parts)
+from experimento.proof.points import BASELINE, CrashOutcome, CrashRow
+from experimento.proof.wording import OUTCOME_TITLES, format_outcome, format_point, list_point_cells
 
 
 def summarize_crashes(rows: Sequence[CrashRow]) -> str:
     """Count the crashes by outcome."""
-    outcomes = Counter(row.outcome for row in rows if row.point.step is not CrashStep.NONE)
-    counts = ", ".join(f"{_(title)}: {count(outcomes[key])}" for key, title in _OUTCOMES.items() if outcomes[key])
+    outcomes = Counter(row.outcome for row in rows if row.point != BASELINE)
+    counts = ", ".join(f"{_(title)}: {count(outcomes[key])}" for key, title in OUTCOME_TITLES.items() if outcomes[key])
     total = ngettext("{n} caída", "{n} caídas", outcomes.total(), n=count(outcomes.total()))
     return f"{total} ({counts})" if counts else total
 
@@ -76,8 +31,8 @@ def list_remarks(rows: Sequence[CrashRow], pools: str) -> list[str]:
     ]
     if any(row.outcome is CrashOutcome.RAN_TWICE and row.is_counted for row in rows):
         remarks.append(_("«Un solo efecto» vale para lo que ven los testigos: compruebe que cubren cada tarea."))
-    if any(row.outcome is CrashOutcome.LOST and row.point.step is CrashStep.FINISHED for row in rows):
-        remarks.append(_("Con el cuerpo terminado se pierde el resultado o el paso siguiente, no lo que ya hizo."))
+    losses = (row.point.step.spec.loss_remark for row in rows if row.outcome is CrashOutcome.LOST)
+    remarks += [_(remark) for remark in dict.fromkeys(losses) if remark]
     if "solo" in pools and any(row.outcome in (CrashOutcome.RAN_TWICE, CrashOutcome.EFFECT_TWICE) for row in rows):
         remarks.append(
             _(
@@ -95,14 +50,14 @@ def tabulate_crashes(rows: Sequence[CrashRow]) -> Table:
         causes = list(dict.fromkeys(finding.diagnosis for finding in row.findings))
         colour = "red" if _is_harmful(row) else "yellow" if row.is_undecided else ""
         link = Styled("; ".join(cause.title for cause in causes), link=f"#{causes[0].value}") if causes else ""
-        cells.append([*map(Untrusted, _list_point_cells(row.point)), Styled(format_outcome(row), colour=colour), link])
+        cells.append([*map(Untrusted, list_point_cells(row.point)), Styled(format_outcome(row), colour=colour), link])
     return Table((*_list_point_titles(), _("Resultado"), _("Causa")), cells)
 
 
 def tabulate_changed_crashes(before: Sequence[CrashRow], after: Sequence[CrashRow]) -> Table:
     """Return the crashes of both diagnoses whose outcome changed."""
-    earlier = {_list_point_cells(row.point): format_outcome(row) for row in before}
-    later = {_list_point_cells(row.point): format_outcome(row) for row in after}
+    earlier = {list_point_cells(row.point): format_outcome(row) for row in before}
+    later = {list_point_cells(row.point): format_outcome(row) for row in after}
     rows: list[list[Text]] = [
         [*map(Untrusted, point), earlier[point], outcome]
         for point, outcome in later.items()
@@ -134,8 +89,3 @@ def _is_harmful(row: CrashRow) -> bool:
 
 def _list_point_titles() -> tuple[str, str, str]:
     return _("Tarea"), _("Paso"), _("Caída")
-
-
-def _list_point_cells(point: CrashPoint) -> tuple[str, str, str]:
-    task = _("{task} (intento {n})", task=point.task, n=point.attempt) if point.attempt > 1 else point.task
-    return task or ABSENT, _(_STEPS[point.step]), _(_VICTIMS[point.trial]) if point.trial in _VICTIMS else ABSENT

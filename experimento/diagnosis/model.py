@@ -9,8 +9,8 @@ from experimento.causes.findings import OUTCOMES, Finding
 from experimento.causes.model import Fact
 from experimento.diagnosis.patch import Patch
 from experimento.exits import Exit
-from experimento.faults.crash_points import CrashRow
-from experimento.faults.proof import Proof, summarize_crashes
+from experimento.proof.points import CrashRow
+from experimento.proof.under_load import Proof, summarize_crashes
 
 VERSION = 1
 

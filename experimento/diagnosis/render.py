@@ -26,11 +26,12 @@ from experimento.diagnosis.model import (
 )
 from experimento.diagnosis.patch_text import describe_patch, print_patch
 from experimento.exits import Exit
-from experimento.faults.crash_points import CrashOutcome
-from experimento.faults.proof import COUNTS, Proof
 from experimento.output import junit
 from experimento.output.document import Styled, Table, Text, Untrusted
 from experimento.output.terminal import to_rich_table, to_rich_text
+from experimento.proof.points import CrashOutcome
+from experimento.proof.under_load import COUNTS, Proof
+from experimento.proof.wording import ABSENT
 from experimento.reports.html import make_environment
 
 _PAGE_STATES = {Exit.MET: "met", Exit.NOT_MET: "not_met", Exit.INCONCLUSIVE: "inconclusive"}
@@ -231,7 +232,7 @@ def _tabulate_changes(before: DiagnosisReport, after: DiagnosisReport) -> list[T
     settings = [
         (name, *values)
         for name in {**before.settings, **after.settings}
-        if len(set(values := [report.settings.get(name, crash_table.ABSENT) for report in (before, after)])) > 1
+        if len(set(values := [report.settings.get(name, ABSENT) for report in (before, after)])) > 1
     ]
     relevant_verdicts = [verdict for report in (before, after) for verdict in judge_risks(report) if verdict.counts]
     predicted = {verdict.diagnosis for verdict in relevant_verdicts if verdict.risk and not verdict.risk.is_tradeoff}
@@ -240,7 +241,7 @@ def _tabulate_changes(before: DiagnosisReport, after: DiagnosisReport) -> list[T
         for cause in dict.fromkeys(verdict.diagnosis for verdict in relevant_verdicts)
     ]
     lines = [{proof.fault: format_proof(proof) for proof in report.proofs} for report in (before, after)]
-    faults = [(fault, *(side.get(fault, crash_table.ABSENT) for side in lines)) for fault in lines[1] | lines[0]]
+    faults = [(fault, *(side.get(fault, ABSENT) for side in lines)) for fault in lines[1] | lines[0]]
     tables = ((_("Ajuste"), settings), (_("Riesgo"), risks), (_("Fallo"), faults))
     crashes = crash_table.tabulate_changed_crashes(before.crashes, after.crashes)
     return [table for table in (*(_make_table((title, *sides), rows) for title, rows in tables), crashes) if table.rows]

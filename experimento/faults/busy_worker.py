@@ -15,8 +15,8 @@ from celery_accounting.event import Event, Kind
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.faults.catalogue import Fault
-from experimento.faults.crash_points import ENDS
 from experimento.faults.sandbox import wait_until
+from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
 from experimento.journal.tail import JournalTail
 from experimento.journal.worker_records import is_running, read_workers
 from experimento.supervision import rollback
@@ -120,40 +120,46 @@ class RunningTasks:
         self._tail, self._requests = JournalTail(folders, backlog=_RECENT, relist=_RELIST), requests
         self._backlog: set[str] = set()  # ids of the requests that began before the load
         self._load_requests: set[str] = set()  # ids of the requests that have one of the load's tasks
-        self._last_events: dict[str, Event] = {}  # task id → its last receipt or start
+        self._deliveries = Deliveries()  # those that have not ended
         self.ended = 0  # runs of the load's tasks
 
     def runners(self) -> dict[str, float]:
         """Read the new lines, and return each busy process's name and the seconds that its oldest task has run."""
-        events = sorted(self._read_unfinished(Kind.STARTED), key=lambda event: -int(event.time))
-        return {event.process: max(0.0, time.time() - int(event.time) / 1e6) for event in events}
+        starts = sorted((one.start for one in self._read(DeliveryState.RUNNING) if one.start), key=_get_time)
+        return {event.process: max(0.0, time.time() - _get_time(event) / 1e6) for event in reversed(starts)}
 
     @property
     def has_backlog(self) -> bool:
         """Whether a task from before the load is running."""
-        running = (event for event in self._last_events.values() if event.kind == Kind.STARTED)
-        return any((event.request or event.task) in self._backlog and is_running(event.process) for event in running)
+        starts = (one.start for one in self._deliveries.select(DeliveryState.RUNNING) if one.start)
+        return any((event.request or event.task) in self._backlog and is_running(event.process) for event in starts)
 
     def holders(self) -> set[str]:
         """Read the new lines, and return the names of the processes with a message that has not started."""
-        return {event.process for event in self._read_unfinished(Kind.RECEIVED)}
+        return {one.receipt.process for one in self._read(DeliveryState.RESERVED) if one.receipt}
 
-    def _read_unfinished(self, kind: Kind) -> list[Event]:
-        for event in sorted((entry.event for entry in self._tail.read()), key=lambda event: int(event.time)):
-            if int(event.time) < self._requests.since:
+    def _read(self, state: DeliveryState) -> list[Delivery]:
+        """Read the new lines, and return the load's deliveries in a state."""
+        events = sorted((entry.event for entry in self._tail.read()), key=_get_time)
+        for event in events:
+            if _get_time(event) < self._requests.since:
                 self._backlog.add(event.request or event.task)
             elif not self._requests.tasks or event.name in self._requests.tasks:
                 self._load_requests.add(event.request or event.task)
-            if event.kind in (Kind.RECEIVED, Kind.STARTED) and not event.name.startswith("celery."):
-                self._last_events[event.task] = event
-            elif event.kind in ENDS:
-                self._last_events.pop(event.task, None)
-                self.ended += self._is_of_load(event)
-        return [event for event in self._last_events.values() if event.kind == kind and self._is_of_load(event)]
+            if event.kind != Kind.PUBLISHED and not event.name.startswith("celery."):
+                self._deliveries.add(event)
+        if events:
+            self.ended += sum(map(self._is_of_load, self._deliveries.pop_ended()))
+        return [delivery for delivery in self._deliveries.select(state) if self._is_of_load(delivery)]
 
-    def _is_of_load(self, event: Event) -> bool:
-        request = event.request or event.task
+    def _is_of_load(self, delivery: Delivery) -> bool:
+        event = delivery.start or delivery.receipt
+        request = (event and event.request) or delivery.task
         return request in self._load_requests and request not in self._backlog
+
+
+def _get_time(event: Event) -> int:
+    return int(event.time)
 
 
 def match_pid(process: str, pids: Iterable[int]) -> int | None:

@@ -23,7 +23,7 @@ def find_end_times(evidence: ApplicationEvidence, journals: Journals, ids: Seque
     for task_id, task in tasks.items():
         request = find_request(task_id, tasks)
         last_times[request] = max(last_times.get(request, 0), task.at)
-        if not (task.finished or task.failed or task.rejected or task.revoked):
+        if not (task.finished or task.failures):
             unfinished.add(request)
     requests = {record_id: request_by_name[name] for record_id, name in names.items()}
     return {

@@ -5,10 +5,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from celery_accounting.event import CHORD_UNLOCK, REQUEUED, Event, Kind
+from celery_accounting.event import CHORD_UNLOCK, Event, Kind
+from experimento.journal.deliveries import is_final, is_final_failure
 from experimento.journal.tail import JournalEntry
-
-_FAILURES = (Kind.FAILED, Kind.REJECTED, Kind.REVOKED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,12 +56,14 @@ class Trace:
     @property
     def failures(self) -> list[Event]:
         finished = {event.task for event in self.events(Kind.FINISHED)}
-        return [event for event in self.events(*_FAILURES) if event.task not in finished and event.detail != REQUEUED]
+        return [
+            entry.event for entry in self.entries if is_final_failure(entry.event) and entry.event.task not in finished
+        ]
 
     @property
     def unfinished(self) -> list[str]:
         """The names of the tasks that have not ended."""
-        ended = {event.task for event in (*self.events(Kind.FINISHED), *self.failures)}
+        ended = {entry.event.task for entry in self.entries if is_final(entry.event)}
         names = {entry.event.task: entry.event.name for entry in self.entries}
         return list(dict.fromkeys(name for task, name in names.items() if task not in ended))
 

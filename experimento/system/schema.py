@@ -43,7 +43,7 @@ from experimento.system.values import (
 
 MARK = "{id}"  # placeholder for the request id in requests and witness queries
 DEFAULT_BROKER = "${BROKER_URL:-redis://127.0.0.1:6379/0}"
-_KINDS = ("command", "file", "sql", "redis", "url", "ledger", "result_backend")  # of witnesses
+WITNESS_KINDS = ("command", "file", "sql", "redis", "url", "ledger", "result_backend")
 _ONLY_FOR = {  # key of a witness → the kinds that use it
     **dict.fromkeys(("headers", "token", "cookies", "insecure"), ("url",)),
     **dict.fromkeys(("transport_options", "ssl"), ("redis", "result_backend")),
@@ -219,7 +219,7 @@ class Witness(Table):
 
     @model_validator(mode="after")
     def _is_one(self) -> "Witness":
-        self._one_of(*_KINDS)
+        self._one_of(*WITNESS_KINDS)
         for key, kinds in _ONLY_FOR.items():
             if getattr(self, key) and not any(getattr(self, kind) for kind in kinds):
                 raise ValueError(_("«{one}» necesita «{other}»", one=key, other="» / «".join(kinds)))
@@ -231,9 +231,14 @@ class Witness(Table):
         return self
 
     @property
+    def kind(self) -> str:
+        """The one of WITNESS_KINDS that it has."""
+        return next(kind for kind in WITNESS_KINDS if getattr(self, kind))
+
+    @property
     def title(self) -> str:
         """The witness's name in reports."""
-        return self.name or next(kind for kind in _KINDS if getattr(self, kind))
+        return self.name or self.kind
 
 
 class Load(Table):

@@ -1,6 +1,7 @@
 """Build the witnesses that an experiment file describes."""
 
 import os
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 from urllib.parse import quote, unquote
@@ -46,21 +47,35 @@ def make_backend_reader(witness: Witness, folder: Path) -> result_backend.Backen
 
 def make_effects_reader(witness: Witness, folder: Path, session: Session | None = None) -> WitnessReader:
     """Return the reader of a witness that lists effects. A `url` witness uses the `session`."""
-    if witness.command:
-        return make_command_witness(witness.command, folder)
-    if witness.file:
-        return make_file_witness(folder / witness.file, witness.line)
-    if witness.sql:
-        return make_sql_witness(resolve_database_url(witness.database, folder), witness.sql)
-    if witness.redis:
-        return make_redis_witness(
-            BrokerAddress(witness.redis, witness.transport_options, witness.ssl).within(folder), witness.key
-        )
-    if witness.ledger:
-        raise ConfigurationError(_("el libro de registro de la suite lo concilia: python -m experimento verify"))
+    return EFFECT_READERS[witness.kind](witness, folder, session)
+
+
+def _make_redis_reader(witness: Witness, folder: Path, _session: Session | None) -> WitnessReader:
+    address = BrokerAddress(witness.redis, witness.transport_options, witness.ssl).within(folder)
+    return make_redis_witness(address, witness.key)
+
+
+def _make_url_reader(witness: Witness, _folder: Path, session: Session | None) -> WitnessReader:
     table = HttpRequest(**witness.model_dump(include={"url", "headers", "token", "cookies", "insecure"}))
     get_all = partial((session or Session()).fetch_all, table=table, timeout=TIMEOUT, at_once=CONCURRENCY)
     return make_url_witness(witness.url, lambda body: json_matches(witness.where, body), get_all=get_all)
+
+
+def _refuse_ledger(*_arguments: object) -> WitnessReader:
+    raise ConfigurationError(_("el libro de registro de la suite lo concilia: python -m experimento verify"))
+
+
+# One row for each of `WITNESS_KINDS` but `result_backend`, which holds states and no effects.
+EFFECT_READERS: Mapping[str, Callable[[Witness, Path, Session | None], WitnessReader]] = {
+    "command": lambda witness, folder, _session: make_command_witness(witness.command, folder),
+    "file": lambda witness, folder, _session: make_file_witness(folder / witness.file, witness.line),
+    "sql": lambda witness, folder, _session: make_sql_witness(
+        resolve_database_url(witness.database, folder), witness.sql
+    ),
+    "redis": _make_redis_reader,
+    "url": _make_url_reader,
+    "ledger": _refuse_ledger,
+}
 
 
 def resolve_database_url(address: str, folder: Path) -> str:

@@ -14,6 +14,8 @@ from experimento.account.outcomes import BrokerSnapshot, Outcome, Reason
 from experimento.exits import Exit
 from experimento.journal.tasks import Stage
 from experimento.reports import account
+from experimento.system.schema import WITNESS_KINDS
+from experimento.system.sources import EFFECT_READERS
 from tests.unit.experimento.account.test_account import ALIVE, WHOLE, made, on
 
 RUN, FAILS, KILLED = "received started finished", "published received started failed", "published received started"
@@ -161,3 +163,7 @@ def test_credentials_in_the_text_of_an_exception_are_not_recorded():
     receivers = Receivers()
     receivers.exception_texts = True
     assert receivers._format_exception(OSError("no amqp://ana:p@ss@host/")) == "OSError: no amqp://***@host/"
+
+
+def test_every_kind_of_witness_has_a_reader():
+    assert {*EFFECT_READERS, "result_backend"} == set(WITNESS_KINDS)

@@ -34,7 +34,7 @@ experimento.__path__.insert(0, str(folder))
 from experimento.causes.findings import describe_finding, to_document
 from experimento.causes.model import Expected, Trial
 from experimento.diagnosis import history, model, render, risks as predictions
-from experimento.faults.proof import Proof
+from experimento.proof.under_load import Proof
 from tests.unit.experimento.account.test_diagnosis import failed, only, received, started, worker
 
 finding = only([received(), started(), failed("OSError: [Errno 28]")], [worker()])

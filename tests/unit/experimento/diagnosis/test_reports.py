@@ -14,8 +14,8 @@ from experimento.diagnosis import history, render
 from experimento.diagnosis import render as wording
 from experimento.diagnosis.model import DiagnosisReport, Risk, RiskState, choose_exit_code, judge_risks
 from experimento.exits import Exit
-from experimento.faults.proof import Proof
 from experimento.output.terminal import make_literal_console
+from experimento.proof.under_load import Proof
 
 EARLY = Risk(Diagnosis.EARLY_ACK, Diagnosis.EARLY_ACK.remedy, Fact("early_ack"), ("work",))
 GAP = Risk(Diagnosis.POP_GAP, Diagnosis.POP_GAP.remedy, Fact("pop_gap"), is_tradeoff=True)

@@ -16,11 +16,11 @@ from experimento.causes.findings import Finding, from_documents, to_document
 from experimento.causes.model import Trial
 from experimento.faults.busy_worker import list_process_tree, match_pid
 from experimento.faults.catalogue import NOTHING, Fault
-from experimento.faults.crash_points import CrashRow, merge_findings
 from experimento.faults.experiment import FaultLoad
 from experimento.faults.runner import FaultRun
 from experimento.faults.target import is_process_running, list_faults
 from experimento.journal.workers import Worker
+from experimento.proof.points import CrashRow, merge_findings
 from experimento.system.reading import System
 
 DEFAULT_RATE = 2.0  # requests per second, unless the file has a rate

@@ -5,19 +5,21 @@ The account of a request has to guess how far a dead run got. Here that is known
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
-from celery_accounting.event import BROADCAST, CHORD_UNLOCK, Event, Kind, Role
+from celery_accounting.event import BROADCAST, Event, Kind, Role
 from experimento.account.evidence import TaskState
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.catalogue import DIAGNOSES, Diagnosis, Remedy, choose_remedy
+from experimento.causes.catalogue import DIAGNOSES, Remedy, find_crash_cause
+from experimento.causes.crashed import UNCOUNTED_REPEAT
 from experimento.causes.deploy import Deploy
 from experimento.causes.findings import Finding
-from experimento.causes.held import ADD_RESTORER
-from experimento.causes.model import Fact, Trial
-from experimento.faults.crash_points import CrashOutcome, CrashPoint, CrashStep, read_attempt
+from experimento.causes.held import explain_hold
+from experimento.causes.model import UNDECIDED, Case, CrashFacts, Fact, Trial
+from experimento.journal.deliveries import Deliveries
 from experimento.journal.tasks import SECOND, Stage
 from experimento.journal.workers import Worker
+from experimento.proof.points import CrashOutcome, CrashPoint
 
 _FINDING_OUTCOMES = {
     CrashOutcome.LOST: Outcome.LOST,
@@ -40,6 +42,11 @@ class Crash:
     held: float = 0.0  # the visibility timeout that the suite cut short, in seconds
     is_stranded: bool = False  # no running worker would have returned the message after that
     deploy: Deploy | None = None
+
+    @property
+    def was_cut(self) -> bool:
+        """Whether its process was killed, and did not shut down by itself."""
+        return self.deploy is None or self.deploy.was_killed
 
     def has_ended(self, receipt: Event) -> bool:
         """Return whether this crash ended a delivery: any of a killed worker, or that of a killed pool process."""
@@ -89,7 +96,7 @@ def judge_crash(crash: Crash, aftermath: Aftermath) -> CrashOutcome:
 def _counts_as_success(crash: Crash, own_events: Sequence[Event]) -> bool:
     """Return whether Celery found a killed run's result. A chord's member stores it before it publishes the body."""
     is_member = any(event.kind == Kind.EXPECTS and event.detail.startswith(Role.CHORD) for event in own_events)
-    is_stored = is_member and crash.point.step is CrashStep.PUBLISHED and crash.has_returned
+    is_stored = is_member and crash.point.step.follows_publication and crash.has_returned
     return is_stored and not any(event.kind == Kind.FAILED for event in own_events)
 
 
@@ -100,7 +107,7 @@ def _was_restarted(crash: Crash, own_events: Sequence[Event]) -> bool:
 def _did_its_work(crash: Crash, aftermath: Aftermath, own_events: Sequence[Event], *, is_blamed: bool) -> bool:
     """Return whether a run that never ended had nothing left to do. `is_blamed`: the account thinks otherwise."""
     if not crash.has_returned:  # only a witness can tell that a publication was the last thing that a body had to do
-        return crash.point.step is CrashStep.PUBLISHED and bool(aftermath.effects) and not is_blamed
+        return crash.point.step.follows_publication and bool(aftermath.effects) and not is_blamed
     if aftermath.effects is None and aftermath.has_backend and crash.task in (event.request for event in own_events):
         return aftermath.state is TaskState.SUCCEEDED  # the client waits for this result
     has_successors = any(event.kind == Kind.EXPECTS for event in own_events)
@@ -109,14 +116,13 @@ def _did_its_work(crash: Crash, aftermath: Aftermath, own_events: Sequence[Event
 
 def _ran_twice(crash: Crash, events: Sequence[Event]) -> bool:
     """Return whether some body began twice. A retry that the task asked for is another attempt, not a repeat."""
-    starts = [
-        event
-        for event in events
-        if event.kind == Kind.STARTED and event.name != CHORD_UNLOCK and not event.detail.endswith(BROADCAST)
-    ]
-    runs = Counter((event.task, event.name, read_attempt(event)) for event in starts)
+    runs = Counter(
+        (delivery.task, delivery.name, delivery.attempt)
+        for delivery in Deliveries(events)
+        if delivery.start and not delivery.is_poll and not delivery.start.detail.endswith(BROADCAST)
+    )
     crashed_run = (crash.task, crash.point.task, crash.point.attempt)
-    if not crash.has_begun and crash.point.step not in (CrashStep.QUEUED, CrashStep.RESERVED):
+    if not crash.has_begun and crash.point.step.is_in_pool:
         runs[crashed_run] -= 1
     # With `retry_on_worker_lost`, the worker publishes the next attempt, and the task does not.
     is_own_retry = any(event.kind == Kind.PUBLISHED and event.task == event.parent == crash.task for event in events)
@@ -127,54 +133,43 @@ def _ran_twice(crash: Crash, events: Sequence[Event]) -> bool:
 def explain_crash(crash: Crash, aftermath: Aftermath, outcome: CrashOutcome, *, tolerated_hold: float) -> list[Finding]:
     """Return the findings of a crash; none if it did no harm. A hold of up to `tolerated_hold` seconds is none."""
     findings = list(_find_causes(crash, aftermath, outcome))
-    if crash.held > tolerated_hold and outcome not in (CrashOutcome.LOST, CrashOutcome.FAILED):
-        hold = Fact.of("would_hold", limit=crash.held, until=crash.time / SECOND + crash.held)
-        findings.append(_blame(crash, Diagnosis.HELD, Outcome.UNDER_WAY, hold))
-    if crash.is_stranded and crash.worker and outcome not in (CrashOutcome.LOST, CrashOutcome.FAILED):
-        finding = _blame(crash, Diagnosis.HELD, Outcome.UNDER_WAY, Fact.of("no_sweep", pool=crash.worker.pool))
-        findings.append(replace(finding, remedy=Remedy(ADD_RESTORER.code)))
+    is_gone = outcome in (CrashOutcome.LOST, CrashOutcome.FAILED)
+    if not is_gone:
+        held = crash.held if crash.held > tolerated_hold else 0.0
+        holds = explain_hold(crash.worker, crash.time / SECOND, held=held, is_stranded=crash.is_stranded)
+        findings += [_make_finding(crash, case, Outcome.UNDER_WAY) for case in holds]
     harms = [finding for finding in findings if finding.outcome != Outcome.INCOMPLETE.value]
     case = crash.deploy and crash.worker and crash.deploy.blame(crash.worker, was_interrupted=not crash.has_returned)
     if harms and case:
-        blamed = _blame(crash, DIAGNOSES[case.cause.code], Outcome(harms[0].outcome), *case.evidence)
-        return [blamed] if outcome in (CrashOutcome.LOST, CrashOutcome.FAILED) else [blamed, *findings]
+        return [_make_finding(crash, case, Outcome(harms[0].outcome)), *(() if is_gone else findings)]
     return findings
 
 
 def _find_causes(crash: Crash, aftermath: Aftermath, outcome: CrashOutcome) -> Iterator[Finding]:
-    point, fate = crash.point, _FINDING_OUTCOMES.get(outcome)
-    is_late = bool(crash.worker and crash.worker.task(point.task).acks_late)
-    early = Fact.of("acked_early", task=point.task)
-    is_restarted = _was_restarted(crash, [event for event in aftermath.events if event.task == crash.task])
+    fate = _FINDING_OUTCOMES.get(outcome)
     if outcome is CrashOutcome.RAN_TWICE and not aftermath.is_counted:
-        yield _blame(crash, Diagnosis.UNCOUNTED_REPEAT, Outcome.INCOMPLETE, Fact("uncounted"))
+        yield _make_finding(crash, UNCOUNTED_REPEAT.blame(Fact("uncounted")), Outcome.INCOMPLETE)
     elif fate is None:
         yield from aftermath.findings if not crash.task or outcome is CrashOutcome.UNKNOWN else ()
-    elif crash.task and fate is Outcome.EFFECT_TWICE:
-        yield _blame(crash, Diagnosis.NOT_IDEMPOTENT, fate, Fact("several_effects"))
-    elif point.trial is Trial.CHILD_KILL and crash.is_dropped:
-        cause = Fact("acked_when_lost") if is_late else early
-        yield _blame(crash, Diagnosis.KILLED_CHILD, fate, Fact("child_died"), cause)
-    elif point.trial is Trial.BROKER_KILL and not is_restarted:
-        yield _blame(crash, Diagnosis.BROKER_RESTART, fate, Fact("gone_with_broker"))
-    elif crash.task and not is_late and not is_restarted and point.step is not CrashStep.RESERVED and _was_cut(crash):
-        yield _blame(crash, Diagnosis.EARLY_ACK, fate, early)
-    elif not _was_cut(crash) and aftermath.ending.cause is Stage.HANDED_OVER and _has_old_kombu(crash.worker):
-        yield _blame(crash, Diagnosis.FAULTY_SHUTDOWN, fate, Fact("popped_while_stopping"))
+    elif crash.task and (case := find_crash_cause(_collect_facts(crash, aftermath), fate)):
+        yield _make_finding(crash, case, fate)
     else:
-        yield from aftermath.findings or [_blame(crash, Diagnosis.UNDECIDED, fate)]
+        yield from aftermath.findings or [_make_finding(crash, UNDECIDED.blame(), fate)]
 
 
-def _has_old_kombu(worker: Worker | None) -> bool:
-    """Return whether a worker reads Redis with a kombu from before 5.7, which returns a message popped as it stops."""
-    version = worker.versions.get("kombu", "") if worker and worker.transport == "redis" else ""
-    return version.startswith(tuple(f"5.{minor}." for minor in range(7)))
+def _collect_facts(crash: Crash, aftermath: Aftermath) -> CrashFacts:
+    return CrashFacts(
+        crash.point.trial,
+        crash.point.task,
+        crash.worker,
+        aftermath.ending,
+        was_in_pool=crash.point.step.is_in_pool,
+        was_cut=crash.was_cut,
+        was_restarted=_was_restarted(crash, [event for event in aftermath.events if event.task == crash.task]),
+        is_dropped=crash.is_dropped,
+    )
 
 
-def _was_cut(crash: Crash) -> bool:
-    return crash.deploy is None or crash.deploy.was_killed
-
-
-def _blame(crash: Crash, diagnosis: Diagnosis, outcome: Outcome, *evidence: Fact) -> Finding:
-    remedy = choose_remedy(diagnosis, crash.worker, crash.point.task)
-    return Finding(diagnosis, outcome.value, 1, remedy, crash.point.task, evidence=evidence)
+def _make_finding(crash: Crash, case: Case, outcome: Outcome) -> Finding:
+    diagnosis, remedy = DIAGNOSES[case.cause.code], Remedy(case.remedy.code)
+    return Finding(diagnosis, outcome.value, 1, remedy, crash.point.task, evidence=case.evidence)

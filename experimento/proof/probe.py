@@ -16,12 +16,12 @@ from comun.inputs.id_spelling import canonical
 from experimento.account.collect import take_account
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes.findings import diagnose
-from experimento.faults.crash_outcome import Aftermath, Crash
-from experimento.faults.crash_points import ENDS
+from experimento.journal.deliveries import Deliveries, DeliveryState
 from experimento.journal.reader import Journals
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import is_running
+from experimento.proof.outcome import Aftermath, Crash
 from experimento.runs.records import RequestOutcome
 from experimento.system.application import ApplicationEvidence
 from experimento.workload.client import send_one_request
@@ -47,6 +47,7 @@ class Probe:
         self.id = ""  # as the client knows it
         self.trace = Trace(())
         self.events: list[Event] = []  # its own, by time
+        self.deliveries = Deliveries()
 
     def send(self) -> None:
         """Raises Missed if the application does not accept the request."""
@@ -82,13 +83,12 @@ class Probe:
     def list_open_tasks(self, crash: Crash | None = None) -> set[str]:
         """Return the ids of the messages that a living worker has, but for the run that was crashed."""
         dead = {process for process in {event.process for event in self.events} if is_running(process) is False}
-        open_runs = Counter[str]()
-        for event in self.events:
-            if event.kind == Kind.RECEIVED and event.name != CHORD_UNLOCK and event.process not in dead:
-                open_runs[event.task] += not (crash and crash.has_ended(event))
-            elif event.kind in ENDS:
-                open_runs[event.task] = max(0, open_runs[event.task] - 1)
-        return set(+open_runs)
+        return {
+            delivery.task
+            for delivery in self.deliveries.select(DeliveryState.RESERVED, DeliveryState.RUNNING)
+            if (receipt := delivery.receipt)
+            and not (delivery.is_poll or receipt.process in dead or (crash and crash.has_ended(receipt)))
+        }
 
     def is_at_rest(self, crash: Crash, owed: Mapping[str, int], waiting: int = 0) -> bool:
         """Return whether every message since a crash has been received, and has ended.
@@ -157,7 +157,7 @@ class Probe:
             events = sorted((entry.event for entry in self.trace.entries), key=lambda event: int(event.time))
             if any(event.name != CHORD_UNLOCK for event in set(events) - set(self.events)):
                 self._changed_at = time.monotonic()
-            self.events = events
+            self.events, self.deliveries = events, Deliveries(events)
 
     def _find_name(self) -> bool:
         if not self.id or (self._system.tables.request.known_as and time.monotonic() - self._named_at < _REREAD):

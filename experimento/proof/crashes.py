@@ -9,7 +9,8 @@ from typing import NamedTuple
 
 import psutil
 
-from celery_accounting.event import CHORD_UNLOCK, Kind
+from celery_accounting import pause
+from celery_accounting.event import Kind
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.i18n.language import _
@@ -17,25 +18,23 @@ from experimento.account.brokers.snapshot import read_snapshot
 from experimento.causes.findings import to_document
 from experimento.causes.model import Trial
 from experimento.faults.busy_worker import match_pid
-from experimento.faults.crash_outcome import Aftermath, Crash, explain_crash, judge_crash
-from experimento.faults.crash_points import (
-    BASELINE,
-    ENDS,
-    CrashOutcome,
-    CrashPoint,
-    CrashRow,
-    CrashStep,
-    plan_crashes,
-    read_attempt,
-)
 from experimento.faults.deploy import run_deploy
-from experimento.faults.instances import BROKER, Instance, Restarter, find_instances
-from experimento.faults.pauses import PauseControl, PauseStatus
-from experimento.faults.probe import CONFIRMATION, Missed, Probe, return_held_messages
+from experimento.faults.instances import BROKER, Instance, find_instances
 from experimento.faults.sandbox import wait_until
 from experimento.journal.tasks import SECOND, Stage
 from experimento.journal.worker_records import is_running, read_workers
 from experimento.journal.workers import Worker
+from experimento.proof.outcome import Aftermath, Crash, explain_crash, judge_crash
+from experimento.proof.pauses import PauseControl, PauseStatus
+from experimento.proof.points import (
+    BASELINE,
+    CrashOutcome,
+    CrashPoint,
+    CrashRow,
+    plan_crashes,
+)
+from experimento.proof.probe import CONFIRMATION, Missed, Probe, return_held_messages
+from experimento.proof.restarter import Restarter
 from experimento.reports.account import describe_ending
 from experimento.system.application import ApplicationEvidence
 from experimento.system.reading import System
@@ -91,7 +90,7 @@ class CrashProof:
         }
         has_broker = any(process.name == BROKER for process in self._system.tables.process)
         points = plan_crashes(probe.events, workers, has_broker=has_broker)
-        self._publishers = {point.task for point in points if point.step is CrashStep.PUBLISHED}
+        self._publishers = {point.task for point in points if point.step.follows_publication}
         self._serving = {point.process for point in points}
         return replace(row, seconds=self.request_seconds), points if row.outcome is CrashOutcome.ONCE else []
 
@@ -147,22 +146,22 @@ class CrashProof:
 
     def _hold_message(self, point: CrashPoint, probe: Probe, control: PauseControl) -> PauseStatus:
         """Send the request, and wait until a worker keeps the point's message from its pool."""
-        control.request(CrashStep.RESERVED, name=point.task, attempt=point.attempt)
+        control.request(pause.RESERVED, name=point.task, attempt=point.attempt)
         try:
             probe.send()
         except Missed as exc:
-            if control.read_status(CrashStep.RESERVED):
+            if control.read_status(pause.RESERVED):
                 raise ResponseWaits(str(exc)) from exc
             raise
-        status = self._wait_for_pause(CrashStep.RESERVED, probe, control)
+        status = self._wait_for_pause(pause.RESERVED, probe, control)
         if not probe.wait(lambda: status.task in probe.trace.tasks, CONFIRMATION):
             raise Missed(_("la tarea que se detuvo no consta como de esta petición"))
         return status
 
     def _advance(self, crash: Crash, probe: Probe, control: PauseControl) -> PauseStatus:
         """Let the held task go on to the step of its crash, and return the status of its pause."""
-        step = _get_pause_step(crash.point)
-        if step is not CrashStep.RESERVED:
+        step = crash.point.step.spec.pause
+        if crash.point.step.is_in_pool:
             control.request(step, task=crash.task)
             self._release(crash, probe, control)
             self._wait_for_pause(step, probe, control)
@@ -180,17 +179,17 @@ class CrashProof:
         """
         is_solo = crash.worker is not None and crash.worker.pool == "solo" and self._system.broker.is_redis
         must_wait = is_solo and crash.point.task in self._publishers
-        is_first_step = _get_pause_step(crash.point) is CrashStep.STARTED
+        is_first_step = not crash.point.step.has_begun
         if must_wait and not is_first_step:
-            control.request(CrashStep.STARTED, task=crash.task)
-        control.release(CrashStep.RESERVED)
-        if must_wait and crash.point.step is not CrashStep.STARTED:
-            self._wait_for_pause(CrashStep.STARTED, probe, control)
+            control.request(pause.STARTED, task=crash.task)
+        control.release(pause.RESERVED)
+        if must_wait and (not is_first_step or crash.point.trial is Trial.DEPLOY):  # its body will run
+            self._wait_for_pause(pause.STARTED, probe, control)
             time.sleep(_POP_TIMEOUT)
         if not is_first_step:
-            control.release(CrashStep.STARTED)
+            control.release(pause.STARTED)
 
-    def _wait_for_pause(self, step: CrashStep, probe: Probe, control: PauseControl) -> PauseStatus:
+    def _wait_for_pause(self, step: str, probe: Probe, control: PauseControl) -> PauseStatus:
         def is_over() -> bool:
             return bool(probe.events) and not probe.trace.unfinished and probe.silence > CONFIRMATION
 
@@ -208,22 +207,20 @@ class CrashProof:
         if worker is None or (has_started and worker.pool == "solo"):
             return  # nothing moves in that process
 
-        def list_runs(*kinds: Kind) -> Counter[str]:
-            return Counter(event.task for event in probe.events if event.kind in kinds)
-
         def have_others_ended() -> bool:
-            ends = list_runs(*ENDS) + Counter({crash.task: crash.point.step is not CrashStep.STORED or not has_started})
-            polls = {event.task for event in probe.events if event.name == CHORD_UNLOCK}
-            pending = set((list_runs(Kind.RECEIVED) | list_runs(Kind.PUBLISHED)) - ends) - polls
-            if pending and worker.concurrency == 1 and probe.silence > _BLOCKED:
-                return not list_runs(Kind.STARTED) - ends
-            return not pending
+            unended = [one for one in probe.deliveries if one.end is None and not one.is_poll]
+            own = next((one for one in unended if one.task == crash.task), None)
+            has_own_ended = has_started and crash.point.step.spec.pause == pause.STORED
+            others = [one for one in unended if one is not own or has_own_ended]
+            if others and worker.concurrency == 1 and probe.silence > _BLOCKED:
+                return not any(one.start for one in others)
+            return not others
 
         def are_acknowledged() -> bool:
-            runs = {(event.task, read_attempt(event)) for event in probe.events if event.kind == Kind.STARTED}
+            runs = {(one.task, one.attempt) for one in probe.deliveries if one.start}
             if not has_started or worker.task(crash.point.task).acks_late:
                 runs.discard(own_run)
-            status = control.read_status(CrashStep.RESERVED)
+            status = control.read_status(pause.RESERVED)
             return status is None or runs.isdisjoint(status.unacknowledged)
 
         probe.wait(have_others_ended, self.request_seconds + CONFIRMATION)  # a parent may be waiting for this task
@@ -241,11 +238,11 @@ class CrashProof:
         self._restarter.kill_pool_process(crash.point.process, psutil.Process(pid))
 
         def has_reacted() -> bool:
-            status = control.read_status(CrashStep.RESERVED)
+            status = control.read_status(pause.RESERVED)
             return status is not None and not status.is_active and status.message != "RECEIVED"
 
         probe.wait(has_reacted)
-        status = control.read_status(CrashStep.RESERVED)
+        status = control.read_status(pause.RESERVED)
         is_requeued = status is not None and status.message == "REQUEUED"
         is_dropped = has_reacted() and not is_requeued
         return replace(crash, is_dropped=is_dropped), _Owed(Counter({crash.task: int(is_requeued)}))
@@ -270,9 +267,9 @@ class CrashProof:
         if returned:
             return self._note_hold(crash), self._count_waiting(probe, returned)
         # RabbitMQ requeues the message of a killed worker a moment later, so the queue may not show it yet.
-        status = control.read_status(CrashStep.RESERVED)
+        status = control.read_status(pause.RESERVED)
         is_unacknowledged = status is not None and (crash.task, crash.point.attempt) in status.unacknowledged
-        was_cut = crash.deploy is None or (crash.deploy.was_killed and not crash.has_returned)
+        was_cut = crash.was_cut and (crash.deploy is None or not crash.has_returned)
         is_coming = self._system.broker.is_rabbitmq and is_unacknowledged and was_cut
         return crash, self._count_waiting(probe, [crash.task] if is_coming else ())
 
@@ -288,11 +285,11 @@ class CrashProof:
 
         A worker that never gets SIGTERM is killed in the middle of some task, so this one stays paused for that.
         """
-        release = partial(control.release, CrashStep.STARTED)
+        release = partial(control.release, pause.STARTED)
         with self._restarter.ending(instance):
             to_all = instance.process.sigterm == "all"
             deploy = run_deploy(instance, self._system.journals, to_all=to_all, on_stopping=release)
-        status = control.read_status(CrashStep.STARTED)
+        status = control.read_status(pause.STARTED)
         probe.read()
         ends = (event for event in probe.events if event.kind in (Kind.FINISHED, Kind.RETRIED))
         ended_runs = sum(event.task == crash.task and event.name == crash.point.task for event in ends)
@@ -361,15 +358,11 @@ class CrashProof:
         )
 
 
-def _get_pause_step(point: CrashPoint) -> CrashStep:
-    return {CrashStep.QUEUED: CrashStep.RESERVED, CrashStep.RUNNING: CrashStep.STARTED}.get(point.step, point.step)
-
-
 def _find_instance(instances: Sequence[Instance], worker: Worker | None) -> Instance:
     return next(instance for instance in instances if worker in instance.workers)
 
 
 def _note_progress(crash: Crash, paused: PauseStatus) -> Crash:
     """Record the time of a kill, and how far the task had got."""
-    has_begun = _get_pause_step(crash.point) not in (CrashStep.RESERVED, CrashStep.STARTED)
+    has_begun = crash.point.step.has_begun
     return replace(crash, time=time.time_ns() // 1000, has_begun=has_begun, has_returned=paused.has_returned)

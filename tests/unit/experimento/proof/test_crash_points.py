@@ -13,9 +13,10 @@ from experimento.causes.model import Trial
 from experimento.diagnosis import history, render
 from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
 from experimento.exits import Exit
-from experimento.faults.crash_points import CrashOutcome, CrashPoint, CrashRow, CrashStep, plan_crashes
 from experimento.journal.workers import Worker
 from experimento.output.terminal import make_literal_console
+from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, plan_crashes
+from experimento.proof.steps import CrashStep
 
 
 def plan(*lines, pool="solo", has_broker=False):

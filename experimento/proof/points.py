@@ -1,0 +1,97 @@
+"""The points at which a request is crashed, and the stored result of each crash. Durations are in seconds."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Any
+
+from celery_accounting.event import Event
+from experimento.causes.findings import Finding, from_documents
+from experimento.causes.model import Trial
+from experimento.journal.deliveries import Deliveries
+from experimento.journal.workers import Worker
+from experimento.proof.steps import CrashStep, RunShape, list_steps
+
+
+class CrashOutcome(StrEnum):
+    """What became of a crashed request, the worst first."""
+
+    LOST = "lost"
+    FAILED = "failed"
+    EFFECT_TWICE = "effect_twice"
+    RAN_TWICE = "ran_twice"  # a body did; harmless only if a witness counted one effect
+    UNKNOWN = "unknown"
+    HELD = "held"  # done once, after the visibility timeout
+    ONCE = "once"
+
+
+@dataclass(frozen=True, slots=True)
+class CrashPoint:
+    """One crash to make."""
+
+    task: str
+    step: CrashStep
+    trial: Trial  # who dies
+    attempt: int = 1  # above 1, a retry
+    process: str = ""  # the `[[process]]` of its worker; empty if the file has none
+
+
+@dataclass(frozen=True, slots=True)
+class CrashRow:
+    """One crash and its outcome."""
+
+    point: CrashPoint
+    outcome: CrashOutcome
+    request: str = ""
+    held: float = 0.0  # how long production would have kept its message from the queue
+    is_stranded: bool = False  # no running worker would return it even then
+    is_counted: bool = False  # a witness counted the request's effects
+    why: str = ""  # of an unknown outcome
+    seconds: float = 0.0
+    diagnoses: tuple[Mapping[str, Any], ...] = ()
+
+    @property
+    def findings(self) -> list[Finding]:
+        return from_documents(self.diagnoses)
+
+    @property
+    def is_undecided(self) -> bool:
+        return self.outcome is CrashOutcome.UNKNOWN or (self.outcome is CrashOutcome.RAN_TWICE and not self.is_counted)
+
+
+BASELINE = CrashPoint("", CrashStep.NONE, Trial.BASELINE)
+
+
+def plan_crashes(
+    events: Sequence[Event], workers: Mapping[str, tuple[str, Worker]], *, has_broker: bool
+) -> list[CrashPoint]:
+    """Return the crashes for a request with these events, in the order of its tasks and their steps.
+
+    `workers` has the `[[process]]` and the worker of each process that the suite can kill. Of the tasks with one name,
+    one is crashed; of its retries, the last.
+    """
+    points, deliveries = [], [delivery for delivery in Deliveries(events) if not delivery.is_poll]
+    runs = sorted((one for one in deliveries if one.start), key=lambda run: int(run.start.time) if run.start else 0)
+    for name in dict.fromkeys(run.name for run in runs):
+        own_runs = [run for run in runs if run.name == name]
+        receivers = (run.receipt.process for run in own_runs if run.receipt)
+        process, worker = next((workers[one] for one in receivers if one in workers), ("", None))
+        impossible = {Trial.BROKER_KILL: not has_broker, Trial.CHILD_KILL: not (worker and worker.pool == "prefork")}
+        for attempt in dict.fromkeys((1, max(run.attempt for run in own_runs))):
+            run = next((run for run in own_runs if run.attempt == attempt), own_runs[0])
+            points += [
+                CrashPoint(name, step, trial, attempt, process)
+                for step in list_steps(RunShape.of(run, events))
+                for trial in step.spec.trials
+                if not impossible.get(trial)
+            ]
+    return points
+
+
+def merge_findings(findings: Sequence[Finding]) -> list[Finding]:
+    """Add up the findings that differ only in their crash."""
+    merged: dict[tuple[object, ...], Finding] = {}
+    for finding in findings:
+        key = (finding.diagnosis, finding.outcome, finding.remedy, finding.task)
+        merged[key] = replace(finding, count=finding.count + merged[key].count) if key in merged else finding
+    return list(merged.values())

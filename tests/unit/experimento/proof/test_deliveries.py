@@ -1,0 +1,39 @@
+"""The state of each message of a task, whatever events are missing or repeated."""
+
+import pytest
+
+from celery_accounting.event import Event
+from experimento.journal.deliveries import Deliveries
+
+
+def follow(*lines):
+    """Each line is `PROCESS KIND` of one task. Return the state of each of its deliveries."""
+    events = [
+        Event("1", process, "1", str(time), kind, "task", "request", "", "", "name", "")
+        for time, (process, kind) in enumerate(map(str.split, lines))
+    ]
+    return " ".join(delivery.state.value for delivery in Deliveries(events))
+
+
+FIRST = ("web published", "main received", "child started")
+
+
+@pytest.mark.parametrize(
+    ("lines", "states"),
+    [
+        (FIRST[:1], "queued"),
+        (FIRST[:2], "reserved"),
+        (FIRST, "running"),
+        ((*FIRST, "child finished"), "ended"),
+        (("main received", "child started", "child finished", "web published"), "ended"),  # a late publisher's line
+        ((*FIRST, "child failed", "child failed", "main failed"), "ended"),  # one failure, reported three times
+        ((*FIRST, "main failed"), "ended"),  # the pool process died
+        ((*FIRST, "main rejected", "main received", "other started"), "ended running"),
+        ((*FIRST, "child published", "main received", "other started", "child retried"), "ended running"),
+        ((*FIRST, "main2 received", "child2 started", "child2 finished"), "running ended"),  # the first worker died
+        ((*FIRST[:2], "main2 received", "child2 started"), "reserved running"),
+        ((*FIRST, "main received", "main revoked"), "running ended"),
+    ],
+)
+def test_each_event_goes_to_its_delivery(lines, states):
+    assert follow(*lines) == states
