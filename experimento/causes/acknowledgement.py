@@ -179,16 +179,17 @@ def _detect_silent_loss(context: Context, ending: Ending, task: Task) -> Case | 
 
 
 @KILLED_CHILD.explains_crash(Outcome.LOST, Outcome.FAILED, rank=Rank.SPECIFIC)
-def _explain_dropped_message(crash: CrashFacts) -> list[Fact] | None:
+def _explain_dropped_message(crash: CrashFacts) -> Case | None:
     if crash.trial is not Trial.CHILD_KILL or not crash.is_dropped:
         return None
-    return [Fact("child_died"), Fact("acked_when_lost") if crash.acks_late else Fact.of("acked_early", task=crash.task)]
+    cause = Fact("acked_when_lost") if crash.acks_late else Fact.of("acked_early", task=crash.task)
+    return KILLED_CHILD.blame_crash(crash, Fact("child_died"), cause)
 
 
 @EARLY_ACK.explains_crash(Outcome.LOST, Outcome.FAILED)
-def _explain_early_ack(crash: CrashFacts) -> list[Fact] | None:
+def _explain_early_ack(crash: CrashFacts) -> Case | None:
     is_gone = crash.was_in_pool and crash.was_cut and not (crash.acks_late or crash.was_restarted)
-    return [Fact.of("acked_early", task=crash.task)] if is_gone else None
+    return EARLY_ACK.blame_crash(crash, Fact.of("acked_early", task=crash.task)) if is_gone else None
 
 
 def _blame_early_ack(worker: Worker | None, task: Task, evidence: Fact) -> Case:

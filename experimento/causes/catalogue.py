@@ -42,6 +42,7 @@ class Diagnosis(Enum):
     GRACE_EXCEEDED = deploy.GRACE_EXCEEDED
     SIGNAL_SWALLOWED = deploy.SIGNAL_SWALLOWED
     POOL_SIGNALLED = deploy.POOL_SIGNALLED
+    COLD_SHUTDOWN = deploy.COLD_SHUTDOWN
     FAULTY_SHUTDOWN = deploy.FAULTY_SHUTDOWN
     ETA_BEYOND_TIMEOUT = redelivery.ETA_BEYOND_TIMEOUT
     RUN_BEYOND_TIMEOUT = redelivery.RUN_BEYOND_TIMEOUT
@@ -117,11 +118,8 @@ class Remedy(Enum):
 
 def find_crash_cause(crash: model.CrashFacts, outcome: Outcome) -> model.Case | None:
     """Return the case of the first rule that explains the harm of a deliberate crash."""
-    rules = [(rule, diagnosis.cause) for diagnosis in Diagnosis for rule in diagnosis.cause.crash_rules]
-    for (_rank, own_outcome, explain), cause in sorted(rules, key=lambda pair: pair[0][0]):
-        if own_outcome is outcome and (evidence := explain(crash)) is not None:
-            return cause.blame(*evidence, remedy=cause.choose_remedy(crash.worker, crash.task))
-    return None
+    rules = sorted((rule for diagnosis in Diagnosis for rule in diagnosis.cause.crash_rules), key=lambda rule: rule[0])
+    return next(filter(None, (explain(crash) for _rank, own, explain in rules if own is outcome)), None)
 
 
 def respell_settings(text: str, names: Mapping[str, str]) -> str:

@@ -14,6 +14,7 @@ _PAGE = "userguide/workers.html#stopping-the-worker"
 _SIGTERM = re.compile(
     r"SystemExit: -241\b|WorkerLostError: .*(?:signal 15\b|exitcode (?:15|-241)\b|SystemExit\(-241\))"
 )
+_SIGQUIT = re.compile(r"SystemExit: -253\b")  # -(256 - 3): a cold shutdown passes its signal on to the pool
 
 LONGER_GRACE = Advice(
     "longer_grace",
@@ -28,7 +29,7 @@ EXEC_WORKER = Advice(
     "exec_worker",
     N_(
         "Arranque el trabajador con `exec celery …` en el script o en `sh -c`, o use la forma de lista de `CMD` en el "
-        "Dockerfile. Cámbielo también en `start`."
+        "Dockerfile. Cámbielo también en `start`, y quite `wrapper`."
     ),
     N_("El script ya no puede ejecutar nada después del trabajador."),
 )
@@ -44,6 +45,14 @@ UPGRADE_CELERY = Advice(
     "upgrade_celery",
     N_("Actualice Celery y kombu: la versión 5.7 termina la tarea en curso y no pierde ese mensaje al parar."),
     N_("Hay que probar la aplicación con las versiones nuevas."),
+)
+LONGER_SOFT_SHUTDOWN = Advice(
+    "longer_soft_shutdown",
+    N_(
+        "Suba `worker_soft_shutdown_timeout` y el plazo de gracia por encima de la tarea más larga, o quite "
+        "`REMAP_SIGTERM` para que SIGTERM espere a las tareas en curso."
+    ),
+    N_("Un despliegue puede tardar tanto como la tarea más larga."),
 )
 
 GRACE_EXCEEDED = Cause(
@@ -76,6 +85,18 @@ POOL_SIGNALLED = Cause(
     [SIGNAL_MAIN_ONLY],
     Trial.DEPLOY,
     evidence={"pool_signalled": N_("El proceso que ejecutaba la tarea recibió SIGTERM, y terminó sin esperarla.")},
+)
+COLD_SHUTDOWN = Cause(
+    "cold_shutdown",
+    N_("la parada en frío cancela la tarea"),
+    "userguide/workers.html#worker-cold-shutdown",
+    [LONGER_SOFT_SHUTDOWN],
+    Trial.DEPLOY,
+    evidence={
+        "cancelled_by_shutdown": N_(
+            "El trabajador recibió SIGQUIT, o SIGTERM con `REMAP_SIGTERM=SIGQUIT`, y no esperó a la tarea."
+        )
+    },
 )
 FAULTY_SHUTDOWN = Cause(
     "faulty_shutdown",
@@ -121,6 +142,13 @@ def _detect_signalled_pool(_context: Context, ending: Ending, task: Task) -> Cas
     return POOL_SIGNALLED.blame(Fact("pool_signalled"), Fact.of("error", error=task.why))
 
 
+@COLD_SHUTDOWN.detects(Outcome.FAILED, rank=Rank.SPECIFIC)
+def _detect_cold_shutdown(_context: Context, ending: Ending, task: Task) -> Case | None:
+    if not (ending.is_failure_of(task) and _SIGQUIT.match(task.why)):
+        return None
+    return COLD_SHUTDOWN.blame(Fact("cancelled_by_shutdown"), Fact.of("error", error=task.why))
+
+
 @FAULTY_SHUTDOWN.detects(Outcome.FAILED, rank=Rank.SPECIFIC)
 def _detect_interrupted_solo(_context: Context, ending: Ending, task: Task) -> Case | None:
     is_interrupted = ending.is_failure_of(task) and task.error_type == "WorkerShutdown"
@@ -138,9 +166,9 @@ def _detect_kill_during_shutdown(context: Context, ending: Ending, task: Task) -
 
 
 @FAULTY_SHUTDOWN.explains_crash(Outcome.LOST, Outcome.FAILED)
-def _explain_loss_while_stopping(crash: CrashFacts) -> list[Fact] | None:
+def _explain_loss_while_stopping(crash: CrashFacts) -> Case | None:
     """Blame a kombu from before 5.7, which does not return a message that it pops from Redis as the worker stops."""
     worker = crash.worker
     is_old = worker is not None and worker.transport == "redis" and (5, 0) <= worker.get_version("kombu") < (5, 7)
     is_popped = not crash.was_cut and crash.ending.cause is Stage.HANDED_OVER
-    return [Fact("popped_while_stopping")] if is_old and is_popped else None
+    return FAULTY_SHUTDOWN.blame(Fact("popped_while_stopping")) if is_old and is_popped else None

@@ -13,12 +13,20 @@ IDEMPOTENCY_KEY = Advice(
     N_("Haga la tarea idempotente: guarde su efecto con una clave única, como el id de la petición."),
     N_("Cada efecto necesita una restricción de unicidad o una clave de idempotencia."),
 )
+ACCEPT_REPEAT = Advice(
+    "accept_repeat",
+    N_(
+        "Haga que una segunda ejecución dé por bueno el trabajo de la primera y siga: por ejemplo, con "
+        "`get_or_create` o `INSERT … ON CONFLICT DO NOTHING` en vez de una inserción que choca con su clave única."
+    ),
+    N_("La tarea debe distinguir su propia repetición de un conflicto con otra petición."),
+)
 
 NOT_IDEMPOTENT = Cause(
     "not_idempotent",
     N_("tarea no idempotente"),
     "faq.html#faq-acks-late-vs-retry",
-    [IDEMPOTENCY_KEY],
+    [IDEMPOTENCY_KEY, ACCEPT_REPEAT],
     Trial.WORKER_KILL,
     settings={
         "rerun": N_(
@@ -28,6 +36,7 @@ NOT_IDEMPOTENT = Cause(
     },
     evidence={
         "several_effects": N_("El testigo tiene más de un efecto de la petición."),
+        "rerun_failed": N_("Tras la caída, la tarea se ejecutó otra vez y falló con «{error}»."),
         "other_tasks": N_("La petición no tiene el número de `{missing}` que declara el archivo del experimento."),
     },
 )
@@ -90,5 +99,12 @@ def _detect_unrecorded(_context: Context, ending: Ending) -> Case | None:
 
 
 @NOT_IDEMPOTENT.explains_crash(Outcome.EFFECT_TWICE)
-def _explain_second_effect(_crash: CrashFacts) -> list[Fact]:
-    return [Fact("several_effects")]
+def _explain_second_effect(_crash: CrashFacts) -> Case:
+    return NOT_IDEMPOTENT.blame(Fact("several_effects"))
+
+
+@NOT_IDEMPOTENT.explains_crash(Outcome.FAILED)
+def _explain_failed_rerun(crash: CrashFacts) -> Case | None:
+    """The request without a crash succeeded, so the second run failed on what the first one left."""
+    evidence = Fact.of("rerun_failed", error=crash.rerun_error)
+    return NOT_IDEMPOTENT.blame(evidence, remedy=ACCEPT_REPEAT) if crash.rerun_error else None

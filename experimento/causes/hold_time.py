@@ -31,16 +31,15 @@ class Hold(NamedTuple):
 
 
 def find_run_limit(deployment: Deployment, worker: Worker, name: str) -> float | None:
-    """Return the run time that the experiment file or an enforced time limit rules out exceeding."""
+    """Return the lower of `[app] longest` and the enforced time limit."""
     limits = (deployment.expected.longest, worker.get_enforced_limit(name))
     return min(filter(None, limits), default=None)
 
 
 def find_longest_run(deployment: Deployment, worker: Worker, name: str) -> float | None:
-    """Return the longest run that was declared, allowed or measured. A limit that the pool ignores is still a hint."""
+    """Return the longest run that was declared, allowed or measured, or else a limit that the pool ignores."""
     task, measured = worker.task(name), deployment.timings.get(name, Timing()).run
-    limit = worker.get_enforced_limit(name) or task.time_limit or task.soft_time_limit
-    stated = min(filter(None, (deployment.expected.longest, limit)), default=None)
+    stated = find_run_limit(deployment, worker, name) or task.time_limit or task.soft_time_limit
     return max((seconds for seconds in (stated, measured) if seconds is not None), default=None)
 
 

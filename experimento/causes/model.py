@@ -173,13 +173,14 @@ class CrashFacts(NamedTuple):
     was_cut: bool  # its process was killed, and did not shut down by itself
     was_restarted: bool  # it started again afterwards
     is_dropped: bool  # the worker outlived its pool process, and did not requeue the message
+    rerun_error: str = ""  # with which the task failed when it ran again, after the crash had let its body begin
 
     @property
     def acks_late(self) -> bool:
         return self.worker is not None and self.worker.task(self.task).acks_late
 
 
-CrashRule = Callable[[CrashFacts], Sequence[Fact] | None]
+CrashRule = Callable[[CrashFacts], Case | None]
 Rule = Callable[["Context", Ending, Task], Case | None]
 UnrecordedRule = Callable[["Context", Ending], Case | None]
 Predictor = Callable[[Deployment], Iterable[Prediction]]
@@ -218,7 +219,7 @@ class Cause:
         return rule
 
     def explains_crash(self, *outcomes: Outcome, rank: Rank = Rank.USUAL) -> Callable[[CrashRule], CrashRule]:
-        """Register a rule for crashes with these outcomes. It returns the evidence, or None if it does not apply."""
+        """Register a rule for crashes with these outcomes."""
 
         def register(rule: CrashRule) -> CrashRule:
             self.crash_rules += [(rank, outcome, rule) for outcome in outcomes]
@@ -243,6 +244,10 @@ class Cause:
     def blame(self, *evidence: Fact, remedy: Advice | None = None, error: str = "", weight: float = 0.0) -> Case:
         """Return a case of this cause, by default with its first remedy."""
         return Case(self, remedy or self.remedies[0], evidence, (), error, weight)
+
+    def blame_crash(self, crash: CrashFacts, *evidence: Fact) -> Case:
+        """Return a case with the remedy that fits the crashed worker."""
+        return self.blame(*evidence, remedy=self.choose_remedy(crash.worker, crash.task))
 
     def blame_worker(self, worker: Worker | None, task: Task, *evidence: Fact) -> Case:
         """Return a case with the remedy that fits the worker. Without its settings, the evidence says so."""

@@ -318,5 +318,6 @@ def _explain_on_rabbitmq(context: Context, task: Task | None) -> Case:
 
 
 @BROKER_RESTART.explains_crash(Outcome.LOST, Outcome.FAILED, rank=Rank.SPECIFIC)
-def _explain_broker_crash(crash: CrashFacts) -> list[Fact] | None:
-    return [Fact("gone_with_broker")] if crash.trial is Trial.BROKER_KILL and not crash.was_restarted else None
+def _explain_broker_crash(crash: CrashFacts) -> Case | None:
+    is_gone = crash.trial is Trial.BROKER_KILL and not crash.was_restarted
+    return BROKER_RESTART.blame_crash(crash, Fact("gone_with_broker")) if is_gone else None

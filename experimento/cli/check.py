@@ -122,6 +122,9 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
         try:
             pids = processes.find_pids(process, system.folder)
             yield True, _("[[process]] {name}: PID {pid}", name=process.name, pid=pids[0])
+            tops = (processes.find_top_pid(process, main) for main in processes.find_main_pids(process, system.folder))
+            if why := next(filter(None, (processes.describe_missing_wrapper(process, top) for top in tops)), ""):
+                yield False, f"[[process]] {why}"
         except SuiteError as exc:
             yield False, f"[[process]] {exc}"
     if system.tables.monitor is not None and not system.is_suite:

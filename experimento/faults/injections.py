@@ -31,6 +31,7 @@ from experimento.faults.target import FaultTarget
 from experimento.runs import records
 from experimento.supervision import rollback
 from experimento.system.deploys import record_deploy
+from experimento.system.processes import describe_missing_wrapper
 
 QUIET = 5.0  # seconds to wait for a steady state, or for an injection to take effect
 FULL = 256 * 1024 * 1024  # bytes; a disk with more free space is not the sandbox's, and is never filled
@@ -101,6 +102,8 @@ def _deploy(target: FaultTarget, process: str, *, to_all: bool) -> None:
     if system is None or not (instances := find_instances(system, process)):
         raise SuiteError(_("«{name}» no está en marcha.", name=process))
     instance = instances[0]
+    if why := describe_missing_wrapper(instance.process, instance.top):
+        raise SuiteError(why)
     with target.signalling(process):
         instance.tree[0].send_signal(0)
     if instance.workers:

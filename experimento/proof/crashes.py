@@ -23,7 +23,7 @@ from experimento.faults.instances import BROKER, Instance, find_instances
 from experimento.faults.sandbox import wait_until
 from experimento.journal.tasks import SECOND, Stage
 from experimento.journal.worker_records import is_running, read_workers
-from experimento.journal.workers import Worker
+from experimento.journal.workers import TaskSettings, Worker
 from experimento.proof.outcome import Aftermath, Crash, explain_crash, judge_crash
 from experimento.proof.pauses import PauseControl, PauseStatus
 from experimento.proof.points import (
@@ -37,6 +37,7 @@ from experimento.proof.probe import CONFIRMATION, Missed, Probe, return_held_mes
 from experimento.proof.restarter import Restarter
 from experimento.reports.account import describe_ending
 from experimento.system.application import ApplicationEvidence
+from experimento.system.processes import describe_missing_wrapper
 from experimento.system.reading import System
 
 _TRIES = 3  # requests per point: another client's task may take the pause
@@ -129,6 +130,11 @@ class CrashProof:
 
     def _crash_request(self, point: CrashPoint, probe: Probe) -> CrashRow:
         instances = self.list_instances()
+        for instance in instances if point.trial is Trial.DEPLOY else ():
+            if instance.process.name == point.process and (
+                why := describe_missing_wrapper(instance.process, instance.top)
+            ):
+                raise Missed(why)
         workers = [worker for instance in instances for worker in instance.workers]
         with PauseControl(self._system.journals, workers) as control:
             held = self._hold_message(point, probe, control)
@@ -243,7 +249,7 @@ class CrashProof:
 
         probe.wait(has_reacted)
         status = control.read_status(pause.RESERVED)
-        is_requeued = status is not None and status.message == "REQUEUED"
+        is_requeued = status is not None and _is_requeued(status, crash)
         is_dropped = has_reacted() and not is_requeued
         return replace(crash, is_dropped=is_dropped), _Owed(Counter({crash.task: int(is_requeued)}))
 
@@ -356,6 +362,13 @@ class CrashProof:
             why,
             diagnoses=diagnoses,
         )
+
+
+def _is_requeued(status: PauseStatus, crash: Crash) -> bool:
+    """Return whether a worker requeued the message of a dead pool process. kombu calls that REJECTED too."""
+    task = crash.worker.task(crash.point.task) if crash.worker else TaskSettings()
+    requeues = task.acks_late and task.reject_on_worker_lost and not task.retry_on_worker_lost
+    return status.message == "REQUEUED" or (status.message == "REJECTED" and bool(requeues))
 
 
 def _find_instance(instances: Sequence[Instance], worker: Worker | None) -> Instance:

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from celery_accounting.event import BROADCAST, Event, Kind, Role
+from comun.secrets import mask
 from experimento.account.evidence import TaskState
 from experimento.account.outcomes import Ending, Outcome
 from experimento.causes.catalogue import DIAGNOSES, Remedy, find_crash_cause
@@ -16,7 +17,7 @@ from experimento.causes.deploy import Deploy
 from experimento.causes.findings import Finding
 from experimento.causes.held import explain_hold
 from experimento.causes.model import UNDECIDED, Case, CrashFacts, Fact, Trial
-from experimento.journal.deliveries import Deliveries
+from experimento.journal.deliveries import Deliveries, is_final_failure
 from experimento.journal.tasks import SECOND, Stage
 from experimento.journal.workers import Worker
 from experimento.proof.points import CrashOutcome, CrashPoint
@@ -158,6 +159,8 @@ def _find_causes(crash: Crash, aftermath: Aftermath, outcome: CrashOutcome) -> I
 
 
 def _collect_facts(crash: Crash, aftermath: Aftermath) -> CrashFacts:
+    reruns = (one for one in Deliveries(aftermath.events) if one.start and int(one.start.time) > crash.time)
+    failures = (one.end for one in reruns if one.task == crash.task and one.end and is_final_failure(one.end))
     return CrashFacts(
         crash.point.trial,
         crash.point.task,
@@ -167,6 +170,7 @@ def _collect_facts(crash: Crash, aftermath: Aftermath) -> CrashFacts:
         was_cut=crash.was_cut,
         was_restarted=_was_restarted(crash, [event for event in aftermath.events if event.task == crash.task]),
         is_dropped=crash.is_dropped,
+        rerun_error=next((mask(end.detail) for end in failures if crash.has_begun), ""),
     )
 
 

@@ -66,7 +66,7 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
         click.echo(message)
     with interrupt_on_signals(), lock_faults(history_folder):
         try:
-            restarter = Restarter(system, history_folder)
+            restarter = Restarter(system, history_folder, click.echo)
             proof = CrashProof(system, settings, restarter, tolerated_hold=request.tolerated_hold)
             has_table = bool(find_instances(system)) and _crash_each_step(proof, restarter, results)
         except (SuiteError, OSError) as exc:

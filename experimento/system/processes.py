@@ -1,8 +1,10 @@
 """Find the PIDs of the `[[process]]` entries of an experiment file, for fault injection."""
 
+import json
 import re
 import subprocess
 from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 
 import psutil
@@ -15,6 +17,9 @@ from experimento.system.schema import Process
 
 _CLOCK_TOLERANCE = 60.0  # seconds a process may appear younger than its PID file, to allow for clock changes
 _TIMEOUT = 10.0  # seconds to wait for systemctl or docker
+_IDENTITY = "{{.Id}} {{json .State.StartedAt}}"
+_SHORT_ID = 12  # characters of the shortest form of a container's id
+_START_TOLERANCE = 5.0  # seconds between a container's start and that of its process
 MAX_WRAPPERS = 4  # ancestors among which a `wrapper` is sought
 
 
@@ -59,6 +64,18 @@ def find_top_pid(process: Process, main: int) -> int:
     return main
 
 
+def describe_missing_wrapper(process: Process, top: int) -> str:
+    """Explain that `wrapper` does not match the PID that `find_top_pid` gave; "" if it does, or there is none."""
+    with suppress(psutil.Error):
+        if process.wrapper and not re.search(process.wrapper, " ".join(psutil.Process(top).cmdline())):
+            return _(
+                "«wrapper» de «{name}» no coincide con ningún proceso por encima de él: corríjalo, o quítelo si ya no "
+                "hay envoltorio",
+                name=process.name,
+            )
+    return ""
+
+
 def _find_main_pid(process: Process, folder: Path) -> int:
     if process.pid_file:
         path = folder / process.pid_file
@@ -76,7 +93,7 @@ def _find_main_pid(process: Process, folder: Path) -> int:
     if process.unit:
         return _query_pid("systemctl", "show", "--property", "MainPID", "--value", process.unit)
     if process.container:
-        return _query_pid("docker", "inspect", "--format", "{{.State.Pid}}", process.container)
+        return _find_container_pid(process)
     return min(_find_matching_pids(process, folder))  # ValueError if there is none
 
 
@@ -93,8 +110,33 @@ def _find_matching_pids(process: Process, folder: Path) -> list[int]:
     return sorted(pid for pid, parent in parents.items() if parent not in parents)
 
 
+def _find_container_pid(process: Process) -> int:
+    """Return a container's PID if it is one of this machine's. A remote engine has PIDs of its own."""
+    pid = _query_pid("docker", "inspect", "--format", "{{.State.Pid}}", process.container)
+    identity, _space, started = _query("docker", "inspect", "--format", _IDENTITY, process.container).partition(" ")
+    with suppress(OSError, ValueError, psutil.Error):
+        if len(identity) >= _SHORT_ID and identity in Path(f"/proc/{pid}/cgroup").read_text("utf-8"):
+            return pid
+        is_isolated = Path(f"/proc/{pid}/ns/pid").readlink() != Path("/proc/self/ns/pid").readlink()
+        delay = psutil.Process(pid).create_time() - datetime.fromisoformat(json.loads(started)).timestamp()
+        if is_isolated and abs(delay) < _START_TOLERANCE:
+            return pid
+    raise SuiteError(
+        _(
+            "el PID {pid} del contenedor «{name}» no es suyo en esta máquina, como ocurre con Docker Desktop o un "
+            "motor remoto. Use un [[fault]] con «docker kill» y «docker start».",
+            pid=pid,
+            name=process.container,
+        )
+    )
+
+
+def _query(*argv: str) -> str:
+    return subprocess.run(argv, capture_output=True, text=True, check=True, timeout=_TIMEOUT).stdout.strip()
+
+
 def _query_pid(*argv: str) -> int:
-    pid = int(subprocess.run(argv, capture_output=True, text=True, check=True, timeout=_TIMEOUT).stdout)
+    pid = int(_query(*argv))
     if pid <= 0:
         raise ValueError(pid)
     return pid

@@ -276,6 +276,8 @@ class Process(Table):
     """Target of the fault: the main process, one of its children, or the process and all its descendants."""
     start: Command = ""
     """Shell command that restarts the process after a fault; needed unless a supervisor restarts it."""
+    start_timeout: PositiveTime | None = None
+    """Time that a proof allows for `start`. Default: five times the slowest start that it has seen, at least 60 s."""
     wrapper: Expression = ""
     """Regular expression that matches the command line of the shell or script above it, which a deploy signals."""
     grace: PositiveTime = 10.0

@@ -7,6 +7,7 @@ import sys
 from itertools import product
 from xml.etree import ElementTree as ET
 
+import psutil
 import pytest
 import redis
 
@@ -129,7 +130,7 @@ def test_the_causes_of_a_deploys_harm_are_told_apart(app, process, outcome, caus
 )
 def test_a_deploy_under_load_names_its_cause(app, fault, wrap, cause):
     app.start_redis()
-    app.deploy("slow", wrap=wrap, process={"grace": "2s", "wrapper": "^sh -c"}, witness="")
+    app.deploy("slow", wrap=wrap, process={"grace": "2s", "wrapper": "^sh -c" * ("sh -c" in wrap)}, witness="")
     argv = app.make_command("faults", "run", fault, "--rate", "20/min", "--seconds", "12", "--settle", "15s")
     done = forks.run(argv, cwd=app.folder, env=app.environment)
     (summary,) = app.folder.glob("runs/**/summary.json")
@@ -137,6 +138,45 @@ def test_a_deploy_under_load_names_its_cause(app, fault, wrap, cause):
     assert cause in causes, done.stdout + done.stderr
     assert causes.isdisjoint({"early_ack", "task_error"})
     assert len(app.list_workers()) == 1
+
+
+@pytest.mark.elsewhere
+def test_a_second_run_that_hits_its_own_unique_key_is_blamed_and_the_worker_keeps_its_environment(app):
+    app.start_redis("--appendonly", "yes")
+    app.deploy(config=SOUND, process={"wrapper": "^no-such-shell"}, UNIQUE="1", ONLY_IN_WORKER="kept")
+    before = psutil.Process(app.list_workers()[0].pid).environ()
+    environment = {name: value for name, value in app.environment.items() if name not in ("UNIQUE", "ONLY_IN_WORKER")}
+    options = {"cwd": app.folder, "env": environment | {"BROKER_URL": app.redis.replace("/0", "/5")}, "timeout": 1_200}
+    assert "no coincide con ningún proceso" in forks.run(app.make_command("check"), **options).stdout
+    done, report = forks.run(app.make_command("diagnose", "--prove"), **options), app.read_report()
+    rows = [row for row in report.crashes if row.point.step == "finished"]
+    assert [row.outcome for row in rows] == ["failed", "failed"], done.stdout + done.stderr
+    assert {(one.diagnosis, one.remedy.value) for row in rows for one in row.findings} == {
+        (Diagnosis.NOT_IDEMPOTENT, "accept_repeat")
+    }
+    assert "IntegrityError" in done.stdout
+    assert "wrapper" in next(row.why for row in report.crashes if row.point.step == "running")
+    (worker,) = app.list_workers()
+    assert psutil.Process(worker.pid).environ() | {"SHLVL": ""} == before | {"SHLVL": ""}
+
+
+@pytest.mark.slow
+def test_a_cold_shutdown_is_no_error_of_the_task(app):
+    app.start_redis()
+    app.deploy("slow", {"worker_soft_shutdown_timeout": 1}, REMAP_SIGTERM="SIGQUIT")
+    done, report = app.prove()
+    assert list_causes(report, "running") == [Diagnosis.COLD_SHUTDOWN], done.stdout + done.stderr
+
+
+@pytest.mark.elsewhere
+def test_a_proof_that_gives_up_on_a_slow_start_leaves_a_worker_without_pauses(app):
+    app.start_redis()
+    wrap = 'test -z "$CELERY_ACCOUNTING_PAUSES" || sleep 25; exec {}'
+    app.deploy(pool="solo", wrap=wrap, process={"start_timeout": "20s"})
+    done, _report = app.prove()
+    assert "start_timeout" in done.stdout, done.stdout + done.stderr
+    assert [worker.can_pause for worker in wait_until(app.list_workers, 60)] == [False]
+    assert not [one for one in psutil.process_iter(["cmdline"]) if one.info["cmdline"] == ["sleep", "25"]]
 
 
 @pytest.mark.elsewhere

@@ -2,6 +2,7 @@
 
 - `BROKER`, `BACKEND`, `FOLDER` and `CONFIG` are those of `flawed_app`.
 - `IDEMPOTENT`: an effect is stored once per request and task.
+- `UNIQUE`: storing an effect again raises an error, as a unique key does.
 - `RAISING_HOOK`: reporting a failure raises an exception.
 """
 
@@ -26,6 +27,8 @@ def record(kind, name, request=None):
     with closing(sqlite3.connect(Path(os.environ["FOLDER"], "app.db"), timeout=30)) as database, database:
         database.execute("PRAGMA synchronous = OFF")
         is_known = database.execute("SELECT 1 FROM log WHERE (request, kind, name) = (?, ?, ?)", row).fetchone()
+        if is_known and kind == "effect" and os.environ.get("UNIQUE"):
+            raise sqlite3.IntegrityError("UNIQUE constraint failed: log.request")
         if not (is_known and kind == "effect" and os.environ.get("IDEMPOTENT")):
             database.execute("INSERT INTO log VALUES (?, ?, ?)", row)
 

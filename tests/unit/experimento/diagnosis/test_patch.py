@@ -181,3 +181,9 @@ def test_times_are_measured_from_the_first_receipt_and_from_the_eta():
     ]
     assert measure_timings(events, {}) == {"w": Timing(delay=60, wait=3, run=7)}
     assert measure_timings(events, {"b": 671})["w"].delay == 600
+
+
+def test_a_limit_that_the_pool_ignores_does_not_outweigh_the_declared_run_time():
+    task = replace(LATE, time_limit=60)
+    deployment = deployed(task, longest=7_200, pool="thread", prefetch_multiplier=1, visibility_timeout=3_600)
+    assert lines(deployment) == [timeout(10_800)]
