@@ -134,7 +134,7 @@ def parse_zone(value: object) -> tzinfo:
         if offset := re.fullmatch(_OFFSET, key.replace("_", ""), re.ASCII):
             return _build_offset(offset)
     cities = [name for name in sorted(names) if name.endswith(f"/{key}")]
-    near = cities or get_close_matches(key, names, n=1, cutoff=0.85)
+    near = cities or get_close_matches(key, [name for name in names if "/" in name], n=1, cutoff=0.85)
     suggestion = _("; ¿será «{near}»?", near=names[near[0]]) if near else ""
     raise ValueError(_('una zona horaria, como "America/Bogota" o "UTC"') + suggestion)
 

@@ -281,14 +281,16 @@ class ApplicationEvidence:
         tables = self.system.tables
         has_results = any(map(sources.reads_states, tables.witness))
         has_effects = not all(map(sources.reads_states, tables.witness))
+        tasks = (account.tasks.get(ending.task) for ending in account.of(Outcome.DONE).values())
+        unseen = sum(task is None or task.is_unseen for task in tasks)  # done, but in no worker's journal
+        without_journal = counts.total() if tables.app is None else unseen
         unchecked = {}
         if tables.witness and not self.counts_effects():  # only a worker's journal would show a second run
-            tasks = (account.tasks.get(ending.task) for ending in account.of(Outcome.DONE).values())
-            unchecked["duplicated"] = sum(task is None or task.is_unseen for task in tasks)
-        if (tables.app is not None) + has_results + has_effects < 2:  # one source cannot contradict another
-            unchecked["altered"] = counts.total()
-        if tables.app is None and not has_results:  # an effect does not show how its task ended
-            unchecked |= dict.fromkeys(("unanswered", "in_flight"), counts.total())
+            unchecked["duplicated"] = unseen
+        if not (has_results and has_effects):  # one source cannot contradict another
+            unchecked["altered"] = without_journal if tables.witness else counts.total()
+        if not has_results:  # an effect does not show how its task ended
+            unchecked |= dict.fromkeys(("unanswered", "in_flight"), without_journal)
         return unchecked
 
     def _wait_for_late_effects(self, requests: Sequence[Record], requirements: Sequence[str], end: float) -> None:
@@ -298,7 +300,8 @@ class ApplicationEvidence:
         """
         tables = self.system.tables
         times = [record.intended for record in requests if record.id and is_refusal(record, tables.request)]
-        if times and tables.app is None and any(text.lower().startswith("unexpected") for text in requirements):
+        is_required = any(text.lower().startswith("unexpected") for text in requirements)
+        if times and is_required and not Journals(self.system.journals).files():
             with Interrupt() as interrupt:
                 due = max(times) / 1e6 + tables.require.deadline
                 while time.time() < due and time.monotonic() < end and not interrupt.asked:

@@ -71,8 +71,9 @@ def audit_refusals(
 ) -> RefusalAudit:
     """Look for every refused request in the journals and the witnesses.
 
-    `names` maps the ids that the client saw to those of the application. Without journals, only a request from before
-    `settled` can be cleared, since its effect may come late. Raises ConfigurationError, StoreUnavailable or OSError.
+    `names` maps the ids that the client saw to those of the application. Unless the journals have every accepted
+    request, only a witness can clear a refusal, and only one from before `settled`, since its effect may come late.
+    Raises ConfigurationError, StoreUnavailable or OSError.
     """
     refused = [record for record in requests if is_refusal(record, table)]
     if not refused:
@@ -81,11 +82,11 @@ def audit_refusals(
     # A refusal may name an accepted request, as "409 already exists" does. `known_as` lacks a row that was rolled back.
     ids = {record.id: names[record.id] for record in refused if record.id and names[record.id] not in accepted}
     findings, answered = _ask_witnesses(ids, query)
-    if not journals.folders:
-        checked = {name for name in answered if table.known_as is None or names[name] != name}
-        checked -= {record.id for record in refused if record.intended > settled}
-        checked.update(findings)
-        return RefusalAudit(list(findings.values()), sum(record.id not in checked for record in refused))
+    cleared = {name for name in answered if table.known_as is None or names[name] != name}
+    cleared -= {record.id for record in refused if record.intended > settled}
+    undecided = [record for record in refused if record.id not in cleared and record.id not in findings]
+    if not journals.files():
+        return RefusalAudit(list(findings.values()), len(undecided))
     journals.read()
     since = min(record.intended for record in requests) - _CLOCK_MARGIN
     request_of, tasks = resolve_requests(journals, list(names.values()), since)
@@ -99,10 +100,12 @@ def audit_refusals(
     for name in ids.keys() - findings.keys():
         if publication := publications.get(own[name]):
             findings[name] = _describe_publication(name, publication)
-    if table.id is None and table.known_as is None:  # the application knows every request by the client's id
-        return RefusalAudit(list(findings.values()), 0)
-    traced = [record for record in refused if record.id not in findings]
-    matched, unchecked = match_publications(requests, traced, publications, own)
+    matched, unchecked = list[str](), 0
+    if table.id is not None or table.known_as is not None:  # otherwise the application uses the client's ids
+        traced = [record for record in refused if record.id not in findings]
+        matched, unchecked = match_publications(requests, traced, publications, own)
+    if any(key and request_of[key] not in publications for key in accepted):  # they may miss a refused one too
+        unchecked = max(unchecked, sum(record.id not in findings for record in undecided) - len(matched))
     return RefusalAudit(
         [*findings.values(), *(_describe_publication(key, publications[key]) for key in matched)], unchecked
     )

@@ -156,7 +156,8 @@ def suggest_where(body: bytes) -> str:
     document = parse_json(body)
     for name, value in document.items() if isinstance(document, dict) else ():
         if name.lower() in _OUTCOME_FIELDS and (isinstance(value, bool) or _is_word(value)):
-            return format_toml_value({f"/{name}": value})
+            success = name.lower() != "error" if isinstance(value, bool) else value  # this response may be a failure
+            return format_toml_value({f"/{name}": success})
     return ""
 
 

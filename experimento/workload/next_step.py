@@ -33,8 +33,8 @@ def describe_next_step(summary: Summary, order: RunSpec, program: str, words: Se
 
 
 def _advise_after_failure(summary: Summary, order: RunSpec, options: str) -> str:
-    """A smaller load cannot help if no request at all was accepted, or if only the receptor's answers are bad."""
-    if all(item["subject"] == "reported" for item in summary["requirements"] if item["refutes"]):
+    """A smaller load cannot help if no request at all was accepted, or if what failed does not depend on the load."""
+    if all(item["subject"] in ("reported", "unexpected") for item in summary["requirements"] if item["refutes"]):
         return ""
     if summary["requests"]["accepted"]:
         return _("Para hallar la carga con la que cumple: python -m experimento capacity{options}", options=options)

@@ -185,6 +185,12 @@ def test_a_mistake_is_refused_with_its_cause(text, cause):
         load(text)
 
 
+def test_an_abbreviation_is_not_corrected_to_that_of_another_zone():
+    with pytest.raises(ConfigurationError, match="zona horaria") as refusal:
+        load(job("@daily", "CEST"))
+    assert "¿será" not in str(refusal.value)
+
+
 @pytest.mark.parametrize(("text", "_cause"), AMBIGUOUS)
 def test_a_copy_that_an_earlier_supervisor_accepted_still_opens(text, _cause):
     assert len(load(text, is_accepted=True)) == 1

@@ -223,6 +223,17 @@ def test_a_witness_clears_a_refusal_only_after_its_deadline(age, verdict, tmp_pa
     assert application.judge("unexpected==0")["verdict"] == verdict
 
 
+@pytest.mark.parametrize("text", ["unexpected==0", "unanswered==0", "altered==0"])
+@pytest.mark.parametrize("journaled", [0, 1])
+def test_journals_that_miss_requests_clear_none_of_them(text, journaled, tmp_path, broker_url):
+    application = Application(tmp_path, broker_url, ["journals", "file"], ANSWERED_ID)
+    for _number in range(journaled):
+        application.request()
+    for code in (200, 402, 200):
+        application.request(code, events=())
+    assert application.judge(text)["verdict"] == "inconclusive"
+
+
 def test_a_witness_of_effects_cannot_tell_that_no_task_failed(tmp_path, broker_url):
     application = Application(tmp_path, broker_url, ["file"])
     application.request(events=FAILED)  # after its effect
