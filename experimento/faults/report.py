@@ -167,7 +167,7 @@ def _list_marked_lines(fault_run: FaultRun, paint: Paint = plain) -> list[tuple[
     lines = [(item["verdict"], format_requirement(item, paint)) for item in items]
     if "run" in (summary := _get_summary(fault_run)):
         caveats = list_caveats(summary["run"]["plan"], summary["accounting"])
-        lines += [(Verdict.INCONCLUSIVE.value, _("Aviso: {warning}", warning=caveat)) for caveat in caveats]
+        lines[:0] = [(Verdict.INCONCLUSIVE.value, _("Aviso: {warning}", warning=caveat)) for caveat in caveats]
     overall = {Exit.MET: Verdict.MET, Exit.INCONCLUSIVE: Verdict.INCONCLUSIVE}.get(fault_run.exit, Verdict.NOT_MET)
     if fault_run.exit is not Exit.BROKEN and any(item["verdict"] == overall for item in items):
         return lines

@@ -40,7 +40,7 @@ start = {start}
 
 @pytest.fixture
 def app(tmp_path, monkeypatch):
-    with flawed(tmp_path, redis_options=("--appendonly", "yes"), forked=True, **DEFAULTS) as deployment:
+    with flawed(tmp_path, redis_options=("--appendonly", "yes"), **DEFAULTS) as deployment:
         monkeypatch.setenv("BROKER_URL", deployment.url)  # the `celery` command prefers it to the configuration
         try:
             yield deployment
@@ -98,7 +98,7 @@ def test_journals_without_settings_are_a_configuration_error(app):
 def test_a_process_that_the_faults_left_dead_is_named(app, monkeypatch):
     deploy(app, settle=5)
     monkeypatch.chdir(app.folder)
-    monkeypatch.setattr(diagnose_cli, "_run_proof", lambda *_arguments: stop_workers(app) or ())
+    monkeypatch.setattr(diagnose_cli, "run_proof", lambda *_arguments: stop_workers(app))
     options = ["--experiment", "experiment.toml", "--prove", "--out", str(app.folder / "runs")]
     assert "«worker» ya no está en marcha" in CliRunner().invoke(diagnose_cli.command, options).output
 

@@ -14,6 +14,7 @@ from comun.config.settings import ROOT
 
 pytestmark = pytest.mark.elsewhere
 ENTER = "from experimento import environment\nenvironment.enter({})\nimport click\nprint('con click')\n"
+FIRST_SHARED_MODULES = ("aliases.py", "installation.py", "dependencies.py", "secrets.py", "secret_patterns.py")
 
 
 @pytest.fixture
@@ -22,7 +23,7 @@ def project(tmp_path: Path) -> Path:
     (tmp_path / "experimento").mkdir()
     shutil.copy(ROOT / "experimento" / "environment.py", tmp_path / "experimento")
     (tmp_path / "comun").mkdir()
-    for name in ("__init__.py", "aliases.py", "aliases.txt", "installation.py", "dependencies.py", "secrets.py"):
+    for name in ("__init__.py", "aliases.txt", *FIRST_SHARED_MODULES):
         shutil.copy(ROOT / "comun" / name, tmp_path / "comun")
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     shutil.copytree(ROOT / "comun" / "i18n", tmp_path / "comun" / "i18n")
@@ -93,5 +94,5 @@ def test_an_environment_that_could_not_be_made_is_not_left_half_done(project: Pa
 
 def test_an_older_python_can_read_what_tells_it_so() -> None:
     first = ("experimento/environment.py", "test_monitor.py", "experimento/__main__.py", "comun/i18n/language.py")
-    for name in (*first, "comun/aliases.py", "comun/secrets.py", "comun/installation.py", "comun/dependencies.py"):
+    for name in (*first, *(f"comun/{module}" for module in FIRST_SHARED_MODULES)):
         ast.parse((ROOT / name).read_text(), feature_version=(3, 9))
