@@ -16,9 +16,19 @@ from comun.i18n.language import _
 from comun.secrets import mask
 from comun.text import clean
 
+_HTTP_STATUS = re.compile(r"\berror[=:] ?([1-5]\d\d)\b")  # Apprise reports the status only in its log message
+
+
+def _reduce_to_status(record: logging.LogRecord) -> bool:
+    """Keep only the HTTP status of a message that has one. After a topic named like a secret, it would be masked."""
+    if status := _HTTP_STATUS.search(logging.LogRecord.getMessage(record)):
+        record.msg, record.args = status[0], ()
+    return True
+
+
 # Apprise's messages can quote parts of a URL, such as an ntfy topic. `send` returns them with those parts masked.
 logging.getLogger("apprise").propagate = False
-_HTTP_STATUS = re.compile(r"\berror[=:] ?([1-5]\d\d)\b")  # Apprise reports the status only in its log message
+logging.getLogger("apprise").addFilter(_reduce_to_status)
 
 
 class Service:

@@ -102,7 +102,8 @@ def _check_socket_url(text: str) -> str:
 
 def _check_sentinel_url(text: str) -> str:
     ports = re.findall(r":(\d+)(?=[,/?]|$)", text.partition("?")[0].rpartition("@")[2])
-    if not SENTINELS.fullmatch(text) or any(int(port) > 65_535 for port in ports) or not can_split(text):
+    match = SENTINELS.fullmatch(text)  # only its login is split: newer Pythons refuse an IPv6 address in a list
+    if not match or any(int(port) > 65_535 for port in ports) or not can_split(f"//{match[1] or ''}host"):
         raise ValueError(
             _(
                 "una dirección sentinel://usuario:contraseña@servidor:puerto,otro:puerto/número?primary=nombre, y "

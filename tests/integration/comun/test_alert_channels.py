@@ -8,6 +8,7 @@ import ssl
 import threading
 from contextlib import contextmanager
 from email import message_from_bytes, policy
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -22,6 +23,7 @@ from comun.alerts.channels import FAILURES, channels, describe, read_retry_after
 from comun.config.parsers import split_urls
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
+from comun.log_lines import install_record_factory
 from experimento.cli import send_alert
 from experimento.exits import Exit
 
@@ -147,7 +149,9 @@ def test_a_message_is_in_the_language_of_the_environment(server, monkeypatch, al
     assert [line.partition(":")[0] for line in message["message"].splitlines()] == labels
 
 
-def test_a_refusal_reports_the_http_status_and_no_secret(service, log):
+def test_a_refusal_reports_the_http_status_and_no_secret(service, log, request):
+    request.addfinalizer(partial(logging.setLogRecordFactory, logging.getLogRecordFactory()))
+    install_record_factory()  # as the monitor does
     url, receiver = service
     receiver.status = 403
     name, deliver = only_channel(alert_urls=url)
