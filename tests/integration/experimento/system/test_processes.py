@@ -93,20 +93,19 @@ def test_by_its_command_line_the_parent_is_found_before_its_children(family: Fam
     assert find_pids(of(command=f"time.* {family.word}$"), tmp_path) == [family.main.pid]
 
 
-@pytest.mark.parametrize(("key", "program"), [("unit", "systemctl"), ("container", "docker")])
-def test_who_runs_a_unit_or_a_container_is_asked_for_its_process(
-    key: str, program: str, family: Family, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_systemd_is_asked_for_the_process_of_a_unit(
+    family: Family, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """systemctl and docker are faked, with the arguments and output that their manuals describe."""
-    answers = tmp_path / program
+    """systemctl is faked, with the arguments and output that its manual describes."""
+    answers = tmp_path / "systemctl"
     answers.write_text(f'#!/bin/sh\necho "$@" > "{tmp_path}/asked"\necho {family.main.pid}\n')
     answers.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    assert find_pids(of(**{key: "shop"}), tmp_path) == [family.main.pid]
+    assert find_pids(of(unit="shop"), tmp_path) == [family.main.pid]
     assert (tmp_path / "asked").read_text().split()[-1] == "shop"
     answers.write_text("#!/bin/sh\necho 0\n")  # it is stopped
     with pytest.raises(SuiteError, match="«worker» no está en marcha"):
-        find_pids(of(**{key: "shop"}), tmp_path)
+        find_pids(of(unit="shop"), tmp_path)
 
 
 @pytest.mark.parametrize("keys", [{"pid_file": "none.pid"}, {"command": uuid4().hex}, {"container": "none"}])

@@ -9,6 +9,8 @@ import psutil
 import pytest
 
 from comun.errors import SuiteError
+from experimento.faults.actions import inject
+from experimento.supervision import rollback
 from experimento.system.processes import find_pids
 from experimento.system.schema import Process
 from tests.support.waiting import missing, wait_until
@@ -16,12 +18,16 @@ from tests.support.waiting import missing, wait_until
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs PID namespaces")
 
 
-def find_container(folder, monkeypatch, pid, started):
+def fake_docker(folder, monkeypatch, pid, started):
     moment = datetime.fromtimestamp(started, UTC).strftime("%Y-%m-%dT%H:%M:%S.%f123Z")
     docker = folder / "docker"
     docker.write_text(f"#!/bin/sh\ncase $3 in *Pid*) echo {pid};; *) echo '{'c0ffee' * 10} \"{moment}\"';; esac\n")
     docker.chmod(0o700)
     monkeypatch.setenv("PATH", f"{folder}{os.pathsep}{os.environ['PATH']}")
+
+
+def find_container(folder, monkeypatch, pid, started):
+    fake_docker(folder, monkeypatch, pid, started)
     return find_pids(Process(name="worker", container="shop"), folder)
 
 
@@ -40,3 +46,24 @@ def test_an_isolated_process_is_the_container_only_if_it_started_with_it(tmp_pat
         assert find_container(tmp_path, monkeypatch, child.pid, child.create_time()) == [child.pid]
         with pytest.raises(SuiteError, match="no es suyo"):
             find_container(tmp_path, monkeypatch, child.pid, child.create_time() - 3_600)
+
+
+def test_a_stopped_container_is_not_running(tmp_path, monkeypatch):
+    with pytest.raises(SuiteError, match="«worker» no está en marcha"):
+        find_container(tmp_path, monkeypatch, 0, 0.0)
+
+
+def test_a_fault_neither_signals_nor_restarts_a_local_process_with_the_containers_pid(tmp_path, monkeypatch):
+    (tmp_path / "experiment.toml").write_text(
+        "name = 'shop'\n[put]\nurl = 'http://shop/{id}'\n"
+        "[[process]]\nname = 'worker'\ncontainer = 'shop'\nstart = 'true'\n"
+    )
+    monkeypatch.setenv("VAR_DIR", str(tmp_path))
+    monkeypatch.setenv("EXPERIMENT", str(tmp_path / "experiment.toml"))
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as stranger:
+        fake_docker(tmp_path, monkeypatch, stranger.pid, psutil.Process(stranger.pid).create_time())
+        with pytest.raises(SuiteError, match="no es suyo en esta máquina"):
+            inject("worker-kill")
+        assert stranger.communicate(b"alive") == (b"alive", None)
+    assert stranger.returncode == 0
+    assert rollback.replay(tmp_path, "worker-kill") == []
