@@ -9,6 +9,11 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, Route, expect, sync_playwright
 
+from experimento.faults.catalogue import FAULTS
+from experimento.faults.experiment import FaultLoad
+from experimento.faults.outcome import measure_result
+from experimento.faults.report import render_page
+from experimento.faults.runner import FaultRun
 from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.reports.formats import render
@@ -711,3 +716,27 @@ def test_a_report_draws_its_charts_under_its_own_policy(visit: Visit, tmp_path: 
     page.evaluate("document.body.insertAdjacentHTML('beforeend', '<b id=probe style=\"color: red\">')")
     assert page.locator("#probe").evaluate("element => getComputedStyle(element).color") != "rgb(255, 0, 0)"
     visit.complaints.clear()  # the browser says that it refused it
+
+
+@pytest.mark.parametrize("locale", ["es-CO", "en-US"])
+def test_every_station_stays_inside_the_path(locale: str, stub: PanelStub, visit: Visit) -> None:
+    stub.change(
+        stations=[{**each, "depth": each["queue"] and 12_345, "oldest_ms": 90_000} for each in stub.state["stations"]]
+    )
+    page = visit.open(stub.url, locale=locale)
+    for width in (375, 1181, 1200, 1280, 1366, 1440, 1920):
+        page.set_viewport_size({"width": width, "height": 900})
+        assert fits(page, "#flow"), width
+        assert fits(page, "#station-logs .node"), width
+
+
+def test_the_verdict_of_a_fault_is_in_view_at_every_width(visit: Visit, tmp_path: Path) -> None:
+    run = make_run(2_000, fails=lambda number: 700 <= number < 900 or number % 97 == 0)
+    fault, (injected, undone) = FAULTS["platform-kill"], (run.records[number].intended for number in (700, 900))
+    played = FaultRun(fault, run, measure_result(fault, run, injected, undone, unknown=0, steady=True))
+    failed = FaultRun(FAULTS["broker-kill"], failed=("/srv/" + "application/" * 12,))
+    (tmp_path / "faults.html").write_text(render_page([played, failed], FaultLoad(), "faults run"), "utf-8")
+    page = visit.open((tmp_path / "faults.html").as_uri(), wait_for="table")
+    for width in (375, 700, 768, 1024, 1181, 1280, 1440):
+        page.set_viewport_size({"width": width, "height": 900})
+        assert fits(page, ".wide"), width
