@@ -104,13 +104,18 @@ class Capacity:
 
     @property
     def likely(self) -> tuple[int, int]:
-        """The range of loads that probably contains the limit."""
+        """The range of loads that probably contains the limit, widened to include `proven`."""
+        low, high = self._credible_range
+        return (low, high) if self.proven is None else (min(low, self.proven), max(high, self.proven))
+
+    @property
+    def _credible_range(self) -> tuple[int, int]:
         return (self.sure(_CONFIDENCE), self.sure(1 - _CONFIDENCE)) if self.probes else (0, self.highest)
 
     @property
     def is_narrow(self) -> bool:
         """Whether the likely range is within TOLERANCE."""
-        low, high = self.likely
+        low, high = self._credible_range
         return high <= low * (1 + TOLERANCE)
 
     def sure(self, chance: float) -> int:

@@ -60,3 +60,10 @@ def test_each_probe_says_how_far_the_search_has_come(tmp_path: Path, capsys: pyt
         "Prueba 2 de 7 como mucho: 40 hilos a la vez (van, cumple con 10)",
         "Prueba 3 de 7 como mucho: 20 hilos a la vez (van, cumple con 10, no cumple con 40)",
     ]
+
+
+@pytest.mark.parametrize("most", [2, 3, 4, 6])
+def test_the_likely_range_includes_the_proven_load(most: int) -> None:
+    for limit in range(10, 3_000, 97):
+        found = search_capacity(limited_at(limit), start=10, highest=10_000, most=most)
+        assert found.likely[0] <= (found.proven or 0) <= found.likely[1]
