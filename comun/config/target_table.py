@@ -323,11 +323,12 @@ class TargetsFile(TypedFile):
     )
     synonyms = _SYNONYMS
 
-    def load_targets(self, timeout: float, deadline: float, *, is_accepted: bool = False) -> Targets:
+    def load_targets(self, timeout: float, deadline: float, *, is_accepted: bool = False, now: float = 0.0) -> Targets:
         """Return the targets. `timeout` is the default of each, and a given one must be below `deadline`.
 
         `is_accepted` is for a supervisor's copy, which an earlier release may have written: an ambiguous value keeps
-        the reading that it was accepted with. Raises ConfigurationError, with a line per error.
+        the reading that it was accepted with. A window that ended before `now`, in epoch seconds, gets a warning.
+        Raises ConfigurationError, with a line per error.
         """
         formats.check_version(self.path, self.data.get("version"), VERSION)
         document = self.load(_Document, _ACCEPTED if is_accepted else None)
@@ -352,10 +353,14 @@ class TargetsFile(TypedFile):
         ]
         if errors:
             raise self.make_error(errors)
+        windows = [table.build_window() for table in document.maintenance]
         if not is_accepted:
             self._warn_of_doubts("target", tables)
             self._warn_of_doubts("maintenance", document.maintenance)
-        return Targets(by_key.values(), (window.build_window() for window in document.maintenance), self._hash_data())
+            for index, window in enumerate(windows):
+                if now and not isinstance(window.start, Cron) and window.start + window.duration <= now:
+                    self.warn(("maintenance", index, "start"), _("la ventana ya terminó, así que no silenciará nada"))
+        return Targets(by_key.values(), windows, self._hash_data())
 
     def _warn_of_doubts(self, kind: str, tables: Sequence[_CheckedTable]) -> None:
         for index, table in enumerate(tables):

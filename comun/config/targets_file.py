@@ -7,6 +7,7 @@ read the user's file (decision 0036).
 import logging
 import os
 import threading
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -83,7 +84,8 @@ def load(settings: Settings, text: str | None = None, *, is_accepted: bool = Fal
     path = Path(settings.targets)
     text = toml_reader.read(path) if text is None else text
     file = _parse(text, path, variable)
-    return file.load_targets(settings.receptor_timeout, settings.check_deadline, is_accepted=is_accepted)
+    timeout, deadline = settings.receptor_timeout, settings.check_deadline
+    return file.load_targets(timeout, deadline, is_accepted=is_accepted, now=time.time())
 
 
 @cache

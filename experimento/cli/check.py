@@ -117,7 +117,8 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
         yield True, _("[put] {asked}: aceptada, con el id {id}", asked=system.asked, id=record.id)
         yield from (_follow_in_ledger if system.is_suite else _follow_in_application)(system, settings, record, wait)
     if system.checks_status_only:
-        yield True, f"[request] {explain_status_only(suggest_where(body))}"
+        checks_work = bool(system.tables.app or system.tables.witness)
+        yield True, f"[request] {explain_status_only(suggest_where(body), checks_work=checks_work)}"
     for process in system.tables.process:
         try:
             pids = processes.find_pids(process, system.folder)

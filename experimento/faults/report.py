@@ -106,7 +106,7 @@ def build_row(played: FaultRun, ranks: Sequence[str] = ()) -> list[str]:
         return [name, *["—"] * 9, *_format_detection_cells(played, ranks), describe_verdict(played)]
     figures = [format_count(number) for number in (result.accepted, result.lost, result.duplicated, result.unknown)]
     phases = [format_phase(part) for part in (result.before, result.during, result.after)]
-    times = _format_duration(result.outage or None), _format_duration(result.recovery)
+    times = format_duration(result.outage or None), format_duration(result.recovery)
     return [name, *phases, *figures, *times, *_format_detection_cells(played, ranks), describe_verdict(played)]
 
 
@@ -125,10 +125,6 @@ def format_phase(part: Phase) -> str:
     if service.bounded:
         text += f" ({percent(service.interval.low)}–{percent(service.interval.high)})"
     return text if part.by_time is None else _("{served}; por tiempo {share}", served=text, share=percent(part.by_time))
-
-
-def _format_duration(microseconds: int | None) -> str:
-    return format_duration(microseconds) if microseconds else "—" if microseconds is None else f"0{THIN}s"
 
 
 def format_summary_line(played: FaultRun) -> str:

@@ -3,6 +3,7 @@
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping
+from http import HTTPStatus
 from math import inf
 from typing import Any
 
@@ -20,7 +21,7 @@ from experimento.judgement.models import (
     RequirementResult,
     TrailSample,
 )
-from experimento.judgement.requirements import Requirement, decide_count, make_result
+from experimento.judgement.requirements import MetricKind, Requirement, decide_count, make_result
 from experimento.runs.latency import PERCENTILES
 from experimento.runs.legacy_messages import translate_stored
 from experimento.runs.models import Sample, StoredFinding
@@ -29,6 +30,7 @@ from experimento.runs.run_folder import ENDS, FINDINGS, Run
 from experimento.stats.verdict import Verdict
 
 SHOWN = 10  # reasons
+GATEWAY_ERRORS = (HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT)  # the application may have accepted the request
 _NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
 
 
@@ -136,9 +138,13 @@ def account_for_checks(run: Run) -> Accounting | None:
     return accounting
 
 
-def explain_unreconciled(run: Run) -> str:
-    """Explain why the final states of a run's accepted requests are unknown."""
+def explain_unreconciled(run: Run, requirement: Requirement | None = None) -> str:
+    """Explain why the final states of a run's accepted requests are unknown, and what a `requirement` would need."""
     if "experiment" in run.plan and not run.expects_reconciliation:
+        if requirement and requirement.kind is MetricKind.TIME:
+            return _("no se puede comprobar sin diarios ([app]), que registran cuándo termina cada tarea")
+        if requirement and requirement.subject in ("altered", "unanswered", "in_flight"):
+            return _("no se puede comprobar: {why}", why=_(_BLIND_SPOTS[requirement.subject]))
         return _("no se puede comprobar sin diarios ([app]) ni testigos ([[witness]])")
     return _("la ejecución no se pudo conciliar: no se sabe cómo terminó cada consulta")
 
@@ -146,7 +152,7 @@ def explain_unreconciled(run: Run) -> str:
 def judge_count(requirement: Requirement, run: Run, accounting: Accounting | None) -> RequirementResult:
     """Judge a count such as `lost==0`."""
     if accounting is None:
-        return make_result(requirement, Verdict.INCONCLUSIVE, explain_unreconciled(run))
+        return make_result(requirement, Verdict.INCONCLUSIVE, explain_unreconciled(run, requirement))
     name = requirement.subject
     counts: Mapping[str, Any] = accounting
     observed = counts[name]["count"] if name in FINDINGS else counts[name]
@@ -166,7 +172,19 @@ def judge_count(requirement: Requirement, run: Run, accounting: Accounting | Non
         reason = _("no se aceptó ninguna petición")
     else:
         reason = _("{n} comprobadas, pero las pruebas están incompletas", n=count(observed))
+    if name == "unexpected" and "experiment" in run.plan and (skipped := sum(map(_may_be_accepted, run.records))):
+        reason += "; " + ngettext(
+            "no se cuenta {n} petición con 502, 504 o sin respuesta, que la aplicación pudo aceptar",
+            "no se cuentan {n} peticiones con 502, 504 o sin respuesta, que la aplicación pudo aceptar",
+            skipped,
+            n=count(skipped),
+        )
     return make_result(requirement, verdict, reason, observed=observed)
+
+
+def _may_be_accepted(record: Record) -> bool:
+    is_gateway_error = record.outcome is RequestOutcome.REFUSED and record.code in GATEWAY_ERRORS
+    return is_gateway_error or record.outcome is RequestOutcome.UNKNOWN
 
 
 def explain_unchecked(name: str, number: int) -> str:

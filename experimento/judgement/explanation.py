@@ -43,7 +43,13 @@ def explain_judgement(
         spent=spent,
         plain=judgement.is_plain,
     )
-    if judgement.verdict is Verdict.INCONCLUSIVE:
+    if judgement.verdict is not Verdict.INCONCLUSIVE:
+        return item
+    is_flawless = 0 < estimate.good == estimate.total and judgement.needed is None and requirement.share < 1
+    if is_flawless and (needed := count_requests_needed(0, requirement.share, judgement.outage)) > estimate.total:
+        item["more"] = needed - estimate.total
+        item["advice"] = _("demostrarlo pide {n} peticiones en total, si no falla ninguna", n=count(needed))
+    else:
         item["advice"] = _advise_sample_size(judgement, requirement.share, assumption)
     return item
 

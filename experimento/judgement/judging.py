@@ -169,7 +169,7 @@ def _explain_missing_evidence(run: Run, requirement: Requirement) -> str:
     if requirement.kind is MetricKind.SHARE and requirement.subject == "reported" and "experiment" in run.plan:
         return _("no se puede comprobar: solo el receptor de la suite informa de su estado; use service y «where»")
     if not run.reconciled and requirement.subject not in ("service", GET):
-        return explain_unreconciled(run)
+        return explain_unreconciled(run, requirement)
     is_untimed = requirement.kind is MetricKind.TIME and requirement.subject != GET and not run.timed_hops
     return _(_UNTIMED) if is_untimed else ""
 

@@ -26,7 +26,7 @@ class RequirementResult(TypedDict):
     high: float | None
     effect: float | None  # design effect: requests per independent observation
     chance: float | None  # p-value
-    more: int | None  # further requests that would probably decide an inconclusive result
+    more: int | None  # further requests that would probably decide; after a flawless run, if none of them fails
     groups: int | None  # a "met" holds against outages of up to this many requests
     decided_after: int | None  # requests after which the sequential test decided
     by_time: float | None  # the share weighted by time

@@ -14,7 +14,12 @@ from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.text import clean
 from experimento.exits import Exit
-from experimento.judgement.accounting import account_for_checks, account_for_requests, sample_trails
+from experimento.judgement.accounting import (
+    account_for_checks,
+    account_for_requests,
+    explain_unreconciled,
+    sample_trails,
+)
 from experimento.judgement.detection import describe_detection, explain_early_end
 from experimento.judgement.downtime import Outages, find_outages, judge_time, list_outages
 from experimento.judgement.incidents import CALL_CENTER, find_incidents
@@ -41,7 +46,7 @@ from experimento.judgement.models import (
     Summary,
     Timeline,
 )
-from experimento.judgement.requirements import MASKED, Requirement
+from experimento.judgement.requirements import DEFAULT, MASKED, Requirement
 from experimento.judgement.wording import explain_status_only
 from experimento.runs.events import Event
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES, compute_percentiles, pick_percentile
@@ -162,6 +167,9 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         },
         "trails": sample_trails(run),
     }
+    is_default = not run.plan.get("requirements") and [requirement.text for requirement in requirements] == [DEFAULT[0]]
+    if is_default and "experiment" in run.plan and not run.expects_reconciliation:
+        summary["run"]["warnings"].append(f"{DEFAULT[1]}: {explain_unreconciled(run)}")
     # The suite serves a check that says `No disponible` too, so its share is no sign of masking unless it is asked for.
     shows_masking = "experiment" in run.plan or any(requirement.subject == MASKED for requirement in requirements)
     if shows_masking and (requests := select_requests(run, measures)).during.any():
@@ -211,7 +219,7 @@ def _summarize_run(run: Run, measures: Measures, accounting: Accounting | None) 
 
 def list_caveats(plan: RunPlan, accounting: Accounting | None) -> list[str]:
     """Return what a "met" would hide: answers that were judged by their status alone, and work on refused requests."""
-    caveats = [explain_status_only()] if plan.get("status_only") else []
+    caveats = [explain_status_only(checks_work=accounting is not None)] if plan.get("status_only") else []
     if accounting and "experiment" in plan and (number := accounting["unexpected"]["count"]):
         samples = accounting["unexpected"]["samples"]
         caveats.append(

@@ -5,6 +5,7 @@ from comun.i18n.language import N_, _, ngettext
 from comun.messages import Hop
 from experimento.exits import Exit
 from experimento.judgement.models import Downtime, MoreReasons, RequirementResult, Summary, TimeAvailability
+from experimento.judgement.requirements import MetricKind
 from experimento.reconciliation.findings import END_TITLES
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.records import RequestOutcome
@@ -68,12 +69,32 @@ def explain_closed_model() -> str:
     return _(CLOSED, share=percent(0.99))
 
 
-def explain_status_only(example: str = "") -> str:
-    """Explain that a wrong answer with the right status counts as served. `example` is a value for `where`."""
+def explain_status_only(example: str = "", *, checks_work: bool = False) -> str:
+    """Explain that a wrong answer with the right status counts as served. `example` is a value for `where`.
+
+    `checks_work` says that journals or witnesses follow each request.
+    """
+    example = example or '{ "/ok" = true }'
+    if checks_work:
+        return _(
+            "se comprueban el código de estado y las tareas o los testigos, pero no el cuerpo de la respuesta; para "
+            "comprobarlo, añada a [request] «text» o, por ejemplo, where = {example}",
+            example=example,
+        )
     return _(
         "solo se comprueba el código de estado, así que una respuesta errónea con ese código cuenta como servida; para "
         "comprobar su contenido, añada a [request] «text» o, por ejemplo, where = {example}",
-        example=example or '{ "/ok" = true }',
+        example=example,
+    )
+
+
+def is_rerun_tempting(summary: Summary) -> bool:
+    """Return whether an unmet requirement rests on a sample, so that another run could meet it by chance."""
+    return summary["verdict"] != Verdict.MET and any(
+        item["verdict"] != Verdict.MET
+        and item["kind"] != MetricKind.COUNT.value
+        and any(figure is not None for figure in (item["observed"], item["effect"], item["low"]))
+        for item in summary["requirements"]
     )
 
 
@@ -178,6 +199,8 @@ def describe_outages(found: Downtime) -> str:
     """Describe the number and duration of the outages."""
     if not found["outages"]:
         return _("ningún corte")
+    if not found["longest"]:  # an outage is measured up to the next request
+        return _("un corte al final de la carga, de duración desconocida")
     return ngettext(
         "un corte de {longest}",
         "{n} cortes, {down} en total, el más largo de {longest}",

@@ -120,6 +120,10 @@ def _describe_outages(summary: Summary) -> Iterator[EventSummary]:
 
 def _describe_duration(outage: OutageEntry) -> str:
     time, requests = format_duration(outage["to"] - outage["from"]), outage["requests"]
+    if outage["to"] == outage["from"]:  # an outage is measured up to the next request
+        return ngettext(
+            "al final de la carga ({n} petición)", "al final de la carga ({n} peticiones)", requests, n=count(requests)
+        )
     return ngettext(
         "durante {time} ({n} petición)", "durante {time} ({n} peticiones)", requests, time=time, n=count(requests)
     )

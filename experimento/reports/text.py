@@ -360,6 +360,6 @@ def _list_warnings(summary: Summary) -> list[str]:
         warnings.append(wording.explain_closed_model())
     if summary["run"]["interrupted"]:
         warnings.append(_("la ejecución no ha llegado a su final: se juzga lo que se hizo"))
-    if summary["verdict"] != Verdict.MET:
+    if wording.is_rerun_tempting(summary):
         warnings.append(wording.warn_against_reruns())
     return warnings

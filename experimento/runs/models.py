@@ -79,7 +79,7 @@ class RunPlan(TypedDict, total=False):
     # The system under test.
     experiment: Text | None  # the experiment's name; absent when the suite itself is tested
     request: Text | None
-    status_only: bool  # nothing but the status of a response showed that its request was served
+    status_only: bool  # the content of the responses was not checked
     hops: list[Text]
     declared_hops: list[Text]  # hops of the experiment file for which the evidence has no timestamps
     receptor_availability: Number | None

@@ -8,6 +8,8 @@ def format_duration(microseconds: float | None) -> str:
     """Format a duration in µs, ms, s or min, with up to three significant digits; a dash for None."""
     if microseconds is None:
         return "—"
+    if microseconds == 0:
+        return f"0{THIN}s"
     if abs(microseconds) < 1_000:
         return f"{microseconds:.0f}{THIN}µs"
     if abs(microseconds) < 999_500:

@@ -82,10 +82,8 @@ class System:
 
     @property
     def checks_status_only(self) -> bool:
-        """Whether an HTTP answer that reports an error under the right status would count as served."""
-        tables, request = self.tables, self.tables.request
-        follows_its_id = tables.app is not None and request.id is not None and not request.id.task
-        return bool(tables.put.url) and not (request.checks_content or tables.witness or follows_its_id)
+        """Whether nothing checks the content of another application's HTTP answers."""
+        return bool(self.tables.put.url) and not (self.tables.request.checks_content or self.is_suite)
 
     @property
     def shown_url(self) -> str | None:

@@ -5,7 +5,6 @@ A request without an answer may have been accepted, so work on it is no finding.
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from heapq import heappop, heappush
-from http import HTTPStatus
 from typing import NamedTuple
 
 import numpy as np
@@ -18,12 +17,12 @@ from experimento.account.directory import resolve_requests
 from experimento.account.effects import CombinedWitness, Effects
 from experimento.journal.reader import Journals
 from experimento.journal.tasks import Task, find_request
+from experimento.judgement.accounting import GATEWAY_ERRORS
 from experimento.runs.records import Record, RequestOutcome
 from experimento.system.answers import is_accepting
 from experimento.system.schema import Request
 
 JOURNALS = "celery-accounting"  # the name of the journals as a witness
-_GATEWAY_ERRORS = (HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT)  # the application may have accepted the request
 _TOLERANCE = 5_000  # by which a publication may fall outside its request
 _LATEST = 2_000_000  # after the last answer, in which a publication may still belong to the load
 _CLOCK_MARGIN = 3_600_000_000  # by which the application's clock may be behind
@@ -55,7 +54,7 @@ class Publication(NamedTuple):
 
 def is_refusal(record: Record, table: Request) -> bool:
     """Return whether the application itself answered that it did not accept a request."""
-    if record.outcome is not RequestOutcome.REFUSED or record.code in _GATEWAY_ERRORS:
+    if record.outcome is not RequestOutcome.REFUSED or record.code in GATEWAY_ERRORS:
         return False
     return not is_accepting(record.code, table) or table.checks_content  # otherwise only its id was missing
 

@@ -33,9 +33,15 @@ def describe_next_step(summary: Summary, order: RunSpec, program: str, words: Se
 
 
 def _advise_after_failure(summary: Summary, order: RunSpec, options: str) -> str:
-    """A smaller load cannot help if no request at all was accepted, or if what failed does not depend on the load."""
+    """A smaller load cannot help if no request was accepted or ended well, or if the load is not the cause."""
     if all(item["subject"] in ("reported", "unexpected") for item in summary["requirements"] if item["refutes"]):
         return ""
+    ends = summary["accounting"]
+    if ends and not order.system.is_suite and ends["unanswered"] and not (ends["available"] or ends["unavailable"]):
+        return _(
+            "Las tareas fallan y ninguna petición terminó bien. Pruebe una sola: python -m experimento check{options}",
+            options=options,
+        )
     if summary["requests"]["accepted"]:
         return _("Para hallar la carga con la que cumple: python -m experimento capacity{options}", options=options)
     if not order.system.is_suite:
@@ -74,8 +80,8 @@ def _advise_longer_run(summary: Summary, order: RunSpec, program: str, words: Se
 def _count_deciding_requests(item: RequirementResult, summary: Summary, order: RunSpec) -> tuple[int, int]:
     """Return the fewest requests for a new run, and the number to advise. After a flawless run they are `plan`'s."""
     total = summary["requests"]["intended"]
-    if item["subject"] == "service" and item["observed"] == 1:
-        wanted = [parse_requirement(item["text"])]
+    if total and item.get("spent") == 0:
+        wanted = [parse_requirement(item["text"], list(summary["latency"]), strict=False)]
         least, size = (count_requests_to_prove(wanted, order.model, order.outage, failures) for failures in (0, 1))
         if total < least:
             return least, size

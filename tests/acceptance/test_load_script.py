@@ -209,3 +209,10 @@ def test_on_the_running_suite_every_check_is_accounted_for(suite: Suite, tmp_pat
     assert summary["accounting"]["accepted"] == 500 == suite.lines("call_center_status.txt")
     assert summary["latency"]["end_to_end"]["count"] == 500
     assert suite.lines("logs.txt") == 5 * 500
+
+
+def test_answers_without_an_id_get_the_line_of_release_1_2(tmp_path: Path) -> None:
+    with serving("wrong") as stub:
+        done = run(tmp_path, "--threads", "2", "--requests", "20", "--pause", "0", "--url", stub.url)
+    assert "\nConsultas: la ejecución no se pudo conciliar\n" in done.stdout
+    assert "\nVeredicto: No cumple\n" in done.stdout

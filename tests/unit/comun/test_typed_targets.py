@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from comun.config import targets_file
+from comun.config.settings import Settings
 from comun.config.target_table import TargetsFile
 from comun.errors import ConfigurationError
 from comun.i18n.language import use_language
@@ -235,3 +237,23 @@ def test_an_experiment_file_sends_a_mistyped_body_with_a_warning(caplog, body, w
     text = f'name = "a"\n[put]\nurl = "http://127.0.0.1:1/"\nmethod = "POST"\nbody = {json.dumps(body)}'
     assert parse_system(text, Path("experiment.toml"), {}.get).tables.put.body == body
     assert warning in caplog.text if warning else not caplog.text
+
+
+@pytest.mark.parametrize(
+    ("text", "is_warned"),
+    [
+        (window("2026-03-01 22:00"), True),
+        (window("2027-02-28 22:00", 'end = "2027-02-28 23:00"'), True),
+        (window("2027-02-28 23:30"), False),  # under way
+        (window("2027-03-01 22:00"), False),
+        (f'{WEB}[[maintenance]]\ncron = "0 2 * * *"\nduration = "1h"\n', False),
+    ],
+)
+def test_a_window_that_is_over_gets_a_warning(caplog, text, is_warned):
+    TargetsFile(text, Path("targets.toml"), {}.get).load_targets(2, 30, now=MONDAY)
+    assert ("la ventana ya terminó" in caplog.text) is is_warned
+
+
+def test_the_suite_compares_windows_with_the_present(caplog):
+    targets_file.load(Settings(targets="targets.toml"), window("2020-03-01 22:00"))
+    assert "la ventana ya terminó" in caplog.text

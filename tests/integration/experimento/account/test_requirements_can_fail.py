@@ -20,7 +20,9 @@ from experimento.runs import records
 from experimento.runs.records import Record, RequestOutcome
 from experimento.system.application import ApplicationEvidence
 from experimento.system.reading import read_system
-from experimento.workload.run import conclude_run
+from experimento.workload.load import ClosedModel
+from experimento.workload.next_step import describe_next_step
+from experimento.workload.run import RunSpec, conclude_run
 from tests.simulated.experimento.judgement.test_summary import altered, judged
 from tests.support.evidence import DONE, FAILED, declare, send, write_experiment
 from tests.support.made_run import make_run
@@ -84,7 +86,7 @@ class Application:
         plan = {"version": 2, "started": self.records[0].intended, "ended": self.now, "interrupted": False}
         return conclude_run(
             self.folder / "run",
-            {**plan, "warnings": []},
+            {**plan, "warnings": [], "requirements": list(texts)},
             ApplicationEvidence(read_system(file, {}.get), Settings(var_dir=self.folder)),
             Console(quiet=True),
             longest=0,
@@ -255,3 +257,80 @@ def test_a_run_says_when_it_checked_only_the_status(where, is_warned, tmp_path, 
     assert summary["exit"] == Exit.MET
     for form in ("text", "html", "markdown"):
         assert ("solo se comprueba el código de estado" in formats.render(summary, form)) is is_warned
+
+
+@pytest.mark.parametrize("kind", ["journals", "file", "backend"])
+@pytest.mark.parametrize("where", ["", "where = { '/ok' = true }\n"])
+def test_a_run_with_sources_says_that_it_did_not_check_the_body(kind, where, tmp_path, broker_url):
+    application = Application(tmp_path, broker_url, SOURCES[kind], ANSWERED_ID + where)
+    application.request()
+    text = formats.render(application.judge("service>=99%"), "text")
+    assert ("las tareas o los testigos, pero no el cuerpo de la respuesta" in text) is (not where)
+    assert "solo se comprueba el código" not in text
+
+
+def test_unexpected_says_how_many_requests_it_skipped(tmp_path, broker_url):
+    application = Application(tmp_path, broker_url, ["journals"])
+    for code in (200, 502, 504, None):
+        application.request(code)
+    application.request(503, **NOTHING)
+    (item,) = application.judge("unexpected==0")["requirements"]
+    assert (item["verdict"], "no se cuentan 3 peticiones con 502, 504" in item["reason"]) == ("met", True)
+
+
+@pytest.mark.parametrize(
+    ("kind", "texts", "is_said"), [("answers", (), True), ("answers", ("service>=99%",), False), ("file", (), False)]
+)
+def test_a_default_requirement_is_not_dropped_in_silence(kind, texts, is_said, tmp_path, broker_url):
+    application = Application(tmp_path, broker_url, SOURCES[kind])
+    application.request()
+    text = formats.render(application.judge(*texts), "text")
+    assert ("lost==0: no se puede comprobar sin diarios" in text) is is_said
+
+
+@pytest.mark.parametrize(
+    ("kind", "text", "is_warned"),
+    [
+        ("journals", "service>=99%", True),
+        ("journals", "unanswered==0", False),  # an exact count
+        ("answers", "lost==0", False),  # it cannot be checked
+        ("answers", "end_to_end_p99<1s", False),
+    ],
+)
+def test_only_a_sample_gets_the_warning_against_reruns(kind, text, is_warned, tmp_path, broker_url):
+    application = Application(tmp_path, broker_url, SOURCES[kind])
+    application.request(events=FAILED)
+    summary = application.judge(text)
+    assert summary["verdict"] != "met"
+    for form in ("text", "html", "markdown"):
+        assert ("o repita la ejecución" in formats.render(summary, form)) is is_warned
+
+
+def test_a_latency_without_sources_asks_for_journals_alone(tmp_path, broker_url):
+    application = Application(tmp_path, broker_url, [])
+    application.request()
+    (item,) = application.judge("end_to_end_p99<1s")["requirements"]
+    assert ("diarios" in item["reason"], "testigos" in item["reason"]) == (True, False)
+
+
+def next_step(application, summary):
+    order = RunSpec(read_system(application.folder / "experiment.toml", {}.get), ClosedModel(1, 100, 0), timeout=1)
+    return describe_next_step(summary, order, "load", [])
+
+
+@pytest.mark.parametrize(("healthy", "command"), [(0, "check"), (50, "capacity")])
+def test_capacity_is_not_advised_if_every_task_fails(healthy, command, tmp_path, broker_url):
+    application = Application(tmp_path, broker_url, ["journals"])
+    for number in range(100):
+        application.request(events=DONE if number < healthy else FAILED)
+    assert f"experimento {command} " in next_step(application, application.judge("service>=99%"))
+
+
+def test_a_short_flawless_run_gives_one_sample_size(tmp_path, broker_url):
+    application = Application(tmp_path, broker_url, ["journals"])
+    for _number in range(100):
+        application.request()
+    summary = application.judge("service>=99%", "p99<1s", "pay_p99<1s")
+    # 369 is the least n with exp(-n / 100) <= 0.025.
+    assert all("pide 369 peticiones" in item["reason"] and item["more"] == 269 for item in summary["requirements"])
+    assert "pide 369 peticiones" in next_step(application, summary)

@@ -1,5 +1,6 @@
 """A run that spends twenty error budgets is not met, and a longer run is advised only if it can decide."""
 
+import re
 from dataclasses import replace
 
 import numpy as np
@@ -186,3 +187,12 @@ def test_the_pause_after_a_fault_is_not_charged_to_its_last_request():
     )  # fmt: skip
     assert result.during.service.ratio == pytest.approx(0.88, abs=0.01)
     assert result.during.by_time == pytest.approx(result.during.service.ratio, abs=0.002)  # the requests are even
+
+
+@pytest.mark.parametrize("failures", [1, 400])  # only the last request; all of them
+def test_no_outage_reads_as_zero_microseconds(failures):
+    summary = judged(with_outage(400, 400 - failures, failures, model="open", rate=200))
+    for form in ("text", "html", "markdown"):
+        report = formats.render(summary, form)
+        assert not re.search(r"\b0\sµs", report)
+        assert ("al final de la carga" in report) is (failures == 1)

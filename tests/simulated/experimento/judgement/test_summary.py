@@ -98,8 +98,8 @@ def test_records_that_came_after_the_reconciliation_are_judged_by_what_the_clien
 def test_a_small_run_is_inconclusive_and_says_what_would_settle_it() -> None:
     summary = judged(make_run(100))
     assert (summary["verdict"], summary["exit"]) == ("inconclusive", Exit.INCONCLUSIVE)
-    assert summary["requirements"][0]["more"] == 2000
-    assert "unas 2 000 peticiones más" in summary["requirements"][0]["reason"].replace("\u202f", " ")
+    assert summary["requirements"][0]["more"] == 369 - 100
+    assert "pide 369 peticiones en total" in summary["requirements"][0]["reason"].replace("\u202f", " ")
 
 
 @pytest.mark.parametrize(
@@ -283,7 +283,7 @@ def test_a_run_that_may_stop_early_is_decided_by_the_sequential_test() -> None:
 @pytest.mark.parametrize(
     ("total", "target", "advice"),
     [
-        (29, "50%", "una petición más probablemente lo decidiría"),
+        (29, "50%", "demostrarlo pide 30 peticiones en total, si no falla ninguna"),
         (200_000, "99%", "está tan cerca del límite que más peticiones no lo decidirían"),
     ],
 )
