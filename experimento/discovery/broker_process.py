@@ -2,7 +2,7 @@
 
 import re
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -13,8 +13,10 @@ import psutil
 from comun.brokers.address import BrokerAddress
 from comun.brokers.connection import connect, make_redis_client
 from comun.errors import SuiteError
+from comun.i18n.language import _
+from comun.text import clean
 from experimento.discovery import restart
-from experimento.discovery.machine import DENIED, find_server
+from experimento.discovery.machine import DENIED, find_clients, find_server
 from experimento.discovery.vault import Vault
 
 _PORTS = {"redis": 6379, "amqp": 5672, "pyamqp": 5672}
@@ -56,6 +58,41 @@ def describe_broker(url: str, folder: Path, vault: Vault, ours: Mapping[str, str
         plan = restart.describe_process(server, folder, vault, ours, locator=locator)
         return (server.pid, plan.keys) if plan.is_complete else None
     return None
+
+
+def explain_doubt(url: str, family: Collection[int], backends: Collection[str], *, is_given: bool) -> str:
+    """Return why the broker of `describe_broker` may not be the application's alone; "" if nothing suggests that.
+
+    `family` are the application's PIDs, and `backends` the URLs of its result backends.
+    """
+    parts = urlsplit(url)
+    port = parts.port or _PORTS[parts.scheme]
+    try:
+        clients = find_clients(port)
+        if others := sorted(clients.difference(family)):
+            return _("también lo usan otros procesos (PID {pids})", pids=", ".join(map(str, others[:5])))
+        if not (clients or is_given):
+            return _("no se vio conectado a él ningún proceso de la aplicación")
+        if parts.scheme == "redis" and (numbers := _list_other_databases(url, port, backends, clients)):
+            return _("también se usan otras de sus bases de datos ({numbers})", numbers=", ".join(map(str, numbers)))
+    except (ValueError, SuiteError, *DENIED) as exc:
+        return _("no se pudo ver quién más lo usa ({why})", why=clean(str(exc), 200))
+    return ""
+
+
+def _list_other_databases(url: str, port: int, backends: Collection[str], pids: Collection[int]) -> list[int]:
+    """Return the databases of a Redis that have keys or clients, and that the processes `pids` do not use."""
+    with connect(BrokerAddress(url)) as connection:
+        client = make_redis_client(connection)
+        filled, connections = client.info("keyspace"), client.client_list()
+    own_ports = {str(socket.laddr[1]) for pid in pids for socket in psutil.Process(pid).net_connections("tcp")}
+    own = {int(entry["db"]) for entry in connections if entry["addr"].rpartition(":")[2] in own_ports}
+    for parts in map(urlsplit, (url, *backends)):
+        if parts.scheme == "redis" and (parts.port or _PORTS["redis"]) == port:
+            own.add(int(parts.path.strip("/") or 0))
+    # A connection that never selects a database, such as a health check, is in number 0.
+    used = {int(name.removeprefix("db")) for name in filled} | {int(entry["db"]) for entry in connections} - {0}
+    return sorted(used - own)
 
 
 def _rebuild_redis_command(url: str, pid: int, program: str) -> tuple[str, ...]:

@@ -1,25 +1,26 @@
 """Assemble the tables of an experiment file from what one request showed, with a note for everything missing."""
 
-import socket
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import starmap
 from math import ceil
 from pathlib import Path
 from string import ascii_lowercase
 from typing import Any
 
+from celery_accounting.event import Kind
 from comun.i18n.language import _
 from comun.inputs.variables import escape_literal
 from comun.installation import accounting_install_command
 from comun.messages import DEADLINE
 from comun.secrets import mask_url
 from comun.text import clean
-from experimento.discovery import addresses, broker_process, restart, toml_text
+from experimento.discovery import addresses, applications, broker_process, machine, restart, toml_text
 from experimento.discovery.machine import LocalProcess, make_relative
 from experimento.discovery.vault import Vault, holds_secret
 from experimento.journal.trace import Trace
-from experimento.journal.worker_records import is_running, read_workers
-from experimento.journal.workers import Worker, select_current_workers
+from experimento.journal.worker_records import read_beats
+from experimento.journal.workers import Worker
 from experimento.runs.latency import END_TO_END, GET
 from experimento.system.schema import derive_hop_name
 
@@ -42,33 +43,63 @@ class Draft:
     _broker_url: str = field(default="", init=False, repr=False)  # empty unless it answers
 
     def add_application(
-        self, trace: Trace, folders: Sequence[Path], given: Sequence[Path], broker: str, options: Mapping[str, Any]
+        self,
+        trace: Trace,
+        folders: Sequence[Path],
+        given: Sequence[Path],
+        broker: str,
+        options: Mapping[str, Any],
+        *,
+        whole: Trace | None = None,
     ) -> None:
-        """Add the tables for a request's `trace` in the watched `folders`. The other arguments are the user's."""
-        by_folder = {folder: select_current_workers(read_workers([folder])) for folder in folders}
-        workers = _find_serving_workers(trace, by_folder)
-        brokers = {_identify_broker(worker) for worker in workers if worker.broker_url}
-        peers = [
-            folder
-            for folder in folders
-            if brokers & {_identify_broker(candidate) for candidate in by_folder[folder] if candidate.is_alive}
+        """Add the tables for a request's `trace` in the watched `folders`. The next three arguments are the user's.
+
+        `whole` also has the request's independent tasks. They are no hops, but their workers and journals are listed.
+        """
+        whole, by_directory = whole or trace, applications.group_workers(folders)
+        workers = applications.find_serving_workers(whole, by_directory)
+        workers.sort(key=lambda worker: (worker.host, worker.process) not in trace.receivers)
+        kin = {
+            directory: [other for other in group if applications.is_same_application(other, workers)]
+            for directory, group in by_directory.items()
+        }
+        foreign = [
+            directory
+            for directory, group in by_directory.items()
+            if workers and any(other.is_alive is not False and other not in kin[directory] for other in group)
         ]
+        peers = [directory for directory, group in kin.items() if any(other.is_alive for other in group)]
+        paths = applications.choose_journals([*whole.folders, *peers, *given], foreign, folders)
+        journals = self._report_journals(paths, foreign)
         local = {worker.key: LocalProcess.of(worker.pid) for worker in workers if worker.is_alive}
-        journals = [make_relative(path, self.folder) for path in dict.fromkeys([*trace.folders, *peers, *given])]
-        self.found(_("Diarios: {folders}", folders=clean(", ".join(journals))))
         app = self._find_broker(workers, [*local.values(), *self.server], broker, options)
         self.lines += toml_text.format_table(
             "[app]", {**app, "journals": journals[0] if len(journals) == 1 else journals}
         )
-        self._add_hops(trace)
+        self._add_hops(trace, whole)
         self._add_witness(trace, workers, local)
-        self._add_processes(workers, local, trace)
-        self._add_broker_process()
-        self._add_load(trace, workers)
+        if whole.receivers or all(worker.is_alive is False for worker in workers):
+            self._add_processes(workers, local, whole)
+        if whole.receivers:
+            members = [*workers, *(other for group in kin.values() for other in group)]
+            self._add_broker_process(members, whole, paths, is_given=bool(broker))
+        else:
+            self.missing(_("Ningún trabajador recibió la tarea, así que no se sabe qué procesos son de esta aplicación "
+                           "y no se escribe ningún [[process]]."))  # fmt: skip
+        self._add_load(whole, workers)
         if any(not worker.node for worker in workers):
             self.missing(_("Un trabajador no registra su configuración, que «diagnose» necesita. Actualice "
                            "celery_accounting en su entorno y reinícielo: {command}",
                            command=accounting_install_command()))  # fmt: skip
+
+    def _report_journals(self, paths: Sequence[Path], foreign: Sequence[Path]) -> list[str]:
+        """Return the journal folders as the file spells them, and warn if they include `foreign` ones."""
+        journals = [make_relative(path, self.folder) for path in paths]
+        self.found(_("Diarios: {folders}", folders=clean(", ".join(journals))))
+        if shared := [make_relative(path, self.folder) for path in foreign if any(map(path.is_relative_to, paths))]:
+            self.missing(_("Otra aplicación escribe su diario en {folders}, que se leerá con los de esta. Dele un "
+                           "CELERY_ACCOUNTING_DIR fuera de ellos.", folders=clean(", ".join(shared))))  # fmt: skip
+        return journals
 
     def _find_broker(
         self, workers: Sequence[Worker], local: Sequence[LocalProcess], explicit_url: str, options: Mapping[str, Any]
@@ -119,7 +150,7 @@ class Draft:
             if value is not None
         }  # fmt: skip
 
-    def _add_hops(self, trace: Trace) -> None:
+    def _add_hops(self, trace: Trace, whole: Trace) -> None:
         hops, used_names = trace.hops, {GET, END_TO_END}
         self.found(
             _(
@@ -139,10 +170,10 @@ class Draft:
         for event in trace.failures[:1]:
             self.missing(_("La tarea {task} falló ({why}). «check» fallará hasta que la petición termine bien.",
                            task=clean(event.name), why=clean(event.detail, 200)))  # fmt: skip
-        if trace.unfinished:
+        if whole.unfinished:
             self.missing(_("No terminó {task}, así que pueden faltar las tareas que le siguen. Compruebe que un "
                            "trabajador con diario atiende su cola, o alargue --wait.",
-                           task=clean(", ".join(trace.unfinished))))  # fmt: skip
+                           task=clean(", ".join(whole.unfinished))))  # fmt: skip
 
     def _add_witness(self, trace: Trace, workers: Sequence[Worker], local: Mapping[str, LocalProcess]) -> None:
         worker = next((worker for worker in workers if worker.result_backend), None)
@@ -210,16 +241,34 @@ class Draft:
             else:
                 self.missing(_("No se sabe reiniciar el trabajador {node}: {why}. Complete «start» en su [[process]] "
                                "y quite los comentarios.", node=node, why=remark))  # fmt: skip
-                self.lines += [line if line[:1] in "#" else f"# {line}" for line in table]
+                self.lines += _comment_out(table)
         if all(worker.is_alive is False for worker in workers):
             self.missing(_("Ningún trabajador con diario atiende la cola {queue}. Arranque uno y repita con --force.",
                            queue=clean(", ".join(sorted(trace.queues)))))  # fmt: skip
 
-    def _add_broker_process(self) -> None:
-        if described := broker_process.describe_broker(self._broker_url, self.folder, self.vault, self.ours):
+    def _add_broker_process(
+        self, workers: Sequence[Worker], trace: Trace, journals: Sequence[Path], *, is_given: bool
+    ) -> None:
+        described = broker_process.describe_broker(self._broker_url, self.folder, self.vault, self.ours)
+        if described is None:
+            return
+        pid, keys = described[0], {"name": "broker", **described[1]}
+        members = [(entry.host, entry.event.process) for entry in trace.entries if entry.event.kind == Kind.PUBLISHED]
+        members += [(worker.host, worker.process) for worker in workers]
+        members += [(beat.host, beat.process) for beat in read_beats(journals)]
+        pids = [*(process.pid for process in self.server), *filter(None, starmap(machine.find_pid, members))]
+        backends = [worker.result_backend_url for worker in workers]
+        if why := broker_process.explain_doubt(
+            self._broker_url, machine.list_family(pids), backends, is_given=is_given
+        ):
+            remark = _("Su [[process]] queda comentado: {why}. Quite los comentarios solo si «diagnose --prove» puede "
+                       "matarlo y perder sus datos.", why=why)  # fmt: skip
+            self.missing(_("Proceso del broker: PID {pid}. {how}", pid=pid, how=remark))
+            self.lines += _comment_out(toml_text.format_table("[[process]]", keys, {"": remark}))
+        else:
             remark = _("«diagnose --prove» lo mata, y puede perder sus datos. Borre esta tabla si otros lo usan.")
-            self.found(_("Proceso del broker: PID {pid}. {how}", pid=described[0], how=remark))
-            self.lines += toml_text.format_table("[[process]]", {"name": "broker", **described[1]}, {"": remark})
+            self.found(_("Proceso del broker: PID {pid}. {how}", pid=pid, how=remark))
+            self.lines += toml_text.format_table("[[process]]", keys, {"": remark})
 
     def _add_load(self, trace: Trace, workers: Sequence[Worker]) -> None:
         slots = sum(
@@ -240,28 +289,5 @@ class Draft:
         self.lines += toml_text.format_table("[require]", {"that": ["service>=99%", "lost==0"], **deadline})
 
 
-def _find_serving_workers(trace: Trace, by_folder: Mapping[Path, Sequence[Worker]]) -> list[Worker]:
-    """Return the workers that received the request's tasks, and those that consume the same queues of that broker."""
-    recorded = {worker.key: worker for workers in by_folder.values() for worker in workers}
-    receivers = [
-        recorded.get(f"{host}/{process}") or _make_unrecorded_worker(host, process)
-        for host, process in sorted(trace.receivers)
-    ]
-    known = receivers or [worker for folder in trace.folders for worker in by_folder[folder]]
-    brokers = {_identify_broker(worker) for worker in known}
-    peers = [
-        candidate
-        for candidate in recorded.values()
-        if _identify_broker(candidate) in brokers and trace.queues & {*candidate.queues}
-    ]
-    stopped = [replace(worker, is_alive=False) for worker in known[:1]]  # still names the broker
-    return list({worker.key: worker for worker in (*receivers, *peers)}.values()) or stopped
-
-
-def _make_unrecorded_worker(host: str, process: str) -> Worker:
-    """Describe a worker whose version of celery_accounting records no settings."""
-    return Worker(host, process, is_alive=is_running(process) if host == socket.gethostname() else None)
-
-
-def _identify_broker(worker: Worker) -> tuple[str, str]:
-    return worker.broker_url.replace("localhost", "127.0.0.1"), str(worker.broker_options.get("global_keyprefix") or "")
+def _comment_out(table: Iterable[str]) -> list[str]:
+    return [line if line[:1] in "#" else f"# {line}" for text in table for line in text.split("\n")]

@@ -21,6 +21,7 @@ from experimento.discovery.call import Call, RequestPart, mark_reference
 from experimento.discovery.draft import Draft
 from experimento.discovery.observation import JournalObserver, RequestMatch
 from experimento.discovery.vault import Vault
+from experimento.journal.trace import Trace
 from experimento.judgement.wording import capitalise_first, explain_status_only
 from experimento.system import env_file
 from experimento.system.scaffold import suggest_where
@@ -86,21 +87,28 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
             put.rewrite(lambda value: mark_reference(MARK) if value.text == match.name else None)
         report.found(_describe_match(match, response.status))
         if match.others:
-            report.missing(_("Durante la petición también se publicó {tasks}; solo se sigue la primera tarea. Para "
-                             "unirlas, véase CELERY_ACCOUNTING_ID en docs/es/accounting.md.",
+            report.missing(_("Durante la petición también se publicó {tasks}. «diagnose --prove» sigue y hace caer "
+                             "todas las tareas; «load» solo sigue la primera. Para unirlas, véase "
+                             "CELERY_ACCOUNTING_ID en docs/es/accounting.md.",
                              tasks=clean(", ".join(dict.fromkeys(match.others)))))  # fmt: skip
-        trace = observer.follow(
-            match.name, order.wait, lambda tasks: report.doing(_("Esperando a {tasks}…", tasks=clean(", ".join(tasks))))
+        whole = observer.follow(
+            match.name,
+            order.wait,
+            lambda tasks: report.doing(_("Esperando a {tasks}…", tasks=clean(", ".join(tasks)))),
+            match.other_ids,
         )
-        draft.add_application(trace, observer.folders, observer.given, order.broker, order.transport_options)
+        trace = Trace.of(match.name, whole.entries)
+        draft.add_application(
+            trace, observer.folders, observer.given, order.broker, order.transport_options, whole=whole
+        )
         if all(event.parent for event in trace.events(Kind.PUBLISHED)):
             report.missing(_("El servidor no lleva diario, así que no se verá si un mensaje se pierde antes de llegar "
                              "a un trabajador. {how}",
                              how=_explain_enabling_journals(observer.server[:1])))  # fmt: skip
     example, comments = suggest_where(response.body), {}
-    if "redirect" not in request and (match is None or (example and (not match.place or "task" in match.place))):
-        comments["status"] = capitalise_first(explain_status_only(example))
-        report.missing(comments["status"])
+    if "redirect" not in request:
+        comments["status"] = capitalise_first(explain_status_only(example, checks_work=match is not None))
+        (report.missing if match is None or example else report.found)(comments["status"])
     lines = [_("# Lo escribió «experimento init»; lo comprueba, con una petición, «experimento check».")]
     lines.append(f"name = {toml_text.format_value(order.name)}")
     if vault.values or any("${" in line for line in draft.lines):
@@ -146,7 +154,14 @@ def _explain_missing_trace(observer: JournalObserver, status: int) -> str:
     opening = _(
         "Respuesta {code}, pero ningún diario vio la petición: el archivo solo medirá las respuestas.", code=status
     )
-    if observer.has_received():
+    if entries := observer.list_unattributed():
+        folders = dict.fromkeys(machine.make_relative(entry.folder, Path.cwd()) for entry in entries)
+        cause = _("Entretanto se publicó {tasks} en {folders}, pero no se sabe si por esta petición: no lleva su id ni "
+                  "lo publicó el servidor que respondió, así que no se escribe ningún [[process]]. Si es su "
+                  "aplicación, tras un proxy o en un contenedor, repita con --force y --journals CARPETA. Si no:",
+                  tasks=clean(", ".join(dict.fromkeys(entry.event.name for entry in entries)), 200),
+                  folders=clean(", ".join(folders), 200))  # fmt: skip
+    elif observer.has_received():
         cause = _("Los trabajadores llevan diario, pero el servidor no, y la respuesta no tiene el id de la tarea.")
     elif observer.own_folders:
         cause = _("O esta petición no publica ninguna tarea, o el servidor no lleva diario.")

@@ -2,12 +2,16 @@
 
 import os
 import re
-from collections.abc import Iterator
+import socket
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import psutil
+
+from comun.config.settings import is_loopback
+from experimento.journal.worker_records import is_running
 
 JOURNALS = "celery-accounting"
 DENIED = (psutil.Error, OSError, NotImplementedError)
@@ -46,7 +50,7 @@ class LocalProcess:
 
 def find_workers() -> list[LocalProcess]:
     """Return the main processes of the Celery workers."""
-    own_pids = {psutil.Process().pid, *(parent.pid for parent in psutil.Process().parents())}
+    own_pids = _list_own_pids()
     parents = {}
     for process in psutil.process_iter(["cmdline", "ppid"]):
         words = process.info["cmdline"] or [""]
@@ -59,15 +63,46 @@ def find_workers() -> list[LocalProcess]:
 
 
 def find_server(port: int) -> list[LocalProcess]:
-    """Return the processes of the server that listens on a port: it may have a master and several children."""
-    family: dict[int, psutil.Process] = {}
-    for pid in _find_listeners(port):
+    """Return the processes that listen on a port, the master first, and their forks.
+
+    Another program that the server has started is no part of it.
+    """
+    family: list[int] = []
+    for pid in _find_owners(lambda connection: _is_listening(connection, port)):
         with suppress(*DENIED):
             process = psutil.Process(pid)
             while (parent := process.parent()) and _has_listener(parent, port):
                 process = parent
-            family |= {member.pid: member for member in (process, *process.children(recursive=True))}
-    return [LocalProcess.of(pid) for pid in family]
+            family += [process.pid, *_list_forks(process)]
+            family += [child.pid for child in process.children(recursive=True) if _has_listener(child, port)]
+    return [LocalProcess.of(pid) for pid in dict.fromkeys(family)]
+
+
+def find_clients(port: int) -> set[int]:
+    """Return the PIDs of the processes that are connected to a port of this machine, except for this one's."""
+
+    def is_client(connection: object) -> bool:
+        host, remote_port = getattr(connection, "raddr", None) or ("", 0)
+        return remote_port == port and is_loopback(host.removeprefix("::ffff:"))
+
+    return _find_owners(is_client) - _list_own_pids()
+
+
+def find_pid(host: str, process: str) -> int | None:
+    """Return the PID of a process that a journal names; None if it has ended, or is in another host or container."""
+    return int(process.partition(".")[0]) if host == socket.gethostname() and is_running(process) else None
+
+
+def list_family(pids: Iterable[int]) -> set[int]:
+    """Return these processes, the masters that forked them, and all their forks."""
+    family: set[int] = set()
+    for pid in pids:
+        with suppress(*DENIED):
+            process = psutil.Process(pid)
+            if (parent := process.parent()) and parent.cmdline() == process.cmdline():
+                process = parent
+            family |= {pid, process.pid, *_list_forks(process)}
+    return family
 
 
 def make_relative(path: Path, folder: Path) -> str:
@@ -79,6 +114,14 @@ def make_relative(path: Path, folder: Path) -> str:
     return str(path)
 
 
+def _list_own_pids() -> set[int]:
+    return {psutil.Process().pid, *(parent.pid for parent in psutil.Process().parents())}
+
+
+def _list_forks(process: psutil.Process) -> list[int]:
+    return [child.pid for child in process.children(recursive=True) if _is_fork(child.pid, process.pid)]
+
+
 def _is_fork(pid: int, parent: int) -> bool:
     with suppress(*DENIED):
         words = psutil.Process(pid).cmdline()
@@ -86,21 +129,24 @@ def _is_fork(pid: int, parent: int) -> bool:
     return True
 
 
-def _find_listeners(port: int) -> set[int]:
+def _find_owners(matches: Callable[[object], bool]) -> set[int]:
+    """Return the PIDs of the processes that have a matching TCP socket."""
     try:
         return {
-            connection.pid
-            for connection in psutil.net_connections("tcp")
-            if connection.pid and _is_listening(connection, port)
+            connection.pid for connection in psutil.net_connections("tcp") if connection.pid and matches(connection)
         }
     except DENIED:  # macOS shows the whole table only to root
-        return {process.pid for process in psutil.process_iter() if _has_listener(process, port)}
+        return {process.pid for process in psutil.process_iter() if any(map(matches, _list_connections(process)))}
 
 
 def _has_listener(process: psutil.Process, port: int) -> bool:
+    return any(_is_listening(connection, port) for connection in _list_connections(process))
+
+
+def _list_connections(process: psutil.Process) -> list[object]:
     with suppress(*DENIED):
-        return any(_is_listening(connection, port) for connection in process.net_connections("tcp"))
-    return False
+        return list(process.net_connections("tcp"))
+    return []
 
 
 def _is_listening(connection: object, port: int) -> bool:

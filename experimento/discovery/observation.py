@@ -1,7 +1,7 @@
 """Watch the journals of this machine while one request is sent, and pick out its tasks."""
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -9,14 +9,16 @@ from urllib.parse import urlsplit
 from celery_accounting.event import Event, Kind
 from comun.config.settings import is_loopback
 from comun.http.client import Response
-from experimento.discovery import machine
+from experimento.discovery import applications, machine
 from experimento.discovery.trace import locate_id
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.trace import Trace
+from experimento.journal.worker_records import read_beats
 from experimento.workload.client import GRACE
 
 _POLL = 0.05  # seconds
 _QUIET = 0.5  # seconds without an event after the last task, in case it has a successor
+_DISTINCTIVE = 8  # characters from which two applications do not have an id in common
 _BUSY_WORKER = 10.0  # seconds to wait for a receipt when the publisher has no journal
 
 
@@ -26,11 +28,16 @@ class RequestMatch:
 
     name: str
     place: dict[str, str]
-    others: list[str] = field(default_factory=list)  # names of the other first tasks, if it was told by its moment
+    others: list[str] = field(default_factory=list)  # names of the independent tasks that were published with it
+    other_ids: list[str] = field(default_factory=list)  # their requests
 
 
 class JournalObserver:
-    """The journals that may belong to the application at a URL."""
+    """The journals that may belong to the application at a URL.
+
+    Events belong to the request only if they carry its id, if the server that answered published them, or if the user
+    named their folder. Where a process runs decides only which folders are watched, and which hints are given.
+    """
 
     def __init__(self, url: str, given: Sequence[Path], ours: Mapping[str, str]) -> None:
         """Start watching the `given` folders, this directory's, and those of the local server and workers."""
@@ -46,8 +53,8 @@ class JournalObserver:
         folders = self._own_paths | {folder for worker in workers for folder in worker.journals()}
         # A folder is read with its subfolders.
         self.folders = sorted(folder for folder in folders if not folders.intersection(folder.parents))
-        self._tail = JournalTail(self.folders)
-        self._entries: list[JournalEntry] = []
+        self._tails = [JournalTail([directory]) for directory in applications.list_directories(folders)]
+        self._entries: dict[tuple[str, Event], JournalEntry] = {}
 
     @property
     def own_folders(self) -> list[Path]:
@@ -56,53 +63,108 @@ class JournalObserver:
 
     def start(self) -> None:
         """Forget the events so far."""
-        self._tail.read()
+        for tail in self._tails:
+            tail.read()
 
     def identify(self, response: Response, sent: Sequence[str], wait: float) -> RequestMatch | None:
         """Find the request among the new events: by an id that it `sent` or got, or else by its publication."""
         started_at = time.monotonic()
+        time.sleep(_QUIET)  # a server may publish after it has answered
         while True:
-            self._entries += self._tail.read()
-            events = [entry.event for entry in self._entries if entry.event.task]
-            ids = list(dict.fromkeys(name for event in events for name in (event.request, event.task) if name))
-            if name := next((name for name in sent if name in ids), ""):
-                return RequestMatch(name, {})
-            if located := locate_id(response, ids):
-                return RequestMatch(*located)
-            elapsed = time.monotonic() - started_at
-            if (published := self._list_published()) and elapsed >= _QUIET:
-                first = published[0]
-                requests = {event.request or event.task: event.name for event in published}
-                return RequestMatch(first.request or first.task, {"task": first.name}, list(requests.values())[1:])
-            if elapsed >= (max(GRACE, min(wait, _BUSY_WORKER)) if self.own_folders else GRACE):
+            self._read()
+            if match := self._match(response, sent):
+                return match
+            if time.monotonic() - started_at >= (max(GRACE, min(wait, _BUSY_WORKER)) if self.own_folders else GRACE):
                 return None
             time.sleep(_POLL)
 
-    def follow(self, name: str, wait: float, waiting: Callable[[Sequence[str]], object]) -> Trace:
-        """Wait up to `wait` seconds for a request's tasks to end. `waiting` is called once if that takes a while."""
+    def follow(
+        self, name: str, wait: float, waiting: Callable[[Sequence[str]], object], others: Sequence[str] = ()
+    ) -> Trace:
+        """Wait up to `wait` seconds for the tasks of a request, and of the `others`, to end.
+
+        `waiting` is called once if that takes a while.
+        """
         started_at = changed = time.monotonic()
-        trace, has_notified = Trace.of(name, self._entries), False
+        trace, has_notified = self._trace([name, *others]), False
         while (now := time.monotonic()) < started_at + wait and (trace.unfinished or now < changed + _QUIET):
             if trace.unfinished and now > started_at + GRACE and not has_notified:
                 waiting(trace.unfinished)
                 has_notified = True
             time.sleep(_POLL)
-            if entries := self._tail.read():
-                self._entries += entries
-                size, trace = len(trace.entries), Trace.of(name, self._entries)
-                changed = time.monotonic() if len(trace.entries) > size else changed
+            self._read()
+            size, trace = len(trace.entries), self._trace([name, *others])
+            changed = time.monotonic() if len(trace.entries) > size else changed
         return trace
 
     def has_received(self) -> bool:
-        """Return whether one of the application's workers has received any task since the request."""
-        return any(entry.event.kind == Kind.RECEIVED and self._is_own(entry) for entry in self._entries)
+        """Return whether a worker with one of the `own_folders` has received any task since the request."""
+        return any(entry.event.kind == Kind.RECEIVED and self._is_own(entry) for entry in self._entries.values())
 
-    def _list_published(self) -> list[Event]:
-        """Return the first tasks that the server has published; if it has none, those in the application's folders."""
-        first = [entry for entry in self._entries if entry.event.kind == Kind.PUBLISHED and not entry.event.parent]
-        pids = {str(process.pid) for process in self.server}
-        by_server = [entry.event for entry in first if entry.event.process.partition(".")[0] in pids]
-        return by_server or [entry.event for entry in first if self._is_own(entry)]
+    def list_unattributed(self) -> list[JournalEntry]:
+        """Return the publications in the `own_folders` since the request. Any application may have made them."""
+        return list(filter(self._is_own, self._list_first_tasks()))
+
+    def _read(self) -> None:
+        """Add the new events, each with the very directory that holds it: a tail also reads those of subfolders."""
+        for entry in (entry for tail in self._tails for entry in tail.read()):
+            earlier = self._entries.get((entry.host, entry.event))
+            if earlier is None or entry.folder.is_relative_to(earlier.folder):
+                self._entries[entry.host, entry.event] = entry
+
+    def _trace(self, names: Sequence[str]) -> Trace:
+        entries = list(self._entries.values())
+        return Trace(list(dict.fromkeys(entry for name in names for entry in Trace.of(name, entries).entries)))
+
+    def _match(self, response: Response, sent: Sequence[str]) -> RequestMatch | None:
+        first_tasks = self._list_first_tasks()
+        pids = machine.list_family(process.pid for process in self.server)
+        by_server = [entry for entry in first_tasks if machine.find_pid(entry.host, entry.event.process) in pids]
+        ids = [
+            name
+            for name in _list_ids(self._entries.values())
+            if len(name) >= _DISTINCTIVE or not by_server or name in _list_ids(by_server)
+        ]
+        if name := next((name for name in sent if name in ids), ""):
+            match = RequestMatch(name, {})
+        elif located := locate_id(response, ids):
+            match = RequestMatch(*located)
+        elif published := by_server or self._select_given(first_tasks):
+            first = published[0].event
+            match = RequestMatch(first.request or first.task, {"task": first.name})
+        else:
+            return None
+        # The process that published the request's task is the server, also behind a proxy.
+        own = [entry for entry in self._trace([match.name]).entries if entry in first_tasks]
+        publishers = {(entry.host, entry.event.process) for entry in own}
+        others = {
+            entry.event.request or entry.event.task: entry.event.name
+            for entry in first_tasks
+            if entry not in own and (entry.host, entry.event.process) in publishers
+        }
+        match.others, match.other_ids = list(others.values()), list(others)
+        return match
+
+    def _list_first_tasks(self) -> list[JournalEntry]:
+        entries = self._entries.values()
+        return [entry for entry in entries if entry.event.kind == Kind.PUBLISHED and not entry.event.parent]
+
+    def _select_given(self, entries: Sequence[JournalEntry]) -> list[JournalEntry]:
+        """Return the publications in the folders that the user named, unless several applications write there."""
+        workers = applications.group_workers(self.given)
+        if applications.is_one_application([worker for group in workers.values() for worker in group]):
+            folders = applications.list_directories(self.given)
+        else:
+            folders = [folder for folder in self.given if applications.is_one_application(workers.get(folder, ()))]
+        beats = {(beat.host, beat.process) for beat in read_beats(self.given)}
+        return [
+            entry for entry in entries if entry.folder in folders and (entry.host, entry.event.process) not in beats
+        ]
 
     def _is_own(self, entry: JournalEntry) -> bool:
-        return any(folder.is_relative_to(entry.folder) for folder in self._own_paths)
+        return any(map(entry.folder.is_relative_to, self._own_paths))
+
+
+def _list_ids(entries: Iterable[JournalEntry]) -> list[str]:
+    events = (entry.event for entry in entries if entry.event.task)
+    return list(dict.fromkeys(name for event in events for name in (event.request, event.task) if name))

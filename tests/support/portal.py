@@ -4,6 +4,7 @@
 """
 
 import logging
+import os
 import secrets
 import sys
 import threading
@@ -129,4 +130,12 @@ if __name__ == "__main__":
     from tests.support.flawed_app import part, work
 
     logging.getLogger("werkzeug").setLevel(logging.ERROR)
-    Portal(lambda: (part.si() | work.si()).delay().id).app.run("127.0.0.1", int(sys.argv[1]))
+
+    def publish():
+        """Publish a chain, and an independent task to each queue in `ALSO_TO`."""
+        job = (part.si() | work.si()).delay().id
+        for queue in os.environ.get("ALSO_TO", "").split():
+            work.apply_async(queue=queue)
+        return job
+
+    Portal(publish).app.run("127.0.0.1", int(sys.argv[1]))

@@ -1,16 +1,22 @@
 """`init --curl` and then `check`, run from an application's folder."""
 
 import os
+import re
 import shlex
 import socket
 import stat
 import subprocess
 import sys
+import threading
 import tomllib
 from contextlib import contextmanager, suppress
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from urllib.request import Request, urlopen
 
 import psutil
 import pytest
+import redis
+from celery import Celery
 
 from experimento.journal.worker_records import read_workers
 from experimento.supervision import rollback
@@ -18,7 +24,7 @@ from experimento.system import processes
 from experimento.system.reading import read_system
 from tests.support import forks
 from tests.support.accounted import ROOT
-from tests.support.flawed import flawed
+from tests.support.flawed import APP, flawed
 from tests.support.portal import PASSWORD, Portal, serving
 from tests.support.waiting import free_port, is_gone, wait_until
 
@@ -58,6 +64,50 @@ def web(app, **variables):
 def listens(port):
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+@contextmanager
+def proxy(upstream):
+    """Forward POST requests to a server from this process, and yield the URL."""
+
+    class Forward(BaseHTTPRequestHandler):
+        def do_POST(self):
+            with urlopen(Request(upstream + self.path, b""), timeout=30) as answer:  # noqa: S310 - the test's server
+                body = answer.read()
+            self.send_response(answer.status)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+    with HTTPServer(("127.0.0.1", 0), Forward) as server:
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
+            thread.join()
+
+
+@contextmanager
+def busy(app, **variables):
+    """Run a worker of a deployment, and publish twenty tasks a second to it."""
+    app.start_worker(**variables)
+    code = f"import time\nfrom {APP} import work\nwhile True:\n    work.delay()\n    time.sleep(0.05)"
+    with subprocess.Popen([sys.executable, "-c", code], env=app.environment(**variables), cwd=app.folder) as publisher:
+        try:
+            wait_until(app.effects, 60)
+            yield
+        finally:
+            publisher.kill()
+
+
+def discover(app, url, *options):
+    """Run `init` in a deployment's folder. Return its output, the file, and the first PID of each `[[process]]`."""
+    code, output = experimento(app.folder, "init", "--force", "--curl", f"curl '{url}' -X POST", *options)
+    assert code == 0, output
+    system = read_system(app.folder / "experiment.toml", {}.get)
+    return output, system, [processes.find_pids(process, system.folder)[0] for process in system.tables.process]
 
 
 def test_without_journals_it_prints_how_to_enable_them_and_overwrites_nothing(tmp_path):
@@ -135,6 +185,78 @@ def test_the_written_process_finds_and_restarts_only_this_worker(tmp_path):
                     with suppress(psutil.NoSuchProcess):
                         psutil.Process(pid).kill()
                     wait_until(lambda pid=pid: is_gone(pid), 30)
+
+
+@pytest.mark.elsewhere
+@pytest.mark.parametrize("is_nested", [False, True])  # whether its journal is inside the application's
+def test_a_busy_application_in_a_subfolder_is_never_adopted(is_nested, tmp_path):
+    with flawed(tmp_path) as app, flawed(tmp_path / "other") as other:
+        other.journal = app.journal / "other" if is_nested else other.journal
+        worker = app.start_worker()
+        own = (app.url, (app.journal,), [worker.pid, app.client.info()["process_id"]])
+        with busy(other, CELERY_ACCOUNTING_DIR=str(other.journal)), web(app) as url, proxy(url) as front:
+            for target, options in (
+                (f"{url}/open?answer=none", ()),  # by the server's publication
+                (f"{front}/open", ()),  # by the id
+                (f"{front}/open?answer=none", ("--journals", "journal")),  # by the user's word
+            ):
+                output, system, pids = discover(app, target, *options)
+                assert (system.broker.url, system.journals, pids) == own, output
+                assert ("Otra aplicación escribe su diario en journal/other" in output) is is_nested
+                assert "también se publicó" not in output
+            output, system, pids = discover(app, f"{front}/open?answer=none")
+            assert (system.tables.app, pids, "no se sabe si por esta petición" in output) == (None, [], True), output
+            with serving(Portal()) as idle:  # it publishes nothing
+                output, system, pids = discover(app, f"{idle.url}/open")
+            assert (system.tables.app, pids) == (None, []), output
+
+
+@pytest.mark.elsewhere
+def test_a_server_without_a_journal_is_followed_by_its_id_alone(tmp_path):
+    with flawed(tmp_path) as app, flawed(tmp_path / "other") as other, busy(other):
+        worker = app.start_worker()
+        publisher = Celery(broker=app.url, set_as_current=False)
+        with publisher, serving(Portal(lambda: publisher.send_task("work").id)) as portal:
+            output, system, pids = discover(app, f"{portal.url}/open")
+            assert (system.broker.url, system.journals, pids[0]) == (app.url, (app.journal,), worker.pid), output
+            output, system, pids = discover(app, f"{portal.url}/open?answer=none")
+            assert (system.tables.app, pids) == (None, []), output
+
+
+@pytest.mark.elsewhere
+def test_a_shared_broker_is_written_commented_out_with_the_reason(tmp_path):
+    with flawed(tmp_path) as app, web(app) as url:
+        worker = app.start_worker()
+        with redis.Redis.from_url(app.url.removesuffix("/0") + "/3") as client:
+            client.set("cart", "1")
+            output, system, pids = discover(app, f"{url}/open")
+            assert (pids, "bases de datos (3)" in output) == ([worker.pid], True), output
+            client.flushdb()
+        with flawed(tmp_path / "other", app.url, broker_transport_options={"global_keyprefix": "other"}) as other:
+            stranger = other.start_worker()
+            output, system, pids = discover(app, f"{url}/open")
+        assert (pids, system.journals) == ([worker.pid], (app.journal,)), output
+        text = system.file.read_text()
+        assert f"otros procesos (PID {stranger.pid}" in output
+        start, end = text.index("# [[process]]"), text.index("[load]")
+        system.file.write_text(text[:start] + re.sub(r"(?m)^# (?=\[\[|\w+ = )", "", text[start:end]) + text[end:])
+        broker = read_system(system.file, {}.get).tables.process[1]
+        assert processes.find_pids(broker, system.folder) == [app.client.info()["process_id"]]
+
+
+@pytest.mark.elsewhere
+def test_the_workers_and_journals_of_all_independent_tasks_are_listed(tmp_path):
+    with flawed(tmp_path) as app, web(app, ALSO_TO="mail") as url:
+        first, own_journal = app.start_worker(), app.journal
+        app.journal = tmp_path / "mail"
+        second = app.start_worker("-Q", "mail", CELERY_ACCOUNTING_DIR=str(app.journal))
+        for answer in ("json", "none"):
+            output, system, pids = discover(app, f"{url}/open?answer={answer}")
+            assert pids == [first.pid, second.pid, app.client.info()["process_id"]], output
+            assert system.journals == (own_journal, app.journal)
+            assert [(hop.task, hop.times) for hop in system.tables.hop] == [("part", 1), ("work", 1)]
+            assert "sigue y hace caer todas las tareas; «load» solo sigue la primera" in output
+            assert "pero no el cuerpo de la respuesta" in output
 
 
 def test_standard_input_has_a_size_limit(tmp_path):
