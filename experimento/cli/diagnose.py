@@ -48,6 +48,13 @@ from experimento.system.reading import System
 @system_options.application
 @localized.option("--prove", is_flag=True, help=N_("Provoca una caída en cada paso de una petición."))
 @localized.option(
+    "--task",
+    "tasks",
+    multiple=True,
+    metavar=N_("NOMBRE"),
+    help=N_("Con --prove: provoca solo las caídas de esta tarea. Puede repetirse."),
+)
+@localized.option(
     "--rate",
     type=Rate(),
     default=f"{under_load.DEFAULT_RATE:g}/s",
@@ -74,6 +81,7 @@ def command(
     *,
     described: System | None,
     prove: bool,
+    tasks: tuple[str, ...],
     rate: float,
     seconds: float | None,
     before: Path | None,
@@ -81,8 +89,9 @@ def command(
 ) -> Exit:
     if described is None or described.is_suite:
         raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init --curl» lo escribe."))
-    for name in () if prove else select_typed_options(ctx, ("rate", "seconds")):
-        raise click.UsageError(_("--{option} requiere --prove.", option="duration" if name == "seconds" else name))
+    for name in () if prove else select_typed_options(ctx, ("tasks", "rate", "seconds")):
+        option = {"tasks": "task", "seconds": "duration"}.get(name, name)
+        raise click.UsageError(_("--{option} requiere --prove.", option=option))
     workers = read_current_workers(described)
     report = replace(inspect_settings(described, workers), is_proved=prove)
     earlier = history.read_report(before) if before else history.find_earlier_report(out, report)
@@ -97,17 +106,24 @@ def command(
         risk.fact.values.get("timeout", 0) for risk in report.risks if risk.fact.code == "held" and risk.is_tradeoff
     )
     is_explicit = bool(select_typed_options(ctx, ("rate", "seconds")))
-    request = ProofRequest(rate, seconds, is_explicit, causes, max(map(float, holds), default=0.0), render.format_proof)
+    results = ProofResults()
+
+    def add_results(*notes: Fact) -> DiagnosisReport:
+        notes = (*report.notes, *results.list_notes(), *notes)
+        return replace(report, crashes=results.sort_rows(), proofs=tuple(results.proofs), notes=notes)
+
+    request = ProofRequest(
+        rate, seconds, is_explicit, causes, max(map(float, holds), default=0.0), render.format_proof, tasks,
+        on_row=lambda: _save(add_results(Fact("interrupted")), earlier, folder),  # in case this process is killed
+    )  # fmt: skip
     kills = under_load.plan_proof(described, workers, {Diagnosis.BROKER_RESTART})  # of every process that may die
     initial_processes = set(under_load.list_restarted_processes(described, kills))
-    initially_running, results = under_load.list_running_processes(described), ProofResults()
+    initially_running = under_load.list_running_processes(described)
     try:
         run_proof(described, request, folder, results)
     except KeyboardInterrupt:  # the fault is already undone; the finished ones are worth keeping
         results.notes.append(Fact("interrupted"))
-    report = replace(
-        report, crashes=results.sort_rows(), proofs=tuple(results.proofs), notes=(*report.notes, *results.notes)
-    )
+    report = add_results()
     click.echo()
     _save_and_print(report, earlier, folder)
     _report_processes(
@@ -131,10 +147,14 @@ def _report_processes(restarted: Iterable[tuple[str, int]], dead: Iterable[str])
         click.echo(_("«{name}» ya no está en marcha: revise su registro y arránquelo de nuevo.", name=name))
 
 
-def _save_and_print(report: DiagnosisReport, earlier: DiagnosisReport | None, folder: Path) -> None:
+def _save(report: DiagnosisReport, earlier: DiagnosisReport | None, folder: Path) -> None:
     history.write_report(folder, report)
     files.replace(folder / history.PAGE, render.render_page(report, earlier))
     files.replace(folder / history.JUNIT, render.render_junit(report))
+
+
+def _save_and_print(report: DiagnosisReport, earlier: DiagnosisReport | None, folder: Path) -> None:
+    _save(report, earlier, folder)
     render.print_text(make_screen(), report, earlier)
     if not report.is_proved and choose_exit_code(report) is Exit.NOT_MET:
         click.echo(_("\nAñada --prove para demostrarlos con fallos reales."))

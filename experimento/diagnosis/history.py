@@ -40,7 +40,7 @@ def find_earlier_report(out: Path, report: DiagnosisReport) -> DiagnosisReport |
     """Return the last diagnosis of the same file before its settings changed, one with faults if there is one.
 
     If the settings never changed, a proved diagnosis is compared with the previous proved one: the code may differ.
-    An interrupted proof never hides a finished one.
+    A proof that lacks rows never hides a whole one.
     """
     reports = sorted(_read_reports_of_file(out, report.file), key=lambda other: other.time, reverse=True)
     previous_settings = next((other.settings for other in reports if other.settings != report.settings), None)
@@ -48,7 +48,7 @@ def find_earlier_report(out: Path, report: DiagnosisReport) -> DiagnosisReport |
         candidates = [other for other in reports if report.is_proved and other.is_proved]
     else:
         candidates = [other for other in reports if other.settings == previous_settings]
-    return max(candidates, key=lambda other: (other.is_proved, not other.is_interrupted), default=None)
+    return max(candidates, key=lambda other: (other.is_proved, not other.is_partial), default=None)
 
 
 def _read_reports_of_file(out: Path, file: str) -> Iterator[DiagnosisReport]:

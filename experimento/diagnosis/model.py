@@ -54,6 +54,11 @@ class DiagnosisReport:
     def is_interrupted(self) -> bool:
         return any(note.code == "interrupted" for note in self.notes)
 
+    @property
+    def is_partial(self) -> bool:
+        """Whether its proof ended early, or left out a task."""
+        return any(note.code in ("interrupted", "proof_aborted", "not_crashed") for note in self.notes)
+
 
 class RiskState(Enum):
     """The evidence for a risk."""

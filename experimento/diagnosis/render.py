@@ -58,6 +58,10 @@ NOTES = {
         "depende del azar."
     ),
     "request_failed": N_("La petición no termina bien ni sin caídas, así que no se ha provocado ninguna."),
+    "not_crashed": N_(
+        "Sin ninguna caída: {tasks}. Con `--task` se repiten las de una tarea; si alguna no es de la petición, "
+        "póngala en `[app] ignore`."
+    ),
     "proof_aborted": N_("La prueba no pudo seguir: {why}"),
     "interrupted": N_("La prueba se interrumpió antes de terminar."),
 }

@@ -17,11 +17,11 @@ class Trace:
     entries: Sequence[JournalEntry]
 
     @classmethod
-    def of(cls, name: str, entries: Sequence[JournalEntry]) -> "Trace":
-        """Select the events of the request that has this id, or a task with this id."""
-        events = [entry.event for entry in entries if entry.event.task]
-        requests = {name, *(event.request for event in events if event.task == name)} - {""}
-        tasks = {event.task for event in events if name == event.task or event.request in requests}
+    def of(cls, name: str, entries: Sequence[JournalEntry], *others: str) -> "Trace":
+        """Select the events of the request that has this id, or a task with this id; likewise for the `others`."""
+        events, names = [entry.event for entry in entries if entry.event.task], {name, *others}
+        requests = {*names, *(event.request for event in events if event.task in names)} - {""}
+        tasks = {event.task for event in events if event.task in names or event.request in requests}
         while more := {event.task for event in events if event.parent in tasks and not event.request} - tasks:
             tasks |= more
         return cls([entry for entry in entries if entry.event.task in tasks])

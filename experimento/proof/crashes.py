@@ -2,7 +2,8 @@
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
@@ -22,9 +23,18 @@ from experimento.faults.deploy import run_deploy
 from experimento.faults.instances import BROKER, Instance, find_instances
 from experimento.faults.sandbox import wait_until
 from experimento.journal.tasks import SECOND, Stage
+from experimento.journal.trace import Trace
 from experimento.journal.worker_records import is_running, read_workers
 from experimento.journal.workers import TaskSettings, Worker
-from experimento.proof.outcome import Aftermath, Crash, explain_crash, judge_crash
+from experimento.proof.outcome import (
+    Aftermath,
+    Crash,
+    explain_crash,
+    judge_crash,
+    judge_request,
+    list_repeated_runs,
+    list_side_effects,
+)
 from experimento.proof.pauses import PauseControl, PauseStatus
 from experimento.proof.points import (
     BASELINE,
@@ -33,8 +43,9 @@ from experimento.proof.points import (
     CrashRow,
     plan_crashes,
 )
-from experimento.proof.probe import CONFIRMATION, Missed, Probe, return_held_messages
-from experimento.proof.restarter import Restarter
+from experimento.proof.probe import CONFIRMATION, Missed, Probe, WaitListener, return_held_messages
+from experimento.proof.restarter import Restarter, measure_start
+from experimento.proof.siblings import Siblings
 from experimento.reports.account import describe_ending
 from experimento.system.application import ApplicationEvidence
 from experimento.system.processes import describe_missing_wrapper
@@ -61,39 +72,75 @@ class ResponseWaits(SuiteError):
 class CrashProof:
     """The crashes of one application. Methods raise SuiteError if the proof cannot go on."""
 
-    def __init__(self, system: System, settings: Settings, restarter: Restarter, *, tolerated_hold: float) -> None:
+    def __init__(
+        self, system: System, settings: Settings, restarter: Restarter, on_wait: WaitListener, *, tolerated_hold: float
+    ) -> None:
         """A message that would be held for up to `tolerated_hold` seconds is not harmed."""
-        self._system, self._restarter = system, restarter
+        self._system, self._restarter, self._on_wait = system, restarter, on_wait
         self._tolerated_hold = tolerated_hold
         self._evidence = ApplicationEvidence(system, settings, started=time.time())
         self._journals, _query = self._evidence.question((), 0.0)  # kept, so that each account reads only new lines
+        self._siblings = Siblings({*self._journals.ignore}, set())
         self._queues: set[str] = set()
         self._serving: set[str] = set()  # the names of the `[[process]]` tables that ran a task of the request
         self._publishers: set[str] = set()  # the names of the tasks that publish others
+        self._unwitnessed: set[str] = set()  # the names of the tasks without which the witnesses are satisfied
+        self.task_names = {hop.task for hop in system.tables.hop}  # that any request has had, or the file declares
         self.start_seconds = 1.0  # of a worker; at least this
         self.request_seconds = 0.0  # of the request without a crash
 
     def follow_request(self) -> tuple[CrashRow, list[CrashPoint]]:
-        """Follow one request without a crash. Return its row and, if it went well, the crashes to make."""
-        began, probe, crash = time.monotonic(), Probe(self._evidence, self._journals), Crash(BASELINE)
-        try:
-            probe.send()
-        except Missed as exc:
-            return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(exc)), []
-        row = self._make_row(probe, crash, probe.gather(crash, partial(probe.is_at_rest, crash, {})))
-        if row.outcome is CrashOutcome.ONCE and not probe.events:  # such as an answer from a cache
-            return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=_("la petición no publicó ninguna tarea nueva")), []
-        self.request_seconds, self._queues = time.monotonic() - began, probe.trace.queues - {""}
+        """Follow a request without a crash. Return its row and, if it went well, the crashes to make.
+
+        If it has independent tasks, a second request tells them from those that only appeared at the same time.
+        """
+        self._journals.read()
+        self._siblings.earlier.update(self._journals.sample)
+        row, probe = self._follow_once()
+        requests = [probe.siblings]
+        if probe.siblings and row.outcome is CrashOutcome.ONCE:
+            row, probe = self._follow_once()
+            requests.append(probe.siblings)
+        if row.outcome is not CrashOutcome.ONCE:
+            return row, []
+        self._siblings.learn(requests, has_journal=probe.has_journal)
+        strays = [one.task for one in probe.siblings if one.name not in self._siblings.expected]
+        stray_tasks = Trace.of("", probe.trace.entries, *strays).tasks
+        self.request_seconds, self._queues = row.seconds, probe.trace.queues - {""}
         workers = {
             worker.process: (instance.process.name, worker)
             for instance in find_instances(self._system)
             for worker in instance.workers
         }
         has_broker = any(process.name == BROKER for process in self._system.tables.process)
-        points = plan_crashes(probe.events, workers, has_broker=has_broker)
+        events = [event for event in probe.events if event.task not in stray_tasks]
+        points = plan_crashes(events, workers, has_broker=has_broker)
         self._publishers = {point.task for point in points if point.step.follows_publication}
         self._serving = {point.process for point in points}
-        return replace(row, seconds=self.request_seconds), points if row.outcome is CrashOutcome.ONCE else []
+        return row, points
+
+    def _follow_once(self) -> tuple[CrashRow, Probe]:
+        with self._make_probe() as probe:
+            try:
+                probe.send()
+            except Missed as exc:
+                return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(exc)), probe
+            probe.discover_siblings()
+            began, crash = time.monotonic(), Crash(BASELINE)
+            seconds = probe.seconds  # without the wait for further siblings
+            row = self._make_row(probe, crash, probe.gather(crash, partial(probe.is_at_rest, crash, {})))
+        if row.outcome is CrashOutcome.ONCE and not probe.events:  # such as an answer from a cache
+            return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=_("la petición no publicó ninguna tarea nueva")), probe
+        return replace(row, seconds=seconds + time.monotonic() - began), probe
+
+    @contextmanager
+    def _make_probe(self) -> Iterator[Probe]:
+        probe = Probe(self._evidence, self._journals, self._siblings, self._on_wait)
+        try:
+            yield probe
+        finally:
+            probe.close()
+            self.task_names |= probe.names - {*self._journals.ignore}
 
     def list_instances(self) -> list[Instance]:
         """Return the instances that may get one of the request's tasks."""
@@ -105,6 +152,7 @@ class CrashProof:
 
     def enable_pauses(self, announce: Callable[[str], object]) -> list[Worker]:
         """Restart the workers that need the variable, and return those that still cannot be paused."""
+        self.start_seconds = max([self.start_seconds, *map(measure_start, self.list_instances())])
         instances = [one for one in self.list_instances() if not all(worker.can_pause for worker in one.workers)]
         if all(one.process.start and None not in (worker.can_pause for worker in one.workers) for one in instances):
             for instance in instances:
@@ -112,20 +160,20 @@ class CrashProof:
             self._restarter.stop(instances)
             began = time.monotonic()
             self._restarter.start_all()
-            self.start_seconds = max(self.start_seconds, time.monotonic() - began)
+            self.start_seconds = time.monotonic() - began if instances else self.start_seconds
         return [worker for instance in self.list_instances() for worker in instance.workers if not worker.can_pause]
 
     def crash(self, point: CrashPoint) -> CrashRow:
         """Send a request, crash it at a point, restart what died, and return what became of the request."""
         began, why = time.monotonic(), _("ningún [[process]] del archivo es su trabajador")
         for _try in range(_TRIES if point.process else 0):
-            probe = Probe(self._evidence, self._journals)
-            try:
-                return replace(self._crash_request(point, probe), seconds=time.monotonic() - began)
-            except Missed as exc:
-                why = str(exc)
-                if probe.id:
-                    probe.wait(partial(probe.is_at_rest, Crash(point), {}))
+            with self._make_probe() as probe:
+                try:
+                    return replace(self._crash_request(point, probe), seconds=time.monotonic() - began)
+                except Missed as exc:
+                    why = str(exc)
+                    if probe.id:
+                        probe.wait(partial(probe.is_at_rest, Crash(point), {}))
         return CrashRow(point, CrashOutcome.UNKNOWN, why=why, seconds=time.monotonic() - began)
 
     def _crash_request(self, point: CrashPoint, probe: Probe) -> CrashRow:
@@ -143,6 +191,8 @@ class CrashProof:
                 raise Missed(_("ningún [[process]] del archivo es su trabajador"))
             crash = Crash(point, held.task, worker)
             self._wait_for_other_tasks(crash, probe, control, has_started=False)
+            if probe.siblings and point.attempt == 1 and self._system.tables.witness and probe.has_effect():
+                self._unwitnessed.add(point.task)
             paused = self._advance(crash, probe, control)
             make_crash = self._kill_child if point.trial is Trial.CHILD_KILL else self._end_worker
             crash, owed = make_crash(crash, paused, probe, control, instances)
@@ -220,7 +270,7 @@ class CrashProof:
             others = [one for one in unended if one is not own or has_own_ended]
             if others and worker.concurrency == 1 and probe.silence > _BLOCKED:
                 return not any(one.start for one in others)
-            return not others
+            return not others and probe.is_complete
 
         def are_acknowledged() -> bool:
             runs = {(one.task, one.attempt) for one in probe.deliveries if one.start}
@@ -271,7 +321,7 @@ class CrashProof:
             self._kill_broker(crash)
             return crash, self._count_waiting(probe, ())
         if returned:
-            return self._note_hold(crash), self._count_waiting(probe, returned)
+            return self._note_hold(replace(crash, returned=returned)), self._count_waiting(probe, returned)
         # RabbitMQ requeues the message of a killed worker a moment later, so the queue may not show it yet.
         status = control.read_status(pause.RESERVED)
         is_unacknowledged = status is not None and (crash.task, crash.point.attempt) in status.unacknowledged
@@ -348,9 +398,13 @@ class CrashProof:
         self._restarter.start_all()
 
     def _make_row(self, probe: Probe, crash: Crash, aftermath: Aftermath) -> CrashRow:
-        outcome = judge_crash(crash, aftermath)
-        findings = explain_crash(crash, aftermath, outcome, tolerated_hold=self._tolerated_hold)
-        why = describe_ending(aftermath.ending, None) if outcome is CrashOutcome.UNKNOWN else ""
+        if any(name in self._unwitnessed for _task, name, _attempt in list_repeated_runs(crash, aftermath.events)):
+            aftermath = replace(aftermath, is_counted=False)
+        own = judge_crash(crash, aftermath)
+        findings = explain_crash(crash, aftermath, own, tolerated_hold=self._tolerated_hold)
+        outcome, endings = judge_request(own, aftermath), [one.ending for one in aftermath.others if one.harm]
+        unknown = aftermath.ending if own is CrashOutcome.UNKNOWN or not endings else endings[0]
+        why = describe_ending(unknown, None) if outcome is CrashOutcome.UNKNOWN else ""
         diagnoses = tuple(to_document(replace(finding, requests=(probe.id,))) for finding in findings)
         return CrashRow(
             crash.point,
@@ -361,6 +415,7 @@ class CrashProof:
             aftermath.is_counted,
             why,
             diagnoses=diagnoses,
+            others=list_side_effects(crash, aftermath),
         )
 
 

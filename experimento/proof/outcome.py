@@ -4,13 +4,13 @@ The account of a request has to guess how far a dead run got. Here that is known
 """
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from celery_accounting.event import BROADCAST, Event, Kind, Role
 from comun.secrets import mask
 from experimento.account.evidence import TaskState
-from experimento.account.outcomes import Ending, Outcome
+from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes.catalogue import DIAGNOSES, Remedy, find_crash_cause
 from experimento.causes.crashed import UNCOUNTED_REPEAT
 from experimento.causes.deploy import Deploy
@@ -27,6 +27,7 @@ _FINDING_OUTCOMES = {
     CrashOutcome.FAILED: Outcome.FAILED,
     CrashOutcome.EFFECT_TWICE: Outcome.EFFECT_TWICE,
 }
+_BRANCH_OUTCOMES = {Outcome.LOST: CrashOutcome.LOST, Outcome.FAILED: CrashOutcome.FAILED}
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +44,7 @@ class Crash:
     held: float = 0.0  # the visibility timeout that the suite cut short, in seconds
     is_stranded: bool = False  # no running worker would have returned the message after that
     deploy: Deploy | None = None
+    returned: Sequence[str] = ()  # the ids of the messages that would have been held
 
     @property
     def was_cut(self) -> bool:
@@ -58,8 +60,22 @@ class Crash:
 
 
 @dataclass(frozen=True, slots=True)
+class Branch:
+    """One of the tasks that a request publishes independently, with its descendants."""
+
+    tasks: Mapping[str, str]  # their names by id
+    ending: Ending  # by the journals alone
+    findings: Sequence[Finding] = ()
+
+    @property
+    def harm(self) -> CrashOutcome | None:
+        """Its outcome, unless it did its work."""
+        return None if self.ending.fate.is_done else _BRANCH_OUTCOMES.get(self.ending.fate, CrashOutcome.UNKNOWN)
+
+
+@dataclass(frozen=True, slots=True)
 class Aftermath:
-    """The evidence about a request that has come to rest."""
+    """The evidence about a request that has come to rest. `ending` and `findings` are of the crashed branch."""
 
     events: Sequence[Event]
     ending: Ending
@@ -68,11 +84,46 @@ class Aftermath:
     is_counted: bool = False  # a witness would show a second effect
     has_backend: bool = False  # a result backend is among the witnesses
     state: TaskState | None = None  # of the crashed task, in that backend
+    others: Sequence[Branch] = ()
+    is_sibling: bool = False  # the crashed task does not carry the request's id, so its ending ignores the witnesses
+
+    def add_branches(self, crash: Crash, branches: Sequence[Branch]) -> "Aftermath":
+        """Return the evidence about all branches. This is that of the first, which carries the request's id."""
+        crashed = next((branch for branch in branches if crash.task and crash.task in branch.tasks), branches[0])
+        whole = replace(self, others=[branch for branch in branches if branch is not crashed])
+        if crashed is not branches[0]:
+            whole = replace(whole, has_backend=False, is_sibling=True)  # no client waits for its result
+            if crashed.harm or branches[0].harm or self.ending.fate.is_done:  # else only the witnesses object
+                whole = replace(whole, ending=crashed.ending, findings=crashed.findings)
+        is_explained = any(other.harm in _BRANCH_OUTCOMES.values() for other in whole.others)
+        if is_explained and whole.ending.cause is Reason.NO_EFFECT:
+            return replace(whole, ending=crashed.ending, findings=crashed.findings, effects=None)
+        return whole
+
+
+def judge_request(own: CrashOutcome, aftermath: Aftermath) -> CrashOutcome:
+    """Return the worst of the outcome of the crashed branch and those of the others."""
+    outcomes = {own, *(other.harm for other in aftermath.others if other.harm)}
+    if CrashOutcome.UNKNOWN in outcomes:
+        outcomes.discard(CrashOutcome.RAN_TWICE)
+    return min(outcomes, key=list(CrashOutcome).index)
+
+
+def list_side_effects(crash: Crash, aftermath: Aftermath) -> dict[str, CrashOutcome]:
+    """Return what a crash did to the tasks of the other branches, by name."""
+    repeated = {task for task, _name, _attempt in list_repeated_runs(crash, aftermath.events)}
+    tasks = {task: name for other in aftermath.others for task, name in other.tasks.items()}
+    outcomes = {name: CrashOutcome.HELD for task, name in tasks.items() if task in crash.returned}
+    outcomes |= {name: CrashOutcome.RAN_TWICE for task, name in tasks.items() if task in repeated}
+    for other in aftermath.others:
+        if other.harm:
+            outcomes[other.tasks.get(other.ending.task) or next(iter(other.tasks.values()), "?")] = other.harm
+    return outcomes
 
 
 def judge_crash(crash: Crash, aftermath: Aftermath) -> CrashOutcome:
-    """Return what became of the request."""
-    ending, ran_twice = aftermath.ending, _ran_twice(crash, aftermath.events)
+    """Return what became of the crashed branch, and of the request's effects."""
+    ending, ran_twice = aftermath.ending, bool(list_repeated_runs(crash, aftermath.events))
     own_events = [event for event in aftermath.events if event.task == crash.task]
     has_finished = any(event.kind == Kind.FINISHED for event in own_events)
     is_abandoned = bool(crash.task) and not has_finished and not _was_restarted(crash, own_events)
@@ -112,11 +163,12 @@ def _did_its_work(crash: Crash, aftermath: Aftermath, own_events: Sequence[Event
     if aftermath.effects is None and aftermath.has_backend and crash.task in (event.request for event in own_events):
         return aftermath.state is TaskState.SUCCEEDED  # the client waits for this result
     has_successors = any(event.kind == Kind.EXPECTS for event in own_events)
-    return not is_blamed or (aftermath.effects is None and not has_successors)
+    is_unwitnessed = aftermath.effects is None or (aftermath.is_sibling and aftermath.effects > 0)
+    return not is_blamed or (is_unwitnessed and not has_successors)
 
 
-def _ran_twice(crash: Crash, events: Sequence[Event]) -> bool:
-    """Return whether some body began twice. A retry that the task asked for is another attempt, not a repeat."""
+def list_repeated_runs(crash: Crash, events: Sequence[Event]) -> list[tuple[str, str, int]]:
+    """Return the id, name and attempt of each body that began twice. A retry that the task asked for is no repeat."""
     runs = Counter(
         (delivery.task, delivery.name, delivery.attempt)
         for delivery in Deliveries(events)
@@ -128,12 +180,18 @@ def _ran_twice(crash: Crash, events: Sequence[Event]) -> bool:
     # With `retry_on_worker_lost`, the worker publishes the next attempt, and the task does not.
     is_own_retry = any(event.kind == Kind.PUBLISHED and event.task == event.parent == crash.task for event in events)
     was_retried = (crash.task, crash.point.task, crash.point.attempt + 1) in runs and not is_own_retry
-    return max(runs.values(), default=0) > 1 or (crash.has_begun and was_retried)
+    return [run for run, times in runs.items() if times > 1 or (run == crashed_run and crash.has_begun and was_retried)]
 
 
 def explain_crash(crash: Crash, aftermath: Aftermath, outcome: CrashOutcome, *, tolerated_hold: float) -> list[Finding]:
-    """Return the findings of a crash; none if it did no harm. A hold of up to `tolerated_hold` seconds is none."""
+    """Return the findings of a crash; none if it did no harm. A hold of up to `tolerated_hold` seconds is none.
+
+    `outcome` is that of `judge_crash`.
+    """
     findings = list(_find_causes(crash, aftermath, outcome))
+    for other in aftermath.others:
+        if fate := _FINDING_OUTCOMES.get(other.harm or CrashOutcome.ONCE):
+            findings += other.findings or [_make_finding(crash, UNDECIDED.blame(), fate)]
     is_gone = outcome in (CrashOutcome.LOST, CrashOutcome.FAILED)
     if not is_gone:
         held = crash.held if crash.held > tolerated_hold else 0.0

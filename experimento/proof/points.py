@@ -1,7 +1,7 @@
 """The points at which a request is crashed, and the stored result of each crash. Durations are in seconds."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
@@ -49,10 +49,16 @@ class CrashRow:
     why: str = ""  # of an unknown outcome
     seconds: float = 0.0
     diagnoses: tuple[Mapping[str, Any], ...] = ()
+    others: Mapping[str, CrashOutcome] = field(default_factory=dict)  # the independent tasks that it also hit, by name
 
     @property
     def findings(self) -> list[Finding]:
         return from_documents(self.diagnoses)
+
+    @property
+    def was_made(self) -> bool:
+        """Whether its task was crashed."""
+        return bool(self.point.task and self.request)
 
     @property
     def is_undecided(self) -> bool:

@@ -1,11 +1,13 @@
 """Send one request to an application, and follow it in the journals and the broker until it comes to rest."""
 
 import json
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from celery_accounting.event import CHORD_UNLOCK, Event, Kind
 from comun.brokers.address import BrokerAddress
@@ -13,22 +15,28 @@ from comun.brokers.connection import connect, get_redis_channel, make_redis_clie
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.inputs.id_spelling import canonical
-from experimento.account.collect import take_account
+from experimento.account.collect import AccountQuery, take_account
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes.findings import diagnose
 from experimento.journal.deliveries import Deliveries, DeliveryState
 from experimento.journal.reader import Journals
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.trace import Trace
-from experimento.journal.worker_records import is_running
-from experimento.proof.outcome import Aftermath, Crash
+from experimento.journal.worker_records import is_running, read_beats
+from experimento.proof.outcome import Aftermath, Branch, Crash
+from experimento.proof.points import BASELINE
+from experimento.proof.siblings import Siblings, has_publisher_journal
 from experimento.runs.records import RequestOutcome
 from experimento.system.application import ApplicationEvidence
 from experimento.workload.client import send_one_request
 
 CONFIRMATION = 3.0  # seconds of silence after which a missing step is not merely late
+_LATE_SIBLING = 1.5  # seconds after its response in which a request may still publish, as from a thread
+_LONG_WAIT = 10.0  # seconds of silence after which the user is told what the proof waits for
 _POLL = 0.02
 _REREAD = 0.25  # seconds between two accounts, or two queries of `known_as`
+
+WaitListener = Callable[[Collection[str], float], object]  # gets the names of some tasks, and the seconds allowed
 
 
 class Missed(SuiteError):
@@ -38,16 +46,24 @@ class Missed(SuiteError):
 class Probe:
     """One request. It follows the journals from its creation, so create it before anything can pause."""
 
-    def __init__(self, evidence: ApplicationEvidence, journals: Journals) -> None:
+    def __init__(
+        self, evidence: ApplicationEvidence, journals: Journals, siblings: Siblings, on_wait: WaitListener
+    ) -> None:
         self._evidence, self._journals, self._system = evidence, journals, evidence.system
+        self._siblings, self._on_wait = siblings, on_wait
         self._tail = JournalTail(self._system.journals, relist=_REREAD)
         self._entries: list[JournalEntry] = []
         self._name, self._named_at = "", 0.0  # its id in the journals, and when that was last sought
-        self._changed_at = time.monotonic()
+        self._answered = self._closed = 0  # as in `Siblings.select`
+        self._created_at = self._changed_at = time.monotonic()
+        self._has_announced_wait = False
         self.id = ""  # as the client knows it
         self.trace = Trace(())
-        self.events: list[Event] = []  # its own, by time
+        self.events: list[Event] = []  # its own and its siblings', by time
         self.deliveries = Deliveries()
+        self.siblings: list[Event] = []  # the first event of each
+        self.names: set[str] = set()  # of every task that it has had, also those that were left out since
+        self.has_journal = False  # its publisher
 
     def send(self) -> None:
         """Raises Missed if the application does not accept the request."""
@@ -55,7 +71,49 @@ class Probe:
         if record.outcome is not RequestOutcome.ACCEPTED or record.id is None:
             why = record.reason or _("no lleva el id donde dice [request.id]")
             raise Missed(_("la aplicación no aceptó la petición: {why}", why=why))
-        self.id, self._changed_at = record.id, time.monotonic()
+        self._entries += self._tail.read()
+        self.id, self._changed_at, self._answered = record.id, time.monotonic(), len(self._entries)
+
+    def discover_siblings(self) -> None:
+        """Look for siblings that are not expected, and leave out those that do not end, such as a reminder."""
+        if self._system.tables.put.task:
+            return
+        deadline, is_at_rest = self._system.tables.require.deadline, partial(self.is_at_rest, Crash(BASELINE), {})
+
+        def is_stalled() -> bool:
+            return self.silence > deadline and not self.deliveries.select(DeliveryState.RUNNING)
+
+        self._closed = sys.maxsize
+        self.wait(lambda: False, _LATE_SIBLING)
+        if not self.has_journal:  # a task then appears only when a worker has room for it
+            self.wait(lambda: is_at_rest() and self.silence > _LATE_SIBLING, deadline)
+        self._closed = len(self._entries)
+        self.wait(lambda: is_at_rest() or is_stalled())
+        unended = {one.task for one in self.deliveries if one.end is None and not one.is_poll}
+        for sibling in self.siblings:
+            if unended & Trace.of(sibling.task, self._entries).tasks.keys():
+                self._siblings.excluded.add(sibling.name)
+        if self._name:
+            self._select_events()
+
+    def close(self) -> None:
+        """Keep the next requests from taking this one's tasks as theirs."""
+        self._siblings.earlier.update(entry.event.task for entry in self._entries)
+
+    @property
+    def seconds(self) -> float:
+        """The time until its last event."""
+        return self._changed_at - self._created_at
+
+    @property
+    def missing(self) -> Collection[str]:
+        """The names of the expected siblings that have not appeared."""
+        return self._siblings.expected - Counter(event.name for event in self.siblings)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether no further sibling is to be waited for."""
+        return not self.missing or self.silence > CONFIRMATION
 
     @property
     def silence(self) -> float:
@@ -78,6 +136,9 @@ class Probe:
             limit = longest if seconds is None and self.list_open_tasks() else tables.require.deadline
             if min(waited, self.silence) > limit if seconds is None else waited > seconds:
                 return False
+            if seconds is None and min(waited, self.silence) > _LONG_WAIT and not self._has_announced_wait:
+                self._has_announced_wait = True
+                self._on_wait(self.trace.unfinished, limit)
             time.sleep(_POLL)
 
     def list_open_tasks(self, crash: Crash | None = None) -> set[str]:
@@ -102,6 +163,8 @@ class Probe:
         receipts = sum(one.event.kind == Kind.RECEIVED and int(one.event.time) > crash.time for one in self._entries)
         if not self.events or published + Counter(owed) - received or receipts < waiting + published.total():
             return False
+        if not self.is_complete:
+            return False
         finished = {event.task for event in self.events if event.kind == Kind.FINISHED}
         open_tasks = self.list_open_tasks(crash)
         last_kinds = {event.task: event.kind for event in self.events}
@@ -118,9 +181,10 @@ class Probe:
                 return False
             time.sleep(_REREAD if aftermaths else 0.0)
             aftermaths.append(self._take_snapshot(crash))
-            ending = aftermaths[-1].ending
-            if not is_at_rest():
-                return False
+            endings = (aftermaths[-1].ending, *(other.ending for other in aftermaths[-1].others))
+            return is_at_rest() and all(map(has_ended, endings))
+
+        def has_ended(ending: Ending) -> bool:
             if ending.task == crash.task and ending.fate is not Outcome.UNDER_WAY:
                 return True
             is_final = ending.fate is not Outcome.UNDER_WAY or (ending.task == crash.task and crash.is_dropped)
@@ -133,6 +197,10 @@ class Probe:
             return replace(aftermath, ending=Ending(Outcome.UNDER_WAY, Reason.MOVING))
         return aftermath
 
+    def has_effect(self) -> bool:
+        """Return whether the witnesses already have the request's effects. Raises as `gather` does."""
+        return bool(self._name and self._take_snapshot(Crash(BASELINE)).effects)
+
     def _take_snapshot(self, crash: Crash) -> Aftermath:
         name = self._name or self.id
         _journals, query = self._evidence.question([name], 0.0)
@@ -140,12 +208,27 @@ class Probe:
         request, witness = account.request(name), query.witness
         effects = witness([name]).get(request, 0) if witness else None
         states = query.results({crash.task}, with_children=False) if query.results and crash.task else {}
+        branches = self._account_branches(name, query)
         self.read()
         is_counted = bool(effects) and getattr(witness, "counts", False)
-        return Aftermath(
+        aftermath = Aftermath(
             self.events, account.endings[request], diagnose(account), effects, is_counted,
             has_backend=query.results is not None, state=states.get(crash.task),
         )  # fmt: skip
+        return aftermath.add_branches(crash, branches) if branches else aftermath
+
+    def _account_branches(self, name: str, query: AccountQuery) -> list[Branch]:
+        """Return the request's own tasks and then each sibling, by the journals alone; nothing without siblings."""
+        unseen = () if self.has_journal else self.missing  # otherwise, this request did not publish them
+        if not (self.siblings or unseen):
+            return []
+        names = [name, *(sibling.task for sibling in self.siblings)]
+        account = take_account(self._journals, replace(query, accepted=names, witness=None, parts=(), results=None))
+        findings, branches = diagnose(account), []
+        for request, member in {account.request(member): member for member in names}.items():
+            own_findings = [finding for finding in findings if request in finding.requests]
+            branches.append(Branch(Trace.of(member, self._entries).tasks, account.endings[request], own_findings))
+        return [*branches, *(Branch({"": task}, Ending(Outcome.INCOMPLETE, Reason.NEVER_SENT)) for task in unseen)]
 
     def read(self) -> None:
         """Read the journals' new lines."""
@@ -153,11 +236,21 @@ class Probe:
         self._entries += entries
         is_named = not self._name and self._find_name()
         if self._name and (entries or is_named):
-            self.trace = Trace.of(self._name, self._entries)
-            events = sorted((entry.event for entry in self.trace.entries), key=lambda event: int(event.time))
-            if any(event.name != CHORD_UNLOCK for event in set(events) - set(self.events)):
-                self._changed_at = time.monotonic()
-            self.events, self.deliveries = events, Deliveries(events)
+            self._select_events()
+
+    def _select_events(self) -> None:
+        own, everything = Trace.of(self._name, self._entries).tasks, [entry.event for entry in self._entries]
+        self.has_journal = has_publisher_journal(everything, own)
+        if not self._system.tables.put.task:  # that request is one message
+            has_others = any(event.task and event.task not in own for event in everything)
+            beats = {beat.process for beat in read_beats(self._system.journals)} if has_others else set()
+            self.siblings = self._siblings.select(everything, own, beats, answered=self._answered, closed=self._closed)
+        self.trace = Trace.of(self._name, self._entries, *(sibling.task for sibling in self.siblings))
+        events = sorted((entry.event for entry in self.trace.entries), key=lambda event: int(event.time))
+        if any(event.name != CHORD_UNLOCK for event in set(events) - set(self.events)):
+            self._changed_at = time.monotonic()
+        self.events, self.deliveries = events, Deliveries(events)
+        self.names.update(self.trace.hops)
 
     def _find_name(self) -> bool:
         if not self.id or (self._system.tables.request.known_as and time.monotonic() - self._named_at < _REREAD):

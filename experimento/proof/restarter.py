@@ -52,7 +52,7 @@ class Restarter:
         if not (self._down or self._starting):
             self._known = {worker.key for worker in read_workers(self._system.journals)}
         process, folder = instance.process, self._system.folder
-        self._slowest_start = max(self._slowest_start, _measure_start(instance))
+        self._slowest_start = max(self._slowest_start, measure_start(instance))
         if process.start:
             self._environments[instance.top] = self._choose_environment(instance)
             stale = [rollback.remove(folder / process.pid_file)] if process.pid_file else []
@@ -190,7 +190,7 @@ class Restarter:
             )
 
 
-def _measure_start(instance: Instance) -> float:
+def measure_start(instance: Instance) -> float:
     """Return the seconds that an instance's workers took from the creation of their process until they were ready."""
     with suppress(psutil.Error):
         mains = [(worker, match_pid(worker.process, instance.pids)) for worker in instance.workers]

@@ -1,9 +1,11 @@
 """Run a whole proof, and print its progress."""
 
+import time
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
 from math import ceil
 from pathlib import Path
+from statistics import fmean
 from typing import NamedTuple
 
 import click
@@ -31,6 +33,12 @@ from experimento.proof.wording import format_outcome, format_point
 from experimento.supervision import fault_history, rollback
 from experimento.system.reading import System
 
+_NAMES_PER_NOTE = 4  # a report cuts a longer text
+_CRASH = 0.5  # seconds that pausing, killing and judging add to a request
+_SHUTDOWN = 3.0  # seconds that a graceful shutdown, or a broker's restart, adds to a worker's restart
+_DRIFT = 0.25  # share by which the remaining time must differ from the announced one to be announced again
+_NOTICEABLE = 15.0  # seconds; a smaller difference is not announced
+
 
 class ProofRequest(NamedTuple):
     """The options of the proof. The first four concern the kills under load."""
@@ -41,6 +49,8 @@ class ProofRequest(NamedTuple):
     causes: Collection[Diagnosis]  # that are or were a risk
     tolerated_hold: float  # seconds: a visibility timeout that the diagnosis lists only as a limit
     format_proof: Callable[[Proof], str]  # words the result of a kill under load
+    tasks: Collection[str] = ()  # the only ones to crash, each by its name or the last parts of it; empty: all
+    on_row: Callable[[], object] = lambda: None  # called when a row has been added to the results
 
 
 @dataclass
@@ -51,6 +61,15 @@ class ProofResults:
     rows: list[CrashRow] = field(default_factory=list)
     proofs: list[Proof] = field(default_factory=list)
     notes: list[Fact] = field(default_factory=list)
+    task_names: Collection[str] = ()  # of the request
+
+    def list_notes(self) -> list[Fact]:
+        """Return the notes, with one for the tasks that the table lacks."""
+        names = sorted({*self.task_names} - {row.point.task for row in self.rows if row.was_made})
+        if not (names and self.rows and self.points):  # without a table, another note says why
+            return self.notes
+        chunks = (names[start : start + _NAMES_PER_NOTE] for start in range(0, len(names), _NAMES_PER_NOTE))
+        return [*self.notes, *(Fact.of("not_crashed", tasks=", ".join(f"`{name}`" for name in one)) for one in chunks)]
 
     def sort_rows(self) -> tuple[CrashRow, ...]:
         """Return the rows in the order of the request's tasks and steps, rather than as they were made."""
@@ -67,8 +86,8 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
     with interrupt_on_signals(), lock_faults(history_folder):
         try:
             restarter = Restarter(system, history_folder, click.echo)
-            proof = CrashProof(system, settings, restarter, tolerated_hold=request.tolerated_hold)
-            has_table = bool(find_instances(system)) and _crash_each_step(proof, restarter, results)
+            proof = CrashProof(system, settings, restarter, _announce_wait, tolerated_hold=request.tolerated_hold)
+            has_table = bool(find_instances(system)) and _crash_each_step(proof, restarter, request, results)
         except (SuiteError, OSError) as exc:
             results.notes.append(Fact.of("proof_aborted", why=str(exc)))
             return
@@ -77,7 +96,7 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
             _kill_under_load(system, request, Sandbox(history_folder, settings, variables=variables), folder, results)
 
 
-def _crash_each_step(proof: CrashProof, restarter: Restarter, results: ProofResults) -> bool:
+def _crash_each_step(proof: CrashProof, restarter: Restarter, request: ProofRequest, results: ProofResults) -> bool:
     """Make the table of crashes. Return False if the workers cannot be paused. Raises SuiteError or OSError."""
     click.echo(_("Siguiendo una petición sin ninguna caída…"))
     baseline, results.points = proof.follow_request()
@@ -85,12 +104,13 @@ def _crash_each_step(proof: CrashProof, restarter: Restarter, results: ProofResu
         results.rows.append(baseline)
         results.notes.append(Fact("request_failed"))
         return True
+    results.points, results.task_names = _select_points(results.points, request.tasks), proof.task_names
     try:
         if unpausable := proof.enable_pauses(lambda name: click.echo(_("Reiniciando «{name}» con pausas…", name=name))):
             results.notes += [Fact.of("no_pauses", node=worker.node) for worker in unpausable]
             return False
         results.rows.append(baseline)
-        _make_crashes(proof, results)
+        _make_crashes(proof, results, request.on_row)
     except ResponseWaits:
         results.notes.append(Fact("response_waits"))
         return False
@@ -102,24 +122,59 @@ def _crash_each_step(proof: CrashProof, restarter: Restarter, results: ProofResu
     return True
 
 
-def _make_crashes(proof: CrashProof, results: ProofResults) -> None:
+def _select_points(points: Sequence[CrashPoint], tasks: Collection[str]) -> list[CrashPoint]:
+    """Return the crashes of some tasks, or all. Raises click.BadParameter if the request lacks one of them."""
+    names, chosen = list(dict.fromkeys(point.task for point in points)), set()
+    for task in tasks:
+        matches = [task] if task in names else [name for name in names if name.endswith(f".{task}")]
+        if not matches:
+            message = _(
+                "La petición no tiene ninguna tarea «{task}». Tiene: {tasks}.",
+                task=clean(task, 200),
+                tasks=clean(", ".join(names), 1_000),
+            )
+            raise click.BadParameter(message, param_hint="--task")
+        chosen.update(matches)
+    return [point for point in points if point.task in chosen or not tasks]
+
+
+def _make_crashes(proof: CrashProof, results: ProofResults, on_row: Callable[[], object]) -> None:
     """Announce the crashes and make them, the least invasive first."""
     points = sorted(results.points, key=lambda point: list(Trial).index(point.trial))
-    restarts = sum(point.trial is not Trial.CHILD_KILL for point in points)
-    seconds = len(points) * proof.request_seconds + restarts * proof.start_seconds
+    seconds = estimate_seconds(points, (), proof.request_seconds, proof.start_seconds)
     click.echo(
         _(
             "Caídas: {n}, en los pasos de {tasks}. Reinicios: {restarts}. Duración estimada: {time}.",
             n=count(len(points)),
             tasks=clean(", ".join(dict.fromkeys(point.task for point in results.points)), 500),
-            restarts=count(restarts),
+            restarts=count(sum(point.trial is not Trial.CHILD_KILL for point in points)),
             time=spoken(ceil(seconds)),
         )
     )
+    end = time.monotonic() + seconds
     for number, point in enumerate(points, 1):
         click.echo(f"[{number}/{len(points)}] {format_point(point)}: ", nl=False)
         results.rows.append(proof.crash(point))
         click.echo(format_outcome(results.rows[-1]))
+        on_row()
+        seconds = estimate_seconds(points[number:], results.rows, proof.request_seconds, proof.start_seconds)
+        if seconds and abs(time.monotonic() + seconds - end) > max(_NOTICEABLE, _DRIFT * seconds):
+            click.echo(_("Tiempo restante estimado: {time}.", time=spoken(ceil(seconds))))
+            end = time.monotonic() + seconds
+
+
+def estimate_seconds(points: Sequence[CrashPoint], rows: Sequence[CrashRow], request: float, start: float) -> float:
+    """Return the time for some crashes, from that of the `rows` of their kind, or else of a request and a start."""
+    measured = {trial: [row.seconds for row in rows if row.point.trial is trial and row.was_made] for trial in Trial}
+    crash = fmean(measured[Trial.CHILD_KILL] or [request + _CRASH])
+    restart = fmean(measured[Trial.WORKER_KILL] or [crash + start])
+    defaults = {Trial.CHILD_KILL: crash, Trial.WORKER_KILL: restart}
+    return sum(fmean(measured[point.trial] or [defaults.get(point.trial, restart + _SHUTDOWN)]) for point in points)
+
+
+def _announce_wait(tasks: Collection[str], seconds: float) -> None:
+    names = clean(", ".join(tasks), 200) or _("los testigos")
+    click.echo(_("(esperando a {tasks}, hasta {time}) ", tasks=names, time=spoken(seconds)), nl=False)
 
 
 def _kill_under_load(

@@ -30,7 +30,7 @@ def format_point(point: CrashPoint) -> str:
 
 
 def format_outcome(row: CrashRow) -> str:
-    """Return a row's outcome, with the time for which its message would have been held."""
+    """Return a row's outcome, with the time for which its message would have been held and the other tasks hit."""
     parts = [] if row.outcome is CrashOutcome.HELD else [_(OUTCOME_TITLES[row.outcome])]
     if row.outcome is CrashOutcome.RAN_TWICE:
         parts.append(_("un solo efecto") if row.is_counted else _("sin decidir"))
@@ -38,7 +38,8 @@ def format_outcome(row: CrashRow) -> str:
         parts.append(_("retenida {time} o más", time=spoken(row.held)))
     elif row.held:
         parts.append(_("retenida {time}", time=spoken(row.held)))
-    return ", ".join(parts)
+    others = "; ".join(f"{clean(name, 200)}: {_(OUTCOME_TITLES[outcome])}" for name, outcome in row.others.items())
+    return ", ".join(parts) + (f" ({others})" if others else "")
 
 
 def list_point_cells(point: CrashPoint) -> tuple[str, str, str]:

@@ -3,14 +3,21 @@
 - `BROKER`, `BACKEND`, `FOLDER` and `CONFIG` are those of `flawed_app`.
 - `IDEMPOTENT`: an effect is stored once per request and task.
 - `UNIQUE`: storing an effect again raises an error, as a unique key does.
+- `SILENT_WEB`: the web server keeps no journal.
 - `RAISING_HOOK`: reporting a failure raises an exception.
+
+As a program, with a port, it is a web server. `POST /ID/a,b` publishes `shop.idle` under that id, and then `shop.a` and
+`shop.b`, which nothing links to it but an argument.
 """
 
 import json
 import os
 import sqlite3
+import sys
+import threading
 import time
 from contextlib import closing
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 from celery import Celery, Task, chain, chord, group, signals
@@ -33,15 +40,15 @@ def record(kind, name, request=None):
             database.execute("INSERT INTO log VALUES (?, ?, ?)", row)
 
 
-def do(name, seconds=0.0):
-    record("body", name)
+def do(name, seconds=0.0, request=None):
+    record("body", name, request)
     time.sleep(seconds)
-    record("effect", name)
+    record("effect", name, request)
 
 
 @signals.task_received.connect
 def record_task(request, **_others):
-    record("task", request.id, request.message.headers["accounting_request"])
+    record("task", request.id, request.kwargs.get("order") or request.message.headers["accounting_request"])
 
 
 @signals.task_failure.connect
@@ -92,3 +99,51 @@ def start(canvas):
     do("start")
     parts = group(part.si(number) for number in range(2))
     {"chain": chain(first.si(), last.si()), "group": parts, "chord": chord(parts, last.s())}[canvas].delay()
+
+
+@app.task(name="shop.idle")
+def idle():
+    record("body", "idle")
+
+
+def serve_order(self: Task, order):
+    do(self.name.removeprefix("shop."), request=order)
+
+
+for _name in ("mail", "invoice", "late", "reminder", "once"):
+    app.task(name=f"shop.{_name}", bind=True)(serve_order)
+
+
+@app.task(name="shop.follower")
+def follower(order):
+    """Ends only after the mail, so that a crash of that task hits this one too."""
+    record("body", "follower", order)
+    with closing(sqlite3.connect(Path(os.environ["FOLDER"], "app.db"), timeout=30)) as database:
+        while not database.execute("SELECT 1 FROM log WHERE (request, name) = (?, 'mail')", (order,)).fetchone():
+            time.sleep(0.05)
+    record("effect", "follower", order)
+
+
+class Shop(BaseHTTPRequestHandler):
+    orders = 0
+
+    def do_POST(self):
+        _empty, order, names = self.path.split("/")
+        Shop.orders += 1
+        with celery_accounting.request(order):
+            idle.delay()
+        for name in names.split(","):
+            options = {"countdown": 3_000} if name == "reminder" else {}
+            task = app.signature(f"shop.{name}", kwargs={"order": order}, options=options)
+            if name == "late":
+                threading.Timer(0.4, task.delay).start()
+            elif name != "once" or Shop.orders == 2:
+                task.delay()
+        self.send_response(202)
+        self.end_headers()
+
+
+if __name__ == "__main__":
+    if os.environ.get("SILENT_WEB"):
+        celery_accounting.receivers.RECEIVERS.journal.write = lambda *_columns: None
+    ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Shop).serve_forever()

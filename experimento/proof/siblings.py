@@ -1,0 +1,61 @@
+"""Find the tasks that a request publishes independently of the one that has its id.
+
+Nothing in their messages links them. The proof sends one request at a time, so they are told by when they appear.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+
+from celery_accounting.event import CHORD_UNLOCK, PROBE_ID_PREFIX, Event, Kind
+
+
+@dataclass
+class Siblings:
+    """What a proof knows about the other first tasks of its requests."""
+
+    excluded: set[str]  # names that belong to no request, or that do not end in time
+    earlier: set[str]  # the ids of the tasks from before the current request
+    expected: Counter[str] = field(default_factory=Counter)  # the names that every request publishes
+
+    def select(
+        self, events: Sequence[Event], own: Collection[str], beats: Collection[str], *, answered: int, closed: int
+    ) -> list[Event]:
+        """Return the first event of each sibling among the `events` since a request was sent, as they were read.
+
+        `own` has the ids of the tasks that carry the request's id, and `beats` the beat processes. The first
+        `answered` events preceded the response. Until `closed`, a task is taken even if it is not expected.
+        """
+        publications = {event.task: event for event in reversed(events) if event.kind in (Kind.PUBLISHED, Kind.UNSENT)}
+        has_journal = has_publisher_journal(events, own)
+        firsts: dict[str, tuple[int, Event]] = {}
+        for position, event in enumerate(events):
+            publication = publications.get(event.task)
+            is_foreign = publication.process in beats if publication else has_journal
+            if self._may_be_first(event) and event.task not in own and not is_foreign:
+                firsts.setdefault(event.task, (position, event))
+        siblings, counts = [], Counter[str]()
+        # After the response, a name that the request has already published is that of another client's request.
+        taken = {event.name for event in events[:answered] if event.task in own or event.task in firsts}
+        for position, event in firsts.values():
+            is_new = position < closed and not (has_journal and event.name in taken)
+            if position < answered or is_new or counts[event.name] < self.expected[event.name]:
+                siblings.append(event)
+                counts[event.name] += 1
+        return siblings
+
+    def learn(self, requests: Iterable[Sequence[Event]], *, has_journal: bool) -> None:
+        """Expect the siblings that all these requests had. Without a journal, other clients may inflate a count."""
+        first, *others = (Counter(event.name for event in siblings) for siblings in requests)
+        for counts in others:
+            first &= counts
+        self.expected = first if has_journal else Counter(set(first))
+
+    def _may_be_first(self, event: Event) -> bool:
+        is_task = bool(event.task) and not event.task.startswith(PROBE_ID_PREFIX) and event.name != CHORD_UNLOCK
+        return is_task and not event.parent and event.task not in self.earlier and event.name not in self.excluded
+
+
+def has_publisher_journal(events: Iterable[Event], own: Collection[str]) -> bool:
+    """Return whether the process that published a request's first task keeps a journal."""
+    return any(event.kind == Kind.PUBLISHED and not event.parent and event.task in own for event in events)

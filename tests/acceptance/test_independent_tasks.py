@@ -1,0 +1,117 @@
+"""`diagnose --prove` on a request that publishes several independent tasks. The application's rows are the truth."""
+
+import re
+import subprocess
+import sys
+
+import psutil
+import pytest
+
+from experimento.causes.catalogue import Diagnosis
+from experimento.exits import Exit
+from tests.support.crashed import EARLY, LATE, crashed_app, list_outcomes
+from tests.support.waiting import free_port, wait_until
+
+pytestmark = pytest.mark.elsewhere
+SOUND = LATE | {"broker_transport_options": {"visibility_timeout": 200}}
+
+
+@pytest.fixture
+def app(tmp_path):
+    with crashed_app(tmp_path) as deployment:
+        deployment.start_redis("--appendonly", "yes")
+        yield deployment
+
+
+def open_shop(app, tasks, config=EARLY, pool="threads", *, witnessed=(), tables="", **options):
+    """Deploy the shop, whose request publishes `shop.idle` and these tasks. `witnessed` get a witness each."""
+    for name in witnessed:
+        query = f"SELECT request FROM log WHERE kind = 'effect' AND name = '{name}'"  # noqa: S608
+        tables += f'[[witness]]\nname = "{name}"\nsql = "{query}"\ndatabase = "sqlite:///app.db"\n'
+    app.deploy(config=config, pool=pool, witness="", tables=tables, **options)
+    port, file = free_port(), app.folder / "experiment.toml"
+    app.run(f"exec {sys.executable} -m tests.support.crash_app {port}")
+    wait_until(lambda: any(one.laddr.port == port for one in psutil.net_connections("tcp")), 60)
+    put = f'[put]\nurl = "http://127.0.0.1:{port}/{{id}}/{",".join(tasks)}"\nmethod = "POST"\n'
+    file.write_text(re.sub(r"\[put\]\n(\w+ = .*\n)+", put, file.read_text()))
+    app.effects = [name for name in tasks if name not in ("reminder", "once")]
+
+
+def list_uncrashed(report):
+    return [note.values["tasks"] for note in report.notes if note.code == "not_crashed"]
+
+
+def list_wrong_rows(app, report):
+    """The application cannot show that `shop.idle` was lost, since it has no effect."""
+    return [row for row in app.list_wrong_rows(report) if (row[0].task, row[1]) != ("shop.idle", "lost")]
+
+
+def test_every_task_is_crashed_also_one_that_is_published_after_the_response(app):
+    open_shop(app, ["mail", "late"])
+    done, report = app.prove()
+    assert (done.returncode, list_wrong_rows(app, report)) == (Exit.NOT_MET, []), done.stdout + done.stderr
+    outcomes = list_outcomes(report)
+    for task in ("shop.idle", "shop.mail", "shop.late"):
+        steps = ("reserved", "started", "finished", "stored")
+        assert [outcomes[f"{task} {step} worker_kill"] for step in steps] == ["held", "lost", "once", "once"]
+    losses = [finding for row in report.crashes for finding in row.findings if finding.outcome == "lost"]
+    assert {(finding.diagnosis, finding.task) for finding in losses} == {
+        (Diagnosis.EARLY_ACK, task) for task in ("shop.idle", "shop.mail", "shop.late")
+    }
+    assert list_uncrashed(report) == []
+
+
+def test_a_repeat_is_harmless_only_if_a_witness_sees_that_task(app):
+    open_shop(app, ["mail", "invoice"], SOUND, witnessed=["invoice"], IDEMPOTENT="1")
+    done, report = app.prove("--task", "mail", "--task", "shop.invoice")
+    assert (done.returncode, list_wrong_rows(app, report)) == (Exit.INCONCLUSIVE, []), done.stdout + done.stderr
+    repeats = {row.point.task: row.is_counted for row in report.crashes if row.point.step == "finished"}
+    assert repeats == {"shop.mail": False, "shop.invoice": True}
+    assert list_uncrashed(report) == ["`shop.idle`"]
+
+
+def test_a_second_effect_is_blamed_on_the_task_that_had_it(app):
+    open_shop(app, ["mail"], SOUND, witnessed=["mail"], SILENT_WEB="1")
+    done, report = app.prove("--task", "mail")
+    assert (done.returncode, list_wrong_rows(app, report)) == (Exit.NOT_MET, []), done.stdout + done.stderr
+    findings = {(finding.diagnosis, finding.task) for row in report.crashes for finding in row.findings}
+    assert findings == {(Diagnosis.NOT_IDEMPOTENT, "shop.mail")}
+
+
+def test_a_kill_that_also_loses_another_task_names_it(app):
+    open_shop(app, ["mail", "follower"], witnessed=["mail", "follower"])
+    done, report = app.prove("--task", "mail")
+    assert list_wrong_rows(app, report) == [], done.stdout + done.stderr
+    (row,) = (row for row in report.crashes if row.point.step == "reserved")
+    assert (row.outcome, row.others) == ("lost", {"shop.follower": "lost"})
+    assert (Diagnosis.EARLY_ACK, "shop.follower") in {(finding.diagnosis, finding.task) for finding in row.findings}
+    assert "shop.follower: perdida" in done.stdout
+
+
+def test_tasks_that_cannot_be_crashed_are_listed_and_prevent_exit_code_zero(app):
+    tables = '[require]\ndeadline = "4s"\n[[hop]]\ntask = "shop.invoice"\noptional = true\n'
+    open_shop(app, ["reminder", "once"], SOUND, tables=tables + '[[hop]]\ntask = "shop.idle"\n')
+    done, report = app.prove()
+    assert list_uncrashed(report) == ["`shop.invoice`, `shop.once`, `shop.reminder`"], done.stdout + done.stderr
+    assert {row.point.task for row in report.crashes} == {"", "shop.idle"}
+    assert done.returncode != Exit.MET
+
+
+def test_an_unknown_task_is_refused_before_any_restart(app):
+    open_shop(app, ["mail"])
+    (before,) = app.list_workers()
+    done, _report = app.prove("--task", "mial")
+    assert (done.returncode, app.list_workers()) == (Exit.USAGE, [before])
+    assert "shop.idle, shop.mail" in done.stderr
+
+
+def test_the_finished_rows_outlive_a_killed_proof(app):
+    open_shop(app, ["mail"])
+    argv = app.make_command("diagnose", "--prove")
+    with subprocess.Popen(argv, cwd=app.folder, env=app.environment, stdout=subprocess.PIPE, text=True) as proof:
+        assert any(line.startswith("[2/") for line in proof.stdout)
+        proof.kill()
+    report = app.read_report()
+    assert report.is_interrupted
+    assert list_outcomes(report)["shop.idle reserved worker_kill"] == "held"
+    assert list_uncrashed(report) != []
