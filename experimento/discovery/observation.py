@@ -36,7 +36,8 @@ class JournalObserver:
     """The journals that may belong to the application at a URL.
 
     Events belong to the request only if they carry its id, if the server that answered published them, or if the user
-    named their folder. Where a process runs decides only which folders are watched, and which hints are given.
+    named their folder, which by default is this directory's journal.
+    Where a process runs decides only which folders are watched, and which hints are given.
     """
 
     def __init__(self, url: str, given: Sequence[Path], ours: Mapping[str, str]) -> None:
@@ -48,7 +49,8 @@ class JournalObserver:
         homes = {cwd, *(process.cwd for process in self.server if process.cwd)} - {Path(cwd.anchor)}
         self.nearby = [worker for worker in workers if any(map(worker.is_in, homes))]
         self.given = [path.resolve() for path in given]
-        self._own_paths = {*self.given, (cwd / (ours.get("CELERY_ACCOUNTING_DIR") or machine.JOURNALS)).resolve()}
+        self._default = (cwd / (ours.get("CELERY_ACCOUNTING_DIR") or machine.JOURNALS)).resolve()
+        self._own_paths = {*self.given, self._default}
         self._own_paths |= {folder for process in (*self.server, *self.nearby) for folder in process.journals()}
         folders = self._own_paths | {folder for worker in workers for folder in worker.journals()}
         # A folder is read with its subfolders.
@@ -151,12 +153,13 @@ class JournalObserver:
 
     def _select_given(self, entries: Sequence[JournalEntry]) -> list[JournalEntry]:
         """Return the publications in the folders that the user named, unless several applications write there."""
-        workers = applications.group_workers(self.given)
+        named = self.given or [self._default]
+        workers = applications.group_workers(named)
         if applications.is_one_application([worker for group in workers.values() for worker in group]):
-            folders = applications.list_directories(self.given)
+            folders = applications.list_directories(named)
         else:
-            folders = [folder for folder in self.given if applications.is_one_application(workers.get(folder, ()))]
-        beats = {(beat.host, beat.process) for beat in read_beats(self.given)}
+            folders = [folder for folder in named if applications.is_one_application(workers.get(folder, ()))]
+        beats = {(beat.host, beat.process) for beat in read_beats(named)}
         return [
             entry for entry in entries if entry.folder in folders and (entry.host, entry.event.process) not in beats
         ]

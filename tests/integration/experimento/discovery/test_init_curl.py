@@ -212,6 +212,16 @@ def test_a_busy_application_in_a_subfolder_is_never_adopted(is_nested, tmp_path)
 
 
 @pytest.mark.elsewhere
+def test_behind_a_proxy_a_response_without_an_id_is_followed_in_this_directorys_journal(tmp_path):
+    with flawed(tmp_path) as app, flawed(tmp_path / "other") as other, busy(other):
+        app.journal = tmp_path / "celery-accounting"
+        worker = app.start_worker(CELERY_ACCOUNTING_DIR=str(app.journal))
+        with web(app, CELERY_ACCOUNTING_DIR=str(app.journal)) as url, proxy(url) as front:
+            output, system, pids = discover(app, f"{front}/open?answer=none")
+        assert (system.broker.url, system.journals, pids[0]) == (app.url, (app.journal,), worker.pid), output
+
+
+@pytest.mark.elsewhere
 def test_a_server_without_a_journal_is_followed_by_its_id_alone(tmp_path):
     with flawed(tmp_path) as app, flawed(tmp_path / "other") as other, busy(other):
         worker = app.start_worker()
