@@ -22,11 +22,12 @@ from experimento.account.sampling import Answers, judge_by_sample
 from experimento.account.structure import DeclaredTask, check_declared_tasks
 from experimento.account.surplus import describe_double_schedules, set_aside_copies
 from experimento.account.witnesses.result_backend import ResultBackends
+from experimento.journal.containers import Container
 from experimento.journal.lazy import get_loaded
 from experimento.journal.reader import Journals
 from experimento.journal.rotation import pin_segments
 from experimento.journal.tasks import Task, find_request
-from experimento.journal.worker_records import is_running, read_beats, read_workers
+from experimento.journal.worker_records import Liveness, is_running, read_beats, read_workers
 from experimento.journal.workers import Worker
 
 _POLL_INTERVAL = 3.0  # seconds between polls: longer than a starved worker needs to record a message that it took
@@ -47,6 +48,7 @@ class AccountQuery:
     tls: Mapping[str, Any] | bool = False
     queues: Collection[str] = ()  # read even if no journal names them
     results: ResultBackends | None = None
+    inspect_containers: Callable[[], Sequence[Container]] = tuple  # those that the journals' processes may be in
 
     @property
     def broker(self) -> BrokerAddress:
@@ -136,12 +138,13 @@ def take_account(
     journals: Journals, asked: AccountQuery, reading: Callable[[int], object] = lambda _read: None
 ) -> Account:
     """Take one snapshot. Journals are read before and after the broker, since a worker may take a message between."""
+    containers = asked.inspect_containers()  # first: a process that has ended by then has written all its events
     journals.read(reading)
     queues = {*asked.queues, *(task.queue for task in journals.sample.values() if task.queue)}
     snapshot = read_snapshot(asked.broker, queues) if asked.broker_url else BrokerSnapshot()
     journals.read(reading)
-    workers = read_workers(journals.folders)
-    is_process_alive = _LivenessCheck(asked.longest, workers)
+    workers, liveness = read_workers(journals.folders, containers), Liveness(journals.folders, containers)
+    is_process_alive = _LivenessCheck(asked.longest, workers, liveness)
     answers, respelled, witness, doubts = _query_witnesses(journals, asked, snapshot)
     gaps = journals.gaps()
     double_schedules = describe_double_schedules(read_beats(journals.folders)) if asked.accepted is None else []
@@ -159,7 +162,7 @@ def take_account(
                 respelled=respelled,
                 workers=workers,
                 broker=snapshot.details,
-                alive=check_liveness(account),
+                alive=check_liveness(account, liveness),
                 warnings=(*copies, *double_schedules),
             )
 
@@ -243,12 +246,16 @@ def _find_broker_doubt(account: Account, query: AccountQuery, queues: Collection
     return find_misplaced_tasks(query.broker, queues, missing_ids) if missing_ids else None
 
 
-def check_liveness(account: Account) -> dict[str, bool | None]:
+def check_liveness(account: Account, liveness: Liveness | None = None) -> dict[str, bool | None]:
     """Return whether the processes that received a task, or still have a run of it, are alive."""
-    hostname, tasks = socket.gethostname(), account.sample.values()
-    names = {task.receiver for task in tasks} | {runner for task in tasks for runner in task.runners}
-    processes = ((name, *name.partition("/")[::2]) for name in names if name)
-    return {name: is_running(process) if host == hostname else None for name, host, process in processes}
+    liveness, tasks = liveness or Liveness(), account.sample.values()
+    receivers = {name: task.receiver for task in tasks for name in (task.receiver, *task.runners) if name}
+    return {name: _check_process(liveness, name, receiver) for name, receiver in receivers.items()}
+
+
+def _check_process(liveness: Liveness, name: str, receiver: str) -> bool | None:
+    host, _slash, process = name.partition("/")
+    return liveness.check(host, process, receiver.partition("/")[2])
 
 
 def _list_consumed_queues(tasks: Mapping[str, Task]) -> set[str]:
@@ -261,18 +268,17 @@ def _list_consumed_queues(tasks: Mapping[str, Task]) -> set[str]:
 class _LivenessCheck:
     """Cached check of whether a task's last process is alive. Falls back to the age of the task's last event."""
 
-    def __init__(self, longest: float, workers: Sequence[Worker] = ()) -> None:
+    def __init__(self, longest: float, workers: Sequence[Worker] = (), liveness: Liveness | None = None) -> None:
         self._amqp_workers = {
             worker.key: worker for worker in workers if worker.is_alive and worker.transport == "amqp"
         }
-        self._hostname = socket.gethostname()
+        self._liveness = liveness or Liveness()
         self._since = (time.time() - longest) * 1e6
         self._cache: dict[str, bool | None] = {}
 
     def __call__(self, task: Task) -> bool:
-        host, _slash, process = task.process.partition("/")
         if task.process not in self._cache:
-            self._cache[task.process] = is_running(process) if host == self._hostname else None
+            self._cache[task.process] = _check_process(self._liveness, task.process, task.receiver)
         is_alive = self._cache[task.process]
         return task.at > self._since if is_alive is None or (not is_alive and self._is_still_held(task)) else is_alive
 

@@ -35,8 +35,10 @@ from experimento.stats.formatting import format_duration
 from experimento.supervision import running
 from experimento.system import processes, suite
 from experimento.system.application import ApplicationEvidence, get_declared_longest
+from experimento.system.containers import describe_unreadable_journals
 from experimento.system.reading import System, read_system
 from experimento.system.scaffold import suggest_where
+from experimento.system.schema import Process
 from experimento.workload.client import send_one_request
 from experimento.workload.reachability import Unreachable, check_reachable
 
@@ -121,11 +123,7 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
         yield True, f"[request] {explain_status_only(suggest_where(body), checks_work=checks_work)}"
     for process in system.tables.process:
         try:
-            pids = processes.find_pids(process, system.folder)
-            yield True, _("[[process]] {name}: PID {pid}", name=process.name, pid=pids[0])
-            tops = (processes.find_top_pid(process, main) for main in processes.find_main_pids(process, system.folder))
-            if why := next(filter(None, (processes.describe_missing_wrapper(process, top) for top in tops)), ""):
-                yield False, f"[[process]] {why}"
+            yield from _check_process(system, process)
         except SuiteError as exc:
             yield False, f"[[process]] {exc}"
     if system.tables.monitor is not None and not system.is_suite:
@@ -133,6 +131,24 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
 
         passed, message = detection.check_monitor(target.FaultScope(settings, system.file, system))
         yield passed, f"[monitor] {message}"
+
+
+def _check_process(system: System, process: Process) -> Iterator[CheckResult]:
+    """Find a `[[process]]`, and check what can be checked of its commands without running them. Raises SuiteError."""
+    from experimento.faults.instances import find_instances, require_instance  # noqa: PLC0415 slow to import
+    from experimento.faults.restart import plan_restart  # noqa: PLC0415
+
+    if process.has_commands:
+        instances = [require_instance(system, process.name)]
+        nodes = ", ".join(worker.node for worker in instances[0].workers) or "—"
+        yield True, _("[[process]] {name}: en marcha; trabajadores: {nodes}", name=process.name, nodes=nodes)
+    else:
+        pids, instances = processes.find_pids(process, system.folder), find_instances(system, process.name)
+        yield True, _("[[process]] {name}: PID {pid}", name=process.name, pid=pids[0])
+    if why := next(filter(None, (instance.describe_missing_wrapper() for instance in instances)), ""):
+        yield False, f"[[process]] {why}"
+    for instance in instances:
+        plan_restart(instance, instance.read_environment())
 
 
 def _wait_until_reachable(system: System, wait: float) -> None:
@@ -168,6 +184,9 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
     evidence, tables = ApplicationEvidence(system, settings), system.tables
     if tables.app is None and not tables.witness:
         yield False, _("ni [app] ni [[witness]]: solo se conocerá la respuesta de cada petición")
+        return
+    if why := describe_unreadable_journals(system):
+        yield False, f"[app] {why}"
         return
     request_id = record.id or ""
     try:

@@ -38,9 +38,10 @@ from experimento.faults import sandbox as sandboxes
 from experimento.faults.catalogue import FAULTS, Fault, SandboxKind
 from experimento.faults.detection import estimate_min_seconds
 from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, build_experiment
+from experimento.faults.restart import list_restart_warnings
 from experimento.faults.runner import FaultRun, interrupt_on_signals, make_unsupported_error, run_fault
 from experimento.faults.sandbox import Sandbox, open_sandbox
-from experimento.faults.target import STOCK, FaultScope, list_faults
+from experimento.faults.target import STOCK, FaultScope, describe_missing_fault, list_faults
 from experimento.output.document import Table
 from experimento.output.terminal import make_painter, make_screen, to_rich_table
 from experimento.runs import records
@@ -230,7 +231,7 @@ def _find_fault(name: str, described: System | None) -> Fault:
         )
         raise click.UsageError(message)
     if name not in faults_by_name:
-        raise click.UsageError(_("No hay ningún fallo «{name}»: véase «faults list».", name=name))
+        raise click.UsageError(describe_missing_fault(described, name))
     return faults_by_name[name]
 
 
@@ -252,6 +253,9 @@ def _run_faults(
     for history in dict.fromkeys((settings.var_dir, own_history)):
         for message in rollback.replay(history, experiments=False):
             click.echo(message)
+    ended = {fault.arguments["process"] for fault in faults if fault.ends_process}
+    for warning in list_restart_warnings(system, ended) if system else ():
+        click.echo(warning)
     folder = records.make_folder(out.resolve(), _("fallos"), datetime.now().astimezone(), is_run=False)
     if load.repeat:
         click.echo(_("Repeticiones de cada fallo, en fases aleatorias: {n}.", n=count(load.repeat.times)))

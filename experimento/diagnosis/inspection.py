@@ -17,12 +17,14 @@ from experimento.causes.model import CONSUMER_TIMEOUT, LONG_HOLD, Deployment, Ex
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.diagnosis.planning import plan_patch
 from experimento.diagnosis.risks import collect_settings, list_risks
+from experimento.journal.containers import drop_replaced_workers
 from experimento.journal.reader import Journals, stream_events
 from experimento.journal.segments import find_load_folders
 from experimento.journal.timings import Timing, measure_timings
 from experimento.journal.worker_records import read_beats, read_workers
 from experimento.journal.workers import Worker, collect_names, collect_versions, select_current_workers
 from experimento.system.application import get_declared_longest
+from experimento.system.containers import describe_unreadable_journals, list_containers
 from experimento.system.reading import System
 
 _MAX_NAMES = 5
@@ -34,7 +36,11 @@ def read_current_workers(system: System) -> list[Worker]:
         raise ConfigurationError(
             _("{file}: falta la tabla [app], que dice dónde están los diarios de la aplicación", file=system.file)
         )
-    if workers := select_current_workers(read_workers(system.journals)):
+    containers = list_containers(system)
+    recorded = drop_replaced_workers(read_workers(system.journals, containers), containers, system.journals)
+    if all(worker.is_alive is False for worker in recorded) and (why := describe_unreadable_journals(system)):
+        raise ConfigurationError(why)
+    if workers := select_current_workers(recorded):
         return workers
     raise ConfigurationError(
         _(

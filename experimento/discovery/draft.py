@@ -212,8 +212,8 @@ class Draft:
             node = clean(worker.node or worker.host, 80)
             if worker.is_alive is None:
                 self.missing(_("No se encontró el proceso del trabajador {node}: está en un contenedor o en otra "
-                               'máquina. Añada un [[process]] con container = "NOMBRE" y start = "docker start '
-                               'NOMBRE".', node=node))  # fmt: skip
+                               "máquina. Añada un [[process]] con las órdenes «stop», «kill», «start» y «exec»: "
+                               "docs/es/crash-proof.md tiene la receta para Compose.", node=node))  # fmt: skip
             if worker.key not in local:
                 continue
             keys, remark, is_complete, is_guess = restart.describe_worker(

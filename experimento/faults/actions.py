@@ -35,7 +35,7 @@ from experimento.faults.experiment import RepeatPlan
 from experimento.faults.injections import FULL, INJECTIONS, QUIET, has_records, release_clients, start_load
 from experimento.faults.runner import measure_fault
 from experimento.faults.sandbox import wait_until
-from experimento.faults.target import FaultScope, get_running_suite, is_process_running
+from experimento.faults.target import FaultScope, get_running_suite, is_table_running
 from experimento.faults.trial import ExperimentState
 from experimento.runs import run_folder
 from experimento.runs.events import EventKind
@@ -290,7 +290,7 @@ def _wait_for_process(scope: FaultScope, fault: Fault, state: ExperimentState) -
 
 def _is_up(system: System) -> bool:
     """Return whether the system's processes are running and it accepts a request."""
-    if not all(is_process_running(process, system.folder) for process in system.tables.process):
+    if not all(is_table_running(system, process) for process in system.tables.process):
         return False
     return send_one_request(system)[0].outcome is RequestOutcome.ACCEPTED
 

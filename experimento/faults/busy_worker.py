@@ -4,10 +4,11 @@ A kill at a random moment misses short tasks, and then proves nothing about them
 """
 
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import AbstractContextManager, suppress
+from functools import cache, partial
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, cast
 
 import psutil
 
@@ -71,7 +72,7 @@ def kill_busy_process(target: _Target, system: System, name: str, victim: str) -
     workers = [worker for worker in read_workers(system.journals) if match_pid(worker.process, pids)]
     main_pids = {match_pid(worker.process, pids) for worker in workers}
     pool = [child.pid for pid in main_pids for child in psutil.Process(pid).children()] if main_pids else pids[1:]
-    tasks = _follow_load(target, system)
+    tasks = follow_load(target, system)
     target.undone_by(*map(rollback.resume, pids))
     with target.signalling(name):
         busy_pid = suspend_busy_process(name, pool if victim == "child" else pids, tasks, mains=main_pids)
@@ -81,9 +82,7 @@ def kill_busy_process(target: _Target, system: System, name: str, victim: str) -
     # A suspended main process (solo and thread pools) is killed at once. Redis would answer its pending BRPOP
     # meanwhile, and that message would be lost to the suspension rather than to the kill.
     if busy_pid in pool:
-        time.sleep(_STALL)
-    if victim == "worker" and busy_pid in pool:  # a main process that is still awake can reserve messages
-        _wait_for_reservation(pids, tasks)
+        let_worker_reserve(tasks, (lambda holder: match_pid(holder, pids)) if victim == "worker" else None)
     victims = [busy_pid] if victim == "child" else list(dict.fromkeys((*pids, busy_pid)))
     if victim == "worker":
         target.started_again(name)
@@ -93,23 +92,22 @@ def kill_busy_process(target: _Target, system: System, name: str, victim: str) -
     return victims
 
 
-def wait_for_running_task(target: _Target, system: System, pids: Collection[int]) -> None:
-    """Wait until one of these processes runs a task of the load. Tasks that are too short to be seen end the wait."""
-    tasks = _follow_load(target, system)
-    wait_until(
-        lambda: any(match_pid(runner, pids) for runner in tasks.runners()) or tasks.ended >= _SHORT, BUSY_TIMEOUT
-    )
+def wait_for_running_task(target: _Target, system: System, is_own: Callable[[str], object]) -> None:
+    """Wait until one of some processes runs a task of the load. Tasks that are too short to be seen end the wait."""
+    tasks = follow_load(target, system)
+    wait_until(lambda: any(map(is_own, tasks.runners())) or tasks.ended >= _SHORT, BUSY_TIMEOUT)
 
 
-def _follow_load(target: _Target, system: System) -> "RunningTasks":
+def follow_load(target: _Target, system: System) -> "RunningTasks":
     names = {system.tables.put.task, *(hop.task for hop in system.tables.hop)}
     return RunningTasks(system.journals, LoadRequests(target.load_began, {name for name in names if name}))
 
 
-def _wait_for_reservation(pids: Collection[int], tasks: "RunningTasks") -> None:
-    """Wait until one of these processes holds a message that has not started. At a low rate this takes a while."""
-    deadline = time.monotonic() + BUSY_TIMEOUT
-    while time.monotonic() < deadline and not any(match_pid(holder, pids) for holder in tasks.holders()):
+def let_worker_reserve(tasks: "RunningTasks", is_own: Callable[[str], object] | None) -> None:
+    """Let a worker with a suspended pool acknowledge and, if `is_own` tells its processes, reserve a message."""
+    time.sleep(_STALL)
+    deadline = time.monotonic() + BUSY_TIMEOUT  # at a low rate this takes a while
+    while is_own and time.monotonic() < deadline and not any(map(is_own, tasks.holders())):
         time.sleep(0.1)
 
 
@@ -188,25 +186,42 @@ def suspend_busy_process(
     One of the `mains` cannot acknowledge while it is suspended, so its task is first given time to run.
     The caller must have written an undo record that resumes them. Raises SuiteError, or psutil's errors.
     """
-    deadline = time.monotonic() + BUSY_TIMEOUT
-    handles = {pid: psutil.Process(pid) for pid in pids}
-    runner_pids: dict[str, int | None] = {}
-    first_seen = 0.0
+    handles, find_pid = {pid: psutil.Process(pid) for pid in pids}, cache(partial(match_pid, pids=pids))
+
+    def hold(runner: str) -> Callable[[], object]:
+        handle = handles[find_pid(runner) or 0]
+        handle.suspend()
+        deadline = time.monotonic() + BUSY_TIMEOUT
+        while handle.status() != psutil.STATUS_STOPPED and time.monotonic() < deadline:
+            time.sleep(_POLL)
+        return cast("Callable[[], object]", handle.resume)
+
+    return find_pid(catch_running_task(name, tasks, find_pid, lambda runner: find_pid(runner) in mains, hold)) or 0
+
+
+def catch_running_task(
+    name: str,
+    tasks: RunningTasks,
+    is_own: Callable[[str], object],
+    is_main: Callable[[str], bool],
+    hold: Callable[[str], Callable[[], object]],
+) -> str:
+    """Hold a process in the middle of a task, and return its name in the journals. Raises SuiteError.
+
+    `hold` suspends a process, and returns the function that resumes it.
+    """
+    deadline, first_seen = time.monotonic() + BUSY_TIMEOUT, 0.0
     while time.monotonic() < deadline:
         for runner, seconds in tasks.runners().items():
-            if runner not in runner_pids:
-                runner_pids[runner] = match_pid(runner, pids)
-            if (pid := runner_pids[runner]) is None:
+            if not is_own(runner):
                 continue
             first_seen = first_seen or time.monotonic()
-            if pid in mains and seconds < _STALL * (1 - (time.monotonic() - first_seen) / _DECAY):
+            if is_main(runner) and seconds < _STALL * (1 - (time.monotonic() - first_seen) / _DECAY):
                 continue
-            handles[pid].suspend()
-            while handles[pid].status() != psutil.STATUS_STOPPED and time.monotonic() < deadline:
-                time.sleep(_POLL)
+            resume = hold(runner)
             if runner in tasks.runners():  # the task may have ended before the signal arrived
-                return pid
-            handles[pid].resume()
+                return runner
+            resume()
         time.sleep(_POLL)
     if tasks.has_backlog:
         raise SuiteError(_("«{name}» sigue ocupado con tareas anteriores a esta carga: baje --rate.", name=name))

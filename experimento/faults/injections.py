@@ -22,16 +22,15 @@ from comun.i18n.language import _
 from comun.installation import WORK_DIR, python_command
 from comun.signals import make_parent_death_hook
 from comun.store import receptor_choice
-from experimento.faults.busy_worker import kill_busy_process, wait_for_running_task
-from experimento.faults.deploy import run_deploy
-from experimento.faults.instances import find_instances
+from experimento.faults.busy_worker import wait_for_running_task
+from experimento.faults.instances import require_instance
 from experimento.faults.proxy import get_ack_path
+from experimento.faults.restart import plan_restart
 from experimento.faults.sandbox import CABLE, CLOCK, CONTROL, SLOW, wait_until
 from experimento.faults.target import FaultTarget
 from experimento.runs import records
 from experimento.supervision import rollback
 from experimento.system.deploys import record_deploy
-from experimento.system.processes import describe_missing_wrapper
 
 QUIET = 5.0  # seconds to wait for a steady state, or for an injection to take effect
 FULL = 256 * 1024 * 1024  # bytes; a disk with more free space is not the sandbox's, and is never filled
@@ -63,24 +62,7 @@ def _nothing(_target: FaultTarget) -> None:
 
 
 def _kill(target: FaultTarget, process: str, busy: str = "") -> None:
-    pids = (
-        kill_busy_process(target, target.system, process, busy)
-        if busy and target.system
-        else _kill_now(target, process)
-    )
-    if not wait_until(lambda: all(rollback.born(pid) is None for pid in pids), QUIET):
-        raise SuiteError(_("«{name}» no termina.", name=process))
-
-
-def _kill_now(target: FaultTarget, process: str) -> list[int]:
-    main, *children = pids = target.pids(process)
-    target.started_again(process)
-    with target.signalling(process):
-        psutil.Process(main).kill()
-    for pid in children:
-        with suppress(psutil.NoSuchProcess):  # it ended with its parent
-            psutil.Process(pid).kill()
-    return pids
+    target.kill(process, busy)
 
 
 def _pause(target: FaultTarget, process: str) -> None:
@@ -98,18 +80,20 @@ def _restart(target: FaultTarget, process: str) -> None:
 
 
 def _deploy(target: FaultTarget, process: str, *, to_all: bool) -> None:
-    system = target.system
-    if system is None or not (instances := find_instances(system, process)):
+    if target.system is None:
         raise SuiteError(_("«{name}» no está en marcha.", name=process))
-    instance = instances[0]
-    if why := describe_missing_wrapper(instance.process, instance.top):
+    instance = require_instance(target.system, process)
+    if why := instance.describe_missing_wrapper():
         raise SuiteError(why)
-    with target.signalling(process):
-        instance.tree[0].send_signal(0)
+    instance.check_permission()
+    steps = plan_restart(instance, instance.read_environment()).list_steps()
     if instance.workers:
-        wait_for_running_task(target, system, instance.pids)
-    target.started_again(process, ending=instance.top)
-    record_deploy(target.history, run_deploy(instance, system.journals, to_all=to_all))
+        wait_for_running_task(target, target.system, instance.has)
+    if steps:
+        target.undone_by(*instance.list_ending_steps(), *steps)
+    record_deploy(target.history, instance.deploy(to_all=to_all))
+    if steps:
+        target.undone_by(*steps)
 
 
 def _command(target: FaultTarget, name: str, **_others: str) -> None:

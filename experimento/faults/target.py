@@ -1,11 +1,9 @@
 """The target of a fault: the suite in VAR_DIR, or the system of an experiment file with its `[[fault]]` commands."""
 
-import subprocess
-import tempfile
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import Any, Self
 
@@ -16,24 +14,29 @@ from comun.brokers.connection import resolve_direct_url
 from comun.config.settings import Settings, get_user_environment, variable
 from comun.errors import SuiteError
 from comun.i18n.language import _
-from comun.inputs.text_reader import decode_line
-from comun.reasons import reason
-from comun.secrets import mask
-from comun.shell import running_command
-from comun.text import SHOWN, clean
-from experimento.faults.busy_worker import list_busy_faults
+from experimento.faults.busy_worker import (
+    catch_running_task,
+    follow_load,
+    kill_busy_process,
+    let_worker_reserve,
+    list_busy_faults,
+)
 from experimento.faults.catalogue import FAULTS, Fault, build_application_faults, make_command_fault
+from experimento.faults.instances import Instance, find_instances, require_instance
+from experimento.faults.restart import plan_restart
 from experimento.faults.sandbox import READY, wait_until
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.probes import Probes
 from experimento.supervision.restart import wait_for_replacement
 from experimento.supervision.running import Running, read_supervised
-from experimento.system import processes, shell
+from experimento.system import containers, processes
+from experimento.system.commands import run_fault_command
 from experimento.system.reading import System, read_system
 from experimento.system.schema import Process
 from experimento.system.suite import make_variable_lookup
 
 STOCK = Path(__file__).resolve().with_name("stock.toml")  # the baseline system, which is supervised like the suite
+_DEATH = 5.0  # seconds for a process to disappear after SIGKILL
 
 
 def load_described_system(settings: Settings) -> System | None:
@@ -81,16 +84,16 @@ class FaultScope:
     def fault(self, name: str) -> Fault:
         """Return one of its faults. Raises SuiteError."""
         if (fault := list_faults(self.system).get(name)) is None:
-            raise SuiteError(_("No hay ningún fallo «{name}»: véase «faults list».", name=name))
+            raise SuiteError(describe_missing_fault(self.system, name))
         return fault
 
     def target(self, fault: str) -> "FaultTarget":
         """Return the target of a fault. Raises SuiteError."""
-        return (
-            FaultTarget(fault, self.settings)
-            if self.system is None
-            else ApplicationTarget(fault, self.system, self.settings)
-        )
+        if self.system is None:
+            return FaultTarget(fault, self.settings)
+        definition = list_faults(self.system).get(fault)
+        has_commands = definition and definition.arguments.get("process") in _list_command_tables(self.system)
+        return (CommandTarget if has_commands else ApplicationTarget)(fault, self.system, self.settings)
 
 
 def list_faults(system: System | None) -> dict[str, Fault]:
@@ -102,7 +105,28 @@ def list_faults(system: System | None) -> dict[str, Fault]:
     command_faults = [
         make_command_fault(table.name, table.component, table.lasts, table.recovers) for table in system.tables.fault
     ]
+    faults = {name: fault for name, fault in faults.items() if name not in _list_signal_faults(system)}
     return faults | list_busy_faults(system) | {fault.name: fault for fault in command_faults}
+
+
+def describe_missing_fault(system: System | None, name: str) -> str:
+    """Explain that `list_faults` has no fault with this name."""
+    if system and name in _list_signal_faults(system):
+        return _(
+            "«{name}» necesita un PID de esta máquina, y ese [[process]] se maneja con órdenes. Escríbalo como un "
+            "[[fault]], por ejemplo con «docker compose pause» y «unpause».",
+            name=name,
+        )
+    return _("No hay ningún fallo «{name}»: véase «faults list».", name=name)
+
+
+def _list_command_tables(system: System) -> list[str]:
+    return [process.name for process in system.tables.process if process.has_commands]
+
+
+def _list_signal_faults(system: System) -> set[str]:
+    """Return the faults that commands cannot make: PID 1 ignores SIGSTOP from inside, and `stop` signals only it."""
+    return {f"{name}-{kind}" for name in _list_command_tables(system) for kind in ("pause", "deploy-all")}
 
 
 def get_running_suite(settings: Settings) -> Running:
@@ -159,6 +183,25 @@ class FaultTarget:
     def started_again(self, name: str, ending: int | None = None) -> None:
         """Write the undo record that restarts a killed process. The suite needs none: its supervisor restarts it."""
 
+    def kill(self, name: str, busy: str = "") -> None:
+        """Kill a process; with `busy`, a "worker" or its "child" in the middle of a task. Raises SuiteError."""
+        instances = find_instances(self.system, name) if self.system else []
+        pids = kill_busy_process(self, self.system, name, busy) if busy and self.system else self._kill_now(name)
+        if not wait_until(lambda: all(rollback.born(pid) is None for pid in pids), _DEATH):
+            raise SuiteError(_("«{name}» no termina.", name=name))
+        for instance in instances:
+            instance.mark_if_ended()
+
+    def _kill_now(self, name: str) -> list[int]:
+        main, *children = pids = self.pids(name)
+        self.started_again(name)
+        with self.signalling(name):
+            psutil.Process(main).kill()
+        for pid in children:
+            with suppress(psutil.NoSuchProcess):  # it ended with its parent
+                psutil.Process(pid).kill()
+        return pids
+
     def restart(self, name: str) -> None:
         """Stop a process gracefully and wait for its replacement. Raises SuiteError."""
         old_pid = self.suite.processes[name].pid if name in self.suite.processes else None
@@ -203,6 +246,8 @@ class FaultTarget:
 class ApplicationTarget(FaultTarget):
     """Another system as the target of one fault. Its experiment file names its processes and broker."""
 
+    system: System
+
     def __init__(self, fault: str, system: System, settings: Settings | None = None) -> None:
         """Create the history folder, without contacting the system."""
         self.settings = settings or Settings.load()
@@ -213,6 +258,8 @@ class ApplicationTarget(FaultTarget):
         self._fault = fault
         self._folder = system.folder
         self._processes = {process.name: process for process in system.tables.process}
+        self._restarts: dict[str, list[rollback.Step]] = {}
+        self._resumptions: list[rollback.Step] = []  # of a container's suspended pool process
 
     @cached_property
     def broker_url(self) -> str:
@@ -241,15 +288,21 @@ class ApplicationTarget(FaultTarget):
     def started_again(self, name: str, ending: int | None = None) -> None:
         """Write the undo record that runs the process's `start` command, after the PID `ending`, if given, has exited.
 
-        A killed child process needs no record, because its parent replaces it. The pid file is removed first: programs
-        refuse to start while its PID exists, and a killed process keeps its PID until it is reaped, which never happens
-        in a container without an init process.
+        A killed child process needs no record, because its parent replaces it. Raises SuiteError if `start` cannot run.
         """
-        process = self._processes[name]
-        if process.start and (ending or process.part != "child"):
-            before = [rollback.wait(ending)] if ending else []
-            stale = [rollback.remove(self._folder / process.pid_file)] if process.pid_file else []
-            self.undone_by(*before, *stale, rollback.start(process.start, self._folder))
+        if (ending or self._processes[name].part != "child") and (steps := self._plan_restart(name)):
+            self.undone_by(*([rollback.wait(ending)] if ending else []), *steps)
+
+    def kill(self, name: str, busy: str = "") -> None:
+        if busy == "worker" and self._processes[name].part != "child":
+            self._plan_restart(name)  # now: a suspended worker has to be killed at once
+        super().kill(name, busy)
+
+    def _plan_restart(self, name: str) -> list[rollback.Step]:
+        if name not in self._restarts:
+            instance = require_instance(self.system, name)
+            self._restarts[name] = plan_restart(instance, instance.read_environment()).list_steps()
+        return self._restarts[name]
 
     def restart(self, name: str) -> None:
         process = self._processes[name]
@@ -261,40 +314,69 @@ class ApplicationTarget(FaultTarget):
             raise SuiteError(_("«{name}» no termina.", name=name))
 
 
+class CommandTarget(ApplicationTarget):
+    """Another system, where the fault's process is stopped, killed and entered through commands."""
+
+    def is_running(self, name: str) -> bool:
+        return is_table_running(self.system, self._processes[name])
+
+    def kill(self, name: str, busy: str = "") -> None:
+        instance = require_instance(self.system, name)
+        steps = plan_restart(instance, instance.read_environment()).list_steps() if busy != "child" else []
+        runner = self._hold_busy_process(instance, busy) if busy else ""
+        if busy == "child":
+            instance.kill_pool_process(runner, self.history)
+            rollback.forget(self.history, self._fault)
+            return
+        self.undone_by(*self._resumptions, *steps)
+        instance.kill()
+        self.undone_by(*steps)
+
+    def restart(self, name: str) -> None:
+        instance = require_instance(self.system, name)
+        steps = plan_restart(instance, instance.read_environment()).list_steps()
+        self.undone_by(*instance.list_ending_steps(), *steps)
+        instance.deploy(to_all=False)
+        self.undone_by(*steps)
+
+    def _hold_busy_process(self, instance: Instance, victim: str) -> str:
+        """Return a process that runs a task. A pool process is suspended there, and a main process is left running."""
+        process, tasks = instance.process, follow_load(self, self.system)
+        mains = {worker.process for worker in instance.workers}
+
+        @cache
+        def is_own(runner: str) -> bool:
+            if runner in mains:
+                return victim == "worker"
+            return instance.has(runner) or require_instance(self.system, process.name).has(runner)  # a new child
+
+        def hold(runner: str) -> Callable[[], object]:
+            if runner in mains:
+                return lambda: None
+            resume = containers.build_signal_command(process, runner, "CONT")
+            self._resumptions = [rollback.attempt(resume, self._folder, containers.EXEC_TIMEOUT)]
+            self.undone_by(*self._resumptions)
+            containers.send_signal(process, self._folder, runner, "STOP")
+            return partial(containers.send_signal, process, self._folder, runner, "CONT")
+
+        runner = catch_running_task(process.name, tasks, is_own, mains.__contains__, hold)
+        if runner not in mains:
+            let_worker_reserve(tasks, None)
+        return runner
+
+
+def is_table_running(system: System, process: Process) -> bool:
+    """Return whether a `[[process]]` of any kind is running."""
+    if not process.has_commands:
+        return is_process_running(process, system.folder)
+    with suppress(SuiteError):
+        return bool(find_instances(system, process.name))
+    return False
+
+
 def is_process_running(process: Process, folder: Path) -> bool:
-    """Return whether a process of another system is running. One that an earlier fault left suspended is not."""
+    """Return whether a process of this host is running. One that an earlier fault left suspended is not."""
     try:
         return bool(psutil.Process(processes.find_pids(process, folder)[0]).status() != psutil.STATUS_STOPPED)
     except (SuiteError, psutil.NoSuchProcess):
         return False
-
-
-COMMAND_TIMEOUT = 120.0  # seconds for one command
-_TAIL = 65_536  # bytes of a failed command's output that are searched for its last line
-
-
-def run_fault_command(
-    command: str, folder: Path, *, key: str, detached: bool = False, timeout: float = COMMAND_TIMEOUT
-) -> None:
-    """Run a shell command to completion. Raises SuiteError, which names the table's `key` and not the command.
-
-    With `detached`, the programs that it leaves in the background outlive the experiment.
-    """
-    label = f"{key} ({mask(shell.get_program_name(command))})"
-    # The output goes to a file: a pipe would stay open as long as a program that the command started.
-    with tempfile.TemporaryFile() as output:
-        try:
-            with running_command(command, folder, detached=detached, stdout=output, stderr=output) as process:
-                code = process.wait(timeout)
-        except subprocess.TimeoutExpired:
-            message = _("{command} no terminó en {seconds} s; un servidor se arranca en segundo plano",
-                        command=label, seconds=round(timeout))  # fmt: skip
-            raise SuiteError(message) from None
-        except OSError as exc:
-            raise SuiteError(f"{label}: {reason(exc)}") from exc
-        if code:
-            output.seek(max(0, output.seek(0, 2) - _TAIL))
-            # The tail may begin inside a secret, so only the end of a long line is shown.
-            lines = mask(decode_line(output.read())).strip().splitlines()
-            message = _("«{program}» terminó con el código {code}", program=label, code=code)
-            raise SuiteError(f"{message}: {clean(lines[-1][-SHOWN:])}" if lines else message)

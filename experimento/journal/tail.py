@@ -42,6 +42,10 @@ class JournalTail:
                     entries += (JournalEntry(folder, host, event) for event in read_events(source, path, segment, kind))
         return entries
 
+    def relist(self) -> None:
+        """Make the next read look for new segments."""
+        self._listed_at = -inf
+
     def _measure_segments(self) -> Iterator[tuple[Path, str, int]]:
         if time.monotonic() - self._listed_at >= self._relist:
             self._listed_at = time.monotonic()

@@ -1,9 +1,8 @@
 """Read the workers' settings from journal folders, and check which of their processes are alive."""
 
 import json
-import os
 import socket
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache
@@ -14,6 +13,7 @@ from celery_accounting import beat_record
 from celery_accounting.worker_record import SUFFIX, VERSION
 from comun.formats import check_version
 from comun.inputs.text_reader import UnreadableText, read_text
+from experimento.journal.containers import ENDED, Container, find_record_files, name_mark
 from experimento.journal.workers import Beat, Worker
 from experimento.supervision.rollback import born
 
@@ -24,33 +24,47 @@ _NAMESPACE = Path("/proc/self/ns/pid")  # its inode identifies this process's PI
 _DAMAGE = (OSError, UnreadableText, ValueError, LookupError, TypeError, AttributeError, RecursionError)
 
 
-def read_workers(folders: Iterable[Path]) -> list[Worker]:
+class Liveness:
+    """Whether the processes of some journals are alive: by their PID, a look inside their container, or a mark."""
+
+    def __init__(self, folders: Iterable[Path] = (), containers: Sequence[Container] = ()) -> None:
+        self._marks = {path.name for path in find_record_files(folders, ENDED)}
+        self._containers, self._hostname = containers, socket.gethostname()
+
+    def check(self, host: str, process: str, worker: str = "") -> bool | None:
+        """Return None if it is unknown. `worker` is the main process of a pool process, which ended with it."""
+        if name_mark(host, process) in self._marks:
+            return False
+        answers = [container.is_running(host, process) for container in self._containers]
+        answers += [is_running(process)] if host == self._hostname else []
+        if known := [answer for answer in answers if answer is not None]:
+            return any(known)
+        return False if worker and name_mark(host, worker) in self._marks else None
+
+
+def read_workers(folders: Iterable[Path], containers: Sequence[Container] = ()) -> list[Worker]:
     """Return every recorded life of a worker under these folders, oldest first. Raises NewerFormat.
 
     Journals of celery_accounting 1.3 and older have no records. An unreadable record counts as a missing one.
     """
-    paths = _find_records(folders, SUFFIX)
+    folders = tuple(folders)
+    paths = find_record_files(folders, SUFFIX)
     records = sorted(filter(None, map(_read_record, paths)), key=lambda worker: (worker.started, worker.stopped or 0))
     workers = {worker.key: worker for worker in records}.values()  # a folder may be given twice, or be a copy
     latest = {(worker.role, worker.pid): worker for worker in workers}
-    return [replace(worker, is_alive=_is_alive(worker, latest[worker.role, worker.pid])) for worker in workers]
+    liveness = Liveness(folders, containers)
+    return [replace(one, is_alive=_is_alive(one, latest[one.role, one.pid], liveness)) for one in workers]
 
 
 def read_beats(folders: Iterable[Path]) -> list[Beat]:
     """Return the beat processes that have published a task, which celery_accounting records from 1.6 on."""
     beats = {}
-    for path in sorted(_find_records(folders, beat_record.SUFFIX)):
+    for path in sorted(find_record_files(folders, beat_record.SUFFIX)):
         with suppress(*_DAMAGE):
             beat = _get_validator(Beat).validate_python(_load(path))
             is_alive = is_running(beat.process) if beat.host == socket.gethostname() else None
             beats[beat.host, beat.process] = replace(beat, is_alive=is_alive)
     return list(beats.values())
-
-
-def _find_records(folders: Iterable[Path], suffix: str) -> Iterator[Path]:
-    for folder in folders:
-        for directory, _folders, names in os.walk(folder):
-            yield from (Path(directory, name) for name in names if name.endswith(suffix))
 
 
 def is_running(process: str) -> bool | None:
@@ -67,11 +81,11 @@ def is_running(process: str) -> bool | None:
     return start_time is not None and (not dash or start_time in (recorded_start, ""))
 
 
-def _is_alive(worker: Worker, latest: Worker) -> bool | None:
+def _is_alive(worker: Worker, latest: Worker, liveness: Liveness) -> bool | None:
     """Check a visible process. For any other, a later worker with its role and PID means a restarted container."""
     if worker.stopped is not None:
         return False
-    is_alive = is_running(worker.process) if worker.host == socket.gethostname() else None
+    is_alive = liveness.check(worker.host, worker.process)
     return False if is_alive is None and worker is not latest else is_alive
 
 

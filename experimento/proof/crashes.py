@@ -8,8 +8,6 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-import psutil
-
 from celery_accounting import pause
 from celery_accounting.event import Kind
 from comun.config.settings import Settings
@@ -18,13 +16,11 @@ from comun.i18n.language import _
 from experimento.account.brokers.snapshot import read_snapshot
 from experimento.causes.findings import to_document
 from experimento.causes.model import Trial
-from experimento.faults.busy_worker import match_pid
-from experimento.faults.deploy import run_deploy
 from experimento.faults.instances import BROKER, Instance, find_instances
 from experimento.faults.sandbox import wait_until
 from experimento.journal.tasks import SECOND, Stage
 from experimento.journal.trace import Trace
-from experimento.journal.worker_records import is_running, read_workers
+from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import TaskSettings, Worker
 from experimento.proof.outcome import (
     Aftermath,
@@ -44,11 +40,11 @@ from experimento.proof.points import (
     plan_crashes,
 )
 from experimento.proof.probe import CONFIRMATION, Missed, Probe, WaitListener, return_held_messages
-from experimento.proof.restarter import Restarter, measure_start
+from experimento.proof.restarter import RedisChanged, Restarter
 from experimento.proof.siblings import Siblings
 from experimento.reports.account import describe_ending
 from experimento.system.application import ApplicationEvidence
-from experimento.system.processes import describe_missing_wrapper
+from experimento.system.containers import list_containers
 from experimento.system.reading import System
 
 _TRIES = 3  # requests per point: another client's task may take the pause
@@ -152,7 +148,7 @@ class CrashProof:
 
     def enable_pauses(self, announce: Callable[[str], object]) -> list[Worker]:
         """Restart the workers that need the variable, and return those that still cannot be paused."""
-        self.start_seconds = max([self.start_seconds, *map(measure_start, self.list_instances())])
+        self.start_seconds = max([self.start_seconds, *(one.measure_start() for one in self.list_instances())])
         instances = [one for one in self.list_instances() if not all(worker.can_pause for worker in one.workers)]
         if all(one.process.start and None not in (worker.can_pause for worker in one.workers) for one in instances):
             for instance in instances:
@@ -179,10 +175,13 @@ class CrashProof:
     def _crash_request(self, point: CrashPoint, probe: Probe) -> CrashRow:
         instances = self.list_instances()
         for instance in instances if point.trial is Trial.DEPLOY else ():
-            if instance.process.name == point.process and (
-                why := describe_missing_wrapper(instance.process, instance.top)
-            ):
+            if instance.process.name == point.process and (why := instance.describe_missing_wrapper()):
                 raise Missed(why)
+        try:  # before any worker is killed for it
+            for broker in find_instances(self._system, BROKER) if point.trial is Trial.BROKER_KILL else ():
+                self._restarter.plan(broker)
+        except SuiteError as exc:
+            raise Missed(str(exc)) from exc
         workers = [worker for instance in instances for worker in instance.workers]
         with PauseControl(self._system.journals, workers) as control:
             held = self._hold_message(point, probe, control)
@@ -286,12 +285,10 @@ class CrashProof:
         self, crash: Crash, paused: PauseStatus, probe: Probe, control: PauseControl, instances: Sequence[Instance]
     ) -> tuple[Crash, _Owed]:
         """Kill the pool process, and wait for its worker's reaction."""
-        members = _find_instance(instances, crash.worker).list_survivors()
-        pid = match_pid(paused.process, (member.pid for member in members))
-        if pid is None or (crash.worker and paused.process == crash.worker.process):
+        instance, crash = _find_instance(instances, crash.worker), _note_progress(crash, paused, probe)
+        is_main = crash.worker is not None and paused.process == crash.worker.process
+        if is_main or not self._restarter.kill_pool_process(instance, paused.process):
             raise Missed(_("la tarea no se ejecuta en un proceso del pool"))
-        crash = _note_progress(crash, paused)
-        self._restarter.kill_pool_process(crash.point.process, psutil.Process(pid))
 
         def has_reacted() -> bool:
             status = control.read_status(pause.RESERVED)
@@ -314,7 +311,7 @@ class CrashProof:
             others = [other for other in instances if other is not instance and trial is Trial.BROKER_KILL]
             for victim in (*others, instance):
                 self._restarter.kill(victim)
-            crash = _note_progress(crash, paused)
+            crash = _note_progress(crash, paused, probe)
         probe.read()
         returned = self._return_messages(crash, probe) if self._system.broker.is_redis else []
         if trial is Trial.BROKER_KILL:
@@ -344,27 +341,27 @@ class CrashProof:
         release = partial(control.release, pause.STARTED)
         with self._restarter.ending(instance):
             to_all = instance.process.sigterm == "all"
-            deploy = run_deploy(instance, self._system.journals, to_all=to_all, on_stopping=release)
-        status = control.read_status(pause.STARTED)
-        probe.read()
+            deploy = instance.deploy(to_all=to_all, on_stopping=release)
+        status, ended_at = control.read_status(pause.STARTED), probe.mark_time()
         ends = (event for event in probe.events if event.kind in (Kind.FINISHED, Kind.RETRIED))
         ended_runs = sum(event.task == crash.task and event.name == crash.point.task for event in ends)
         return replace(
-            crash, time=time.time_ns() // 1000, deploy=deploy, has_begun=status is not None and not status.is_paused,
+            crash, time=ended_at, deploy=deploy, has_begun=status is not None and not status.is_paused,
             has_returned=ended_runs >= crash.point.attempt,
         )  # fmt: skip
 
     def _return_messages(self, crash: Crash, probe: Probe) -> list[str]:
         """Return the request's messages that a dead worker had, instead of waiting for the visibility timeout."""
         receivers = {event.task: event.process for event in probe.events if event.kind == Kind.RECEIVED}
-        dead = {process for process in receivers.values() if is_running(process) is False}
-        dead |= {crash.worker.process} if crash.worker else set()  # also in a container
+        dead = probe.list_dead_processes() | ({crash.worker.process} if crash.worker else set())
         orphans = {task for task, process in receivers.items() if process in dead}
-        return return_held_messages(self._system.broker, orphans, crash.time / SECOND)
+        return return_held_messages(self._system.broker, orphans, crash.time / SECOND + probe.clock_lead)
 
     def _note_hold(self, crash: Crash) -> Crash:
         """Record how long a message would have been held. The worker with the shortest timeout restores it."""
-        others = (worker for worker in read_workers(self._system.journals) if worker.is_alive)
+        others = (
+            worker for worker in read_workers(self._system.journals, list_containers(self._system)) if worker.is_alive
+        )
         workers = [worker for worker in (crash.worker, *others) if worker and worker.visibility_timeout]
         held = min((worker.visibility_timeout or 0.0 for worker in workers), default=0.0)
         return replace(crash, held=held, is_stranded=not any(worker.restores_messages for worker in workers))
@@ -386,7 +383,11 @@ class CrashProof:
         except SuiteError as exc:
             self._restarter.start_all()
             raise Missed(str(exc)) from exc
-        self._restarter.start_broker()
+        try:
+            self._restarter.start_broker()
+        except RedisChanged as exc:
+            self._restarter.start_all()
+            raise Missed(str(exc)) from exc
 
     def _revive(self, instances: Sequence[Instance]) -> None:
         """Start a worker that did not survive the crash of its pool process."""
@@ -430,7 +431,7 @@ def _find_instance(instances: Sequence[Instance], worker: Worker | None) -> Inst
     return next(instance for instance in instances if worker in instance.workers)
 
 
-def _note_progress(crash: Crash, paused: PauseStatus) -> Crash:
+def _note_progress(crash: Crash, paused: PauseStatus, probe: Probe) -> Crash:
     """Record the time of a kill, and how far the task had got."""
     has_begun = crash.point.step.has_begun
-    return replace(crash, time=time.time_ns() // 1000, has_begun=has_begun, has_returned=paused.has_returned)
+    return replace(crash, time=probe.mark_time(), has_begun=has_begun, has_returned=paused.has_returned)

@@ -12,9 +12,11 @@ from typing import Any, Self
 from celery_accounting import pause
 from celery_accounting.worker_record import SUFFIX
 from comun import files
+from experimento.journal.containers import find_record_files
 from experimento.journal.workers import Worker
 
 _RENEWAL = pause.LEASE_SECONDS / 10
+_READABLE = 0o644  # a request names a task, and holds no secret
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,12 +37,8 @@ class PauseControl:
 
     def __init__(self, journals: Iterable[Path], workers: Iterable[Worker]) -> None:
         endings = tuple(f".{worker.process}{SUFFIX}" for worker in workers)
-        self._folders = {
-            Path(directory)
-            for folder in journals
-            for directory, _folders, names in os.walk(folder)
-            if any(name.endswith(endings) for name in names)
-        }
+        records = (path for path in find_record_files(journals, SUFFIX) if path.name.endswith(endings))
+        self._folders = {record.parent: record for record in records}  # each with the record of one of its workers
         self._is_over = threading.Event()
         self._renewer = threading.Thread(target=self._renew_lease, daemon=True)
 
@@ -60,8 +58,16 @@ class PauseControl:
 
     def request(self, step: str, **task: Any) -> None:
         """Ask for one pause at a step, of a task with these properties. Raises OSError."""
-        for folder in self._folders:
-            files.replace(pause.get_path(folder, step, "request"), json.dumps(task))
+        for folder, record in self._folders.items():
+            draft = pause.get_path(folder, step, "draft")
+            draft.unlink(missing_ok=True)
+            with files.open_bytes(draft, "xb") as file:
+                file.write(json.dumps(task).encode())
+                # The worker may be another user. It reads the file, and in a sticky folder renames only its own.
+                os.fchmod(file.fileno(), _READABLE)
+                with suppress(OSError):  # only root can give a file away
+                    os.fchown(file.fileno(), record.stat().st_uid, -1)
+            draft.replace(pause.get_path(folder, step, "request"))
 
     def read_status(self, step: str) -> PauseStatus | None:
         """Return the status of a step's pause; None until a task has reached it."""

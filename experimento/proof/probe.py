@@ -22,7 +22,8 @@ from experimento.journal.deliveries import Deliveries, DeliveryState
 from experimento.journal.reader import Journals
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.trace import Trace
-from experimento.journal.worker_records import is_running, read_beats
+from experimento.journal.worker_records import Liveness, read_beats
+from experimento.proof.clocks import ClockAligner
 from experimento.proof.outcome import Aftermath, Branch, Crash
 from experimento.proof.points import BASELINE
 from experimento.proof.siblings import Siblings, has_publisher_journal
@@ -52,6 +53,7 @@ class Probe:
         self._evidence, self._journals, self._system = evidence, journals, evidence.system
         self._siblings, self._on_wait = siblings, on_wait
         self._tail = JournalTail(self._system.journals, relist=_REREAD)
+        self._clocks = ClockAligner()
         self._entries: list[JournalEntry] = []
         self._name, self._named_at = "", 0.0  # its id in the journals, and when that was last sought
         self._answered = self._closed = 0  # as in `Siblings.select`
@@ -71,7 +73,7 @@ class Probe:
         if record.outcome is not RequestOutcome.ACCEPTED or record.id is None:
             why = record.reason or _("no lleva el id donde dice [request.id]")
             raise Missed(_("la aplicación no aceptó la petición: {why}", why=why))
-        self._entries += self._tail.read()
+        self._entries += self._clocks.align(self._tail.read())
         self.id, self._changed_at, self._answered = record.id, time.monotonic(), len(self._entries)
 
     def discover_siblings(self) -> None:
@@ -141,9 +143,26 @@ class Probe:
                 self._on_wait(self.trace.unfinished, limit)
             time.sleep(_POLL)
 
+    def list_dead_processes(self) -> set[str]:
+        """Return the processes of its events that are known to have ended."""
+        liveness = Liveness(self._system.journals)
+        processes = {(entry.host, entry.event.process) for entry in self.trace.entries}
+        return {process for host, process in processes if liveness.check(host, process) is False}
+
+    def mark_time(self) -> int:
+        """Return a time, in epoch microseconds, that separates the events so far from all later ones."""
+        self._tail.relist()
+        self.read()
+        return self._clocks.mark()
+
+    @property
+    def clock_lead(self) -> float:
+        """The seconds by which some container's clock was seen to be ahead of ours."""
+        return self._clocks.lead
+
     def list_open_tasks(self, crash: Crash | None = None) -> set[str]:
         """Return the ids of the messages that a living worker has, but for the run that was crashed."""
-        dead = {process for process in {event.process for event in self.events} if is_running(process) is False}
+        dead = self.list_dead_processes()
         return {
             delivery.task
             for delivery in self.deliveries.select(DeliveryState.RESERVED, DeliveryState.RUNNING)
@@ -232,7 +251,7 @@ class Probe:
 
     def read(self) -> None:
         """Read the journals' new lines."""
-        entries = self._tail.read()
+        entries = self._clocks.align(self._tail.read())
         self._entries += entries
         is_named = not self._name and self._find_name()
         if self._name and (entries or is_named):

@@ -18,7 +18,7 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Fact, Trial
-from experimento.faults.instances import find_instances
+from experimento.faults.instances import find_instances, require_instance
 from experimento.faults.runner import interrupt_on_signals, run_fault
 from experimento.faults.sandbox import Sandbox, lock_faults
 from experimento.faults.target import FaultScope
@@ -85,6 +85,9 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
         click.echo(message)
     with interrupt_on_signals(), lock_faults(history_folder):
         try:
+            for process in system.tables.process:  # a wrong `exec` would pass for a container that has no worker
+                if process.exec:
+                    require_instance(system, process.name)
             restarter = Restarter(system, history_folder, click.echo)
             proof = CrashProof(system, settings, restarter, _announce_wait, tolerated_hold=request.tolerated_hold)
             has_table = bool(find_instances(system)) and _crash_each_step(proof, restarter, request, results)

@@ -14,11 +14,12 @@ from experimento.account.outcomes import Outcome, load_counts
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, from_documents, to_document
 from experimento.causes.model import Trial
-from experimento.faults.busy_worker import list_process_tree, match_pid
+from experimento.faults.busy_worker import list_process_tree
 from experimento.faults.catalogue import NOTHING, Fault
 from experimento.faults.experiment import FaultLoad
+from experimento.faults.instances import require_instance
 from experimento.faults.runner import FaultRun
-from experimento.faults.target import is_process_running, list_faults
+from experimento.faults.target import is_table_running, list_faults
 from experimento.journal.workers import Worker
 from experimento.proof.points import CrashRow, merge_findings
 from experimento.system.reading import System
@@ -99,10 +100,8 @@ def _find_worker_processes(system: System, workers: Sequence[Worker]) -> Iterato
     covered: set[str] = set()
     for process in sorted(system.tables.process, key=lambda process: process.part == "child"):
         with suppress(SuiteError):  # not running: the steady-state check reports it
-            pids = list_process_tree(system, process.name)
-            if process_workers := [
-                worker for worker in workers if worker.key not in covered and match_pid(worker.process, pids)
-            ]:
+            keys = {worker.key for worker in require_instance(system, process.name).workers} - covered
+            if process_workers := [worker for worker in workers if worker.key in keys]:
                 covered.update(worker.key for worker in process_workers)
                 yield process.name, {worker.pool for worker in process_workers}
 
@@ -117,13 +116,13 @@ def list_restarted_processes(system: System, steps: Sequence[ProofStep]) -> Iter
     killed = {step.fault.arguments["process"] for step in steps if step.trial in (Trial.WORKER_KILL, Trial.BROKER_KILL)}
     for process in system.tables.process:
         if process.name in killed and process.start:
-            with suppress(SuiteError):
+            with suppress(SuiteError):  # also for a container, which runs as it did
                 yield process.name, list_process_tree(system, process.name)[0]
 
 
 def list_running_processes(system: System) -> set[str]:
     """Return the names of the processes that run and are not suspended."""
-    return {process.name for process in system.tables.process if is_process_running(process, system.folder)}
+    return {process.name for process in system.tables.process if is_table_running(system, process)}
 
 
 def choose_settle_time(system: System, workers: Sequence[Worker]) -> float:

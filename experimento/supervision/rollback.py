@@ -1,7 +1,8 @@
 """Undo records for injected faults.
 
 A record is a JSON file of steps in or below `VAR_DIR/faults`, written before the fault is injected. If the experiment
-is killed, the next `up` or `faults run` replays the record.
+is killed, the next `up` or `faults run` replays the record. Only its owner can read it, because commands
+and environments hold secrets.
 """
 
 import json
@@ -20,7 +21,8 @@ from comun import files, store
 from comun.errors import StoreUnavailable
 from comun.i18n.language import _
 from comun.reasons import reason
-from comun.shell import start_command
+from comun.shell import running_command, start_command
+from experimento.supervision import redis_settings
 
 FOLDER = "faults"  # in VAR_DIR
 EXPERIMENTS = "experiments"  # in FOLDER; holds one history folder per experiment file
@@ -59,9 +61,20 @@ def run(*argv: str) -> Step:
     return {"do": "run", "argv": argv}
 
 
-def start(command: str, folder: Path) -> Step:
-    """Return a step that starts a shell command in the background."""
-    return {"do": "start", "command": command, "folder": str(folder)}
+def attempt(command: str, folder: Path, timeout: float) -> Step:
+    """Return a step that runs a shell command to completion, whatever its exit code."""
+    return {"do": "attempt", "command": command, "folder": str(folder), "timeout": timeout}
+
+
+def start(command: str, folder: Path, environment: Mapping[str, str] | None = None, *, returns: bool = False) -> Step:
+    """Return a step that starts a shell command in the background. One that `returns` has its exit code checked."""
+    step = {"do": "start", "command": command, "folder": str(folder)}
+    return step | ({"environment": dict(environment)} if environment else {}) | ({"returns": True} if returns else {})
+
+
+def configure(url: str, settings: Mapping[str, str]) -> Step:
+    """Return a step that waits for a Redis that is starting, and gives it these settings."""
+    return {"do": "configure", "url": url, "settings": dict(settings)}
 
 
 def keep(var_dir: Path, name: str, steps: Sequence[Step]) -> Path:
@@ -172,12 +185,35 @@ def _run(step: Step) -> None:
     subprocess.run(step["argv"], check=True, capture_output=True, timeout=_TIMEOUT)
 
 
+def _attempt(step: Step) -> None:
+    with running_command(step["command"], Path(step["folder"])) as process, suppress(subprocess.TimeoutExpired):
+        process.wait(step["timeout"])
+
+
 def _start(step: Step) -> None:
-    start_command(step["command"], Path(step["folder"]), detached=True)
+    options = {"env": step["environment"]} if "environment" in step else {}
+    process = start_command(step["command"], Path(step["folder"]), detached=True, **options)
+    with suppress(subprocess.TimeoutExpired):  # it may stay in the foreground
+        if step.get("returns") and (code := process.wait(_TIMEOUT)):
+            raise subprocess.SubprocessError(_("«{program}» terminó con el código {code}", program="start", code=code))
+
+
+def _configure(step: Step) -> None:
+    until = time.monotonic() + _TIMEOUT
+    while True:
+        try:
+            redis_settings.restore_settings(step["url"], step["settings"])
+        except StoreUnavailable:
+            if time.monotonic() > until:
+                raise
+            time.sleep(0.05)
+        else:
+            return
 
 
 _HANDLERS: Mapping[str, Callable[[Step], None]] = {
-    do.__name__.removeprefix("_"): do for do in (_resume, _wait, _write, _remove, _command, _run, _start)
+    do.__name__.removeprefix("_"): do
+    for do in (_resume, _wait, _write, _remove, _command, _run, _attempt, _start, _configure)
 }
 
 

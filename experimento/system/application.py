@@ -5,6 +5,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -41,6 +42,7 @@ from experimento.runs.records import Record, UnreadableRun
 from experimento.runs.trails import Trail
 from experimento.supervision import event_log, fault_history, provenance
 from experimento.system import sources
+from experimento.system.containers import list_containers
 from experimento.system.deploys import blame_deploy
 from experimento.system.reading import System
 from experimento.system.refusals import JOURNALS, RefusalAudit, audit_refusals, is_refusal
@@ -150,6 +152,7 @@ class ApplicationEvidence:
         return Journals(self.system.journals, app.ignore), AccountQuery(
             broker.url, app.prefix, witness, accepted, app.longest, wait, self.system.parts,
             app.transport_options, broker.tls, [put.queue] if put.task else [], results,
+            partial(list_containers, self.system),
         )  # fmt: skip
 
     def happened(self, start: int, end: int) -> tuple[str | None, list[Event]]:

@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from comun.inputs.variables import Escape, Lookup, choose_body_escape, escape_for_url, substitute
 from experimento.system import shell
 
-SHELL_KEYS = {("put", "command"), ("witness", "command"), ("process", "start")}
+SHELL_KEYS = {("put", "command"), ("witness", "command")}
+SHELL_KEYS |= {("process", key) for key in ("start", "stop", "kill", "exec")}
 SHELL_KEYS |= {("fault", "inject"), ("fault", "undo"), ("monitor", "command")}
 BODIES = (("put", "body"), ("setup", "body"))
 _FILLED = {"url", "token", "headers", "cookies", "body", "form"}  # keys of a request that take `{placeholders}`

@@ -77,6 +77,8 @@ def describe_missing_wrapper(process: Process, top: int) -> str:
 
 
 def _find_main_pid(process: Process, folder: Path) -> int:
+    if process.has_commands:
+        raise SuiteError(_("«{name}» se maneja con órdenes, y no tiene ningún PID en esta máquina.", name=process.name))
     if process.pid_file:
         path = folder / process.pid_file
         pid = quantities.count(text_reader.read_text(path))
@@ -124,7 +126,7 @@ def _find_container_pid(process: Process) -> int:
     raise SuiteError(
         _(
             "el PID {pid} del contenedor «{name}» no es suyo en esta máquina, como ocurre con Docker Desktop o un "
-            "motor remoto. Use un [[fault]] con «docker kill» y «docker start».",
+            "motor remoto. En lugar de «container», ponga «stop», «kill», «start» y «exec» (docs/es/crash-proof.md).",
             pid=pid,
             name=process.container,
         )

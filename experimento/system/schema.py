@@ -260,7 +260,7 @@ class Load(Table):
 
 
 class Process(Table):
-    """A target for fault injection, located by exactly one of `pid_file`, `command`, `unit` and `container`."""
+    """A target for faults, found by one of `pid_file`, `command`, `unit` and `container`, or run by commands."""
 
     name: str
     pid_file: str = ""
@@ -276,6 +276,12 @@ class Process(Table):
     """Target of the fault: the main process, one of its children, or the process and all its descendants."""
     start: Command = ""
     """Shell command that restarts the process after a fault; needed unless a supervisor restarts it."""
+    stop: Command = ""
+    """Shell command that stops it as a deploy does, such as `docker compose stop worker`. It needs no PID here."""
+    kill: Command = ""
+    """Shell command that kills it with all its processes, such as `docker compose kill worker`."""
+    exec: Command = ""
+    """Prefix that runs a program inside it, such as `docker compose exec -T worker`. The broker needs none."""
     start_timeout: PositiveTime | None = None
     """Time that a proof allows for `start`. Default: five times the slowest start that it has seen, at least 60 s."""
     wrapper: Expression = ""
@@ -285,9 +291,29 @@ class Process(Table):
     sigterm: Annotated[_Sigterm, any_case(*get_args(_Sigterm))] = "top"
     """Who gets SIGTERM in the proof's deploy: the top process, as in Docker, or all, as in systemd and Heroku."""
 
+    @property
+    def has_commands(self) -> bool:
+        """Whether commands stop, kill and enter it, instead of signals to a PID of this host."""
+        return bool(self.stop or self.kill or self.exec)
+
+    def _check_commands(self) -> None:
+        needed = ("stop", "kill", "start") if self.name == "broker" else ("stop", "kill", "start", "exec")
+        if missing := [key for key in needed if not getattr(self, key).strip()]:
+            message = _("un proceso que se maneja con órdenes necesita {needed}; falta: {missing}",
+                        needed=", ".join(needed), missing=", ".join(missing))  # fmt: skip
+            raise ValueError(message)
+        extra = [key for key in ("pid_file", "command", "unit", "container", "wrapper") if getattr(self, key)]
+        extra += ['part = "child"'] * (self.part == "child") + ['sigterm = "all"'] * (self.sigterm == "all")
+        if extra:
+            raise ValueError(_("con «stop» y «kill», esas órdenes deciden qué proceso recibe cada señal: quite {keys}",
+                               keys=", ".join(extra)))  # fmt: skip
+
     @model_validator(mode="after")
     def _is_one(self) -> "Process":
-        self._one_of("pid_file", "command", "unit", "container")
+        if self.has_commands:
+            self._check_commands()
+        else:
+            self._one_of("pid_file", "command", "unit", "container")
         if self.cwd and not self.command:
             raise ValueError(_("«{one}» necesita «{other}»", one="cwd", other="command"))
         if not NAME.fullmatch(self.name):
@@ -332,6 +358,8 @@ class Experiment(Table):
         return self
 
     def _iter_errors(self) -> Iterator[str]:
+        if self.app is None and any(process.has_commands and not process.exec for process in self.process):
+            yield _("sin [app], el [[process]] del broker necesita «exec» para saber si está en marcha")
         if not NAME.fullmatch(self.name):
             yield _("«{name}»: {rule}", name=self.name, rule=_(NAME_RULE))
         if self.request.id is None and not self.put.sends_id and (self.app or self.witness):

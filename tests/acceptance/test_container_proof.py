@@ -1,0 +1,143 @@
+"""`diagnose --prove` and `faults run` through a table's commands. The containers are namespaces of another user."""
+
+import json
+import subprocess
+
+import pytest
+import redis
+
+from experimento.causes.catalogue import Diagnosis
+from experimento.exits import Exit
+from experimento.faults.sandbox import compile_library
+from experimento.supervision import rollback
+from tests.support import forks
+from tests.support.composed import composed_app, list_commands
+from tests.support.crashed import LATE, list_outcomes
+from tests.support.waiting import wait_until
+
+
+@pytest.fixture
+def app(tmp_path):
+    with composed_app(tmp_path) as deployment:
+        yield deployment
+
+
+def run(app, *words):
+    return forks.run(app.make_command(*words), cwd=app.folder, env=app.environment, timeout=600)
+
+
+def list_causes(report, step):
+    return [finding.diagnosis for row in report.crashes if row.point.step == step for finding in row.findings]
+
+
+@pytest.mark.elsewhere
+def test_a_container_of_another_user_has_the_rows_of_a_local_worker(app):
+    app.start_redis_container()
+    app.deploy_container(wrapper="{}; true", grace=2)
+    assert run(app, "check").returncode == Exit.MET
+    done, report = app.prove()
+    assert (done.returncode, app.list_wrong_rows(report)) == (Exit.NOT_MET, []), done.stdout + done.stderr
+    assert list_outcomes(report) == {
+        "none baseline": "once",
+        "single queued broker_kill": "lost",
+        "single reserved worker_kill": "held",
+        "single started child_kill": "failed",
+        "single started worker_kill": "lost",
+        "single finished child_kill": "failed",
+        "single finished worker_kill": "once",
+        "single stored child_kill": "once",
+        "single stored worker_kill": "once",
+        "single running deploy": "lost",
+    }
+    assert list_causes(report, "started") == [Diagnosis.KILLED_CHILD, Diagnosis.EARLY_ACK]
+    assert list_causes(report, "running") == [Diagnosis.SIGNAL_SWALLOWED]
+    assert "PID" not in done.stdout.splitlines()[-1]
+    assert [worker.can_pause for worker in app.list_workers()] == [False]
+    assert not list(app.folder.glob("journal/pause*"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("grace", "outcome", "causes"), [(3, "lost", [Diagnosis.GRACE_EXCEEDED]), (60, "once", [])])
+def test_a_deploy_has_the_grace_period_of_the_engine(app, grace, outcome, causes):
+    app.start_redis()
+    app.deploy_container("slow", grace=grace)
+    done, report = app.prove()
+    assert app.list_wrong_rows(report) == [], done.stdout + done.stderr
+    assert (list_outcomes(report)["single running deploy"], list_causes(report, "running")) == (outcome, causes)
+    assert ("El plazo de gracia es de 3 s" in " ".join(done.stdout.split())) == bool(causes)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("pool", "seconds"), [("prefork", -3), ("prefork", 3), ("threads", 0), ("solo", 0)])
+def test_every_row_is_right_although_the_containers_clock_differs(app, pool, seconds):
+    (app.folder / "clock").write_text(str(seconds))
+    clock = f"LD_PRELOAD={compile_library('wall_clock', app.folder)} WALL_CLOCK=clock"
+    app.start_redis_container("--appendonly", "yes", has_exec=False)
+    app.deploy_container("chain" if seconds else "single", pool, wrapper=f"exec env {clock} {{}}", config=LATE)
+    done, report = app.prove()
+    assert len(report.crashes) > 5, done.stdout + done.stderr
+    assert app.list_wrong_rows(report) == [], done.stdout + done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("fault", "wrapper", "cause"),
+    [
+        ("worker-kill", "", "early_ack"),
+        ("worker-kill-busy", "", "early_ack"),
+        ("worker-kill-child", "", "killed_child"),
+        ("worker-deploy", "", "grace_exceeded"),
+        ("worker-deploy", "{}; true", "signal_swallowed"),
+    ],
+)
+def test_a_fault_under_load_names_its_cause_and_leaves_the_container_running(app, fault, wrapper, cause):
+    app.start_redis()
+    app.deploy_container("slow", wrapper=wrapper, grace=2, witness="")
+    done = run(app, "faults", "run", fault, "--rate", "20/min", "--seconds", "12", "--settle", "20s")
+    (summary,) = app.folder.glob("runs/**/summary.json")
+    causes = {finding["diagnosis"] for finding in json.loads(summary.read_text())["accounting"]["diagnoses"]}
+    assert cause in causes, done.stdout + done.stderr
+    assert len(app.list_workers()) == 1
+
+
+@pytest.mark.elsewhere
+def test_a_recreated_containers_old_settings_do_not_count(app):
+    app.start_redis("--appendonly", "yes")
+    app.deploy_container()
+    assert run(app, "check").returncode == Exit.MET
+    run(app, "diagnose")
+    assert Diagnosis.EARLY_ACK in {risk.diagnosis for risk in app.read_report().risks}
+    app.run(list_commands("worker")["kill"])  # by its user, so it records no end
+    app.deploy_container(config=LATE)
+    run(app, "diagnose")
+    assert Diagnosis.EARLY_ACK not in {risk.diagnosis for risk in app.read_report().risks}
+
+
+@pytest.mark.elsewhere
+def test_the_undo_record_of_a_killed_proof_starts_the_container_without_pauses(app):
+    app.start_redis()
+    kill = f"{list_commands('worker')['kill']} && touch killed && while [ -e killed ]; do sleep 0.1; done"
+    app.deploy_container(pool="solo", process={"kill": kill})
+    argv = app.make_command("diagnose", "--prove")
+    with subprocess.Popen(argv, cwd=app.folder, env=app.environment, stdout=subprocess.DEVNULL) as proof:
+        try:
+            wait_until((app.folder / "killed").exists, 120)
+        finally:
+            proof.kill()
+    (app.folder / "killed").unlink()
+    (record,) = app.folder.glob("var/**/undo-*.json")
+    assert record.stat().st_mode & 0o077 == 0
+    assert rollback.replay(app.folder / "var") == ["Se ha deshecho el fallo «worker-crash»."]
+    assert [worker.can_pause for worker in wait_until(app.list_workers, 60)] == [False]
+
+
+@pytest.mark.elsewhere
+def test_a_redis_container_that_would_forget_its_append_only_file_is_not_killed(app):
+    app.start_redis_container()
+    app.deploy_container(pool="solo")
+    client, before = redis.Redis.from_url(app.redis), app.read_state("broker")
+    client.config_set("appendonly", "yes")
+    done, report = app.prove()
+    (row,) = (row for row in report.crashes if row.point.step == "queued")
+    assert (row.outcome, "appendonly yes" in row.why) == ("unknown", True), done.stdout + done.stderr
+    assert app.read_state("broker") == before

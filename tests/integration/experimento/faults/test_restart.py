@@ -1,0 +1,114 @@
+"""A process comes back as it was, and one that could not come back is not ended."""
+
+import json
+import os
+import shlex
+import subprocess
+
+import psutil
+import pytest
+import redis
+
+from comun.errors import SuiteError
+from experimento.faults.actions import end, inject
+from experimento.faults.instances import find_instances
+from experimento.proof.restarter import Restarter
+from experimento.supervision.broker import find_binary
+from experimento.system.reading import read_system
+from tests.support.crashed import crashed_app
+from tests.support.waiting import wait_until
+
+
+@pytest.fixture
+def app(tmp_path, monkeypatch):
+    monkeypatch.setenv("VAR_DIR", str(tmp_path / "var"))
+    monkeypatch.setenv("EXPERIMENT", str(tmp_path / "experiment.toml"))
+    with crashed_app(tmp_path) as deployment:
+        yield deployment
+
+
+def describe(app, name, start, url=""):
+    text = f"name = 'shop'\n[app]\nbroker = '{url or app.redis}'\njournals = 'journal'\n[put]\ntask = 'single'\n"
+    text += f"[[process]]\nname = '{name}'\npid_file = '{name}.pid'\nstart = {json.dumps(start)}\n"
+    (app.folder / "experiment.toml").write_text(text)
+    return read_system(app.folder / "experiment.toml", lambda _name: None)
+
+
+def crash_by_fault(system):
+    inject("broker-kill")
+    end("broker-kill")
+
+
+def crash_by_proof(system):
+    restarter = Restarter(system, system.folder)
+    restarter.kill(*find_instances(system, "broker"))
+    restarter.start_broker()
+
+
+def format_redis_start(app):
+    port = app.redis.split(":")[2].partition("/")[0]
+    return f"echo $$ > broker.pid; exec {shlex.quote(str(find_binary()))} --port {port} --bind 127.0.0.1 --save ''"
+
+
+@pytest.mark.parametrize("fault", ["worker-kill", "worker-restart", "worker-deploy"])
+def test_a_fault_restarts_a_process_with_its_own_environment(app, monkeypatch, fault):
+    describe(app, "worker", 'env | grep -e ^OWN= -e ^BROKER > draft; mv draft seen')
+    monkeypatch.setenv("BROKER_URL", app.redis.replace("/0", "/5"))
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, env={"PATH": os.defpath, "OWN": "kept"}) as worker:
+        (app.folder / "worker.pid").write_text(str(worker.pid))
+        inject(fault)
+        (record,) = app.folder.glob("var/**/undo-*.json")
+        assert record.stat().st_mode & 0o077 == 0
+        end(fault)
+    wait_until((app.folder / "seen").exists, 20)
+    assert ((app.folder / "seen").read_text(), record.exists()) == ("OWN=kept\n", False)
+
+
+@pytest.mark.parametrize("fault", ["worker-kill", "worker-kill-busy", "worker-restart", "worker-deploy", None])
+def test_a_process_whose_start_cannot_run_is_left_running(app, fault):
+    system = describe(app, "worker", "exec venv/bin/celery worker")
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as worker:
+        (app.folder / "worker.pid").write_text(str(worker.pid))
+        with pytest.raises(SuiteError, match="«start» de «worker» no puede funcionar: «venv/bin/celery»"):
+            inject(fault) if fault else Restarter(system, app.folder).stop(find_instances(system, "worker"))
+        assert worker.communicate(b"alive") == (b"alive", None)
+    assert not list(app.folder.glob("**/undo-*.json"))
+
+
+@pytest.mark.parametrize("crash", [crash_by_fault, crash_by_proof])
+@pytest.mark.parametrize("password", ["", "set-at-run-time"])
+def test_redis_comes_back_with_what_config_set_changed_and_with_its_data(app, crash, password):
+    app.start_redis()
+    url = app.redis.replace("//", f"//:{password}@") if password else app.redis
+    system = describe(app, "broker", f"{format_redis_start(app)} >>redis.log 2>&1", url)
+    changes = {
+        "appendonly": "yes",
+        "appendfsync": "always",
+        "maxmemory-policy": "volatile-lru",
+        "requirepass": password,
+    }
+    client = redis.Redis.from_url(app.redis, decode_responses=True)
+    client.rpush("queue", "message")
+    for name, value in changes.items():
+        client.config_set(name, value)
+    before, pid = client.config_get("*"), client.info()["process_id"]
+    crash(system)
+    client = redis.Redis.from_url(url, decode_responses=True)
+    assert client.info()["process_id"] != pid
+    assert (client.config_get("*"), client.lrange("queue", 0, -1)) == (before, ["message"])
+
+
+@pytest.mark.parametrize("crash", [crash_by_fault, crash_by_proof])
+def test_a_redis_behind_a_script_is_killed_only_if_that_gives_it_its_append_only_file(app, crash):
+    app.start_redis("--appendonly", "yes")
+    system, client = describe(app, "broker", "exec sh redis.sh"), redis.Redis.from_url(app.redis)
+    client.rpush("queue", "message")
+    server = psutil.Process(client.info()["process_id"])
+    (app.folder / "redis.sh").write_text(format_redis_start(app))
+    with pytest.raises(SuiteError, match="volvería sin sus datos"):
+        crash(system)
+    assert client.info()["process_id"] == server.pid
+    (app.folder / "redis.sh").write_text(f"{format_redis_start(app)} --appendonly yes")
+    crash(system)
+    client = redis.Redis.from_url(app.redis)
+    assert (client.info()["process_id"] != server.pid, client.llen("queue")) == (True, 1)
