@@ -44,13 +44,17 @@ def install(
 
     A repeated call does nothing unless it has arguments.
     """
+    from celery_accounting.publications import watch_publications  # noqa: PLC0415 - as below
     from celery_accounting.receivers import RECEIVERS  # noqa: PLC0415 - journal readers do not need Celery
 
     if RECEIVERS.listening and not (folder or exceptions or segments or segment_size):
         return
     settings = load(folder, segments, segment_size, exceptions)
     journal = Journal(settings.folder, segments=settings.segments, segment_size=settings.segment_size)
+    is_first = not RECEIVERS.listening
     RECEIVERS.listen(journal, exception_texts=settings.exception_texts, id_from=settings.id_from)
+    if is_first:
+        watch_publications(RECEIVERS)
     if allows_pauses():
         from celery_accounting.pause import PAUSES  # noqa: PLC0415 - only in a test environment
 

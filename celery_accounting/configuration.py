@@ -12,6 +12,9 @@ from typing import Any
 from celery.app.annotations import resolve_all
 from celery.app.defaults import _TO_NEW_KEY, _TO_OLD_KEY
 
+from celery_accounting.settings import read_loader
+from celery_accounting.sources import SCRIPTS, configures_at_top_level, find_sites, is_installed, name_module
+
 _OPTIONS = "broker_transport_options"
 _TRANSPORT_OPTIONS = ("visibility_timeout", "confirm_publish")  # often mistaken for settings
 _TASK_OPTIONS = ("acks_late", "reject_on_worker_lost", "acks_on_timeout", "acks_on_failure_or_timeout")
@@ -54,8 +57,10 @@ def describe_configuration(app: Any) -> dict[str, Any]:
         "module": module,
         "in_module": in_module,
         "in_code": in_code,
-        "app_module": app_module,
+        "app_module": name_module(app_module),
         "app_variable": variable,
+        "is_django": is_django,
+        **_describe_sources(app, module, app_module, variable, needs_code=bool(in_code) or not module),
         "has_annotations": bool(conf.task_annotations),
         "ignored": {key: setting for key, setting, _value in ignored},
         "ignored_timeout": max((value for value in timeouts if isinstance(value, (int, float))), default=None),
@@ -74,6 +79,27 @@ def list_overrides(task: Any) -> list[str]:
     return [option for option in _TASK_OPTIONS if option in names]
 
 
+def _describe_sources(app: Any, module: str, app_module: str, variable: str, *, needs_code: bool) -> dict[str, Any]:
+    """Return the functions that configure the application, and which of its modules an upgrade would overwrite."""
+    is_configured = configures_at_top_level(app_module, variable)
+    is_created = is_configured and configures_at_top_level(app_module, variable, creating=True)
+    sites = find_sites(app, is_global=is_created) if needs_code or is_installed(module) else []
+    # A loader cannot change a setting that the code assigns after Celery has read them, nor replace the code's loader.
+    is_loader_free = app.loader_cls in (read_loader(), "celery.loaders.app:AppLoader")
+    early = {_TO_NEW_KEY.get(key, key): value for key, value in app._preconf.items()}
+    late = {
+        _guess_setting(key, app.conf.prefix)
+        for key, value in app.conf.changes.items()
+        if early.get(_TO_NEW_KEY.get(key, key), early) is not value
+    }
+    return {
+        "sites": [site._asdict() for site in sites],
+        "is_set_in_app_module": is_configured and not (is_created and sites),
+        "installed": sorted(filter(is_installed, {module, app_module, *(site.module for site in sites)})),
+        "beyond_loader": [setting for setting in _SETTINGS if setting in late or not is_loader_free],
+    }
+
+
 def _find_settings_module(app: Any) -> tuple[str, Mapping[str, Any]]:
     """Return the name and the variables of the module that holds the settings; empty if no module does."""
     source = getattr(app.conf.maps[-2], "obj", None)
@@ -83,13 +109,18 @@ def _find_settings_module(app: Any) -> tuple[str, Mapping[str, Any]]:
 
 
 def _find_variable(app: Any) -> tuple[str, str]:
-    """Return the module and the variable that hold the application. `sys.modules` lists importers after it."""
-    for name, module in list(sys.modules.items()):
-        if type(module) is ModuleType and name.partition(".")[0] not in ("celery", "celery_accounting"):
-            for variable, value in list(vars(module).items()):
-                if value is app and variable.isidentifier():
-                    return name, variable
-    return "", ""
+    """Return the module and the variable that hold the application."""
+    holders = [
+        (name, variable)
+        for name, module in list(sys.modules.items())
+        if type(module) is ModuleType and name.partition(".")[0] not in ("celery", "celery_accounting")
+        for variable, value in list(vars(module).items())
+        if value is app and variable.isidentifier()
+    ]
+    # `sys.modules` lists a module before its importers, except while they are still being imported.
+    holders.sort(key=lambda holder: holder[0] in SCRIPTS)
+    creators = (holder for holder in holders if configures_at_top_level(*holder, creating=True))
+    return next(creators, holders[0] if holders else ("", ""))
 
 
 def _find_ignored(conf: Any, variables: Mapping[str, Any], names: Mapping[str, str]) -> Iterator[tuple[str, str, Any]]:

@@ -1,4 +1,4 @@
-"""Read a running worker's delivery settings from Celery. Credentials and task arguments are never read."""
+"""Read the delivery settings of a worker or a publisher. Credentials and task arguments are never read."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from celery_accounting.configuration import describe_configuration, list_overrid
 from celery_accounting.masking import without_secrets
 from celery_accounting.retries import describe_retries
 from celery_accounting.settings import allows_pauses
+from celery_accounting.sources import name_module
 
 _VISIBILITY_TIMEOUTS = {"redis": 3600, "sqs": 1800}  # kombu's defaults in seconds; other transports have none
 _TRANSIENT = (1, "transient")  # delivery modes that RabbitMQ keeps only in memory
@@ -62,6 +63,23 @@ def describe(consumer: Any) -> dict[str, Any]:
     }
 
 
+def describe_publishing(app: Any) -> dict[str, Any]:
+    """Return the settings with which an application publishes. It opens no connection."""
+    connection = app.connection_for_write()
+    transport, options = connection.get_transport_cls().driver_type, connection.transport_options
+    timeout = _VISIBILITY_TIMEOUTS.get(transport)
+    return {
+        "main": name_module(str(app.main or "")),
+        "transport": transport,
+        "broker_url": without_secrets(app.conf.broker_write_url),
+        "broker_options": _select_key_options(options),
+        "visibility_timeout": timeout and _to_seconds(options.get("visibility_timeout", timeout)),
+        "persistent_messages": app.conf.task_default_delivery_mode not in _TRANSIENT,
+        "confirm_publish": bool(options.get("confirm_publish")),
+        "configuration": _read_configuration(app),
+    }
+
+
 def consumed(consumer: Any) -> dict[str, list[str]]:
     """Return the queues that a worker consumes now, which remote control can change; empty while it reconnects."""
     queues = getattr(consumer.task_consumer, "queues", None)
@@ -81,13 +99,8 @@ def _describe_recovery(consumer: Any) -> dict[str, Any]:
         _to_seconds(options.get(name, 10)) if is_redis and hasattr(connection.transport.Channel, name) else 10
         for name in _RESTORE_OPTIONS
     )
-    try:
-        configuration = describe_configuration(consumer.app)
-    except Exception as exc:  # noqa: BLE001 - the source of the settings may be any object
-        _log.warning("cannot read how the application spells its settings (%s)", type(exc).__name__)
-        configuration = None
     return {
-        "configuration": configuration,
+        "configuration": _read_configuration(consumer.app),
         "has_event_loop": bool(getattr(consumer, "hub", None)),
         "restore_period": (interval or 10) * (throttle or 1) if is_redis else None,
         "ack_emulation": bool(options.get("ack_emulation", True)),
@@ -101,6 +114,14 @@ def _describe_recovery(consumer: Any) -> dict[str, Any]:
         "deduplicates": bool(conf.worker_deduplicate_successful_tasks),
         "prefetch_disabled": is_redis and "worker_disable_prefetch" in DEFAULTS and bool(conf.worker_disable_prefetch),
     }
+
+
+def _read_configuration(app: Any) -> dict[str, Any] | None:
+    try:
+        return describe_configuration(app)
+    except Exception as exc:  # noqa: BLE001 - the source of the settings may be any object
+        _log.warning("cannot read how the application spells its settings (%s)", type(exc).__name__)
+        return None
 
 
 def _read_task_settings(task: Any, worker: Any) -> dict[str, Any]:

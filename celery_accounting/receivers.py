@@ -19,7 +19,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from celery import signals, states
+from celery import current_app, signals, states
 from celery.exceptions import Ignore, MaxRetriesExceededError, Reject
 
 from celery_accounting import settings
@@ -30,6 +30,7 @@ from celery_accounting.event import BROADCAST, ETA, IGNORED, REDELIVERED, REPLAC
 from celery_accounting.identity import HEADER, belongs_to, carried_by, current
 from celery_accounting.journal import Journal
 from celery_accounting.masking import list_argument_secrets, mask_message
+from celery_accounting.publisher_record import PublisherRecord
 from celery_accounting.worker_record import WorkerRecord
 
 LONGEST_TEXT = 200  # maximum characters of an exception message
@@ -45,7 +46,7 @@ _running: ContextVar[tuple[_Columns, BaseException | None]] = ContextVar("runnin
 _resent: ContextVar[bool] = ContextVar("resent", default=False)
 """Whether the running task has republished its own id, as a retry does."""
 _publishing: ContextVar[tuple[int, _Columns, str] | None] = ContextVar("publishing", default=None)
-"""The publication in progress here: PID, message and queue. Celery has no signal for one that fails."""
+"""The publication in progress here: PID, message and queue."""
 
 _SignalArgs = dict[str, Any]  # a signal's documented arguments, and its `sender`
 
@@ -72,7 +73,11 @@ class Receivers:
     _consumer: Any = None  # the worker's consumer, in its main process
     _record: WorkerRecord | None = None
     _beat: BeatRecord | None = None
+    _worker_app: Any = None  # in a worker and its pool, whose settings are in the worker's record
     _peers: frozenset[tuple[str, Path]] = frozenset()  # (node name, segment) pairs already recorded
+
+    def __init__(self) -> None:
+        self._publishers: dict[tuple[Path, str], PublisherRecord] = {}
 
     def listen(self, journal: Journal, *, exception_texts: bool, id_from: str = "") -> None:
         """Connect the receivers and write to `journal`. Safe to repeat: Celery ignores duplicate receivers."""
@@ -90,6 +95,8 @@ class Receivers:
             (signals.task_revoked, self._on_revoked),
             (signals.task_unknown, self._on_unknown),
             (signals.task_rejected, self._on_malformed),
+            (signals.worker_init, self._on_worker_init),
+            (signals.worker_process_init, self._on_worker_init),
             (signals.worker_ready, self._on_worker_ready),
             (signals.worker_shutting_down, self._on_stop_signal),
             (signals.beat_init, self._on_beat_init),
@@ -98,6 +105,29 @@ class Receivers:
             (signals.worker_shutdown, self._on_worker_shutdown),
         ):
             signal.connect(receiver, weak=False)
+
+    def on_send(self, *, app: Any, call: Mapping[str, Any]) -> None:
+        """Record the settings of a process that is about to publish, unless it is a worker."""
+        if app is self._worker_app:
+            return
+        with suppress(Exception):  # never disturb the application; no event is missing
+            owner = (self.journal.folder, self.journal.process)  # a forked child has its own
+            if owner not in self._publishers:  # of two threads, the first one's record stays
+                self._publishers.setdefault(owner, PublisherRecord(*owner, "celery beat" if self._beat else ""))
+            self._publishers[owner].add(app, call["name"], call["options"].get("serializer"))
+
+    @_never_raises
+    def on_send_error(self, kwargs: _SignalArgs) -> None:
+        """Record a failed publication before its exception reaches the application."""
+        options, (headers, _properties, body, _event) = kwargs["call"]["options"], kwargs["call"]["message"]
+        if HEADER in headers:  # `_before_publish` has seen it, and `_after_publish` too if only its event failed
+            self._record_unsent()
+            return
+        headers = {**headers, **(options.get("headers") or {})}
+        headers[HEADER] = belongs_to(headers, body, self.id_from)
+        message, queue = headers if "id" in headers else body, options.get("queue")  # protocol 1
+        destination = getattr(queue, "name", queue) or _strip_delay(options.get("routing_key") or "")
+        self._write_message(Kind.UNSENT, headers, message["id"], message["task"], destination)
 
     @_never_raises
     def _before_publish(self, kwargs: _SignalArgs) -> None:
@@ -209,6 +239,11 @@ class Receivers:
             self._write_message(Kind.REJECTED, headers, headers["id"], headers.get("task", ""), detail)
 
     @_never_raises
+    def _on_worker_init(self, kwargs: _SignalArgs) -> None:
+        """A pool process that was spawned instead of forked inherits nothing, and its signal has no sender."""
+        self._worker_app = self._worker_app or getattr(kwargs["sender"] or current_app.Task, "app", None)
+
+    @_never_raises
     def _on_worker_ready(self, kwargs: _SignalArgs) -> None:
         self._consumer = kwargs["sender"]
         self.journal.write(Kind.WORKER, "", "", "", "", self._consumer.hostname, "")
@@ -252,10 +287,16 @@ class Receivers:
     @_never_raises
     def _at_exit(self, _kwargs: _SignalArgs) -> None:
         self._record_unsent()
+        publisher = self._publishers.get((self.journal.folder, self.journal.process))
+        if publisher and os.path.isdir(self.journal.folder):  # noqa: PTH112 - never raises; a removed folder stays so
+            publisher.close()
         self.journal.record_length()
 
     def _record_unsent(self) -> None:
-        """Record a publication that began here and never completed, unless it began before a fork."""
+        """Record a publication that began here and never completed, unless it began before a fork.
+
+        Apart from `on_send_error`, the callers cover code that publishes without `send_task`.
+        """
         if publication := _publishing.get():
             _publishing.set(None)
             pid, columns, queue = publication

@@ -47,6 +47,11 @@ def allows_pauses() -> bool:
     return os.environ.get(PAUSES_VARIABLE) == "1"
 
 
+def read_loader() -> str:
+    """Return the loader that the environment selects; empty if it selects none."""
+    return os.environ.get("CELERY_LOADER", "")
+
+
 def list_own_secrets() -> list[str]:
     """Return the credentials in this process's environment."""
     return list_secrets(os.environ)

@@ -80,7 +80,9 @@ class WorkerRecord:
         with suppress(OSError):  # another worker is pruning too
             self._prune()
 
+    def _list_own_host(self) -> list[Path]:
+        return [path for path in self._path.parent.glob(f"*{self._suffix}") if path.name.startswith(self._prefix)]
+
     def _prune(self) -> None:
-        records = [path for path in self._path.parent.glob(f"*{self._suffix}") if path.name.startswith(self._prefix)]
-        for path in sorted(records, key=lambda path: path.stat().st_mtime)[:-KEPT]:
+        for path in sorted(self._list_own_host(), key=lambda path: path.stat().st_mtime)[:-KEPT]:
             path.unlink()

@@ -8,6 +8,7 @@ from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
 from experimento.journal.tasks import SECOND, Task
+from experimento.journal.workers import Worker, name_publishers
 
 _CONTENT_TYPES = {  # of kombu's serializers; `accept_content` takes either name
     "json": "application/json",
@@ -52,7 +53,12 @@ REFUSED_SERIALIZER = Cause(
     "userguide/configuration.html#std-setting-accept_content",
     [ACCEPT_CONTENT],
     evidence={"accepts": N_("Su `accept_content` es {types}.")},
-    settings={"serializer": N_("Se publica con `{serializer}`, que no está en el `accept_content` del trabajador.")},
+    settings={
+        "serializer": N_("Se publica con `{serializer}`, que no está en el `accept_content` del trabajador."),
+        "publisher_serializer": N_(
+            "En {publishers} se publica con `{serializer}`, que no está en el `accept_content` del trabajador."
+        ),
+    },
 )
 LONGER_EXPIRY = Advice(
     "longer_expiry",
@@ -94,9 +100,18 @@ def _predict_unregistered(deployment: Deployment) -> Iterator[Prediction]:
 @REFUSED_SERIALIZER.predicts
 def _predict_refused_serializer(deployment: Deployment) -> Iterator[Prediction]:
     for worker, name, task in deployment.list_tasks():
-        content_type = _CONTENT_TYPES.get(task.serializer)  # unknown for a custom serializer, which may be accepted
-        if content_type and worker.accept_content and {task.serializer, content_type}.isdisjoint(worker.accept_content):
+        if _refuses(worker, task.serializer):
             yield Prediction(Fact.of("serializer", serializer=task.serializer), worker, name)
+        for serializer in (other for other in _CONTENT_TYPES if other != task.serializer):
+            publishers = [one for one in deployment.publishers if one.serializers.get(name) == serializer]
+            if publishers and _refuses(worker, serializer):
+                fact = Fact.of("publisher_serializer", serializer=serializer, publishers=name_publishers(publishers))
+                yield Prediction(fact, worker, name)
+
+
+def _refuses(worker: Worker, serializer: str) -> bool:
+    content_type = _CONTENT_TYPES.get(serializer)  # unknown for a custom serializer, which may be accepted
+    return bool(content_type and worker.accept_content) and {serializer, content_type}.isdisjoint(worker.accept_content)
 
 
 @EXPIRED.predicts

@@ -151,16 +151,20 @@ def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
     if taken_at and received_at < taken_at - _RECORDING_DELAY:  # no journal has this delivery
         killed = [other for other in context.workers if other.was_killed and not context.ended_before(other, taken_at)]
         is_orphaned = age >= _RECORDING_DELAY and killed and not context.lacks_a_worker
-        return _blame_holder(context, taken_at, Fact.of_worker("holder_ended", killed[-1])) if is_orphaned else None
+        return (
+            _blame_holder(context, taken_at, Fact.of_worker("holder_ended", killed[-1]), killed[-1])
+            if is_orphaned
+            else None
+        )
     is_alive = context.is_alive(task.receiver)
     if is_alive is False:
         host, _slash, process = task.receiver.partition("/")
         holder = Fact.of("holder_ended", node=worker.node if worker else host, pid=process.partition(".")[0])
-        return _blame_holder(context, taken_at, holder)
+        return _blame_holder(context, taken_at, holder, worker)
     if worker and not task.runners and any(time > received_at for time in worker.reconnected):
-        return _blame_holder(context, taken_at, Fact.of_worker("holder_reconnected", worker))
+        return _blame_holder(context, taken_at, Fact.of_worker("holder_reconnected", worker), worker)
     if is_alive is None and age > _MAX_SILENCE and ending.task not in broker.etas:
-        case = _blame_holder(context, taken_at, Fact.of("holder_unseen", seconds=age))
+        case = _blame_holder(context, taken_at, Fact.of("holder_unseen", seconds=age), worker)
         return Case.undecided((HELD,), *case.evidence)._replace(weight=case.weight)
     return None
 
@@ -174,9 +178,10 @@ def explain_hold(worker: Worker | None, crashed_at: float, *, held: float, is_st
         yield HELD.blame(Fact.of("no_sweep", pool=worker.pool), remedy=ADD_RESTORER)
 
 
-def _blame_holder(context: Context, taken_at: float | None, holder: Fact) -> Case:
+def _blame_holder(context: Context, taken_at: float | None, holder: Fact, worker: Worker | None) -> Case:
     """Return a case that says when the message returns to its queue."""
-    timeout = context.visibility_timeout
+    restorer = context.find_restorer(worker) or context.find_restorer(None)
+    timeout = restorer.visibility_timeout if restorer else None
     if timeout is None or taken_at is None:
         return HELD.blame(holder, *(() if timeout else (Fact("no_settings"),)))
     until = taken_at + timeout
@@ -194,4 +199,4 @@ def _blame_holder(context: Context, taken_at: float | None, holder: Fact) -> Cas
         remedy = SHORTER_VISIBILITY
     else:
         remedy = AWAIT_SWEEP if context.running else START_WORKER
-    return HELD.blame(holder, expiry, sweep, remedy=remedy, weight=until)
+    return HELD.blame(holder, expiry, *Fact.list_for_restorer(restorer, worker), sweep, remedy=remedy, weight=until)

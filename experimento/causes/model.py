@@ -15,7 +15,7 @@ from experimento.account.outcomes import Account, Ending, Outcome
 from experimento.journal.gaps import Damage
 from experimento.journal.tasks import SECOND, Stage, Task, find_request
 from experimento.journal.timings import Timing
-from experimento.journal.workers import Beat, TaskSettings, Worker
+from experimento.journal.workers import Beat, Publisher, TaskSettings, Worker
 
 LONG_HOLD = 300.0  # seconds
 CONSUMER_TIMEOUT = 1800.0  # seconds: RabbitMQ's default
@@ -37,6 +37,15 @@ class Fact:
     @classmethod
     def of_worker(cls, code: str, worker: Worker) -> "Fact":
         return cls.of(code, node=worker.node, pid=str(worker.pid))
+
+    @classmethod
+    def list_for_restorer(cls, restorer: Worker | None, holder: Worker | None) -> "list[Fact]":
+        """Return the fact that names the worker whose timeout applies, if it is shorter than the holder's own."""
+        limit, own = (worker.visibility_timeout or 0.0 if worker else 0.0 for worker in (restorer, holder))
+        if restorer is None or holder is None or limit >= own:
+            return []
+        values = {"node": restorer.node, "pid": str(restorer.pid), "holder": holder.node}
+        return [cls("others_timeout", {**values, "limit": limit, "seconds": own})]
 
     @classmethod
     def of_deliveries(cls, task: Task) -> "Fact":
@@ -122,6 +131,7 @@ class Prediction(NamedTuple):
     is_tradeoff: bool = False  # every choice of this setting has a cost
     remedy: Advice | None = None  # by default, the one that the cause chooses for the worker
     changes: tuple[Change, ...] = ()  # empty if no value removes it
+    publisher: Publisher | None = None  # the process that needs the changes, if it is not the worker
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,6 +156,7 @@ class Deployment(NamedTuple):
     timings: Mapping[str, Timing] = {}  # measured, by task name
     beats: Sequence[Beat] = ()
     queues: Mapping[str, QueueWait] = {}  # those in which something waits now
+    publishers: Sequence[Publisher] = ()  # the current ones
 
     @property
     def acceptable_hold(self) -> float:
@@ -273,6 +284,10 @@ UNDECIDED = Cause(
         ),
         "error": N_("El trabajador registró «{error}»."),
         "similar_errors": N_("Hay {n} textos de error que solo difieren en direcciones, ids o números."),
+        "others_timeout": N_(
+            "Ese plazo de {limit} es el `visibility_timeout` de otro trabajador, {node} (PID {pid}), que devuelve los "
+            "mensajes vencidos de todas las colas de ese Redis. El de {holder}, que tenía el mensaje, es de {seconds}."
+        ),
         "deliveries": N_("Entregas: {n}; ejecuciones: {runs}."),
     },
 )
@@ -323,8 +338,21 @@ class Context:
     @cached_property
     def visibility_timeout(self) -> float | None:
         """The shortest of the running workers: any of them restores an overdue message."""
-        timeouts = (worker.visibility_timeout for worker in self.running or self.workers[-1:])
-        return min(filter(None, timeouts), default=None)
+        restorer = self.find_restorer(None)
+        return restorer.visibility_timeout if restorer else None
+
+    def find_restorer(self, holder: Worker | None, among: Iterable[Worker] | None = None) -> Worker | None:
+        """Return the worker whose visibility timeout applies to a holder's messages, whatever queues it consumes.
+
+        That is the shortest among the given workers, by default the running ones. The holder wins a tie.
+        """
+        workers = self.running or self.workers[-1:] if among is None else among
+        peers = [
+            worker
+            for worker in workers
+            if worker.visibility_timeout and (holder is None or worker is holder or worker.can_restore_for(holder))
+        ]
+        return min(peers, key=lambda worker: (worker.visibility_timeout, worker is not holder), default=None)
 
     @cached_property
     def lacks_a_worker(self) -> bool:

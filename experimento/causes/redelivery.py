@@ -19,6 +19,7 @@ MIN_VISIBLE_SHARE = 0.5  # of a timeout that the journals must show, since a rec
 _MIN_CONSUMER_TIMEOUT = 900  # seconds: the shortest default of RabbitMQ's `consumer_timeout`
 _RABBITMQ_HEARTBEAT = 60.0  # seconds: its default; the lower of the two sides' values applies
 _FAST_HEARTBEAT = 4  # seconds: RabbitMQ then sends a frame at least every 2 s
+_MAX_STARTUP = 60  # seconds between a worker's connection to the broker and its record
 _RECONNECTION_DELAY = 3 * SECOND  # a worker records a reconnection at its next heartbeat
 
 _LATER_RETURN = N_("Los mensajes de un trabajador que muere tardan todo ese tiempo en volver.")
@@ -226,10 +227,12 @@ def _name_overrun(hold: hold_time.Hold, timeout: float) -> str:
 def _detect_distant_eta(context: Context, ending: Ending, task: Task) -> Case | None:
     """Diagnose a message that will be delivered again before its ETA."""
     taken_at, eta = context.broker.taken.get(ending.task), context.broker.etas.get(ending.task)
-    timeout = context.visibility_timeout
+    holder = context.worker(task.receiver)
+    restorer = context.find_restorer(holder)
+    timeout = restorer.visibility_timeout if restorer else None
     if ending.cause is not Stage.TAKEN or not (timeout and taken_at and eta) or eta - taken_at <= timeout:
         return None
-    return _blame_eta(task, eta - taken_at, timeout)
+    return _blame_eta(task, eta - taken_at, timeout, Fact.list_for_restorer(restorer, holder))
 
 
 @RUN_BEYOND_TIMEOUT.detects(Outcome.EFFECT_TWICE, Outcome.STARTED_TWICE, Outcome.UNDER_WAY, rank=Rank.REDELIVERY)
@@ -243,7 +246,8 @@ def detect_redelivery(context: Context, ending: Ending, task: Task) -> Case | No
         if worker is None or (wait_time is not None and not worker.task(task.name).acks_late):
             continue
         delay = max((eta - delivered_at for eta in _list_etas(context, task, ending.task)), default=0.0)
-        timeout = _find_shortest_timeout(context, worker, delivered_at, delivered_at + held_for)
+        restorer = _find_restorer(context, worker, delivered_at, held_for)
+        timeout, others = restorer.visibility_timeout if restorer else None, Fact.list_for_restorer(restorer, worker)
         if timeout is None and worker.uses_rabbitmq and held_for >= _MIN_CONSUMER_TIMEOUT:
             is_eta = wait_time is None and delay > MIN_VISIBLE_SHARE * held_for
             evidence = Fact.of("late_redelivery", seconds=held_for)
@@ -252,19 +256,19 @@ def detect_redelivery(context: Context, ending: Ending, task: Task) -> Case | No
         if timeout is None or held_for < MIN_VISIBLE_SHARE * timeout:
             continue
         if wait_time is None and delay > MIN_VISIBLE_SHARE * timeout:
-            return _blame_eta(task, delay, timeout)
+            return _blame_eta(task, delay, timeout, others)
         evidence = Fact.of(
             "still_prefetched" if wait_time is None else "still_running", seconds=held_for, limit=timeout
         )
         is_run = wait_time is not None and wait_time < MIN_VISIBLE_SHARE * timeout
         remedy = VISIBILITY_ABOVE_RUN if is_run else VISIBILITY_ABOVE_WAIT
-        return RUN_BEYOND_TIMEOUT.blame(evidence, Fact.of_deliveries(task), remedy=remedy, weight=held_for)
+        return RUN_BEYOND_TIMEOUT.blame(evidence, *others, Fact.of_deliveries(task), remedy=remedy, weight=held_for)
     return None
 
 
-def _blame_eta(task: Task, delay: float, timeout: float) -> Case:
+def _blame_eta(task: Task, delay: float, timeout: float, others: list[Fact]) -> Case:
     evidence = Fact.of("eta_ahead", seconds=delay, limit=timeout)
-    return ETA_BEYOND_TIMEOUT.blame(evidence, Fact.of_deliveries(task), weight=delay)
+    return ETA_BEYOND_TIMEOUT.blame(evidence, *others, Fact.of_deliveries(task), weight=delay)
 
 
 def _find_redeliveries(context: Context, task: Task) -> Iterator[_Redelivery]:
@@ -294,11 +298,23 @@ def _was_held(context: Context, task: Task, first: WorkerEvent, second: WorkerEv
     return bool(is_alive or second.process == first.process or task.finished > 1)
 
 
-def _find_shortest_timeout(context: Context, worker: Worker, since: float, until: float) -> float | None:
-    """Return the shortest visibility timeout of the workers of that time: any of them restores the message."""
-    others = (other for other in context.workers if other.started < until and not context.ended_before(other, since))
-    timeouts = (other.visibility_timeout for other in (worker, *others) if other.transport == worker.transport)
-    return min(filter(None, timeouts), default=None)
+def _find_restorer(context: Context, holder: Worker, since: float, held_for: float) -> Worker | None:
+    """Return the worker of that time with the shortest visibility timeout: any of them restores the message.
+
+    A worker restores messages as soon as it connects, and records its start only when it is ready. One that was still
+    starting is therefore blamed too, unless the timeout of the others had run out.
+    """
+    for startup in (0, _MAX_STARTUP):
+        others = (
+            other
+            for other in context.workers
+            if other.started < since + held_for + startup
+            and not context.ended_before(other, since + MIN_VISIBLE_SHARE * (other.visibility_timeout or 0))
+        )
+        restorer = context.find_restorer(holder, (holder, *others))
+        if restorer is None or held_for >= (restorer.visibility_timeout or 0):
+            break
+    return restorer
 
 
 def _list_etas(context: Context, task: Task, task_id: str) -> Iterator[float]:

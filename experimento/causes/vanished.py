@@ -22,9 +22,11 @@ from experimento.causes.model import (
     Trial,
 )
 from experimento.journal.tasks import SECOND, Stage, Task
-from experimento.journal.workers import Worker
+from experimento.journal.workers import Worker, name_publishers
 
 _RESOLUTION = 1.0  # seconds: Redis reports its uptime in whole seconds
+_PERSIST = Change(Scope.SETTING, "task_default_delivery_mode", "persistent")
+_CONFIRM = Change(Scope.OPTION, "confirm_publish", value=True)
 
 APPEND_ONLY = Advice(
     "append_only",
@@ -94,6 +96,13 @@ BROKER_RESTART = Cause(
         "unconfirmed": N_(
             "Sin `confirm_publish`, publicar no da ningún error aunque RabbitMQ se caiga o rechace el mensaje antes de "
             "guardarlo."
+        ),
+        "unconfirmed_publisher": N_(
+            "Falta `confirm_publish` en {publishers}: allí publicar no da ningún error aunque RabbitMQ se caiga o "
+            "rechace el mensaje antes de guardarlo."
+        ),
+        "transient_publisher": N_(
+            "Los mensajes de {publishers} son transitorios, y RabbitMQ los pierde al reiniciarse."
         ),
     },
 )
@@ -172,11 +181,24 @@ def _predict_restart(deployment: Deployment) -> Iterator[Prediction]:
         if worker.transport == "redis" and deployment.append_only is False:
             yield Prediction(Fact("no_append_only"), worker, changes=(Change(Scope.REDIS, "appendonly", "yes"),))
         if worker.uses_rabbitmq and (worker.transient_queues or not worker.persistent_messages):
-            change = Change(Scope.SETTING, "task_default_delivery_mode", "persistent")
-            yield Prediction(Fact("transient"), worker, changes=() if worker.persistent_messages else (change,))
+            yield Prediction(Fact("transient"), worker, changes=() if worker.persistent_messages else (_PERSIST,))
         if worker.uses_rabbitmq and worker.confirm_publish is False:
-            change = Change(Scope.OPTION, "confirm_publish", value=True)
-            yield Prediction(Fact("unconfirmed"), worker, remedy=CONFIRM_PUBLISH, changes=(change,))
+            yield Prediction(Fact("unconfirmed"), worker, remedy=CONFIRM_PUBLISH, changes=(_CONFIRM,))
+
+
+@BROKER_RESTART.predicts
+def _predict_for_publishers(deployment: Deployment) -> Iterator[Prediction]:
+    """Yield what the publishers lack. While a worker lacks it too, both are one risk."""
+    workers = [worker for worker in deployment.workers if worker.uses_rabbitmq]
+    publishers = [publisher for publisher in deployment.publishers if publisher.transport == "amqp"]
+    for code, field, remedy, change in (
+        ("transient", "persistent_messages", PERSISTENT_MESSAGES, _PERSIST),
+        ("unconfirmed", "confirm_publish", CONFIRM_PUBLISH, _CONFIRM),
+    ):
+        lacking = [publisher for publisher in publishers if getattr(publisher, field) is False]
+        is_shared = any(getattr(worker, field) is False for worker in workers)
+        fact = Fact(code) if is_shared else Fact.of(f"{code}_publisher", publishers=name_publishers(lacking))
+        yield from (Prediction(fact, remedy=remedy, changes=(change,), publisher=one) for one in lacking)
 
 
 @EVICTED.predicts

@@ -21,8 +21,17 @@ from experimento.journal.containers import drop_replaced_workers
 from experimento.journal.reader import Journals, stream_events
 from experimento.journal.segments import find_load_folders
 from experimento.journal.timings import Timing, measure_timings
-from experimento.journal.worker_records import read_beats, read_workers
-from experimento.journal.workers import Worker, collect_names, collect_versions, select_current_workers
+from experimento.journal.worker_records import read_beats, read_publishers, read_workers
+from experimento.journal.workers import (
+    PUBLISHER_SILENCE,
+    Publisher,
+    Worker,
+    collect_names,
+    collect_versions,
+    name_publishers,
+    select_current_publishers,
+    select_current_workers,
+)
 from experimento.system.application import get_declared_longest
 from experimento.system.containers import describe_unreadable_journals, list_containers
 from experimento.system.reading import System
@@ -76,19 +85,23 @@ def inspect_settings(system: System, workers: Sequence[Worker], *, long_hold: fl
     unexplained = (queue for queue, wait in queues.items() if wait.cause and wait.cause.code is Code.UNKNOWN)
     notes += (Fact.of("unexplained_wait", queue=queue) for queue in unexplained)
     expected = replace(_read_expectations(system), long_hold=long_hold)
+    now, beats, recorded = time.time(), read_beats(system.journals), read_publishers(system.journals)
+    publishers = select_current_publishers(recorded, now)
     deployment = Deployment(
-        workers, expected, broker.append_only, broker.eviction_policy, timings, read_beats(system.journals), queues
+        workers, expected, broker.append_only, broker.eviction_policy, timings, beats, queues, publishers
     )
     return DiagnosisReport(
         name=system.tables.name,
         file=str(system.file.resolve()),
-        time=time.time(),
+        time=now,
         versions=collect_versions(workers),
-        settings=collect_settings(workers, append_only=broker.append_only, eviction_policy=broker.eviction_policy),
+        settings=collect_settings(
+            workers, append_only=broker.append_only, eviction_policy=broker.eviction_policy, publishers=publishers
+        ),
         risks=tuple(list_risks(deployment)),
         notes=tuple(notes),
         patch=plan_patch(deployment),
-        unexamined=tuple(_list_unexamined(deployment)),
+        unexamined=(*_list_unexamined(deployment), *_list_unexamined_publishers(publishers, recorded, now)),
         names=collect_names(workers),
     )
 
@@ -103,7 +116,7 @@ def _examine_queues(system: System, workers: Sequence[Worker]) -> Mapping[str, Q
 
 def _list_unexamined(deployment: Deployment) -> Iterator[Fact]:
     """Yield what an all-clear does not cover."""
-    yield from (Fact("task_code"), Fact("call_options"))
+    yield from (Fact("task_code"), Fact("each_call"))
     unmeasured = sorted(
         {name for worker, name, _task in deployment.list_tasks() if find_longest_run(deployment, worker, name) is None}
     )
@@ -115,6 +128,16 @@ def _list_unexamined(deployment: Deployment) -> Iterator[Fact]:
         yield Fact("redis_servers")
     if any(worker.uses_rabbitmq for worker in deployment.workers):
         yield Fact.of("rabbitmq_servers", timeout=deployment.expected.consumer_timeout)
+
+
+def _list_unexamined_publishers(
+    current: Sequence[Publisher], recorded: Sequence[Publisher], now: float
+) -> Iterator[Fact]:
+    """Yield which publishers an all-clear covers, and those that have ended lately without a successor."""
+    yield Fact.of("other_publishers", publishers=name_publishers(current)) if current else Fact("no_publishers")
+    roles = {publisher.role for publisher in current}
+    if ended := [one for one in recorded if one.role not in roles and now - one.seen <= PUBLISHER_SILENCE]:
+        yield Fact.of("ended_publishers", publishers=name_publishers(reversed(ended)))
 
 
 def _read_expectations(system: System) -> Expected:

@@ -3,12 +3,14 @@
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Change, Fact, Scope
 from experimento.journal.workers import Configuration
 
 _OPTIONS, _ANNOTATIONS = "broker_transport_options", "task_annotations"
+_OWN_LOADER, _OWN_APP = "local_celery_loader", "local_celery_app"  # modules that the user is told to create
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +31,29 @@ class Patch:
     remaining: tuple[Diagnosis, ...] = ()  # the risks that no value removes
 
 
+class _Block(NamedTuple):
+    """The values to assign in one application."""
+
+    known: Configuration
+    settings: Mapping[str, object]
+    options: Mapping[str, object]
+
+    @property
+    def names(self) -> set[str]:
+        return {*self.settings, *([_OPTIONS] if self.options else ())}
+
+    def write(self, variable: str = "", indent: str = "") -> tuple[str, ...]:
+        """Return the assignments to the `Celery` object in `variable`, or without one those for a settings module."""
+        known, owner = self.known, f"{variable}.conf." if variable else ""
+        lines = [f"{owner}{_spell(known, name)} = {_to_python(value)}" for name, value in sorted(self.settings.items())]
+        if self.options:
+            # The other options are never copied: they may be secrets, or differ between environments.
+            name = _spell(known, _OPTIONS)
+            others = f"**{owner}{_OPTIONS}, " if owner else f"**{name}, " if _OPTIONS in known.in_module else ""
+            lines.append(f"{owner}{name} = {{{others}{_to_python(self.options)[1:]}")
+        return tuple(indent + line for line in lines)
+
+
 def write_settings(configuration: Configuration | None, changes: Iterable[tuple[str, Change]]) -> Iterator[Snippet]:
     """Yield the Python for one application's changes, each with its task, and any edits to make by hand."""
     known = configuration or Configuration()
@@ -44,17 +69,7 @@ def write_settings(configuration: Configuration | None, changes: Iterable[tuple[
     if tasks and can_annotate:
         settings[_ANNOTATIONS] = tasks
     if settings or options:
-        is_code = not _is_dotted_name(known.module) or any(
-            name in known.in_code for name in (*settings, *([_OPTIONS] if options else ()))
-        )
-        owner = f"{_get_variable(known)}.conf." if is_code else ""
-        lines = [f"{owner}{_spell(known, name)} = {_to_python(value)}" for name, value in sorted(settings.items())]
-        if options:
-            # The other options are never copied: they may be secrets, or differ between environments.
-            name = _spell(known, _OPTIONS)
-            others = f"**{owner}{_OPTIONS}, " if is_code else f"**{name}, " if _OPTIONS in known.in_module else ""
-            lines.append(f"{owner}{name} = {{{others}{_to_python(options)[1:]}")
-        yield Snippet(_locate(configuration, is_code=is_code), tuple(lines))
+        yield from _place_block(configuration, _Block(known, settings, options))
     for task, task_options in () if can_annotate else tasks.items():
         arguments = ", ".join(f"{name}={_to_python(value)}" for name, value in task_options.items())
         yield Snippet(Fact.of("in_task", task=task), (arguments,))
@@ -80,12 +95,76 @@ def write_services(configuration: Configuration | None, changes: Iterable[Change
         yield Snippet(Fact("in_shell"), (command,))
 
 
-def _locate(configuration: Configuration | None, *, is_code: bool) -> Fact:
+def _place_block(configuration: Configuration | None, block: _Block) -> Iterator[Snippet]:
+    """Yield a block in the place that every process of the application reads, and that no upgrade overwrites."""
+    known, module = block.known, block.known.module
+    fits_module = _is_dotted_name(module) and block.names.isdisjoint(known.in_code)
     if configuration is None:
-        return Fact("in_unknown_spelling")
-    if not is_code:
-        return Fact.of("in_module", module=configuration.module)
-    return Fact.of("in_app_module", module=configuration.app_module) if configuration.app_module else Fact("in_app")
+        yield Snippet(Fact("in_unknown_spelling"), block.write("app"))
+    elif fits_module and module not in known.installed:
+        yield Snippet(Fact.of("in_module", module=module), block.write())
+    elif fits_module and known.is_django:
+        own = f"local_{module.replace('.', '_')}"
+        place = Fact.of("in_own_module", installed=module, module=own)
+        yield Snippet(place, (f"from {module} import *", *block.write()))
+        yield _select_module("DJANGO_SETTINGS_MODULE", own)
+    else:
+        yield from _place_code(block)
+
+
+def _place_code(block: _Block) -> Iterator[Snippet]:
+    """Yield assignments to the `Celery` object.
+
+    A module that only holds a factory's result, such as Flask's `make_celery.py`, may be imported by workers alone, so
+    the block goes into the factory. If that module has settings of its own, they would win, so it gets the block too.
+    """
+    known = block.known
+    own_sites = [site for site in known.sites if site.module not in known.installed]
+    uses_module = bool(known.app_module) and (known.is_set_in_app_module or not known.sites)
+    is_own_module = uses_module and known.app_module not in known.installed
+    if len(own_sites) == 1 and _is_dotted_name((site := own_sites[0]).variable) and site.indent.isspace():
+        place = Fact.of("in_function", module=site.module, function=site.function, line=str(site.line))
+        yield Snippet(place, block.write(site.variable, site.indent))
+    elif own_sites:
+        functions = ", ".join(f"`{site.module}.{site.function}`" for site in own_sites)
+        yield Snippet(Fact.of("in_factory", functions=functions), block.write("app"))
+    elif known.sites or (uses_module and not is_own_module):
+        yield from _override_package(block, known.sites[0].module if known.sites else known.app_module)
+    elif not uses_module:
+        yield Snippet(Fact("in_app"), block.write("app"))
+    if is_own_module:
+        yield Snippet(Fact.of("in_app_module", module=known.app_module), block.write(_get_variable(known)))
+
+
+def _override_package(block: _Block, installed: str) -> Iterator[Snippet]:
+    """Yield a module that changes an installed application: a loader, which needs no change to any command."""
+    known = block.known
+    if block.names.isdisjoint(known.beyond_loader) or not _is_dotted_name(known.app_module):
+        lines: tuple[str, ...] = (
+            "from celery_accounting import loader",
+            "def Loader(app):",
+            "    def override_settings(**_):",
+            *block.write("app", " " * 8),
+            "    def connect(then=app.on_init):",
+            "        app.on_after_configure.connect(override_settings, weak=False)",
+            "        then()",
+            "    if app.on_after_configure:",
+            "        connect(then=lambda: None)",
+            "    else:  # Django's fixup asks for the loader before the signal exists",
+            "        app.on_init = connect",
+            "    return loader.Loader(app)",
+        )
+        yield Snippet(Fact.of("in_own_module", installed=installed, module=_OWN_LOADER), lines)
+        yield _select_module("CELERY_LOADER", f"{_OWN_LOADER}:Loader")
+    else:
+        lines = (f"from {known.app_module} import {_get_variable(known)} as app", *block.write("app"))
+        yield Snippet(Fact.of("in_own_module", installed=installed, module=_OWN_APP), lines)
+        yield Snippet(Fact.of("in_publishers", module=_OWN_APP), (f"import {_OWN_APP}",))
+
+
+def _select_module(variable: str, value: str) -> Snippet:
+    lines = (f"export {variable}={value}", 'export PYTHONPATH="$PWD${PYTHONPATH:+:$PYTHONPATH}"')
+    return Snippet(Fact("in_environment"), lines)
 
 
 def _spell(configuration: Configuration, setting: str) -> str:

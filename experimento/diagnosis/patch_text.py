@@ -22,6 +22,29 @@ SENTENCES = {
         "Pegue esto donde crea el objeto `Celery` (aquí, `app`), tras sus demás ajustes, y reinicie los trabajadores y "
         "todo proceso que publica:"
     ),
+    "in_function": N_(
+        "Pegue esto, con su sangría, en la función `{function}` del módulo `{module}`, tras la línea {line}, y "
+        "reinicie los trabajadores y todo proceso que publica:"
+    ),
+    "in_factory": N_(
+        "Pegue esto en la función que crea el objeto `Celery` ({functions}), tras sus demás ajustes y con el nombre de "
+        "ese objeto en lugar de `app`, y reinicie los trabajadores y todo proceso que publica:"
+    ),
+    "in_own_module": N_(
+        "`{installed}` es de un paquete instalado, y una actualización borraría cualquier cambio. Pegue esto al final "
+        "de un archivo propio, `{module}.py`, y créelo si no existe:"
+    ),
+    "in_environment": N_(
+        "Ejecute esto en la carpeta de ese archivo, o ponga los mismos valores en el entorno de cada servicio, y "
+        "reinicie con ellos los trabajadores y todo proceso que publica:"
+    ),
+    "in_publishers": N_(
+        "Arranque los trabajadores y beat con `celery -A {module}:app`, con ese archivo en `PYTHONPATH`. Los demás "
+        "procesos que publican deben ejecutar esto al arrancar, por ejemplo en un módulo WSGI propio:"
+    ),
+    "own_settings": N_(
+        "Los ajustes de {publishers} no están donde los de los trabajadores, y tienen su propio bloque."
+    ),
     "in_unknown_spelling": N_(
         "No consta cómo escribe sus ajustes la aplicación. Esto solo vale si usa los nombres en minúsculas, sin "
         "`namespace`; con celery_accounting 1.6 o posterior se obtiene el texto exacto:"
@@ -54,7 +77,22 @@ SENTENCES = {
     ),
     "computed_delays": N_("La mayor demora de los reintentos de {tasks}, que se calcula al ejecutarse."),
     "task_code": N_("Lo que hacen las tareas: sus errores, y si son idempotentes."),
-    "call_options": N_(
+    "each_call": N_(
+        "Las opciones de cada llamada (`countdown`, `eta`, `expires`, `time_limit`), salvo las ETA que muestran los "
+        "diarios."
+    ),
+    "no_publishers": N_(
+        "Los ajustes de los procesos que solo publican, como el servidor web: ninguno en marcha los ha registrado. Lo "
+        "hacen al publicar su primera tarea, con celery_accounting 1.7 o posterior."
+    ),
+    "other_publishers": N_(
+        "Los ajustes de los procesos que solo publican, salvo {publishers}. Cada uno los registra al publicar su "
+        "primera tarea."
+    ),
+    "ended_publishers": N_(
+        "Los ajustes de {publishers}, que ya no está en marcha o no se ve desde aquí, y no ha vuelto a publicar."
+    ),
+    "call_options": N_(  # in stored diagnoses
         "Las opciones de cada llamada (`countdown`, `eta`, `expires`, `time_limit`), salvo las ETA que muestran los "
         "diarios, y los ajustes de los procesos que solo publican."
     ),

@@ -4,7 +4,7 @@ One change may bring another risk: late acknowledgement adds the run to the time
 are therefore applied to a copy of the settings, and the causes predict again, until no risk has a change left.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -12,7 +12,9 @@ from experimento.causes import held, hold_time
 from experimento.causes.model import RESTORE_QUEUE, Change, Deployment, Fact, Prediction, Scope
 from experimento.diagnosis.patch import Patch, Snippet, write_services, write_settings
 from experimento.diagnosis.risks import list_predictions, list_risks
-from experimento.journal.workers import Configuration, Worker
+from experimento.journal.workers import Configuration, Publisher, Worker, name_publishers
+
+_Edit = tuple[Configuration | None, str, Change]  # with the task that it concerns
 
 _TIMEOUTS = ("visibility_timeout", "consumer_timeout")
 _MAX_ROUNDS = 10
@@ -38,6 +40,7 @@ def plan_patch(deployment: Deployment) -> Patch:
     """Return the text to paste, its prices, and the risks that it leaves."""
     changed = deployment
     steps: dict[tuple[str, str, Scope, str], tuple[Configuration | None, Change]] = {}
+    publisher_steps: dict[tuple[str, str], tuple[Publisher, Change]] = {}
     for _round in range(_MAX_ROUNDS):
         pending = [
             (prediction, change)
@@ -48,6 +51,10 @@ def plan_patch(deployment: Deployment) -> Patch:
         # A timeout depends on every other change, so it comes last.
         round_steps = {}
         for prediction, change in [step for step in pending if step[1].name not in _TIMEOUTS] or pending:
+            if publisher := prediction.publisher:
+                publisher_steps[publisher.key, change.name] = publisher, change
+                changed = _change_publisher(changed, publisher, change)
+                continue
             worker, task = prediction.worker, prediction.task if change.scope is Scope.TASK else ""
             round_steps[worker.key if worker else "", task, change.scope, change.name] = prediction, change
         for key, (prediction, change) in round_steps.items():
@@ -58,18 +65,53 @@ def plan_patch(deployment: Deployment) -> Patch:
     before, after = list_risks(deployment), list_risks(changed)
     known_facts = [risk.fact for risk in before]
     prices = {repr(risk.fact): risk.fact for risk in after if risk.is_tradeoff and risk.fact not in known_facts}
+    edits = [(configuration, key[1], change) for key, (configuration, change) in steps.items()]
+    notes, apart = list(_explain_timeout(changed, is_changed=any(key[3] in _TIMEOUTS for key in steps))), []
+    for publisher, change in publisher_steps.values():
+        shared = _find_shared_configuration(publisher, change, deployment.workers, edits)
+        edits.append((shared or publisher.configuration, "", change))
+        apart += [] if shared else [publisher]
+    if apart:
+        notes.append(Fact.of("own_settings", publishers=name_publishers(apart)))
     return Patch(
-        tuple(_write_snippets([(configuration, key[1], change) for key, (configuration, change) in steps.items()])),
-        tuple(_explain_timeout(changed, is_changed=any(key[3] in _TIMEOUTS for key in steps))),
+        tuple(_write_snippets(edits)),
+        tuple(notes),
         tuple(prices.values()),
         tuple(dict.fromkeys(risk.diagnosis for risk in after if not risk.is_tradeoff)),
     )
 
 
-def _write_snippets(steps: list[tuple[Configuration | None, str, Change]]) -> Iterator[Snippet]:
+def _find_shared_configuration(
+    publisher: Publisher, change: Change, workers: Sequence[Worker], edits: Sequence[_Edit]
+) -> Configuration | None:
+    """Return the configuration of a worker whose block, with this change, also reaches a publisher."""
+    for configuration in filter(None, (worker.configuration for worker in workers)):
+        changes = [*(edit[1:] for edit in edits if edit[0] == configuration), ("", change)]
+        places = [_identify_place(snippet) for snippet in write_settings(configuration, changes)]
+        if all(_identify_place(snippet) in places for snippet in write_settings(publisher.configuration, changes)):
+            return configuration
+    return None
+
+
+def _identify_place(snippet: Snippet) -> tuple[object, ...]:
+    """Leave out the line, which differs for a process that started before the last edit."""
+    return snippet.place.code, {**snippet.place.values, "line": ""}
+
+
+def _change_publisher(deployment: Deployment, publisher: Publisher, change: Change) -> Deployment:
+    fields: Mapping[str, Any] = {_WORKER_FIELDS[change.name]: True}  # each of a publisher's changes enables something
+    publishers = [replace(one, **fields) if one.key == publisher.key else one for one in deployment.publishers]
+    return deployment._replace(publishers=publishers)
+
+
+def _write_snippets(steps: Sequence[_Edit]) -> Iterator[Snippet]:
     """Yield one block for each configuration, of which there is usually one, and the broker's lines."""
-    for configuration in {repr(step[0]): step[0] for step in steps}.values():
-        yield from write_settings(configuration, [step[1:] for step in steps if step[0] == configuration])
+    snippets = [
+        snippet
+        for configuration in {repr(step[0]): step[0] for step in steps}.values()
+        for snippet in write_settings(configuration, [step[1:] for step in steps if step[0] == configuration])
+    ]
+    yield from {repr(snippet): snippet for snippet in snippets}.values()
     owner = next((configuration for configuration, _task, change in steps if change.scope is Scope.WORKER), None)
     yield from write_services(owner, [change for _configuration, _task, change in steps])
 

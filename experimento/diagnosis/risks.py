@@ -7,7 +7,7 @@ from dataclasses import replace
 from experimento.causes.catalogue import Diagnosis, Remedy, choose_remedy
 from experimento.causes.model import Deployment, Expected, Prediction
 from experimento.diagnosis.model import Risk
-from experimento.journal.workers import Worker
+from experimento.journal.workers import Publisher, Worker
 
 _TASK_SETTINGS = {
     "acks_late": "task_acks_late",
@@ -39,7 +39,7 @@ def list_risks(deployment: Deployment) -> list[Risk]:
     expected = deployment.expected
     risks: dict[tuple[object, ...], Risk] = {}
     tasks: dict[tuple[object, ...], set[str]] = defaultdict(set)
-    for diagnosis, (fact, worker, task, is_tradeoff, advice, _changes) in list_predictions(deployment):
+    for diagnosis, (fact, worker, task, is_tradeoff, advice, *_cure) in list_predictions(deployment):
         remedy = Remedy(advice.code) if advice else choose_remedy(diagnosis, worker, task)
         key = (diagnosis, remedy, is_tradeoff, fact.code, *fact.values.items())
         risks.setdefault(key, Risk(diagnosis, remedy, fact, (), is_tradeoff))
@@ -52,13 +52,20 @@ def list_risks(deployment: Deployment) -> list[Risk]:
 
 
 def collect_settings(
-    workers: Sequence[Worker], *, append_only: bool | None, eviction_policy: str | None = None
+    workers: Sequence[Worker],
+    *,
+    append_only: bool | None,
+    eviction_policy: str | None = None,
+    publishers: Sequence[Publisher] = (),
 ) -> dict[str, str]:
-    """Return the settings behind the risks. Values that differ between workers are joined with slashes."""
+    """Return the settings behind the risks. Values that differ between processes are joined with slashes."""
     values: dict[str, set[str]] = defaultdict(set)
     for worker in workers:
         for name, value in _list_worker_settings(worker):
             values[name].add(f"{value:g}" if isinstance(value, float) else str(value))
+    for publisher in (publisher for publisher in publishers if publisher.transport == "amqp"):
+        values["confirm_publish"].add(str(publisher.confirm_publish))
+        values["task_default_delivery_mode"].add("persistent" if publisher.persistent_messages else "transient")
     if append_only is not None:
         values["appendonly"].add("yes" if append_only else "no")
     if eviction_policy:

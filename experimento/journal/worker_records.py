@@ -9,12 +9,12 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from celery_accounting import beat_record
+from celery_accounting import beat_record, publisher_record
 from celery_accounting.worker_record import SUFFIX, VERSION
 from comun.formats import check_version
 from comun.inputs.text_reader import UnreadableText, read_text
 from experimento.journal.containers import ENDED, Container, find_record_files, name_mark
-from experimento.journal.workers import Beat, Worker
+from experimento.journal.workers import Beat, Publisher, Worker
 from experimento.supervision.rollback import born
 
 if TYPE_CHECKING:
@@ -65,6 +65,19 @@ def read_beats(folders: Iterable[Path]) -> list[Beat]:
             is_alive = is_running(beat.process) if beat.host == socket.gethostname() else None
             beats[beat.host, beat.process] = replace(beat, is_alive=is_alive)
     return list(beats.values())
+
+
+def read_publishers(folders: Iterable[Path]) -> list[Publisher]:
+    """Return the processes that have published and are no workers, oldest first. They are recorded from 1.7 on."""
+    publishers = {}
+    for path in find_record_files(folders, publisher_record.SUFFIX):
+        with suppress(*_DAMAGE):
+            record = _load(path)
+            for app in record["apps"]:
+                publisher = _get_validator(Publisher).validate_python({**record, **app})
+                is_alive = is_running(publisher.process) if publisher.host == socket.gethostname() else None
+                publishers[publisher.key] = replace(publisher, is_alive=False if publisher.stopped else is_alive)
+    return sorted(publishers.values(), key=lambda publisher: publisher.started)
 
 
 def is_running(process: str) -> bool | None:

@@ -7,6 +7,8 @@ from typing import Any
 
 from experimento.runs.validation import Integer, Number, Text
 
+PUBLISHER_SILENCE = 86_400.0  # after which a publisher that cannot be checked no longer counts
+
 
 @dataclass(frozen=True, slots=True)
 class TaskSettings:
@@ -30,6 +32,17 @@ class TaskSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class Site:
+    """The end of the statements that create or configure the `Celery` object in one function."""
+
+    module: Text
+    function: Text
+    variable: Text  # empty if the function gives the object no name
+    line: Integer
+    indent: Text
+
+
+@dataclass(frozen=True, slots=True)
 class Configuration:
     """Where and how an application writes its settings. Settings are named as in Celery's documentation."""
 
@@ -42,6 +55,12 @@ class Configuration:
     has_annotations: bool = False
     ignored: Mapping[Text, Text] = field(default_factory=dict)  # a name without effect → what it was meant to be
     ignored_timeout: Number | None = None  # a visibility timeout written under such a name
+    # Recorded from celery_accounting 1.7 on.
+    is_django: bool = False
+    sites: tuple[Site, ...] = ()  # the function that configures the object; several if the source does not tell which
+    is_set_in_app_module: bool = False  # the top level of `app_module` configures the object last
+    installed: tuple[Text, ...] = ()  # those of these modules that an upgrade of their package overwrites
+    beyond_loader: tuple[Text, ...] = ()  # the settings that a loader in `CELERY_LOADER` could not change
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +129,13 @@ class Worker:
         return self.transport == "amqp"
 
     @property
+    def _unacked_store(self) -> tuple[object, ...]:
+        """Where Redis keeps its unacknowledged messages, except for the server, which has many names."""
+        database = self.broker_url.partition("://")[2].partition(";")[0].partition("/")[2].strip("/") or "0"
+        keys = (self.broker_options.get(name) for name in ("global_keyprefix", "unacked_index_key"))
+        return self.transport, database if database.isdecimal() else "", *keys
+
+    @property
     def restores_messages(self) -> bool:
         """Whether it returns overdue messages to their Redis queue while it runs. kombu does that in its event loop."""
         return self.pool not in ("gevent", "eventlet") if self.has_event_loop is None else self.has_event_loop
@@ -128,6 +154,10 @@ class Worker:
     def names(self) -> Mapping[str, str]:
         """The application's spelling of each setting; empty if it was not recorded."""
         return self.configuration.names if self.configuration else {}
+
+    def can_restore_for(self, holder: "Worker") -> bool:
+        """Return whether it sees another worker's unacknowledged messages, and returns the overdue ones."""
+        return self.ack_emulation and self._unacked_store == holder._unacked_store
 
     def get_version(self, package: str) -> tuple[int, ...]:
         """Return the major and minor version of `celery`, `kombu` or `python`; empty if it is unknown."""
@@ -161,6 +191,62 @@ class Beat:
     @property
     def label(self) -> str:
         return f"{self.host} (PID {self.process.partition('.')[0]})"
+
+
+@dataclass(frozen=True, slots=True)
+class Publisher:
+    """One Celery application in one life of a process that publishes tasks and is no worker."""
+
+    host: Text
+    process: Text
+    program: Text = ""  # its script or module, such as `gunicorn`, or `celery beat`
+    main: Text = ""  # the application's name
+    started: Number = 0.0  # its first publication
+    seen: Number = 0.0  # its last one, to within `publisher_record.REFRESH`
+    stopped: Number | None = None  # None: it is still running, or it ended without running its exit handlers
+    transport: Text = ""
+    broker_url: Text = ""  # masked like a worker's
+    broker_options: Mapping[Text, Any] = field(default_factory=dict)
+    visibility_timeout: Number | None = None
+    persistent_messages: bool = True
+    confirm_publish: bool | None = None
+    serializers: Mapping[Text, Text] = field(default_factory=dict)  # of each task that it has published
+    configuration: Configuration | None = None
+    is_alive: bool | None = None  # when the record was read; None: on another host or in another container
+
+    @property
+    def key(self) -> str:
+        return f"{self.host}/{self.process}/{self.main}/{self.broker_url}"
+
+    @property
+    def role(self) -> tuple[str, str]:
+        """The identity that a restart keeps, also in a container with a new host name."""
+        return self.program, self.main
+
+
+def select_current_publishers(publishers: Collection[Publisher], now: float) -> list[Publisher]:
+    """Return the running publishers.
+
+    One that cannot be checked has ended if it has not published for a day, or since a successor began to.
+    """
+    latest_starts = {one.role: one.started for one in sorted(publishers, key=lambda one: one.started)}
+
+    def is_outdated(publisher: Publisher) -> bool:
+        successor = latest_starts[publisher.role]
+        return now - publisher.seen > PUBLISHER_SILENCE or successor > max(publisher.seen, publisher.started)
+
+    return [one for one in publishers if one.is_alive or (one.is_alive is None and not is_outdated(one))]
+
+
+def name_publishers(publishers: Iterable[Publisher]) -> str:
+    """Return a text such as "`gunicorn` (web1, PID 7, +3)", with one entry for all the processes of a program."""
+    programs: dict[str, dict[tuple[str, str], None]] = {}
+    for publisher in publishers:
+        programs.setdefault(publisher.program, {})[publisher.host, publisher.process.partition(".")[0]] = None
+    names = []
+    for program, ((host, pid), *others) in programs.items():
+        names.append(f"`{program}` ({host}, PID {pid}{f', +{len(others)}' if others else ''})")
+    return ", ".join(names)
 
 
 def select_current_beats(beats: Collection[Beat]) -> list[Beat]:

@@ -331,3 +331,20 @@ def test_on_rabbitmq(tmp_path):
             app.open_gate()
             server.start()
             only_finding(app, Diagnosis.BROKER_RESTART, Remedy.PERSISTENT_MESSAGES, "lost", count=2)
+
+
+def test_a_redelivery_by_the_shorter_timeout_of_a_worker_of_other_queues_that_has_ended(tmp_path):
+    with flawed(tmp_path) as app:
+        app.start_worker()
+        (request,) = app.publish(BLOCKED)
+        app.wait_for("started")
+        app.config = visibility(2)
+        other = app.start_worker("--queues", "reports")
+        app.wait_for("started", 2)
+        app.stop(other)
+        app.open_gate()
+        wait_until(lambda: app.effects()[request] > 1, 30)
+        finding = only_finding(app, Diagnosis.RUN_BEYOND_TIMEOUT, None, "effect_twice")
+        (values,) = (fact.values for fact in finding.evidence if fact.code == "others_timeout")
+        assert values == {"node": "w2@test", "pid": str(other.pid), "limit": 2, "holder": "w1@test", "seconds": 3600}
+        assert "w2@test" in describe_finding(finding)["text"]["evidence"]

@@ -364,3 +364,23 @@ def test_an_error_text_forms_no_markup():
         assert "<i>" not in report
         assert "`<b>" not in report
     assert "[x](y)" not in render_findings(result)
+
+
+@pytest.mark.parametrize(
+    ("other", "is_named"),
+    [
+        ({}, True),
+        ({"alive": False, "stopped": T0 + 64}, True),
+        ({"started": T0 + 68}, True),  # it restored the message while it was starting
+        ({"alive": False, "stopped": T0 + 2}, False),  # before the message was overdue
+        ({"broker_url": "redis://vm/3"}, False),
+        ({"broker_options": {"global_keyprefix": "blog:"}}, False),
+        ({"ack_emulation": False}, False),
+    ],
+)
+def test_a_redelivery_names_the_other_worker_whose_timeout_caused_it(other, is_named):
+    steps = [received(), started(), received(65), started(66, OTHER, "attempt 1 redelivered")]
+    workers = [worker(), worker(process="7.7", visibility_timeout=60, queues=("reports",), **other)]
+    finding = only([*steps, finished(95), finished(96, OTHER)], workers)
+    named = [(fact.values["node"], fact.values["limit"]) for fact in finding.evidence if fact.code == "others_timeout"]
+    assert named == [("w7.7@vm", 60)] * is_named

@@ -11,7 +11,7 @@ from experimento.diagnosis import history, render
 from experimento.diagnosis.planning import plan_patch
 from experimento.diagnosis.risks import list_risks
 from experimento.journal.timings import Timing, measure_timings
-from experimento.journal.workers import Beat, Configuration, TaskSettings
+from experimento.journal.workers import Beat, Configuration, Publisher, TaskSettings, select_current_publishers
 from tests.unit.experimento.diagnosis.test_reports import report, text_of
 from tests.unit.experimento.diagnosis.test_risks import LATE, worker
 
@@ -187,3 +187,55 @@ def test_a_limit_that_the_pool_ignores_does_not_outweigh_the_declared_run_time()
     task = replace(LATE, time_limit=60)
     deployment = deployed(task, longest=7_200, pool="thread", prefetch_multiplier=1, visibility_timeout=3_600)
     assert lines(deployment) == [timeout(10_800)]
+
+
+WEB = Publisher("web", "7.7", "gunicorn", transport="amqp", confirm_publish=True, configuration=PLAIN)
+
+
+def published(*publishers, **settings):
+    return deployed(**{"confirm_publish": True} | RABBITMQ | settings)._replace(publishers=publishers)
+
+
+@pytest.mark.parametrize(
+    ("settings", "wanted", "text"),
+    [
+        ({}, [], []),
+        (
+            {"confirm_publish": False},
+            ["unconfirmed_publisher"],
+            ['broker_transport_options = {"confirm_publish": True}'],
+        ),
+        ({"persistent_messages": False}, ["transient_publisher"], ['task_default_delivery_mode = "persistent"']),
+        ({"serializers": {"work": "pickle", "foreign": "yaml"}}, ["publisher_serializer"], []),
+    ],
+)
+def test_a_publisher_keeps_a_risk_that_the_workers_do_not_have(settings, wanted, text):
+    deployment = published(replace(WEB, **settings), replace(WEB, process="8.8", **settings))
+    assert (risks(deployment), lines(deployment)) == (wanted, text)
+    named = [render.explain_risk(risk) for risk in list_risks(deployment) if not risk.is_tradeoff]
+    assert all("`gunicorn` (web, PID 7, +1)" in sentence for sentence in named)
+
+
+def test_a_publisher_with_settings_of_its_own_gets_its_own_block():
+    client = replace(WEB, confirm_publish=False, configuration=Configuration(app_module="web", app_variable="client"))
+    deployment = published(client, confirm_publish=False)
+    patch = plan_patch(deployment)
+    assert (risks(deployment), patch.remaining) == (["unconfirmed"], ())
+    assert [snippet.place.values["module"] for snippet in patch.snippets] == ["settings", "web"]
+    assert [note.code for note in patch.notes] == ["own_settings"]
+
+
+@pytest.mark.parametrize(
+    ("old", "now", "is_current"),
+    [
+        ({"is_alive": True, "seen": 10}, 10**6, True),
+        ({"is_alive": False, "seen": 60}, 100, False),
+        ({"seen": 60}, 100, True),  # in another container, and it has published since the new one began
+        ({"seen": 40}, 100, False),  # replaced
+        ({"seen": 40, "program": "celery beat"}, 100, True),
+        ({"seen": 60}, 10**6, False),  # silent for days
+    ],
+)
+def test_a_publisher_that_has_ended_or_been_replaced_does_not_count(old, now, is_current):
+    publisher, new = replace(WEB, started=10, **old), replace(WEB, host="new", started=50, seen=50)
+    assert (publisher in select_current_publishers([publisher, new], now)) is is_current
