@@ -103,6 +103,11 @@ RUN_BEYOND_TIMEOUT = Cause(
             "Seguía esperando su turno en el trabajador {seconds} después de la entrega; el plazo de visibilidad es de "
             "{limit}."
         ),
+        "early_redelivery": N_(
+            "Redis lo entregó otra vez a los {seconds}, mientras su trabajador aún lo tenía, y el menor plazo de "
+            "visibilidad registrado es de {limit}. Busque un trabajador sin diario en ese Redis, aunque sea de otra "
+            "aplicación, con un `visibility_timeout` más corto."
+        ),
         "late_redelivery": N_(
             "RabbitMQ lo entregó otra vez tras {seconds} sin confirmar; su `consumer_timeout` no se puede leer por "
             "AMQP."
@@ -240,6 +245,7 @@ def detect_redelivery(context: Context, ending: Ending, task: Task) -> Case | No
     """Diagnose a message that the broker has delivered again because of a timeout."""
     if not task.is_redelivery:
         return None
+    unexplained = None
     # A retry's message may be received before the run's end is recorded, so a wait is surer evidence than a run.
     for redelivery in sorted(_find_redeliveries(context, task), key=lambda item: item.wait_time is not None):
         worker, delivered_at, held_for, wait_time = redelivery
@@ -253,7 +259,10 @@ def detect_redelivery(context: Context, ending: Ending, task: Task) -> Case | No
             evidence = Fact.of("late_redelivery", seconds=held_for)
             case = Case.undecided((ETA_BEYOND_TIMEOUT if is_eta else RUN_BEYOND_TIMEOUT,), evidence)
             return case._replace(remedy=CONSUMER_TIMEOUT, weight=held_for)
-        if timeout is None or held_for < MIN_VISIBLE_SHARE * timeout:
+        if timeout is None:
+            continue
+        if held_for < MIN_VISIBLE_SHARE * timeout:
+            unexplained = unexplained or _suspect_unrecorded_worker(task, redelivery, timeout, delay)
             continue
         if wait_time is None and delay > MIN_VISIBLE_SHARE * timeout:
             return _blame_eta(task, delay, timeout, others)
@@ -263,7 +272,20 @@ def detect_redelivery(context: Context, ending: Ending, task: Task) -> Case | No
         is_run = wait_time is not None and wait_time < MIN_VISIBLE_SHARE * timeout
         remedy = VISIBILITY_ABOVE_RUN if is_run else VISIBILITY_ABOVE_WAIT
         return RUN_BEYOND_TIMEOUT.blame(evidence, *others, Fact.of_deliveries(task), remedy=remedy, weight=held_for)
-    return None
+    return unexplained
+
+
+def _suspect_unrecorded_worker(task: Task, redelivery: _Redelivery, timeout: float, delay: float) -> Case | None:
+    """Diagnose a redelivery that came before every recorded timeout, while its worker went on to finish the task."""
+    worker, delivered_at, held_for, wait_time = redelivery
+    if worker is None or worker.transport != "redis" or task.finished < 2:
+        return None
+    is_shutdown_unknown = worker.stopped is not None and worker.stopping is None
+    if is_shutdown_unknown or (worker.stopping or inf) < delivered_at + held_for:  # it returns its messages itself
+        return None
+    cause = ETA_BEYOND_TIMEOUT if wait_time is None and delay > held_for else RUN_BEYOND_TIMEOUT
+    evidence = Fact.of("early_redelivery", seconds=held_for, limit=timeout), Fact.of_deliveries(task)
+    return Case.undecided((cause,), *evidence)._replace(remedy=cause.remedies[0], weight=held_for)
 
 
 def _blame_eta(task: Task, delay: float, timeout: float, others: list[Fact]) -> Case:

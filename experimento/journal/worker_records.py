@@ -69,13 +69,14 @@ def read_beats(folders: Iterable[Path]) -> list[Beat]:
 
 def read_publishers(folders: Iterable[Path]) -> list[Publisher]:
     """Return the processes that have published and are no workers, oldest first. They are recorded from 1.7 on."""
-    publishers = {}
+    folders = tuple(folders)
+    publishers, liveness = {}, Liveness(folders)
     for path in find_record_files(folders, publisher_record.SUFFIX):
         with suppress(*_DAMAGE):
             record = _load(path)
             for app in record["apps"]:
                 publisher = _get_validator(Publisher).validate_python({**record, **app})
-                is_alive = is_running(publisher.process) if publisher.host == socket.gethostname() else None
+                is_alive = liveness.check(publisher.host, publisher.process)
                 publishers[publisher.key] = replace(publisher, is_alive=False if publisher.stopped else is_alive)
     return sorted(publishers.values(), key=lambda publisher: publisher.started)
 

@@ -348,3 +348,8 @@ def test_a_redelivery_by_the_shorter_timeout_of_a_worker_of_other_queues_that_ha
         (values,) = (fact.values for fact in finding.evidence if fact.code == "others_timeout")
         assert values == {"node": "w2@test", "pid": str(other.pid), "limit": 2, "holder": "w1@test", "seconds": 3600}
         assert "w2@test" in describe_finding(finding)["text"]["evidence"]
+
+        (record,) = app.journal.glob(f"*.{other.pid}.*.worker.json")
+        record.unlink()
+        finding = only_finding(app, Diagnosis.UNDECIDED, Remedy.VISIBILITY_ABOVE_RUN, "effect_twice")
+        assert codes(finding) == ["early_redelivery", "deliveries"]

@@ -52,7 +52,7 @@ def format_redis_start(app):
 
 @pytest.mark.parametrize("fault", ["worker-kill", "worker-restart", "worker-deploy"])
 def test_a_fault_restarts_a_process_with_its_own_environment(app, monkeypatch, fault):
-    describe(app, "worker", 'env | grep -e ^OWN= -e ^BROKER > draft; mv draft seen')
+    describe(app, "worker", "env | grep -e ^OWN= -e ^BROKER > draft; mv draft seen")
     monkeypatch.setenv("BROKER_URL", app.redis.replace("/0", "/5"))
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, env={"PATH": os.defpath, "OWN": "kept"}) as worker:
         (app.folder / "worker.pid").write_text(str(worker.pid))

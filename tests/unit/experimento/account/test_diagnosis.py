@@ -384,3 +384,10 @@ def test_a_redelivery_names_the_other_worker_whose_timeout_caused_it(other, is_n
     finding = only([*steps, finished(95), finished(96, OTHER)], workers)
     named = [(fact.values["node"], fact.values["limit"]) for fact in finding.evidence if fact.code == "others_timeout"]
     assert named == [("w7.7@vm", 60)] * is_named
+    assert finding.evidence[0].code == ("still_running" if is_named else "early_redelivery")
+
+
+def test_a_worker_that_returns_its_message_at_shutdown_suggests_no_shorter_timeout():
+    steps = [received(), started(), received(65), started(66, OTHER, "attempt 1 redelivered")]
+    holder = worker(alive=False, stopping=T0 + 60, stopped=T0 + 96)
+    assert only([*steps, finished(95), finished(96, OTHER)], [holder]).diagnosis is Diagnosis.NOT_IDEMPOTENT
