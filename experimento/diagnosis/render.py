@@ -62,6 +62,10 @@ NOTES = {
         "Sin ninguna caída: {tasks}. Con `--task` se repiten las de una tarea; si alguna no es de la petición, "
         "póngala en `[app] ignore`."
     ),
+    "restart_differs": N_(
+        "Al reiniciarse, un trabajador volvió con otros ajustes ({settings}): su `start` o su código no son aquellos "
+        "con los que se arrancó. Los riesgos son de los ajustes anteriores, y las caídas de los nuevos."
+    ),
     "proof_aborted": N_("La prueba no pudo seguir: {why}"),
     "interrupted": N_("La prueba se interrumpió antes de terminar."),
 }

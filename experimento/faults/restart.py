@@ -26,6 +26,10 @@ from experimento.system.reading import System
 _REDIS = re.compile(r"(?:redis|valkey)-server")
 _LOADING = ("dir", "dbfilename", "appendonly", "appendfilename", "appenddirname", "databases")  # decide what it loads
 _APPEND_ONLY = re.compile(r"^[^#\n]*?appendonly\W+(yes|no)\b", re.IGNORECASE | re.MULTILINE)
+_LAUNCH_WORD = re.compile(  # one of the words before a command's program
+    r"(?P<gap>(?:[\s;&]|\\\n)*)(?:(?:exec|env|nohup|setsid)(?=\s)|-u +(?P<unset>\w+)(?=\s)"
+    r"""|(?P<set>[A-Za-z_]\w*)=(?:[^\s;&'"\\]|\\.|'[^']*'|"(?:[^"\\]|\\.)*")*)"""
+)
 _SCRIPT_SIZE = 1_000_000  # bytes; a larger file is no script and no configuration
 
 
@@ -72,6 +76,8 @@ def plan_restart(instance: Instance, own: Mapping[str, str] | None) -> Restart:
             raise SuiteError(_("«{key}» de «{name}» no puede funcionar: {why}.", key=key, name=process.name, why=why))
     url, settings, info = _read_redis(instance)
     command = _keep_redis_data(instance, settings, info) if settings else process.start
+    if own is not None and not instance.is_managed:
+        command = _keep_variables(command, own)
     return Restart(instance, command, environment, warning, url, settings)
 
 
@@ -89,6 +95,21 @@ def _complete_environment(own: dict[str, str], start: str, ours: Mapping[str, st
     words = set(re.findall(r"(?<![^\s;&|'\"(])[\w.-]+(?=\s|$)", start))
     needs_path = any(which(word, path=ours.get("PATH")) and not which(word, path=own.get("PATH")) for word in words)
     return named | own | ({"PATH": f"{own['PATH']}:{ours['PATH']}"} if needs_path else {})
+
+
+def _keep_variables(start: str, own: Mapping[str, str]) -> str:
+    """Return a `start` that passes on a process's `own` variables where it would set or unset them.
+
+    `init` writes the values of its day into `start`, and they would undo a later change, such as one that we advised.
+    """
+    commands = split_commands(start)
+    position = commands[-2].end if len(commands) > 1 else 0
+    while commands and (word := _LAUNCH_WORD.match(start, position)):
+        name, replacement = word["set"] or word["unset"], word[0]
+        if name in own and name not in ("PATH", PAUSES_VARIABLE):  # `start` may need its PATH to find the program
+            replacement = word["gap"] + (f'{name}="${name}"' if word["set"] else "")
+        start, position = start[:position] + replacement + start[word.end() :], position + len(replacement)
+    return start
 
 
 def _read_redis(instance: Instance) -> tuple[str, dict[str, str], dict[str, Any]]:

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache
+from operator import attrgetter
 from pathlib import Path
 from typing import IO, NamedTuple
 
@@ -25,6 +26,10 @@ from experimento.system.reading import System
 
 _START_MARGIN = 5  # times the slowest start, since a proof keeps the machine busy
 _LATE_ACKNOWLEDGEMENT = 2.5  # seconds; older green pools send one up to 2 s late, and not at all when they stop
+_SETTINGS = (  # of a worker or its tasks' defaults, on which a crash's outcome depends
+    *("broker_url", "broker_options", "visibility_timeout", "confirm_publish", "result_backend_url"),
+    *("pool", "prefetch_multiplier", "acks_late", "reject_on_worker_lost", "time_limit", "soft_time_limit"),
+)
 
 
 class RedisChanged(SuiteError):
@@ -50,6 +55,7 @@ class Restarter:
         self._starting: list[_Launch] = []
         self._known: set[str] = set()  # the workers that were recorded before the first of those went down
         self._pausable: set[str] = set()  # the workers that were given the variable here
+        self.changed_settings: set[str] = set()  # those in which a restarted worker differed
 
     def plan(self, instance: Instance) -> Restart:
         """Return how an instance would start again, without our pause variable. Raises SuiteError if it could not."""
@@ -171,6 +177,8 @@ class Restarter:
         commands = [(launch.restart, launch.command) for launch in launches if launch.command]
         if can_pause and any(PAUSES_VARIABLE not in restart.environment for restart, _command in commands):
             self._pausable |= {worker.key for worker in list_new_workers() if worker.can_pause}
+        if has_started and expected:
+            self._compare_settings([worker for one in instances for worker in one.workers], list_new_workers())
         self._starting = []
         # A worker that came up later would keep the pause variable, so `restore` has to start it anew.
         for restart, command in commands if can_pause and not has_started else ():
@@ -182,6 +190,12 @@ class Restarter:
             raise RedisChanged(
                 _("Redis volvió con otro valor de «appendonly», que se ha repuesto: corrija su arranque.")
             )
+
+    def _compare_settings(self, before: Sequence[Worker], after: Sequence[Worker]) -> None:
+        for name in _SETTINGS:
+            read = attrgetter(name if hasattr(Worker, name) else f"defaults.{name}")
+            if any(read(worker) not in map(read, before) for worker in after):
+                self.changed_settings.add(name)
 
 
 def _describe_failure(launch: _Launch) -> str:

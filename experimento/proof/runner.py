@@ -122,6 +122,8 @@ def _crash_each_step(proof: CrashProof, restarter: Restarter, request: ProofRequ
             restarter.restore()
         except SuiteError as exc:  # it must not hide an earlier error, nor an interrupt
             results.notes.append(Fact.of("proof_aborted", why=str(exc)))
+        if restarter.changed_settings:
+            results.notes.append(Fact.of("restart_differs", settings=", ".join(sorted(restarter.changed_settings))))
     return True
 
 

@@ -160,6 +160,19 @@ def test_a_second_run_that_hits_its_own_unique_key_is_blamed_and_the_worker_keep
     assert psutil.Process(worker.pid).environ() | {"SHLVL": ""} == before | {"SHLVL": ""}
 
 
+@pytest.mark.elsewhere
+def test_an_old_start_does_not_undo_a_variable_and_a_changed_option_is_reported(app):
+    app.start_redis()
+    app.deploy(config=LATE, pool="threads", ADDED="a b")
+    file, stale = app.folder / "experiment.toml", "cd . && exec env -u ADDED \\\\\\n CONFIG='{}' NEW=1 "
+    file.write_text(file.read_text().replace('start = "exec ', f'start = "{stale}').replace("-P threads", "-P solo"))
+    done, report = app.prove()
+    (worker,) = app.list_workers()
+    environment = psutil.Process(worker.pid).environ()
+    assert (worker.defaults.acks_late, environment["ADDED"], environment["NEW"]) == (True, "a b", "1"), done.stdout
+    assert [note.values for note in report.notes] == [{"settings": "pool"}]
+
+
 @pytest.mark.slow
 def test_a_cold_shutdown_is_no_error_of_the_task(app):
     app.start_redis()
