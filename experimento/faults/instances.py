@@ -165,7 +165,7 @@ class LocalInstance(Instance):
 
     @property
     def is_managed(self) -> bool:
-        return bool(self.process.unit or self.process.container)
+        return bool(self.process.unit or self.process.container) or not self._shares_namespace()
 
     def has(self, process: str) -> bool:
         return match_pid(process, self.pids) is not None
@@ -183,7 +183,7 @@ class LocalInstance(Instance):
         """`setproctitle` overwrites it. The `start` of another user's process runs a manager, which needs ours."""
         top = self.tree[0]
         with suppress(psutil.Error, OSError):
-            is_direct = not self.is_managed and self._shares_namespace() and top.uids().real == os.getuid()
+            is_direct = not self.is_managed and top.uids().real == os.getuid()
             if is_direct and "PATH" in (environment := top.environ()):
                 return dict(environment)
         return None

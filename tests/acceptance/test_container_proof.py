@@ -1,7 +1,9 @@
 """`diagnose --prove` and `faults run` through a table's commands. The containers are namespaces of another user."""
 
 import json
+import os
 import subprocess
+import sys
 
 import pytest
 import redis
@@ -10,7 +12,7 @@ from experimento.causes.catalogue import Diagnosis
 from experimento.exits import Exit
 from experimento.faults.sandbox import compile_library
 from experimento.supervision import rollback
-from tests.support import forks
+from tests.support import compose, forks
 from tests.support.composed import composed_app, list_commands
 from tests.support.crashed import LATE, list_outcomes
 from tests.support.waiting import wait_until
@@ -141,3 +143,39 @@ def test_a_redis_container_that_would_forget_its_append_only_file_is_not_killed(
     (row,) = (row for row in report.crashes if row.point.step == "queued")
     assert (row.outcome, "appendonly yes" in row.why) == ("unknown", True), done.stdout + done.stderr
     assert app.read_state("broker") == before
+
+
+INSPECT = """
+import datetime, json, psutil, sys
+pid = json.load(open("worker.state"))["pid"]
+started = datetime.datetime.fromtimestamp(psutil.Process(pid).create_time(), datetime.UTC)
+print(pid if "Pid" in sys.argv[3] else "c0ffee" * 10 + " " + json.dumps(started.isoformat()))
+"""
+
+
+@pytest.mark.slow
+def test_a_container_that_is_found_by_its_pid_may_run_as_another_user(app, monkeypatch):
+    (app.folder / "docker").write_text(f"#!{sys.executable}{INSPECT}")
+    (app.folder / "docker").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{app.folder}{os.pathsep}{os.environ['PATH']}")
+    app.start_redis()
+    app.deploy_container(process={"container": "worker", "stop": "", "kill": "", "exec": ""})
+    done, report = app.prove()
+    assert app.list_wrong_rows(report) == [], done.stdout + done.stderr
+    assert list_outcomes(report)["single started worker_kill"] == "lost"
+    assert [worker.can_pause for worker in app.list_workers()] == [False]
+
+
+@pytest.mark.slow
+def test_a_container_that_does_not_get_the_pause_variable_is_killed_under_load(app):
+    app.start_redis("--appendonly", "yes")
+    wrapper = "exec env -u CELERY_ACCOUNTING_PAUSES {}"
+    app.deploy_container("slow", "threads", wrapper=wrapper, grace=2, tables='[load]\nsettle = "10s"\n')
+    done, report = app.prove("--rate", "15/min", "--duration", "12s")
+    assert "CELERY_ACCOUNTING_PAUSES=1" in done.stdout
+    assert {proof.fault: (proof.error, proof.counts.get("lost", 0) > 0) for proof in report.proofs} == {
+        "nothing": ("", False),
+        "worker-kill-busy": ("", True),
+        "worker-deploy": ("", True),
+    }, done.stdout + done.stderr
+    assert compose.find_init(app.read_state())
