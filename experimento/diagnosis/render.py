@@ -264,7 +264,7 @@ def _format_state(report: DiagnosisReport, cause: Diagnosis, *, was_predicted: b
     verdicts = [verdict for verdict in judge_risks(report) if verdict.diagnosis is cause]
     if relevant_verdicts := [verdict for verdict in verdicts if verdict.counts]:
         return _(STATES[relevant_verdicts[0].state])
-    if was_predicted and (verdicts or not report.notes):
+    if was_predicted and (verdicts or all(note.code == "not_crashed" for note in report.notes)):
         return _("Solo un límite") if verdicts else _("Sin riesgo")
     return _(STATES[judge_untriggered_cause(report, cause)])
 

@@ -99,7 +99,7 @@ class CrashProof:
             requests.append(probe.siblings)
         if row.outcome is not CrashOutcome.ONCE:
             return row, []
-        self._siblings.learn(requests, has_journal=probe.has_journal)
+        self._siblings.learn(requests, has_journal=probe.has_journal, has_id=probe.has_id)
         strays = [one.task for one in probe.siblings if one.name not in self._siblings.expected]
         stray_tasks = Trace.of("", probe.trace.entries, *strays).tasks
         self.request_seconds, self._queues = row.seconds, probe.trace.queues - {""}

@@ -75,6 +75,8 @@ class Probe:
             raise Missed(_("la aplicación no aceptó la petición: {why}", why=why))
         self._entries += self._clocks.align(self._tail.read())
         self.id, self._changed_at, self._answered = record.id, time.monotonic(), len(self._entries)
+        self._find_name()
+        self._select_events()
 
     def discover_siblings(self) -> None:
         """Look for siblings that are not expected, and leave out those that do not end, such as a reminder."""
@@ -90,13 +92,12 @@ class Probe:
         if not self.has_journal:  # a task then appears only when a worker has room for it
             self.wait(lambda: is_at_rest() and self.silence > _LATE_SIBLING, deadline)
         self._closed = len(self._entries)
-        self.wait(lambda: is_at_rest() or is_stalled())
+        self.wait(lambda: not self.siblings or is_at_rest() or is_stalled())
         unended = {one.task for one in self.deliveries if one.end is None and not one.is_poll}
         for sibling in self.siblings:
             if unended & Trace.of(sibling.task, self._entries).tasks.keys():
                 self._siblings.excluded.add(sibling.name)
-        if self._name:
-            self._select_events()
+        self._select_events()
 
     def close(self) -> None:
         """Keep the next requests from taking this one's tasks as theirs."""
@@ -106,6 +107,11 @@ class Probe:
     def seconds(self) -> float:
         """The time until its last event."""
         return self._changed_at - self._created_at
+
+    @property
+    def has_id(self) -> bool:
+        """Whether some task has the request's id."""
+        return bool(self._name)
 
     @property
     def missing(self) -> Collection[str]:
@@ -218,7 +224,7 @@ class Probe:
 
     def has_effect(self) -> bool:
         """Return whether the witnesses already have the request's effects. Raises as `gather` does."""
-        return bool(self._name and self._take_snapshot(Crash(BASELINE)).effects)
+        return bool(self._take_snapshot(Crash(BASELINE)).effects)
 
     def _take_snapshot(self, crash: Crash) -> Aftermath:
         name = self._name or self.id
@@ -227,23 +233,26 @@ class Probe:
         request, witness = account.request(name), query.witness
         effects = witness([name]).get(request, 0) if witness else None
         states = query.results({crash.task}, with_children=False) if query.results and crash.task else {}
-        branches = self._account_branches(name, query)
+        branches = self._account_branches(query)
         self.read()
         is_counted = bool(effects) and getattr(witness, "counts", False)
         aftermath = Aftermath(
             self.events, account.endings[request], diagnose(account), effects, is_counted,
             has_backend=query.results is not None, state=states.get(crash.task),
         )  # fmt: skip
+        if branches and not self._name:
+            ending = _judge_by_effects(effects, is_doubted=bool(getattr(witness, "doubts", ())))
+            aftermath = replace(aftermath, ending=ending, findings=())
         return aftermath.add_branches(crash, branches) if branches else aftermath
 
-    def _account_branches(self, name: str, query: AccountQuery) -> list[Branch]:
+    def _account_branches(self, query: AccountQuery) -> list[Branch]:
         """Return the request's own tasks and then each sibling, by the journals alone; nothing without siblings."""
         unseen = () if self.has_journal else self.missing  # otherwise, this request did not publish them
         if not (self.siblings or unseen):
             return []
-        names = [name, *(sibling.task for sibling in self.siblings)]
+        names = list(filter(None, (self._name, *(sibling.task for sibling in self.siblings))))
         account = take_account(self._journals, replace(query, accepted=names, witness=None, parts=(), results=None))
-        findings, branches = diagnose(account), []
+        findings, branches = diagnose(account), [] if self._name else [Branch({}, Ending(Outcome.DONE))]
         for request, member in {account.request(member): member for member in names}.items():
             own_findings = [finding for finding in findings if request in finding.requests]
             branches.append(Branch(Trace.of(member, self._entries).tasks, account.endings[request], own_findings))
@@ -254,15 +263,17 @@ class Probe:
         entries = self._clocks.align(self._tail.read())
         self._entries += entries
         is_named = not self._name and self._find_name()
-        if self._name and (entries or is_named):
+        if entries or is_named:
             self._select_events()
 
     def _select_events(self) -> None:
+        if not (self._name or (self.id and self._siblings.may_lack_id)):
+            return
         own, everything = Trace.of(self._name, self._entries).tasks, [entry.event for entry in self._entries]
-        self.has_journal = has_publisher_journal(everything, own)
+        has_others = any(event.task and event.task not in own for event in everything)
+        beats = {beat.process for beat in read_beats(self._system.journals)} if has_others else set()
+        self.has_journal = has_publisher_journal(everything, own, beats, self._answered)
         if not self._system.tables.put.task:  # that request is one message
-            has_others = any(event.task and event.task not in own for event in everything)
-            beats = {beat.process for beat in read_beats(self._system.journals)} if has_others else set()
             self.siblings = self._siblings.select(everything, own, beats, answered=self._answered, closed=self._closed)
         self.trace = Trace.of(self._name, self._entries, *(sibling.task for sibling in self.siblings))
         events = sorted((entry.event for entry in self.trace.entries), key=lambda event: int(event.time))
@@ -278,6 +289,13 @@ class Probe:
         names = (name for entry in self._entries for name in (entry.event.request, entry.event.task))
         self._name = next((name for name in names if name and canonical(name) == wanted), "")
         return bool(self._name)
+
+
+def _judge_by_effects(effects: int | None, *, is_doubted: bool) -> Ending:
+    """Return the ending of a request whose id only the witnesses know. A repeated effect is judged with its crash."""
+    if effects != 0:
+        return Ending(Outcome.DONE)
+    return Ending(Outcome.INCOMPLETE, Reason.WITNESS_DOUBTED) if is_doubted else Ending(Outcome.LOST, Reason.NO_EFFECT)
 
 
 def return_held_messages(broker: BrokerAddress, tasks: Collection[str], before: float) -> list[str]:

@@ -17,6 +17,7 @@ class Siblings:
     excluded: set[str]  # names that belong to no request, or that do not end in time
     earlier: set[str]  # the ids of the tasks from before the current request
     expected: Counter[str] = field(default_factory=Counter)  # the names that every request publishes
+    may_lack_id: bool = True  # no task may have the request's id, as when only the witnesses know it
 
     def select(
         self, events: Sequence[Event], own: Collection[str], beats: Collection[str], *, answered: int, closed: int
@@ -27,7 +28,7 @@ class Siblings:
         `answered` events preceded the response. Until `closed`, a task is taken even if it is not expected.
         """
         publications = {event.task: event for event in reversed(events) if event.kind in (Kind.PUBLISHED, Kind.UNSENT)}
-        has_journal = has_publisher_journal(events, own)
+        has_journal = has_publisher_journal(events, own, beats, answered)
         firsts: dict[str, tuple[int, Event]] = {}
         for position, event in enumerate(events):
             publication = publications.get(event.task)
@@ -44,18 +45,20 @@ class Siblings:
                 counts[event.name] += 1
         return siblings
 
-    def learn(self, requests: Iterable[Sequence[Event]], *, has_journal: bool) -> None:
+    def learn(self, requests: Iterable[Sequence[Event]], *, has_journal: bool, has_id: bool) -> None:
         """Expect the siblings that all these requests had. Without a journal, other clients may inflate a count."""
         first, *others = (Counter(event.name for event in siblings) for siblings in requests)
         for counts in others:
             first &= counts
         self.expected = first if has_journal else Counter(set(first))
+        self.may_lack_id = not has_id
 
     def _may_be_first(self, event: Event) -> bool:
         is_task = bool(event.task) and not event.task.startswith(PROBE_ID_PREFIX) and event.name != CHORD_UNLOCK
         return is_task and not event.parent and event.task not in self.earlier and event.name not in self.excluded
 
 
-def has_publisher_journal(events: Iterable[Event], own: Collection[str]) -> bool:
-    """Return whether the process that published a request's first task keeps a journal."""
-    return any(event.kind == Kind.PUBLISHED and not event.parent and event.task in own for event in events)
+def has_publisher_journal(events: Sequence[Event], own: Collection[str], beats: Collection[str], answered: int) -> bool:
+    """Return whether the process that published a request's tasks keeps a journal. Arguments are as in `select`."""
+    firsts = (event for event in events[: None if own else answered] if event.kind == Kind.PUBLISHED)
+    return any(not one.parent and (one.task in own if own else one.process not in beats) for one in firsts)

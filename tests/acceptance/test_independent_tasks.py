@@ -70,8 +70,9 @@ def test_a_repeat_is_harmless_only_if_a_witness_sees_that_task(app):
     assert list_uncrashed(report) == ["`shop.idle`"]
 
 
-def test_a_second_effect_is_blamed_on_the_task_that_had_it(app):
-    open_shop(app, ["mail"], SOUND, witnessed=["mail"], SILENT_WEB="1")
+@pytest.mark.parametrize("variable", ["SILENT_WEB", "UNLINKED"])
+def test_a_second_effect_is_blamed_on_the_task_that_had_it(app, variable):
+    open_shop(app, ["mail"], SOUND, witnessed=["mail"], **{variable: "1"})
     done, report = app.prove("--task", "mail")
     assert (done.returncode, list_wrong_rows(app, report)) == (Exit.NOT_MET, []), done.stdout + done.stderr
     findings = {(finding.diagnosis, finding.task) for row in report.crashes for finding in row.findings}

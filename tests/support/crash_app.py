@@ -4,6 +4,7 @@
 - `IDEMPOTENT`: an effect is stored once per request and task.
 - `UNIQUE`: storing an effect again raises an error, as a unique key does.
 - `SILENT_WEB`: the web server keeps no journal.
+- `UNLINKED`: no task has the id of the web server's request.
 - `RAISING_HOOK`: reporting a failure raises an exception.
 
 As a program, with a port, it is a web server. `POST /ID/a,b` publishes `shop.idle` under that id, and then `shop.a` and
@@ -130,7 +131,7 @@ class Shop(BaseHTTPRequestHandler):
     def do_POST(self):
         _empty, order, names = self.path.split("/")
         Shop.orders += 1
-        with celery_accounting.request(order):
+        with celery_accounting.request("" if os.environ.get("UNLINKED") else order):
             idle.delay()
         for name in names.split(","):
             options = {"countdown": 3_000} if name == "reminder" else {}
