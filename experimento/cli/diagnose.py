@@ -101,6 +101,9 @@ def command(
         return choose_exit_code(report)
     if why := find_missing_prerequisite(SandboxKind.PLAIN):
         raise make_unsupported_error(FAULTS[NOTHING], why)
+    if described.tables.app and (ignored := described.tables.app.ignore):
+        fact = Fact.of("ignored_tasks", tasks=render.format_task_names(ignored))
+        report = replace(report, unexamined=(*report.unexamined, fact))
     causes = {risk.diagnosis for diagnosis in (report, earlier or report) for risk in diagnosis.risks}
     holds = (
         risk.fact.values.get("timeout", 0) for risk in report.risks if risk.fact.code == "held" and risk.is_tradeoff

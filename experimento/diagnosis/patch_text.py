@@ -76,6 +76,7 @@ SENTENCES = {
         "visibilidad. Ponga `visibility_timeout` en {option}, o en 1,5 veces su mayor demora si es más."
     ),
     "computed_delays": N_("La mayor demora de los reintentos de {tasks}, que se calcula al ejecutarse."),
+    "ignored_tasks": N_("Las caídas de las tareas de `[app] ignore`: {tasks}."),
     "task_code": N_("Lo que hacen las tareas: sus errores, y si son idempotentes."),
     "each_call": N_(
         "Las opciones de cada llamada (`countdown`, `eta`, `expires`, `time_limit`), salvo las ETA que muestran los "

@@ -98,6 +98,15 @@ def test_tasks_that_cannot_be_crashed_are_listed_and_prevent_exit_code_zero(app)
     assert done.returncode != Exit.MET
 
 
+def test_a_sound_application_passes_once_its_task_without_effects_is_ignored(app):
+    open_shop(app, ["mail"], SOUND, witnessed=["mail"], IDEMPOTENT="1", UNLINKED="1")
+    file = app.folder / "experiment.toml"
+    file.write_text(file.read_text().replace("[app]\n", '[app]\nignore = ["shop.idle"]\n'))
+    done, report = app.prove()
+    assert (done.returncode, app.list_wrong_rows(report)) == (Exit.MET, []), done.stdout + done.stderr
+    assert "`[app] ignore`: `shop.idle`" in done.stdout
+
+
 def test_an_unknown_task_is_refused_before_any_restart(app):
     open_shop(app, ["mail"])
     (before,) = app.list_workers()
