@@ -2,14 +2,17 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from copy import copy
 from dataclasses import dataclass, field
 from heapq import nlargest
 from itertools import chain, starmap
 from math import ceil
 from operator import ge, truediv
 
+from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
-from comun.inputs.id_spelling import Spellings
+from comun.inputs.id_spelling import Spellings, canonical
 from comun.text import clean
 from experimento.account.evidence import Doubt, Source
 
@@ -35,6 +38,28 @@ class Effects(dict[str, int]):
         self.complete_since = complete_since  # epoch seconds before which effects may have been deleted, and why
         self.unanswered: dict[str, str] = {}  # id → why the witness gave no answer for it
         self.hint = ""  # likely cause if the witness knows no request at all
+
+
+def accept_aliases(read_effects: WitnessReader, times: int, aliases: Mapping[str, str]) -> WitnessReader:
+    """Return a reader that also counts for a request the effects of its `aliases`, if it has fewer than `times`.
+
+    They are asked for apart, because their ids may not fit the witness's query.
+    """
+
+    def read_with_aliases(ids: Collection[str]) -> Mapping[str, int]:
+        answer = read_effects(ids)
+        known = {canonical(name) for name, effects in answer.items() if effects >= times}
+        wanted = {alias: name for alias, name in aliases.items() if name in ids and canonical(name) not in known}
+        if not wanted:
+            return answer
+        joined = copy(answer) if isinstance(answer, Effects) else Effects(answer)
+        with suppress(ConfigurationError, StoreUnavailable):
+            found = {canonical(name): effects for name, effects in read_effects(list(wanted)).items()}
+            for alias, name in wanted.items():
+                joined[name] = joined.get(name, 0) + found.get(canonical(alias), 0)
+        return joined
+
+    return read_with_aliases
 
 
 @dataclass(slots=True)

@@ -1,7 +1,7 @@
 """`python -m experimento check`: validate an experiment file by following one request through the system."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -25,9 +25,13 @@ from experimento.cli import localized
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
+from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.tasks import SECOND, Stage, find_request
+from experimento.journal.trace import Trace
+from experimento.journal.worker_records import read_beats
 from experimento.judgement.wording import explain_status_only
 from experimento.output.terminal import make_painter
+from experimento.proof.siblings import Siblings
 from experimento.reports import account as render
 from experimento.runs import trails
 from experimento.runs.records import Record, RequestOutcome
@@ -107,7 +111,9 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
     for number, step in enumerate(system.tables.setup, 1):
         label = f"[[setup]] {number} ({step.method} {clean(urlsplit(step.url).path) or '/'})"
         yield True, _("{step}: captura {names}", step=label, names=", ".join(step.capture)) if step.capture else label
+    tail = JournalTail(system.journals)
     record, body = send_one_request(system)
+    published = tail.read()
     answer = clean(body.decode(errors="replace"), _MAX_QUOTED)
     if record.outcome is not RequestOutcome.ACCEPTED or record.id is None:
         why = record.reason or _("no lleva el id donde dice [request.id]")
@@ -117,7 +123,10 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
         yield True, _("[put] {asked}: aceptada", asked=system.asked)
     else:
         yield True, _("[put] {asked}: aceptada, con el id {id}", asked=system.asked, id=record.id)
-        yield from (_follow_in_ledger if system.is_suite else _follow_in_application)(system, settings, record, wait)
+        if system.is_suite:
+            yield from _follow_in_ledger(system, settings, record, wait)
+        else:
+            yield from _follow_in_application(system, settings, record, wait, published)
     if system.checks_status_only:
         checks_work = bool(system.tables.app or system.tables.witness)
         yield True, f"[request] {explain_status_only(suggest_where(body), checks_work=checks_work)}"
@@ -135,13 +144,15 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
 
 def _check_process(system: System, process: Process) -> Iterator[CheckResult]:
     """Find a `[[process]]`, and check what can be checked of its commands without running them. Raises SuiteError."""
-    from experimento.faults.instances import find_instances, require_instance  # noqa: PLC0415 slow to import
+    from experimento.faults.instances import describe_shared_container, find_instances, require_instance  # noqa: PLC0415 slow to import
     from experimento.faults.restart import plan_restart  # noqa: PLC0415
 
     if process.has_commands:
         instances = [require_instance(system, process.name)]
         nodes = ", ".join(worker.node for worker in instances[0].workers) or "—"
         yield True, _("[[process]] {name}: en marcha; trabajadores: {nodes}", name=process.name, nodes=nodes)
+        if why := describe_shared_container(instances[0]):
+            raise SuiteError(why)
     else:
         pids, instances = processes.find_pids(process, system.folder), find_instances(system, process.name)
         yield True, _("[[process]] {name}: PID {pid}", name=process.name, pid=pids[0])
@@ -179,8 +190,20 @@ def _follow_in_ledger(system: System, settings: Settings, record: Record, wait: 
         yield False, _("no terminó en {time}", time=spoken(wait))
 
 
-def _follow_in_application(system: System, settings: Settings, record: Record, wait: float) -> Iterator[CheckResult]:
-    """Follow a request to another system through its journals, broker and witnesses."""
+def _list_independent_tasks(system: System, name: str, published: Sequence[JournalEntry]) -> dict[str, str]:
+    """Return the names, by id, of the tasks that were published during a request and lack its id."""
+    if system.tables.app is None or system.tables.put.task:
+        return {}
+    events, beats = [entry.event for entry in published], {beat.process for beat in read_beats(system.journals)}
+    siblings = Siblings({*system.tables.app.ignore}, set())
+    found = siblings.select(events, Trace.of(name, published).tasks, beats, answered=len(events), closed=0)
+    return {event.task: event.name for event in found}
+
+
+def _follow_in_application(
+    system: System, settings: Settings, record: Record, wait: float, published: Sequence[JournalEntry]
+) -> Iterator[CheckResult]:
+    """Follow a request through another system's journals, broker and witnesses. `published` preceded the response."""
     evidence, tables = ApplicationEvidence(system, settings), system.tables
     if tables.app is None and not tables.witness:
         yield False, _("ni [app] ni [[witness]]: solo se conocerá la respuesta de cada petición")
@@ -191,6 +214,8 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
     request_id = record.id or ""
     try:
         name = evidence.known_as([request_id], wait)[request_id]
+        independent = _list_independent_tasks(system, name, published)
+        evidence.aliases = dict.fromkeys(independent, name)
         account = evidence.account([name], wait)
     except (ConfigurationError, StoreUnavailable) as exc:
         yield False, str(exc)
@@ -199,7 +224,11 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
     tasks = account.own_tasks
     request_tasks = {task_id: task for task_id, task in tasks.items() if find_request(task_id, tasks) == request}
     ending = account.endings[request]
-    if tables.app is not None and not request_tasks and ending.cause is not Stage.QUEUED:
+    is_witnessed = bool(independent and tables.witness) and ending.fate.is_done
+    if independent:
+        yield True, _("[app] tareas sin el id de la petición: {tasks}. «diagnose --prove» las sigue, y «load» no",
+                      tasks=clean(", ".join(dict.fromkeys(independent.values())), 500))  # fmt: skip
+    if tables.app is not None and not request_tasks and ending.cause is not Stage.QUEUED and not is_witnessed:
         configured = tables.app.journals
         journals = configured if isinstance(configured, str) else ", ".join(configured)
         yield False, _("[app] {journals}: ningún diario conoce «{id}»; {instead}", journals=journals,
@@ -209,7 +238,26 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
         if doubt.source is Source.BROKER and (doubt.only is None or not is_done):
             yield False, f"[app] {doubt.reason}"
     task_names = list(dict.fromkeys(task.name for task in request_tasks.values()))
-    for hop in tables.hop:
+    yield from _check_hops(system, task_names)
+    own_problems = dict(replace(evidence, aliases={}).silent(name, request_tasks)) if independent else {}
+    for witness, problem in evidence.silent(name, request_tasks):
+        by_alias = _("la conoce solo por el id de una de esas tareas, así que «load» la dará por perdida")
+        message = problem or (by_alias if own_problems.get(witness) else _("la conoce"))
+        yield not problem, f"[[witness]] {witness}: {message}"
+    times = collect_end_times(account, task_names).get(request)
+    elapsed = format_duration(times[-1] - record.intended) if times else "—"
+    if is_done and is_witnessed and not request_tasks:
+        yield True, _("terminada, según los testigos")
+    elif is_done:
+        yield True, _("terminada en {time}, en {n} tareas", time=elapsed, n=count(len(request_tasks)))
+    else:
+        cause = render.describe_ending(ending, account.tasks.get(ending.task))
+        yield False, f"{render.format_outcome(ending.fate, 1)}: {cause}"
+        yield from ((False, line) for line in _explain_wait(system, account, record.intended / SECOND))
+
+
+def _check_hops(system: System, task_names: Sequence[str]) -> Iterator[CheckResult]:
+    for hop in system.tables.hop:
         if hop.task in task_names:
             yield True, f"[[hop]] {hop.task}"
         elif not hop.optional:
@@ -221,17 +269,6 @@ def _follow_in_application(system: System, settings: Settings, record: Record, w
                     seen=", ".join(task_names) or "—",
                 ),
             )
-    for witness, problem in evidence.silent(name, request_tasks):
-        message = problem or _("la conoce")
-        yield not problem, f"[[witness]] {witness}: {message}"
-    times = collect_end_times(account, task_names).get(request)
-    elapsed = format_duration(times[-1] - record.intended) if times else "—"
-    if is_done:
-        yield True, _("terminada en {time}, en {n} tareas", time=elapsed, n=count(len(request_tasks)))
-    else:
-        cause = render.describe_ending(ending, account.tasks.get(ending.task))
-        yield False, f"{render.format_outcome(ending.fate, 1)}: {cause}"
-        yield from ((False, line) for line in _explain_wait(system, account, record.intended / SECOND))
 
 
 def _explain_wait(system: System, account: Account, sent_at: float) -> Iterator[str]:

@@ -25,7 +25,7 @@ from experimento.faults.runner import make_unsupported_error
 from experimento.faults.sandbox import find_missing_prerequisite
 from experimento.output.terminal import make_screen, shorten_path
 from experimento.proof import under_load
-from experimento.proof.runner import ProofRequest, ProofResults, run_proof
+from experimento.proof.runner import ProofRequest, ProofResults, recover, run_proof
 from experimento.runs import records
 from experimento.system.reading import System
 
@@ -92,6 +92,8 @@ def command(
     for name in () if prove else select_typed_options(ctx, ("tasks", "rate", "seconds")):
         option = {"tasks": "task", "seconds": "duration"}.get(name, name)
         raise click.UsageError(_("--{option} requiere --prove.", option=option))
+    if prove:
+        recover(described)
     workers = read_current_workers(described)
     report = replace(inspect_settings(described, workers), is_proved=prove)
     earlier = history.read_report(before) if before else history.find_earlier_report(out, report)

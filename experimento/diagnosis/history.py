@@ -45,10 +45,14 @@ def find_earlier_report(out: Path, report: DiagnosisReport) -> DiagnosisReport |
     reports = sorted(_read_reports_of_file(out, report.file), key=lambda other: other.time, reverse=True)
     previous_settings = next((other.settings for other in reports if other.settings != report.settings), None)
     if previous_settings is None:
-        candidates = [other for other in reports if report.is_proved and other.is_proved]
+        candidates = [other for other in reports if report.is_proved and _has_faults(other)]
     else:
         candidates = [other for other in reports if other.settings == previous_settings]
-    return max(candidates, key=lambda other: (other.is_proved, not other.is_partial), default=None)
+    return max(candidates, key=lambda other: (_has_faults(other), not other.is_partial), default=None)
+
+
+def _has_faults(report: DiagnosisReport) -> bool:
+    return report.is_proved and all(note.code != "request_failed" for note in report.notes)
 
 
 def _read_reports_of_file(out: Path, file: str) -> Iterator[DiagnosisReport]:

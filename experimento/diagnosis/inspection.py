@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from comun.causes import Code
-from comun.errors import ConfigurationError, StoreUnavailable
+from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.files import describe_error
 from comun.i18n.language import _
 from experimento.account.brokers import snapshot
@@ -33,7 +33,7 @@ from experimento.journal.workers import (
     select_current_workers,
 )
 from experimento.system.application import get_declared_longest
-from experimento.system.containers import describe_unreadable_journals, list_containers
+from experimento.system.containers import describe_unreadable_journals, inspect_container, list_containers
 from experimento.system.reading import System
 
 _MAX_NAMES = 5
@@ -45,8 +45,9 @@ def read_current_workers(system: System) -> list[Worker]:
         raise ConfigurationError(
             _("{file}: falta la tabla [app], que dice dónde están los diarios de la aplicación", file=system.file)
         )
-    containers = list_containers(system)
-    recorded = drop_replaced_workers(read_workers(system.journals, containers), containers, system.journals)
+    recorded = read_workers(system.journals, list_containers(system))
+    if any(process.exec for process in system.tables.process):
+        recorded = drop_replaced_workers(recorded, system.journals)
     if all(worker.is_alive is False for worker in recorded) and (why := describe_unreadable_journals(system)):
         raise ConfigurationError(why)
     if workers := select_current_workers(recorded):
@@ -65,6 +66,11 @@ def inspect_settings(system: System, workers: Sequence[Worker], *, long_hold: fl
     notes = [Fact("no_worker")] if all(worker.is_alive is False for worker in workers) else []
     if any(worker.configuration is None for worker in workers):
         notes.append(Fact("old_record"))
+    for process in (process for process in system.tables.process if process.exec):
+        try:
+            inspect_container(process, system.folder)
+        except SuiteError as exc:
+            notes.append(Fact.of("container_down", why=str(exc)))
     broker = BrokerDetails()
     try:
         broker = snapshot.read_snapshot(system.broker, ()).details

@@ -13,6 +13,7 @@ from experimento.proof.points import CrashRow
 from experimento.proof.under_load import Proof, summarize_crashes
 
 VERSION = 1
+UNCRASHED = ("not_crashed", "not_planned")  # the notes that list tasks
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +58,7 @@ class DiagnosisReport:
     @property
     def is_partial(self) -> bool:
         """Whether its proof ended early, or left out a task."""
-        return any(note.code in ("interrupted", "proof_aborted", "not_crashed") for note in self.notes)
+        return any(note.code in ("interrupted", "proof_aborted", *UNCRASHED) for note in self.notes)
 
 
 class RiskState(Enum):

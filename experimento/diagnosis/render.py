@@ -16,6 +16,7 @@ from experimento.causes.findings import format_count, format_evidence, format_ve
 from experimento.causes.model import Fact, Trial
 from experimento.diagnosis import crash_table
 from experimento.diagnosis.model import (
+    UNCRASHED,
     DiagnosisReport,
     Risk,
     RiskState,
@@ -58,10 +59,16 @@ NOTES = {
         "depende del azar."
     ),
     "request_failed": N_("La petición no termina bien ni sin caídas, así que no se ha provocado ninguna."),
-    "not_crashed": N_(
-        "Sin ninguna caída: {tasks}. Con `--task` se repiten las de una tarea; si alguna no es de la petición, "
-        "póngala en `[app] ignore`."
+    "not_crashed": N_("Sin ninguna caída: {tasks}. Con `--task` se provocan las de una tarea."),
+    "not_planned": N_(
+        "Sin ninguna caída, porque no todas las peticiones la ejecutan a tiempo: {tasks}. Pruébela con una petición "
+        "que lo haga, o póngala en `[app] ignore` si no es de esta."
     ),
+    "not_restored": N_(
+        "Se interrumpió mientras reponía los procesos: alguno puede seguir parado o con pausas. Lo repone la próxima "
+        "prueba, o `faults run`."
+    ),
+    "container_down": N_("No se pudo mirar dentro de un contenedor, así que falta su trabajador: {why}"),
     "restart_differs": N_(
         "Al reiniciarse, un trabajador volvió con otros ajustes ({settings}): su `start` o su código no son aquellos "
         "con los que se arrancó. Los riesgos son de los ajustes anteriores, y las caídas de los nuevos."
@@ -264,7 +271,7 @@ def _format_state(report: DiagnosisReport, cause: Diagnosis, *, was_predicted: b
     verdicts = [verdict for verdict in judge_risks(report) if verdict.diagnosis is cause]
     if relevant_verdicts := [verdict for verdict in verdicts if verdict.counts]:
         return _(STATES[relevant_verdicts[0].state])
-    if was_predicted and (verdicts or all(note.code == "not_crashed" for note in report.notes)):
+    if was_predicted and (verdicts or all(note.code in UNCRASHED for note in report.notes)):
         return _("Solo un límite") if verdicts else _("Sin riesgo")
     return _(STATES[judge_untriggered_cause(report, cause)])
 

@@ -36,6 +36,7 @@ _REDIS_DEFAULTS = {  # the settings that a restart has to keep; None: always wri
     "unixsocket": "",
     "requirepass": "",
     "logfile": "",
+    "pidfile": "",
 }
 
 

@@ -86,7 +86,7 @@ class Draft:
         else:
             self.missing(_("Ningún trabajador recibió la tarea, así que no se sabe qué procesos son de esta aplicación "
                            "y no se escribe ningún [[process]]."))  # fmt: skip
-        self._add_load(whole, workers)
+        self._add_load(trace if whole.unfinished else whole, workers)
         if any(not worker.node for worker in workers):
             self.missing(_("Un trabajador no registra su configuración, que «diagnose» necesita. Actualice "
                            "celery_accounting en su entorno y reinícielo: {command}",

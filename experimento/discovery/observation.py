@@ -87,7 +87,7 @@ class JournalObserver:
 
         `waiting` is called once if that takes a while.
         """
-        started_at = changed = time.monotonic()
+        started_at = changed = own_ended = time.monotonic()
         trace, has_notified = self._trace([name, *others]), False
         while (now := time.monotonic()) < started_at + wait and (trace.unfinished or now < changed + _QUIET):
             if trace.unfinished and now > started_at + GRACE and not has_notified:
@@ -95,6 +95,10 @@ class JournalObserver:
                 has_notified = True
             time.sleep(_POLL)
             self._read()
+            if self._trace([name]).unfinished or not others:
+                own_ended = time.monotonic()
+            elif time.monotonic() > own_ended + _BUSY_WORKER:  # such as a reminder
+                break
             size, trace = len(trace.entries), self._trace([name, *others])
             changed = time.monotonic() if len(trace.entries) > size else changed
         return trace

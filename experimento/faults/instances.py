@@ -201,7 +201,13 @@ class LocalInstance(Instance):
         return processes.describe_missing_wrapper(self.process, self.top)
 
     def list_ending_steps(self) -> list[rollback.Step]:
-        return [*map(rollback.wait, filter(rollback.born, self.pids))]
+        """The suite may die before it has signalled anything, and the user may then start another by hand."""
+        mains = [pid for worker in self.workers if (pid := match_pid(worker.process, self.pids))] or [self.top]
+        steps = [*map(rollback.terminate, mains), *map(rollback.wait, filter(rollback.born, self.pids))]
+        with suppress(psutil.Error):
+            if self.process.pid_file or len(processes.find_main_pids(self.process, self.system.folder)) == 1:
+                steps.append(rollback.unless_replaced(self.top))
+        return steps
 
     def kill(self) -> None:
         """Parents go first, so that none reacts to the death of a child."""
@@ -470,6 +476,19 @@ def require_instance(system: System, name: str) -> Instance:
     elif not process.has_commands:
         processes.find_pids(process, system.folder)
     raise SuiteError(_("«{name}» no está en marcha.", name=name))
+
+
+def describe_shared_container(instance: Instance) -> str:
+    """Explain that another table's `exec` enters the same container; "" if none does."""
+    own = {worker.key for worker in instance.workers if instance.process.exec}
+    for process in (one for one in instance.system.tables.process if own and one.exec and one != instance.process):
+        if any(own & {one.key for one in other.workers} for other in find_instances(instance.system, process.name)):
+            return _(
+                "«exec» de «{name}» y el de «{other}» entran en el mismo contenedor.",
+                name=instance.process.name,
+                other=process.name,
+            )
+    return ""
 
 
 def is_broker_up(system: System) -> bool:

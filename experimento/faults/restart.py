@@ -25,6 +25,7 @@ from experimento.system.reading import System
 
 _REDIS = re.compile(r"(?:redis|valkey)-server")
 _LOADING = ("dir", "dbfilename", "appendonly", "appendfilename", "appenddirname", "databases")  # decide what it loads
+_FIXED = ("pidfile", "logfile", "unixsocket")  # only a start can set them
 _APPEND_ONLY = re.compile(r"^[^#\n]*?appendonly\W+(yes|no)\b", re.IGNORECASE | re.MULTILINE)
 _LAUNCH_WORD = re.compile(  # one of the words before a command's program
     r"(?P<gap>(?:[\s;&]|\\\n)*)(?:(?:exec|env|nohup|setsid)(?=\s)|-u +(?P<unset>\w+)(?=\s)"
@@ -139,6 +140,7 @@ def _keep_redis_data(instance: Instance, settings: Mapping[str, str], info: Mapp
     for command in split_commands(start):
         if _REDIS.fullmatch(Path(command.program or "").name):
             options = [word for name in _LOADING if name in settings for word in (f"--{name}", settings[name])]
+            options += [word for name in _FIXED if settings.get(name) for word in (f"--{name}", settings[name])]
             return f"{start[: command.end]} {shlex.join(options)}{start[command.end :]}"  # the last value counts
     if settings.get("appendonly") != "yes":
         return start

@@ -91,17 +91,14 @@ def name_mark(host: str, process: str) -> str:
     return f"{host}.{process}{ENDED}".replace(os.sep, "_")
 
 
-def drop_replaced_workers(
-    workers: Iterable[Worker], containers: Iterable[Container], folders: Iterable[Path]
-) -> list[Worker]:
+def drop_replaced_workers(workers: Iterable[Worker], folders: Iterable[Path]) -> list[Worker]:
     """Leave out the workers whose container seems to have been recreated, which gives it a new hostname.
 
-    Such a worker cannot be checked, and has been silent since a worker with its name and queues started in one of these
-    containers. A replica that has only been idle counts again with its next task.
+    Such a worker cannot be checked, and has been silent since a later one with its name and queues started,
+    whether or not that one still runs. A replica that has only been idle counts again with its next task.
     """
     workers, last_writes = list(workers), dict[str, float]()
-    successors = [worker for container in containers for worker in workers if container.has_worker(worker)]
-    for path in find_record_files(folders if successors else (), segments.SUFFIX):
+    for path in find_record_files(folders, segments.SUFFIX):
         with suppress(OSError):
             host = path.stem.rpartition(".")[0]
             last_writes[host] = max(last_writes.get(host, 0.0), path.stat().st_mtime)
@@ -111,4 +108,4 @@ def drop_replaced_workers(
         last_sign = max(old.started, 0.0 if old.host == new.host else last_writes.get(old.host, 0.0))
         return is_same_service and last_sign < new.started
 
-    return [old for old in workers if old.is_alive is not None or not any(replaces(new, old) for new in successors)]
+    return [old for old in workers if old.is_alive is not None or not any(replaces(new, old) for new in workers)]

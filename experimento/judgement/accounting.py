@@ -64,6 +64,7 @@ def _elide_numbers(code: int | None, reason: str) -> str:
 
 _ENDS_UNSEEN = N_("un testigo de efectos no ve cómo terminó cada tarea; hacen falta diarios o un backend de resultados")
 _BLIND_SPOTS = {
+    "lost": N_("se perdió alguna tarea que no lleva el id de su petición; véase «diagnose --prove»"),
     "duplicated": N_("los testigos no cuentan los efectos; añada diarios, o un testigo sql, file o command"),
     "unexpected": N_(
         "no se sabe si las rechazadas tuvieron efecto; hacen falta diarios y ningún otro cliente, o que la petición "

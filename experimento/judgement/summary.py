@@ -112,6 +112,7 @@ _NEVER = 2**62  # microseconds: longer than any request can take
 _PLAN_KEYS = (  # plan keys copied to the summary
     *("model", "threads", "requests", "pause", "lockstep", "rate", "duration", "arrivals", "seed", "url", "timeout"),
     *("planned", "outage", "shape", "maintenance", "experiment", "request", "status_only"),
+    "independent_tasks",
 )
 
 
@@ -218,8 +219,16 @@ def _summarize_run(run: Run, measures: Measures, accounting: Accounting | None) 
 
 
 def list_caveats(plan: RunPlan, accounting: Accounting | None) -> list[str]:
-    """Return what a "met" would hide: answers that were judged by their status alone, and work on refused requests."""
+    """Return what a "met" would hide: answers judged by their status alone, unfollowed tasks and refused work."""
     caveats = [explain_status_only(checks_work=accounting is not None)] if plan.get("status_only") else []
+    if tasks := plan.get("independent_tasks"):
+        caveats.append(
+            _(
+                "durante la carga se publicó {tasks} sin el id de ninguna petición, así que no entra en estas cuentas; "
+                "«diagnose --prove» sí lo sigue",
+                tasks=clean(", ".join(tasks), MAX_MESSAGE_LENGTH),
+            )
+        )
     if accounting and "experiment" in plan and (number := accounting["unexpected"]["count"]):
         samples = accounting["unexpected"]["samples"]
         caveats.append(

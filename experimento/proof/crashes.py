@@ -14,6 +14,7 @@ from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.account.brokers.snapshot import read_snapshot
+from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes.findings import to_document
 from experimento.causes.model import Trial
 from experimento.faults.instances import BROKER, Instance, find_instances
@@ -190,7 +191,8 @@ class CrashProof:
                 raise Missed(_("ningún [[process]] del archivo es su trabajador"))
             crash = Crash(point, held.task, worker)
             self._wait_for_other_tasks(crash, probe, control, has_started=False)
-            if probe.siblings and point.attempt == 1 and self._system.tables.witness and probe.has_effect():
+            is_needed = probe.siblings or point.trial is Trial.BROKER_KILL
+            if is_needed and point.attempt == 1 and self._system.tables.witness and probe.has_effect():
                 self._unwitnessed.add(point.task)
             paused = self._advance(crash, probe, control)
             make_crash = self._kill_child if point.trial is Trial.CHILD_KILL else self._end_worker
@@ -399,8 +401,13 @@ class CrashProof:
         self._restarter.start_all()
 
     def _make_row(self, probe: Probe, crash: Crash, aftermath: Aftermath) -> CrashRow:
-        if any(name in self._unwitnessed for _task, name, _attempt in list_repeated_runs(crash, aftermath.events)):
+        repeated = {name for _task, name, _attempt in list_repeated_runs(crash, aftermath.events)}
+        if probe.siblings and repeated & self._unwitnessed:
             aftermath = replace(aftermath, is_counted=False)
+        ending = aftermath.ending
+        if ending.cause is Reason.UNSEEN_RUN and ending.task == crash.task and crash.point.task in self._unwitnessed:
+            # The effect is another task's, so it does not suggest that a worker without a journal ran this one.
+            aftermath = replace(aftermath, ending=Ending(Outcome.LOST, Stage.HANDED_OVER, crash.task))
         own = judge_crash(crash, aftermath)
         findings = explain_crash(crash, aftermath, own, tolerated_hold=self._tolerated_hold)
         outcome, endings = judge_request(own, aftermath), [one.ending for one in aftermath.others if one.harm]

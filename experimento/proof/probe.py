@@ -92,7 +92,8 @@ class Probe:
         if not self.has_journal:  # a task then appears only when a worker has room for it
             self.wait(lambda: is_at_rest() and self.silence > _LATE_SIBLING, deadline)
         self._closed = len(self._entries)
-        self.wait(lambda: not self.siblings or is_at_rest() or is_stalled())
+        for seconds in (deadline, None):  # after the deadline, only for a task that is running
+            self.wait(lambda: not self.siblings or is_at_rest() or is_stalled(), seconds)
         unended = {one.task for one in self.deliveries if one.end is None and not one.is_poll}
         for sibling in self.siblings:
             if unended & Trace.of(sibling.task, self._entries).tasks.keys():
@@ -144,9 +145,9 @@ class Probe:
             limit = longest if seconds is None and self.list_open_tasks() else tables.require.deadline
             if min(waited, self.silence) > limit if seconds is None else waited > seconds:
                 return False
-            if seconds is None and min(waited, self.silence) > _LONG_WAIT and not self._has_announced_wait:
+            if min(waited, self.silence) > _LONG_WAIT and not self._has_announced_wait:
                 self._has_announced_wait = True
-                self._on_wait(self.trace.unfinished, limit)
+                self._on_wait(self.trace.unfinished, seconds or limit)
             time.sleep(_POLL)
 
     def list_dead_processes(self) -> set[str]:
@@ -228,7 +229,8 @@ class Probe:
 
     def _take_snapshot(self, crash: Crash) -> Aftermath:
         name = self._name or self.id
-        _journals, query = self._evidence.question([name], 0.0)
+        independent = Trace.of("", self._entries, *(sibling.task for sibling in self.siblings)).tasks
+        _journals, query = replace(self._evidence, aliases=dict.fromkeys(independent, name)).question([name], 0.0)
         account = take_account(self._journals, query)
         request, witness = account.request(name), query.witness
         effects = witness([name]).get(request, 0) if witness else None

@@ -15,7 +15,13 @@ from comun.config.durations import spoken
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import _
 from comun.shell import start_command
-from experimento.faults.instances import Instance, find_instances, is_broker_up
+from experimento.faults.instances import (
+    Instance,
+    describe_shared_container,
+    find_instances,
+    is_broker_up,
+    require_instance,
+)
 from experimento.faults.restart import Restart, plan_restart
 from experimento.faults.sandbox import READY, wait_until
 from experimento.journal.worker_records import read_workers
@@ -55,6 +61,8 @@ class Restarter:
         self._starting: list[_Launch] = []
         self._known: set[str] = set()  # the workers that were recorded before the first of those went down
         self._pausable: set[str] = set()  # the workers that were given the variable here
+        self._recorded: set[str] = set()  # the names of the undo records
+        self._containers: list[Restart] = []  # that ran at first
         self.changed_settings: set[str] = set()  # those in which a restarted worker differed
 
     def plan(self, instance: Instance) -> Restart:
@@ -77,8 +85,7 @@ class Restarter:
         if not (self._down or self._starting):
             self._known = {worker.key for worker in read_workers(self._system.journals)}
         self._slowest_start = max(self._slowest_start, instance.measure_start())
-        if steps := restart.list_steps():
-            rollback.keep(self._history, _name_record(instance), [*instance.list_ending_steps(), *steps])
+        self._keep_undo_record(restart)
         self._down[instance.key] = restart
         try:
             yield
@@ -87,6 +94,21 @@ class Restarter:
                 del self._down[instance.key]
                 rollback.forget(self._history, _name_record(instance))
             raise
+
+    def _keep_undo_record(self, restart: Restart) -> None:
+        if steps := restart.list_steps():
+            ending = restart.instance.list_ending_steps()
+            rollback.keep(self._history, _name_record(restart.instance), [*ending, *steps])
+            self._recorded.add(_name_record(restart.instance))
+
+    def note_containers(self) -> None:
+        """Remember the running containers, since a wrong `stop` or `kill` may end any. Raises SuiteError."""
+        tables = (process for process in self._system.tables.process if process.exec)
+        for instance in [require_instance(self._system, process.name) for process in tables]:
+            if why := describe_shared_container(instance):
+                raise SuiteError(why)
+            with suppress(SuiteError):  # its own crash reports that
+                self._containers.append(self.plan(instance))
 
     def kill(self, instance: Instance) -> None:
         """Kill an instance. Raises SuiteError."""
@@ -114,19 +136,29 @@ class Restarter:
     def start_all(self, *, can_pause: bool = True) -> None:
         """Start whatever is down, and wait until it is ready. Raises SuiteError."""
         self.start_broker()
-        self._start(list(self._down.values()), can_pause=can_pause)
+        if restarts := list(self._down.values()):
+            self._start(restarts, can_pause=can_pause)
+            for instance in self._list_pausable() if can_pause else ():  # in case this process is killed
+                self._keep_undo_record(self.plan(instance))
+
+    def _list_pausable(self) -> list[Instance]:
+        return [one for one in find_instances(self._system) if self._pausable & {w.key for w in one.workers}]
 
     def restore(self) -> None:
         """Leave everything running, with workers as their `start` command makes them. Raises SuiteError."""
         with suppress(SuiteError):  # the other instances are still to be restored
             self._wait_until_ready(can_pause=True)
         try:
+            for restart in self._containers:
+                if not find_instances(self._system, restart.instance.process.name):
+                    self._down.setdefault(restart.instance.key, restart)
             with suppress(RedisChanged):
                 self.start_broker()
-            pausable = (one for one in find_instances(self._system) if self._pausable & {w.key for w in one.workers})
-            self.stop([instance for instance in pausable if instance.key not in self._down])
+            self.stop([instance for instance in self._list_pausable() if instance.key not in self._down])
         finally:
             self.start_all(can_pause=False)
+        for name in self._recorded:  # of workers that ended by themselves
+            rollback.forget(self._history, name)
 
     def _start(self, restarts: Sequence[Restart], *, can_pause: bool) -> None:
         with ExitStack() as stack:

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from math import ceil
 from pathlib import Path
@@ -18,9 +19,9 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Fact, Trial
-from experimento.faults.instances import find_instances, require_instance
+from experimento.faults.instances import BROKER, find_instances
 from experimento.faults.runner import interrupt_on_signals, run_fault
-from experimento.faults.sandbox import Sandbox, lock_faults
+from experimento.faults.sandbox import READY, Sandbox, lock_faults, wait_until
 from experimento.faults.target import FaultScope
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import select_current_workers
@@ -36,6 +37,7 @@ from experimento.system.reading import System
 _NAMES_PER_NOTE = 4  # a report cuts a longer text
 _CRASH = 0.5  # seconds that pausing, killing and judging add to a request
 _SHUTDOWN = 3.0  # seconds that a graceful shutdown, or a broker's restart, adds to a worker's restart
+_SPAWN = 10.0  # seconds in which the process of a `start` command appears
 _DRIFT = 0.25  # share by which the remaining time must differ from the announced one to be announced again
 _NOTICEABLE = 15.0  # seconds; a smaller difference is not announced
 
@@ -62,18 +64,41 @@ class ProofResults:
     proofs: list[Proof] = field(default_factory=list)
     notes: list[Fact] = field(default_factory=list)
     task_names: Collection[str] = ()  # of the request
+    planned: frozenset[str] = frozenset()  # those that can be crashed
 
     def list_notes(self) -> list[Fact]:
-        """Return the notes, with one for the tasks that the table lacks."""
-        names = sorted({*self.task_names} - {row.point.task for row in self.rows if row.was_made})
-        if not (names and self.rows and self.points):  # without a table, another note says why
+        """Return the notes, and the tasks that the table lacks."""
+        if not (self.rows and self.points):  # without a table, another note says why
             return self.notes
-        chunks = (names[start : start + _NAMES_PER_NOTE] for start in range(0, len(names), _NAMES_PER_NOTE))
-        return [*self.notes, *(Fact.of("not_crashed", tasks=", ".join(f"`{name}`" for name in one)) for one in chunks)]
+        missing, notes = {*self.task_names} - {row.point.task for row in self.rows if row.was_made}, list(self.notes)
+        for code, tasks in (("not_crashed", missing & self.planned), ("not_planned", missing - self.planned)):
+            names = [f"`{name}`" for name in sorted(tasks)]
+            starts = range(0, len(names), _NAMES_PER_NOTE)
+            notes += (Fact.of(code, tasks=", ".join(names[start : start + _NAMES_PER_NOTE])) for start in starts)
+        return notes
 
     def sort_rows(self) -> tuple[CrashRow, ...]:
         """Return the rows in the order of the request's tasks and steps, rather than as they were made."""
         return tuple(sorted(self.rows, key=lambda row: [BASELINE, *self.points].index(row.point)))
+
+
+def recover(system: System) -> None:
+    """Undo what a killed proof or fault left, and wait for the workers that this starts."""
+    known = {worker.key for worker in read_workers(system.journals)}
+    messages = rollback.replay(fault_history.folder(Settings.load().var_dir.resolve(), system.file), experiments=False)
+    for message in messages:
+        click.echo(message)
+
+    def are_ready() -> bool:
+        tables = (table for table in system.tables.process if table.name != BROKER and table.part != "child")
+        workers = [instance.workers for table in tables for instance in find_instances(system, table.name)]
+        has_new = any(worker.key not in known for group in workers for worker in group)
+        return all(workers) and (has_new or time.monotonic() > began + _SPAWN)
+
+    began = time.monotonic()
+    if messages:
+        with suppress(SuiteError):  # the proof reports it
+            wait_until(are_ready, READY)
 
 
 def run_proof(system: System, request: ProofRequest, folder: Path, results: ProofResults) -> None:
@@ -81,18 +106,15 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
     settings = Settings.load()
     settings = replace(settings, var_dir=settings.var_dir.resolve())  # child processes start in another folder
     history_folder = fault_history.create(settings.var_dir, system.file)
-    for message in rollback.replay(history_folder, experiments=False):
-        click.echo(message)
     with interrupt_on_signals(), lock_faults(history_folder):
         try:
-            for process in system.tables.process:  # a wrong `exec` would pass for a container that has no worker
-                if process.exec:
-                    require_instance(system, process.name)
             restarter = Restarter(system, history_folder, click.echo)
+            restarter.note_containers()
             proof = CrashProof(system, settings, restarter, _announce_wait, tolerated_hold=request.tolerated_hold)
             has_table = bool(find_instances(system)) and _crash_each_step(proof, restarter, request, results)
         except (SuiteError, OSError) as exc:
-            results.notes.append(Fact.of("proof_aborted", why=str(exc)))
+            if (note := Fact.of("proof_aborted", why=str(exc))) not in results.notes:  # restoring may fail alike
+                results.notes.append(note)
             return
         if request.is_explicit or not has_table:
             variables = FaultScope(settings, system.file.resolve()).environment
@@ -107,6 +129,7 @@ def _crash_each_step(proof: CrashProof, restarter: Restarter, request: ProofRequ
         results.rows.append(baseline)
         results.notes.append(Fact("request_failed"))
         return True
+    results.planned = frozenset(point.task for point in results.points)
     results.points, results.task_names = _select_points(results.points, request.tasks), proof.task_names
     try:
         if unpausable := proof.enable_pauses(lambda name: click.echo(_("Reiniciando «{name}» con pausas…", name=name))):
@@ -120,6 +143,9 @@ def _crash_each_step(proof: CrashProof, restarter: Restarter, request: ProofRequ
     finally:
         try:
             restarter.restore()
+        except KeyboardInterrupt:
+            results.notes.append(Fact("not_restored"))
+            raise
         except SuiteError as exc:  # it must not hide an earlier error, nor an interrupt
             results.notes.append(Fact.of("proof_aborted", why=str(exc)))
         if restarter.changed_settings:

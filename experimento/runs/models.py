@@ -80,6 +80,7 @@ class RunPlan(TypedDict, total=False):
     experiment: Text | None  # the experiment's name; absent when the suite itself is tested
     request: Text | None
     status_only: bool  # the content of the responses was not checked
+    independent_tasks: list[Text]  # published during the load without a request's id, and not accounted for
     hops: list[Text]
     declared_hops: list[Text]  # hops of the experiment file for which the evidence has no timestamps
     receptor_availability: Number | None

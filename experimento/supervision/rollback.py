@@ -41,6 +41,17 @@ def wait(pid: int) -> Step:
     return {"do": "wait", "pid": pid, "born": born(pid)}
 
 
+def terminate(pid: int) -> Step:
+    """Return a step that sends SIGTERM to a process, if it still runs."""
+    return {"do": "terminate", "pid": pid, "born": born(pid)}
+
+
+def unless_replaced(pid: int) -> Step:
+    """Return a step that skips the next ones if some process has this one's command line and folder by then."""
+    process = psutil.Process(pid)
+    return {"do": "unless_replaced", "argv": process.cmdline(), "folder": process.cwd()}
+
+
 def write(path: Path, text: str) -> Step:
     """Return a step that replaces a file's content."""
     return {"do": "write", "path": str(path), "text": text}
@@ -130,7 +141,10 @@ def _replay_file(path: Path, own: str, *, last: bool) -> Iterator[str]:
         return  # its experiment is still running
     errors = []
     for step in steps:
-        if error := _play(step):
+        if step.get("do") == "unless_replaced":
+            if _is_replaced(step):
+                break
+        elif error := _play(step):
             if step["do"] == "wait":  # the next steps would start a second instance
                 if not last:  # the first attempt has already reported it
                     yield _("El fallo «{name}» sigue sin deshacer: {why}. Cuando termine, lo deshará el próximo «up» o "
@@ -155,6 +169,17 @@ def _play(step: Step) -> str:
     return ""
 
 
+def _is_replaced(step: Step) -> bool:
+    others = (process.info for process in psutil.process_iter(["cmdline", "cwd"]))
+    return any((one["cmdline"], one["cwd"]) == (step.get("argv"), step.get("folder")) for one in others)
+
+
+def _terminate(step: Step) -> None:
+    if step["born"] is not None and born(step["pid"]) == step["born"]:
+        with suppress(psutil.NoSuchProcess):
+            psutil.Process(step["pid"]).terminate()
+
+
 def _resume(step: Step) -> None:
     if born(step["pid"]) == step["born"]:  # the PID has not been reused
         with suppress(psutil.NoSuchProcess):
@@ -163,7 +188,7 @@ def _resume(step: Step) -> None:
 
 def _wait(step: Step) -> None:
     until = time.monotonic() + _TIMEOUT
-    while born(step["pid"]) == step["born"]:
+    while step["born"] is not None and born(step["pid"]) == step["born"]:
         if time.monotonic() > until:
             raise TimeoutError(_("el proceso {pid} no termina", pid=step["pid"]))
         time.sleep(0.05)
@@ -213,7 +238,7 @@ def _configure(step: Step) -> None:
 
 _HANDLERS: Mapping[str, Callable[[Step], None]] = {
     do.__name__.removeprefix("_"): do
-    for do in (_resume, _wait, _write, _remove, _command, _run, _attempt, _start, _configure)
+    for do in (_resume, _terminate, _wait, _write, _remove, _command, _run, _attempt, _start, _configure)
 }
 
 

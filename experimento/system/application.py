@@ -20,7 +20,7 @@ from comun.inputs.id_spelling import canonical, id_text
 from comun.messages import Status
 from experimento.account.collect import AccountQuery, wait_for_account
 from experimento.account.directory import resolve_requests
-from experimento.account.effects import CombinedWitness, Effects, WitnessReader
+from experimento.account.effects import CombinedWitness, Effects, WitnessReader, accept_aliases
 from experimento.account.evidence import Source, TaskState
 from experimento.account.graph import build_task_graph
 from experimento.account.outcomes import Account, Outcome, store_counts
@@ -31,7 +31,8 @@ from experimento.causes.findings import diagnose, to_document
 from experimento.interrupt import Interrupt
 from experimento.journal.gaps import Damage
 from experimento.journal.reader import Journals
-from experimento.journal.tasks import find_request
+from experimento.journal.tasks import Task, find_request
+from experimento.journal.worker_records import read_beats
 from experimento.journal.workers import collect_versions, select_current_workers
 from experimento.output.progress import ProgressBar
 from experimento.reports import account as render
@@ -64,6 +65,7 @@ class ApplicationEvidence:
     extra: Sequence[tuple[str, int, WitnessReader]] = ()  # extra witnesses: (name, effects per request, reader)
     started: float = 0.0  # when the first request was made, epoch seconds; 0: unknown
     counts_effects: Callable[[], bool] = field(default=bool)  # whether a witness would show a second effect
+    aliases: Mapping[str, str] = field(default_factory=dict)  # the id of an independent task → its request
 
     def told(self) -> dict[str, Any]:
         """Return the `run.json` fields that describe the system."""
@@ -128,6 +130,8 @@ class ApplicationEvidence:
         document = self._reconcile_account(account, names, ids, list(tasks), requests)
         records.write_document(folder / run_folder.RECONCILIATION, document)
         fields = {"interrupted": interrupt.asked and bool(account.of(Outcome.UNDER_WAY)), "hops": hops}
+        if independent := self._list_independent_tasks(account):
+            fields["independent_tasks"] = sorted({task.name for task in independent})
         if self.system.tables.app:
             fields["made_with"] = {
                 **provenance.describe_load_generator(),
@@ -209,7 +213,7 @@ class ApplicationEvidence:
             yield witness.title, problem
 
     def _explain_missing_effect(self, witness: Witness, request: str, tasks: Collection[str]) -> str:
-        answer = sources.make_effects_reader(witness, self.system.folder, self.system.session)([request])
+        answer = self._make_effects_reader(witness)([request])
         names = {canonical(name) for name in (request, *tasks)}
         if any(times and canonical(name) in names for name, times in answer.items()):
             return ""
@@ -224,6 +228,10 @@ class ApplicationEvidence:
             return ""
         return results.doubts[0] if results.doubts else _("«{id}» no consta como SUCCESS", id=request)
 
+    def _make_effects_reader(self, witness: Witness) -> WitnessReader:
+        reader = sources.make_effects_reader(witness, self.system.folder, self.system.session)
+        return accept_aliases(reader, witness.times, self.aliases) if self.aliases else reader
+
     def _build_witnesses(self) -> tuple[CombinedWitness | None, ResultBackends | None]:
         """Return the witnesses that list effects, and the result backends."""
         effects, backends = [], []
@@ -231,13 +239,7 @@ class ApplicationEvidence:
             if sources.reads_states(witness):
                 backends.append((witness.title, sources.make_backend_reader(witness, self.system.folder)))
             else:
-                effects.append(
-                    (
-                        witness.title,
-                        witness.times,
-                        sources.make_effects_reader(witness, self.system.folder, self.system.session),
-                    )
-                )
+                effects.append((witness.title, witness.times, self._make_effects_reader(witness)))
         combined = CombinedWitness([*effects, *self.extra], started=self.started)
         self.lacking = lambda: combined.lacking
         self.counts_effects = lambda: bool(combined.witnesses) and combined.counts
@@ -287,7 +289,8 @@ class ApplicationEvidence:
         tasks = (account.tasks.get(ending.task) for ending in account.of(Outcome.DONE).values())
         unseen = sum(task is None or task.is_unseen for task in tasks)  # done, but in no worker's journal
         without_journal = counts.total() if tables.app is None else unseen
-        unchecked = {}
+        lost = sum(task.stage.is_lost for task in self._list_independent_tasks(account))
+        unchecked = {"lost": min(lost, counts.total())} if lost else {}
         if tables.witness and not self.counts_effects():  # only a worker's journal would show a second run
             unchecked["duplicated"] = unseen
         if not (has_results and has_effects):  # one source cannot contradict another
@@ -295,6 +298,20 @@ class ApplicationEvidence:
         if not has_results:  # an effect does not show how its task ended
             unchecked |= dict.fromkeys(("unanswered", "in_flight"), without_journal)
         return unchecked
+
+    def _list_independent_tasks(self, account: Account) -> list[Task]:
+        """Return the tasks in memory that were published during the load, and are of a kind that no request has."""
+        if self.system.tables.app is None or self.system.tables.put.task or not self.started:
+            return []
+        tasks, followed = account.sample, {name for beat in read_beats(self.system.journals) for name in beat.sent}
+        requests = {task_id: find_request(task_id, tasks) for task_id in tasks}
+        followed |= {task.name for task_id, task in tasks.items() if requests[task_id] in account.endings}
+        firsts = {
+            requests[task_id]
+            for task_id, task in tasks.items()
+            if task.published and not task.parent and task.first >= self.started * 1e6 and task.name not in followed
+        }
+        return [task for task_id, task in tasks.items() if requests[task_id] in firsts]
 
     def _wait_for_late_effects(self, requests: Sequence[Record], requirements: Sequence[str], end: float) -> None:
         """Without journals, nothing shows that a refused request has no task left. Wait if a requirement needs it.

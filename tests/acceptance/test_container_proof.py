@@ -14,7 +14,7 @@ from experimento.faults.sandbox import compile_library
 from experimento.supervision import rollback
 from tests.support import compose, forks
 from tests.support.composed import composed_app, list_commands
-from tests.support.crashed import LATE, list_outcomes
+from tests.support.crashed import LATE, _format_table, list_outcomes
 from tests.support.waiting import wait_until
 
 
@@ -113,6 +113,23 @@ def test_a_recreated_containers_old_settings_do_not_count(app):
     app.deploy_container(config=LATE)
     run(app, "diagnose")
     assert Diagnosis.EARLY_ACK not in {risk.diagnosis for risk in app.read_report().risks}
+    app.run(list_commands("worker")["stop"])
+    run(app, "diagnose")
+    assert Diagnosis.EARLY_ACK not in {risk.diagnosis for risk in app.read_report().risks}
+    assert "container_down" in {note.code for note in app.read_report().notes}
+
+
+@pytest.mark.elsewhere
+def test_commands_that_name_another_container_leave_everything_running(app):
+    app.start_redis_container()
+    app.deploy_container(pool="solo", process={"kill": list_commands("broker")["kill"]})
+    done, report = app.prove()
+    assert "proof_aborted" in {note.code for note in report.notes}, done.stdout + done.stderr
+    assert redis.Redis.from_url(app.redis).ping()
+    assert [worker.can_pause for worker in app.list_workers()] == [False]
+    with (app.folder / "experiment.toml").open("a") as file:
+        file.write(_format_table("process", name="mailer", **list_commands("worker")))
+    assert "entran en el mismo contenedor" in " ".join(run(app, "check").stdout.split())
 
 
 @pytest.mark.elsewhere

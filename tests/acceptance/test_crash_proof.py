@@ -173,6 +173,16 @@ def test_an_old_start_does_not_undo_a_variable_and_a_changed_option_is_reported(
     assert [note.values for note in report.notes] == [{"settings": "pool"}]
 
 
+@pytest.mark.elsewhere
+def test_a_task_that_no_witness_sees_is_lost_with_its_broker(app):
+    app.start_redis(is_named=True)
+    witness = "[[witness]]\nsql = \"SELECT request FROM log WHERE kind = 'effect' AND name = 'first'\"\n"
+    app.deploy("chain", pool="threads", witness="", tables=witness + 'database = "sqlite:///app.db"\n')
+    done, report = app.prove("--task", "last")
+    assert list_outcomes(report)["last queued broker_kill"] == "lost", done.stdout + done.stderr
+    assert list_causes(report, "queued") == [Diagnosis.BROKER_RESTART]
+
+
 @pytest.mark.slow
 def test_a_cold_shutdown_is_no_error_of_the_task(app):
     app.start_redis()

@@ -8,7 +8,9 @@ import psutil
 import pytest
 
 from experimento.causes.catalogue import Diagnosis
+from experimento.diagnosis.model import UNCRASHED
 from experimento.exits import Exit
+from tests.support import forks
 from tests.support.crashed import EARLY, LATE, crashed_app, list_outcomes
 from tests.support.waiting import free_port, wait_until
 
@@ -38,12 +40,18 @@ def open_shop(app, tasks, config=EARLY, pool="threads", *, witnessed=(), tables=
 
 
 def list_uncrashed(report):
-    return [note.values["tasks"] for note in report.notes if note.code == "not_crashed"]
+    return [note.values["tasks"] for note in report.notes if note.code in UNCRASHED]
 
 
 def list_wrong_rows(app, report):
     """The application cannot show that `shop.idle` was lost, since it has no effect."""
     return [row for row in app.list_wrong_rows(report) if (row[0].task, row[1]) != ("shop.idle", "lost")]
+
+
+def check(app):
+    done = forks.run(app.make_command("check"), cwd=app.folder, env=app.environment)
+    assert done.returncode == Exit.MET, done.stdout + done.stderr
+    return " ".join(done.stdout.split())
 
 
 def test_every_task_is_crashed_also_one_that_is_published_after_the_response(app):
@@ -79,6 +87,16 @@ def test_a_second_effect_is_blamed_on_the_task_that_had_it(app, variable):
     assert findings == {(Diagnosis.NOT_IDEMPOTENT, "shop.mail")}
 
 
+def test_a_witness_may_know_an_effect_by_the_id_of_an_independent_task(app):
+    query = "SELECT task.name FROM log task JOIN log effect USING (request) WHERE task.name IN :ids "
+    query += "AND task.kind = 'task' AND effect.kind = 'effect' GROUP BY task.name, effect.rowid"
+    open_shop(app, ["mail"], SOUND, tables=f'[[witness]]\nsql = "{query}"\ndatabase = "sqlite:///app.db"\n')
+    assert "la conoce solo por el id de una de esas tareas" in check(app)
+    done, report = app.prove("--task", "mail")
+    assert list_wrong_rows(app, report) == [], done.stdout + done.stderr
+    assert list_outcomes(report)["shop.mail finished worker_kill"] == "effect_twice held"
+
+
 def test_a_kill_that_also_loses_another_task_names_it(app):
     open_shop(app, ["mail", "follower"], witnessed=["mail", "follower"])
     done, report = app.prove("--task", "mail")
@@ -102,6 +120,7 @@ def test_a_sound_application_passes_once_its_task_without_effects_is_ignored(app
     open_shop(app, ["mail"], SOUND, witnessed=["mail"], IDEMPOTENT="1", UNLINKED="1")
     file = app.folder / "experiment.toml"
     file.write_text(file.read_text().replace("[app]\n", '[app]\nignore = ["shop.idle"]\n'))
+    assert "tareas sin el id de la petición: shop.mail." in check(app)
     done, report = app.prove()
     assert (done.returncode, app.list_wrong_rows(report)) == (Exit.MET, []), done.stdout + done.stderr
     assert "`[app] ignore`: `shop.idle`" in done.stdout
@@ -115,13 +134,30 @@ def test_an_unknown_task_is_refused_before_any_restart(app):
     assert "shop.idle, shop.mail" in done.stderr
 
 
-def test_the_finished_rows_outlive_a_killed_proof(app):
+def test_a_killed_proof_keeps_its_rows_and_the_next_one_puts_the_worker_back(app):
     open_shop(app, ["mail"])
     argv = app.make_command("diagnose", "--prove")
     with subprocess.Popen(argv, cwd=app.folder, env=app.environment, stdout=subprocess.PIPE, text=True) as proof:
         assert any(line.startswith("[2/") for line in proof.stdout)
+        wait_until(lambda: len(app.read_report().crashes) == 3, 30)
         proof.kill()
     report = app.read_report()
     assert report.is_interrupted
     assert list_outcomes(report)["shop.idle reserved worker_kill"] == "held"
     assert list_uncrashed(report) != []
+    done, report = app.prove("--task", "mail")
+    assert ("Se ha deshecho" in done.stdout, len(report.crashes)) == (True, 6), done.stdout + done.stderr
+    assert [worker.can_pause for worker in app.list_workers()] == [False]
+    assert not list(app.folder.glob("var/**/undo-*.json"))
+
+
+def test_a_fault_under_load_does_not_clear_a_run_that_lost_an_independent_task(app):
+    open_shop(app, ["follower"])  # without the mail it never ends, so the kill finds it running
+    argv = app.make_command("faults", "run", "worker-kill", "--rate", "1/s", "--duration", "6s", "--settle", "3s")
+    file = app.folder / "experiment.toml"
+    file.write_text(file.read_text().replace("-c 2", "-c 20"))
+    done = forks.run(argv, cwd=app.folder, env=app.environment)
+    output = " ".join(done.stdout.split())
+    assert "se publicó shop.follower sin el id de ninguna petición" in output, done.stdout + done.stderr
+    assert "lost==0: cumple" not in output
+    assert "se perdió alguna tarea que no lleva el id" in output

@@ -3,7 +3,9 @@
 import json
 import os
 import shlex
+import signal
 import subprocess
+from contextlib import ExitStack
 
 import psutil
 import pytest
@@ -13,6 +15,7 @@ from comun.errors import SuiteError
 from experimento.faults.actions import end, inject
 from experimento.faults.instances import find_instances
 from experimento.proof.restarter import Restarter
+from experimento.supervision import rollback
 from experimento.supervision.broker import find_binary
 from experimento.system.reading import read_system
 from tests.support.crashed import crashed_app
@@ -78,7 +81,7 @@ def test_a_process_whose_start_cannot_run_is_left_running(app, fault):
 @pytest.mark.parametrize("crash", [crash_by_fault, crash_by_proof])
 @pytest.mark.parametrize("password", ["", "set-at-run-time"])
 def test_redis_comes_back_with_what_config_set_changed_and_with_its_data(app, crash, password):
-    app.start_redis()
+    app.start_redis("--pidfile", "redis.pid")
     url = app.redis.replace("//", f"//:{password}@") if password else app.redis
     system = describe(app, "broker", f"{format_redis_start(app)} >>redis.log 2>&1", url)
     changes = {
@@ -112,3 +115,18 @@ def test_a_redis_behind_a_script_is_killed_only_if_that_gives_it_its_append_only
     crash(system)
     client = redis.Redis.from_url(app.redis)
     assert (client.info()["process_id"] != server.pid, client.llen("queue")) == (True, 1)
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_an_undo_record_ends_a_process_that_was_never_signalled_and_starts_no_second_one(app, is_replaced):
+    system = describe(app, "worker", "touch started")
+    with ExitStack() as stack:
+        worker = stack.enter_context(subprocess.Popen(["cat"], stdin=subprocess.PIPE, cwd=app.folder))
+        (app.folder / "worker.pid").write_text(str(worker.pid))
+        with Restarter(system, app.folder).ending(*find_instances(system, "worker")):
+            pass  # the proof is killed here
+        if is_replaced:
+            stack.enter_context(subprocess.Popen(["cat"], stdin=subprocess.PIPE, cwd=app.folder))
+        (message,) = rollback.replay(app.folder, f"worker-{worker.pid}-crash")
+        assert (worker.wait(10), "Se ha deshecho" in message) == (-signal.SIGTERM, True)
+    assert wait_until((app.folder / "started").exists, 10) if not is_replaced else not (app.folder / "started").exists()
