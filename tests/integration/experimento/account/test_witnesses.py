@@ -259,6 +259,5 @@ def test_requests_without_an_id_refute_nothing_and_that_is_said(tmp_path: Path) 
     service, lost = done.summary["requirements"]
     assert (service["verdict"], lost["verdict"]) == ("inconclusive", "inconclusive")
     assert "de 200 no se sabe cómo terminaron" in service["reason"]
-    assert (
-        "sin un id donde lo dice [request.id]: 200 de 400 respuestas aceptadas" in done.summary["run"]["warnings"][-1]
-    )
+    warnings = "\n".join(done.summary["run"]["warnings"])
+    assert "sin un id donde lo dice [request.id]: 200 de 400 respuestas aceptadas" in warnings
