@@ -4,6 +4,7 @@ A worker pauses only if it was started with `CELERY_ACCOUNTING_PAUSES=1`. Even t
 through files in the journal's folder:
 
 - `pause-STEP.request` describes a task. The first process that has one at that step renames it to `pause-STEP.claim`.
+  With `"skip": N`, the first N such tasks that no task published go on, and each leaves a `pause-STEP.skipped-K`.
 - That process writes `pause-STEP.status`, and waits until the claim is removed.
 - `pause.lease` is touched by the suite. A few seconds after the last touch, pauses end and requests are ignored.
 
@@ -68,8 +69,20 @@ class Pauses:
             return
         self._requests = [*(other for other in self._requests if not other.message.acknowledged), request]
         facts = {"name": request.type, "attempt": _get_attempt(request), "request": carried_by(request.message.headers)}
-        if self._claim(RESERVED, facts):
+        if not self._skip(request, facts) and self._claim(RESERVED, facts):
             self._hold(sender, request)
+
+    def _skip(self, request: Any, facts: dict[str, Any]) -> bool:
+        """Return whether a task is one of those that the request lets pass. Only one process can create each file."""
+        with suppress(OSError, ValueError, AttributeError, TypeError):
+            skips = json.loads(self._get_path(RESERVED, "request").read_text("utf-8")).get("skip", 0)
+            if skips and (request.parent_id or not self._is_requested(RESERVED, facts)):
+                return True
+            for number in range(skips):
+                with suppress(FileExistsError):
+                    self._get_path(RESERVED, f"skipped-{number}").touch(exist_ok=False)
+                    return True
+        return False
 
     def _hold(self, consumer: Any, request: Any) -> None:
         """Keep a message from the pool without blocking the worker, and report on it until the lease ends."""
@@ -161,7 +174,7 @@ class Pauses:
     def _is_requested(self, step: str, facts: dict[str, Any]) -> bool:
         with suppress(OSError, ValueError, AttributeError):
             wanted = json.loads(self._get_path(step, "request").read_text("utf-8"))
-            return bool(wanted) and all(facts.get(key) == value for key, value in wanted.items())
+            return bool(wanted) and all(facts.get(key) == value for key, value in wanted.items() if key != "skip")
         return False
 
     def _is_leased(self) -> bool:

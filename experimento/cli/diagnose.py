@@ -1,6 +1,6 @@
 """`python -m experimento diagnose`: list the risks of a Celery application's settings, and demonstrate them."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
@@ -23,6 +23,7 @@ from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS, NOTHING, SandboxKind
 from experimento.faults.runner import make_unsupported_error
 from experimento.faults.sandbox import find_missing_prerequisite
+from experimento.journal.workers import Worker
 from experimento.output.terminal import make_screen, shorten_path
 from experimento.proof import under_load
 from experimento.proof.runner import ProofRequest, ProofResults, recover, run_proof
@@ -95,7 +96,7 @@ def command(
     if prove:
         recover(described)
     workers = read_current_workers(described)
-    report = replace(inspect_settings(described, workers), is_proved=prove)
+    report = _inspect(described, workers, prove=prove)
     earlier = history.read_report(before) if before else history.find_earlier_report(out, report)
     folder = records.make_folder(out.resolve(), _("diagnostico"), datetime.now().astimezone(), is_run=False)
     if not prove:
@@ -103,9 +104,6 @@ def command(
         return choose_exit_code(report)
     if why := find_missing_prerequisite(SandboxKind.PLAIN):
         raise make_unsupported_error(FAULTS[NOTHING], why)
-    if described.tables.app and (ignored := described.tables.app.ignore):
-        fact = Fact.of("ignored_tasks", tasks=render.format_task_names(ignored))
-        report = replace(report, unexamined=(*report.unexamined, fact))
     causes = {risk.diagnosis for diagnosis in (report, earlier or report) for risk in diagnosis.risks}
     holds = (
         risk.fact.values.get("timeout", 0) for risk in report.risks if risk.fact.code == "held" and risk.is_tradeoff
@@ -113,12 +111,18 @@ def command(
     is_explicit = bool(select_typed_options(ctx, ("rate", "seconds")))
     results = ProofResults()
 
+    def inspect_again() -> None:
+        """The request may have shown an ETA or a publisher that the journals lacked."""
+        nonlocal report
+        report = _inspect(described, workers, prove=True)
+
     def add_results(*notes: Fact) -> DiagnosisReport:
         notes = (*report.notes, *results.list_notes(), *notes)
         return replace(report, crashes=results.sort_rows(), proofs=tuple(results.proofs), notes=notes)
 
     request = ProofRequest(
         rate, seconds, is_explicit, causes, max(map(float, holds), default=0.0), render.format_proof, tasks,
+        on_request=inspect_again,
         on_row=lambda: _save(add_results(Fact("interrupted")), earlier, folder),  # in case this process is killed
     )  # fmt: skip
     kills = under_load.plan_proof(described, workers, {Diagnosis.BROKER_RESTART})  # of every process that may die
@@ -136,6 +140,14 @@ def command(
         initially_running - under_load.list_running_processes(described),
     )
     return Exit.INTERRUPTED if report.is_interrupted else choose_exit_code(report)
+
+
+def _inspect(system: System, workers: Sequence[Worker], *, prove: bool) -> DiagnosisReport:
+    report, app = inspect_settings(system, workers), system.tables.app
+    ignored = (
+        [Fact.of("ignored_tasks", tasks=render.format_task_names(app.ignore))] if prove and app and app.ignore else []
+    )
+    return replace(report, is_proved=prove, unexamined=(*report.unexamined, *ignored))
 
 
 def _report_processes(restarted: Iterable[tuple[str, int]], dead: Iterable[str]) -> None:

@@ -81,7 +81,7 @@ class CrashProof:
         self._queues: set[str] = set()
         self._serving: set[str] = set()  # the names of the `[[process]]` tables that ran a task of the request
         self._publishers: set[str] = set()  # the names of the tasks that publish others
-        self._unwitnessed: set[str] = set()  # the names of the tasks without which the witnesses are satisfied
+        self._unwitnessed: set[tuple[str, int]] = set()  # the names and calls without which the witnesses are satisfied
         self.task_names = {hop.task for hop in system.tables.hop}  # that any request has had, or the file declares
         self.start_seconds = 1.0  # of a worker; at least this
         self.request_seconds = 0.0  # of the request without a crash
@@ -89,13 +89,15 @@ class CrashProof:
     def follow_request(self) -> tuple[CrashRow, list[CrashPoint]]:
         """Follow a request without a crash. Return its row and, if it went well, the crashes to make.
 
-        If it has independent tasks, a second request tells them from those that only appeared at the same time.
+        If it has independent tasks, a pause and a second request tell them from those of other clients.
         """
         self._journals.read()
         self._siblings.earlier.update(self._journals.sample)
         row, probe = self._follow_once()
         requests = [probe.siblings]
         if probe.siblings and row.outcome is CrashOutcome.ONCE:
+            with self._make_probe() as idle:
+                self._siblings.foreign = idle.list_foreign_tasks()
             row, probe = self._follow_once()
             requests.append(probe.siblings)
         if row.outcome is not CrashOutcome.ONCE:
@@ -193,7 +195,7 @@ class CrashProof:
             self._wait_for_other_tasks(crash, probe, control, has_started=False)
             is_needed = probe.siblings or point.trial is Trial.BROKER_KILL
             if is_needed and point.attempt == 1 and self._system.tables.witness and probe.has_effect():
-                self._unwitnessed.add(point.task)
+                self._unwitnessed.add((point.task, point.call))
             paused = self._advance(crash, probe, control)
             make_crash = self._kill_child if point.trial is Trial.CHILD_KILL else self._end_worker
             crash, owed = make_crash(crash, paused, probe, control, instances)
@@ -203,7 +205,8 @@ class CrashProof:
 
     def _hold_message(self, point: CrashPoint, probe: Probe, control: PauseControl) -> PauseStatus:
         """Send the request, and wait until a worker keeps the point's message from its pool."""
-        control.request(pause.RESERVED, name=point.task, attempt=point.attempt)
+        skip = {"skip": point.call - 1} if point.call > 1 else {}  # an older celery_accounting then pauses nothing
+        control.request(pause.RESERVED, name=point.task, attempt=point.attempt, **skip)
         try:
             probe.send()
         except Missed as exc:
@@ -401,11 +404,15 @@ class CrashProof:
         self._restarter.start_all()
 
     def _make_row(self, probe: Probe, crash: Crash, aftermath: Aftermath) -> CrashRow:
-        repeated = {name for _task, name, _attempt in list_repeated_runs(crash, aftermath.events)}
-        if probe.siblings and repeated & self._unwitnessed:
+        is_unwitnessed = (crash.point.task, crash.point.call) in self._unwitnessed
+        names = {name for name, _call in self._unwitnessed}
+        repeated = list_repeated_runs(crash, aftermath.events)
+        if probe.siblings and any(
+            is_unwitnessed if task == crash.task else name in names for task, name, _n in repeated
+        ):
             aftermath = replace(aftermath, is_counted=False)
         ending = aftermath.ending
-        if ending.cause is Reason.UNSEEN_RUN and ending.task == crash.task and crash.point.task in self._unwitnessed:
+        if ending.cause is Reason.UNSEEN_RUN and ending.task == crash.task and is_unwitnessed:
             # The effect is another task's, so it does not suggest that a worker without a journal ran this one.
             aftermath = replace(aftermath, ending=Ending(Outcome.LOST, Stage.HANDED_OVER, crash.task))
         own = judge_crash(crash, aftermath)

@@ -127,14 +127,16 @@ def judge_crash(crash: Crash, aftermath: Aftermath) -> CrashOutcome:
     own_events = [event for event in aftermath.events if event.task == crash.task]
     has_finished = any(event.kind == Kind.FINISHED for event in own_events)
     is_abandoned = bool(crash.task) and not has_finished and not _was_restarted(crash, own_events)
-    is_dropped = is_abandoned and crash.is_dropped and not _counts_as_success(crash, own_events)
+    is_success = crash.is_dropped and _counts_as_success(crash, own_events)
+    is_dropped = is_abandoned and crash.is_dropped and not is_success
     if ending.fate is Outcome.FAILED or aftermath.state is TaskState.FAILED or is_dropped:
         return CrashOutcome.FAILED
     # If the account only misses the end of the crashed run, or still waits for it, the step decides.
     is_about_run = is_abandoned and ending.task == crash.task and ending.cause in (Stage.BROKEN_OFF, Stage.RUNNING)
     if ending.fate in (Outcome.UNDER_WAY, Outcome.INCOMPLETE) and not is_about_run:
         return CrashOutcome.UNKNOWN
-    is_cut_short = is_abandoned and not _did_its_work(crash, aftermath, own_events, is_blamed=not ending.fate.is_done)
+    is_blamed = not (ending.fate.is_done or (is_success and aftermath.effects != 0))
+    is_cut_short = is_abandoned and not _did_its_work(crash, aftermath, own_events, is_blamed=is_blamed)
     is_made_up_for = ran_twice and bool(aftermath.effects)  # the second run published the lost task again
     if is_cut_short or (ending.fate is Outcome.LOST and not is_about_run and not is_made_up_for):
         return CrashOutcome.LOST

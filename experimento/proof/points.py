@@ -8,9 +8,11 @@ from typing import Any
 from celery_accounting.event import Event
 from experimento.causes.findings import Finding, from_documents
 from experimento.causes.model import Trial
-from experimento.journal.deliveries import Deliveries
+from experimento.journal.deliveries import Deliveries, Delivery
 from experimento.journal.workers import Worker
 from experimento.proof.steps import CrashStep, RunShape, list_steps
+
+_MAX_CALLS = 3
 
 
 class CrashOutcome(StrEnum):
@@ -34,6 +36,7 @@ class CrashPoint:
     trial: Trial  # who dies
     attempt: int = 1  # above 1, a retry
     process: str = ""  # the `[[process]]` of its worker; empty if the file has none
+    call: int = 1  # above 1, a later one of the independent tasks that the request publishes with this name
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +77,8 @@ def plan_crashes(
     """Return the crashes for a request with these events, in the order of its tasks and their steps.
 
     `workers` has the `[[process]]` and the worker of each process that the suite can kill. Of the tasks with one name,
-    one is crashed; of its retries, the last.
+    one is crashed; of its retries, the last. If the request itself publishes that name several times, they may do
+    different things, so the first `_MAX_CALLS` and the last are crashed.
     """
     points, deliveries = [], [delivery for delivery in Deliveries(events) if not delivery.is_poll]
     runs = sorted((one for one in deliveries if one.start), key=lambda run: int(run.start.time) if run.start else 0)
@@ -83,15 +87,30 @@ def plan_crashes(
         receivers = (run.receipt.process for run in own_runs if run.receipt)
         process, worker = next((workers[one] for one in receivers if one in workers), ("", None))
         impossible = {Trial.BROKER_KILL: not has_broker, Trial.CHILD_KILL: not (worker and worker.pool == "prefork")}
-        for attempt in dict.fromkeys((1, max(run.attempt for run in own_runs))):
-            run = next((run for run in own_runs if run.attempt == attempt), own_runs[0])
+        chosen = {
+            (attempt, 1): next((run for run in own_runs if run.attempt == attempt), own_runs[0])
+            for attempt in (1, max(run.attempt for run in own_runs))
+        }
+        for (attempt, call), run in (chosen | _choose_later_calls(own_runs)).items():
             points += [
-                CrashPoint(name, step, trial, attempt, process)
+                CrashPoint(name, step, trial, attempt, process, call)
                 for step in list_steps(RunShape.of(run, events))
                 for trial in step.spec.trials
                 if not impossible.get(trial)
             ]
     return points
+
+
+def _choose_later_calls(runs: Sequence[Delivery]) -> dict[tuple[int, int], Delivery]:
+    """Return the runs of one name that are crashed besides the first, by attempt and call."""
+    firsts = {
+        run.task: (run.receipt, run) for run in runs if run.receipt and not run.receipt.parent and run.attempt == 1
+    }
+    calls = sorted(firsts.values(), key=lambda call: int(call[0].time))
+    if len({receipt.request or receipt.task for receipt, _run in calls}) < 2:  # such as the members of a chord
+        return {}
+    numbered = enumerate((run for _receipt, run in calls), 1)
+    return {(1, call): run for call, run in numbered if 1 < call <= _MAX_CALLS or call == len(calls)}
 
 
 def merge_findings(findings: Sequence[Finding]) -> list[Finding]:

@@ -100,6 +100,12 @@ class Probe:
                 self._siblings.excluded.add(sibling.name)
         self._select_events()
 
+    def list_foreign_tasks(self) -> set[str]:
+        """Send nothing for a while, and return the names of the first tasks that appear meanwhile."""
+        self.wait(lambda: False, CONFIRMATION)
+        events = (entry.event for entry in self._entries if entry.event.task not in self._siblings.earlier)
+        return {event.name for event in events if event.task and not event.parent}
+
     def close(self) -> None:
         """Keep the next requests from taking this one's tasks as theirs."""
         self._siblings.earlier.update(entry.event.task for entry in self._entries)

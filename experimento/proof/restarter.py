@@ -61,7 +61,7 @@ class Restarter:
         self._starting: list[_Launch] = []
         self._known: set[str] = set()  # the workers that were recorded before the first of those went down
         self._pausable: set[str] = set()  # the workers that were given the variable here
-        self._recorded: set[str] = set()  # the names of the undo records
+        self._records: dict[str, list[rollback.Step]] = {}  # the steps of the undo records, by name
         self._containers: list[Restart] = []  # that ran at first
         self.changed_settings: set[str] = set()  # those in which a restarted worker differed
 
@@ -97,9 +97,9 @@ class Restarter:
 
     def _keep_undo_record(self, restart: Restart) -> None:
         if steps := restart.list_steps():
-            ending = restart.instance.list_ending_steps()
-            rollback.keep(self._history, _name_record(restart.instance), [*ending, *steps])
-            self._recorded.add(_name_record(restart.instance))
+            name = _name_record(restart.instance)
+            self._records[name] = [*restart.instance.list_ending_steps(), *steps]
+            rollback.keep(self._history, name, self._records[name])
 
     def note_containers(self) -> None:
         """Remember the running containers, since a wrong `stop` or `kill` may end any. Raises SuiteError."""
@@ -157,7 +157,7 @@ class Restarter:
             self.stop([instance for instance in self._list_pausable() if instance.key not in self._down])
         finally:
             self.start_all(can_pause=False)
-        for name in self._recorded:  # of workers that ended by themselves
+        for name in self._records:  # of workers that ended by themselves
             rollback.forget(self._history, name)
 
     def _start(self, restarts: Sequence[Restart], *, can_pause: bool) -> None:
@@ -174,8 +174,14 @@ class Restarter:
                     command = start_command(restart.command, self._system.folder, detached=True, **options)
                 self._starting.append(_Launch(restart, command, errors))
                 del self._down[instance.key]
-                rollback.forget(self._history, _name_record(instance))
+                if can_pause and command and (steps := self._records.get(_name_record(instance))):
+                    ending = [rollback.terminate(command.pid), rollback.wait(command.pid)]
+                    rollback.keep(self._history, _name_record(instance), [*ending, *steps])  # until it is ready
+                else:
+                    rollback.forget(self._history, _name_record(instance))
             self._wait_until_ready(can_pause=can_pause)
+            for restart in restarts:
+                rollback.forget(self._history, _name_record(restart.instance))
 
     def _wait_until_ready(self, *, can_pause: bool) -> None:
         if not (launches := self._starting):

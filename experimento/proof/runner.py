@@ -52,6 +52,7 @@ class ProofRequest(NamedTuple):
     tolerated_hold: float  # seconds: a visibility timeout that the diagnosis lists only as a limit
     format_proof: Callable[[Proof], str]  # words the result of a kill under load
     tasks: Collection[str] = ()  # the only ones to crash, each by its name or the last parts of it; empty: all
+    on_request: Callable[[], object] = lambda: None  # called when the request has been followed without a crash
     on_row: Callable[[], object] = lambda: None  # called when a row has been added to the results
 
 
@@ -125,6 +126,7 @@ def _crash_each_step(proof: CrashProof, restarter: Restarter, request: ProofRequ
     """Make the table of crashes. Return False if the workers cannot be paused. Raises SuiteError or OSError."""
     click.echo(_("Siguiendo una petición sin ninguna caída…"))
     baseline, results.points = proof.follow_request()
+    request.on_request()
     if not results.points:
         results.rows.append(baseline)
         results.notes.append(Fact("request_failed"))

@@ -17,6 +17,7 @@ class Siblings:
     excluded: set[str]  # names that belong to no request, or that do not end in time
     earlier: set[str]  # the ids of the tasks from before the current request
     expected: Counter[str] = field(default_factory=Counter)  # the names that every request publishes
+    foreign: Collection[str] = ()  # the names that were also published between two requests
     may_lack_id: bool = True  # no task may have the request's id, as when only the witnesses know it
 
     def select(
@@ -39,7 +40,7 @@ class Siblings:
         # After the response, a name that the request has already published is that of another client's request.
         taken = {event.name for event in events[:answered] if event.task in own or event.task in firsts}
         for position, event in firsts.values():
-            is_new = position < closed and not (has_journal and event.name in taken)
+            is_new = position < closed and event.name not in self.foreign and not (has_journal and event.name in taken)
             if position < answered or is_new or counts[event.name] < self.expected[event.name]:
                 siblings.append(event)
                 counts[event.name] += 1

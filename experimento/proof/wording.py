@@ -45,4 +45,5 @@ def format_outcome(row: CrashRow) -> str:
 def list_point_cells(point: CrashPoint) -> tuple[str, str, str]:
     """Return a crash's task, its step and what dies."""
     task = _("{task} (intento {n})", task=point.task, n=point.attempt) if point.attempt > 1 else point.task
+    task = _("{task} (llamada {n})", task=task, n=point.call) if point.call > 1 else task
     return task or ABSENT, _(point.step.spec.title), _(_VICTIMS[point.trial]) if point.trial in _VICTIMS else ABSENT

@@ -1,6 +1,7 @@
 """`diagnose --prove` on a request that publishes several independent tasks. The application's rows are the truth."""
 
 import re
+import shlex
 import subprocess
 import sys
 
@@ -97,6 +98,32 @@ def test_a_witness_may_know_an_effect_by_the_id_of_an_independent_task(app):
     assert list_outcomes(report)["shop.mail finished worker_kill"] == "effect_twice held"
 
 
+def test_a_second_call_of_one_task_is_crashed_too(app):
+    open_shop(app, ["mail", "copy"], SOUND, witnessed=["mail", "copy"], IDEMPOTENT="1")
+    done, report = app.prove("--task", "mail")
+    assert (done.returncode, list_wrong_rows(app, report)) == (Exit.NOT_MET, []), done.stdout + done.stderr
+    repeats = {row.point.call: row.outcome for row in report.crashes if row.point.step == "finished"}
+    assert repeats == {1: "ran_twice", 2: "effect_twice"}
+    assert "shop.mail (llamada 2)" in done.stdout
+
+
+def test_a_chords_member_that_had_stored_its_result_is_not_lost(app):
+    open_shop(app, ["thumbs"], SOUND, "prefork", backend=True, witnessed=["mail"], IDEMPOTENT="1")
+    app.effects = ["mail"]
+    done, report = app.prove("--task", "part")
+    assert list_outcomes(report)["part published child_kill"] in ("once", "ran_twice"), done.stdout + done.stderr
+    assert "lost" not in {row.outcome for row in report.crashes}
+
+
+def test_another_clients_steady_task_is_not_crashed(app):
+    open_shop(app, ["mail"])
+    code = "import time\nfrom tests.support.crash_app import first\nwhile True:\n    first.delay()\n    time.sleep(0.9)"
+    app.run(shlex.join(["exec", sys.executable, "-c", code]))
+    wait_until(lambda: "first" in "".join(path.read_text() for path in app.folder.glob("journal/*.tsv")), 60)
+    errors = (app.prove("--task", "none")[0].stderr for _try in range(3))  # one may fall within a request by chance
+    assert any("Tiene: shop.idle, shop.mail." in " ".join(error.split()) for error in errors)
+
+
 def test_a_kill_that_also_loses_another_task_names_it(app):
     open_shop(app, ["mail", "follower"], witnessed=["mail", "follower"])
     done, report = app.prove("--task", "mail")
@@ -113,7 +140,8 @@ def test_tasks_that_cannot_be_crashed_are_listed_and_prevent_exit_code_zero(app)
     done, report = app.prove()
     assert list_uncrashed(report) == ["`shop.invoice`, `shop.once`, `shop.reminder`"], done.stdout + done.stderr
     assert {row.point.task for row in report.crashes} == {"", "shop.idle"}
-    assert done.returncode != Exit.MET
+    assert done.returncode == Exit.NOT_MET  # the reminder outlasts the visibility timeout, which only it shows
+    assert Diagnosis.ETA_BEYOND_TIMEOUT in {risk.diagnosis for risk in report.risks if not risk.is_tradeoff}
 
 
 def test_a_sound_application_passes_once_its_task_without_effects_is_ignored(app):
@@ -161,3 +189,14 @@ def test_a_fault_under_load_does_not_clear_a_run_that_lost_an_independent_task(a
     assert "se publicó shop.follower sin el id de ninguna petición" in output, done.stdout + done.stderr
     assert "lost==0: cumple" not in output
     assert "se perdió alguna tarea que no lleva el id" in output
+
+
+def test_a_proof_that_is_killed_while_its_worker_starts_leaves_no_pauses_for_good(app):
+    wrap = 'test -z "$CELERY_ACCOUNTING_PAUSES" || (sleep 0.3; touch starting); exec {}'
+    open_shop(app, ["mail"], wrap=wrap)
+    argv = app.make_command("diagnose", "--prove")
+    with subprocess.Popen(argv, cwd=app.folder, env=app.environment, stdout=subprocess.DEVNULL) as proof:
+        wait_until((app.folder / "starting").exists, 60)
+        proof.kill()
+    done, _report = app.prove("--task", "none")
+    assert [worker.can_pause for worker in app.list_workers()] == [False], done.stdout + done.stderr

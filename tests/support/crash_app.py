@@ -1,7 +1,7 @@
 """A Celery application whose own SQLite database records every body, effect and failure.
 
 - `BROKER`, `BACKEND`, `FOLDER` and `CONFIG` are those of `flawed_app`.
-- `IDEMPOTENT`: an effect is stored once per request and task.
+- `IDEMPOTENT`: an effect is stored once per request and task, except `copy`.
 - `UNIQUE`: storing an effect again raises an error, as a unique key does.
 - `SILENT_WEB`: the web server keeps no journal.
 - `UNLINKED`: no task has the id of the web server's request.
@@ -37,7 +37,7 @@ def record(kind, name, request=None):
         is_known = database.execute("SELECT 1 FROM log WHERE (request, kind, name) = (?, ?, ?)", row).fetchone()
         if is_known and kind == "effect" and os.environ.get("UNIQUE"):
             raise sqlite3.IntegrityError("UNIQUE constraint failed: log.request")
-        if not (is_known and kind == "effect" and os.environ.get("IDEMPOTENT")):
+        if not (is_known and kind == "effect" and os.environ.get("IDEMPOTENT") and name != "copy"):
             database.execute("INSERT INTO log VALUES (?, ?, ?)", row)
 
 
@@ -107,8 +107,8 @@ def idle():
     record("body", "idle")
 
 
-def serve_order(self: Task, order):
-    do(self.name.removeprefix("shop."), request=order)
+def serve_order(self: Task, order, effect=""):
+    do(effect or self.name.removeprefix("shop."), request=order)
 
 
 for _name in ("mail", "invoice", "late", "reminder", "once"):
@@ -136,7 +136,12 @@ class Shop(BaseHTTPRequestHandler):
         for name in names.split(","):
             options = {"countdown": 3_000} if name == "reminder" else {}
             task = app.signature(f"shop.{name}", kwargs={"order": order}, options=options)
-            if name == "late":
+            if name == "copy":  # a second call of one task
+                app.signature("shop.mail", kwargs={"order": order, "effect": name}).delay()
+            elif name == "thumbs":
+                with celery_accounting.request(f"{order}-thumbs"):
+                    chord([part.si(0), part.si(1)], app.signature("shop.mail", (order,), immutable=True)).delay()
+            elif name == "late":
                 threading.Timer(0.4, task.delay).start()
             elif name != "once" or Shop.orders == 2:
                 task.delay()
