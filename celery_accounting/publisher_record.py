@@ -12,7 +12,6 @@ from threading import Lock
 from time import time
 from typing import Any
 
-from celery_accounting.delivery import describe_publishing
 from celery_accounting.worker_record import KEPT, WorkerRecord
 
 SUFFIX = ".publisher.json"
@@ -50,6 +49,8 @@ class PublisherRecord(WorkerRecord):
                 self._lock.release()
 
     def _write(self, app: Any, key: str, serializers: dict[str, str]) -> None:
+        from celery_accounting.delivery import describe_publishing  # noqa: PLC0415 - readers do not need Celery
+
         if key not in self._apps and len(self._apps) < _MAX_APPS:
             self._apps[key] = None
             try:
