@@ -26,6 +26,7 @@ from celery_accounting.journal import Journal
 
 RESERVED = "reserved"  # the worker has the message, and has not given it to its pool
 STARTED = "started"  # the pool has the task, and its body has not begun
+EFFECT = "effect"  # it, or a web request, is about to begin an operation of `celery_accounting.effects`
 FINISHED = "finished"  # its body has returned
 PUBLISHED = "published"  # it has published a task, from its body or as the next step of its canvas
 STORED = "stored"  # its result is stored, and the pool has not reported that to the worker

@@ -60,6 +60,7 @@ class Trial(Enum):
     WORKER_KILL = "worker_kill"  # a busy worker with its pool
     DEPLOY = "deploy"  # SIGTERM, a grace period and SIGKILL
     BROKER_KILL = "broker_kill"
+    WEB_KILL = "web_kill"  # the web server, in the middle of a request
 
 
 class Rank(IntEnum):

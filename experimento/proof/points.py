@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
+from celery_accounting.effects.record import EffectKind
 from celery_accounting.event import Event
 from experimento.causes.findings import Finding, from_documents
 from experimento.causes.model import Trial
@@ -27,16 +28,50 @@ class CrashOutcome(StrEnum):
     ONCE = "once"
 
 
+class Deviation(StrEnum):
+    """How an effect of a crashed request differs from the request without a crash."""
+
+    MISSING = "missing"
+    REPEATED = "repeated"
+    UNEXPECTED = "unexpected"  # only the crashed request has it, so the row is undecided
+    UNSEEN = "unseen"  # the agent cannot tell what it did, so the row is undecided
+
+
+@dataclass(frozen=True, slots=True)
+class EffectDifference:
+    """One effect that a crash changed, or may have changed."""
+
+    deviation: Deviation
+    task: str  # the name of the task that has the effect, or of the web server's `[[process]]`
+    kind: EffectKind
+    target: str
+    where: str  # the application's `file:line`
+    count: int = 0  # how often it happened
+    expected: int = 0  # and how often without a crash
+
+
+@dataclass(frozen=True, slots=True)
+class NextEffect:
+    """The effect before which a crash is made."""
+
+    kind: EffectKind
+    target: str
+    where: str
+    site: str  # as in `Effect.site`
+    occurrence: int = 1  # among the operations of that site in one run
+
+
 @dataclass(frozen=True, slots=True)
 class CrashPoint:
     """One crash to make."""
 
-    task: str
+    task: str  # its name; in a crash of the web server, the name of that `[[process]]`
     step: CrashStep
     trial: Trial  # who dies
     attempt: int = 1  # above 1, a retry
     process: str = ""  # the `[[process]]` of its worker; empty if the file has none
     call: int = 1  # above 1, a later one of the independent tasks that the request publishes with this name
+    effect: NextEffect | None = None  # at the step EFFECT
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +88,9 @@ class CrashRow:
     seconds: float = 0.0
     diagnoses: tuple[Mapping[str, Any], ...] = ()
     others: Mapping[str, CrashOutcome] = field(default_factory=dict)  # the independent tasks that it also hit, by name
+    effects: tuple[EffectDifference, ...] = ()
+    is_compared: bool = False  # its effects were recorded, and compared with those of the request without a crash
+    sent_at: float = 0.0  # when its request was sent, in epoch seconds
 
     @property
     def findings(self) -> list[Finding]:

@@ -65,6 +65,8 @@ class CrashStep(StrEnum):
     QUEUED = StepSpec("queued", N_("en la cola"), pause.RESERVED, (Trial.BROKER_KILL,), lambda _run: 0)
     RESERVED = StepSpec("reserved", N_("reservada"), pause.RESERVED, (Trial.WORKER_KILL,), lambda _run: 10)
     STARTED = StepSpec("started", N_("empezada"), pause.STARTED, _KILLS, lambda _run: 20)
+    # Before each effect of its body but the first. `proof.effects` plans these crashes.
+    EFFECT = StepSpec("effect", N_("entre dos efectos"), pause.EFFECT, (), lambda _run: None)
     FINISHED = StepSpec(
         "finished",
         N_("cuerpo terminado"),

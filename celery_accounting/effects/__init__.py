@@ -1,0 +1,1 @@
+"""Record what an application does outside its process: one module per library that is watched."""

@@ -1,0 +1,108 @@
+"""The format of `<host>.effects.jsonl`, shared by the agent and the suite.
+
+An operation is what a crash cannot divide: one mail, one HTTP call, or the commit of a transaction with all its
+writes. It has a line before it begins and another when it has ended. No line holds a value of the application.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from celery_accounting.event import _StrEnum
+
+VERSION = 1
+SUFFIX = ".effects.jsonl"
+
+
+class EffectKind(_StrEnum):
+    """What an effect changes. Each comment gives the form of its target."""
+
+    SQL = "sql"  # the table: `shop_order`
+    MAIL = "mail"  # the server: `smtp.example.com:587`
+    HTTP = "http"  # the method and the masked URL: `POST api.example.com/v1/charges/*`
+    REDIS = "redis"  # the command and the masked key: `INCR visits:*`
+    FILE = "file"  # the masked path: `invoices/*.pdf`
+    PUBLISH = "publish"  # the task's name
+    DRIVER = "driver"  # unseen: the module of a driver that is not watched, such as `psycopg2`
+    CONNECTION = "connection"  # unseen: the peer of a socket that no watched library uses, `host:port`
+    PROCESS = "process"  # unseen: the name of a child process's program
+
+    @property
+    def is_seen(self) -> bool:
+        """Whether the agent knows what such an operation did."""
+        return self not in (EffectKind.DRIVER, EffectKind.CONNECTION, EffectKind.PROCESS)
+
+
+class Action(_StrEnum):
+    """What doing an effect again would change."""
+
+    ADD = "add"  # something more each time: a mail, an INSERT, a POST, an append, `n = n + 1`
+    SET = "set"  # nothing, if `item` and `values` are the same: an UPDATE, a PUT, a POST with an idempotency key
+    REMOVE = "remove"  # it deletes `item`
+    CACHE = "cache"  # never compared, since a cache may lose any entry. It may still guard another effect
+    UNSURE = "unsure"  # the agent cannot tell
+
+
+class Effect(NamedTuple):
+    """One change. Digests are salted with the proof's lease, and are empty outside a proof."""
+
+    kind: EffectKind
+    target: str
+    stack: tuple[str, ...]  # the application's frames as `file:line`, the innermost first
+    action: Action = Action.ADD
+    item: str = ""  # digest of what is changed: a row's condition, a key, a path, a mail's recipients and subject
+    values: Mapping[str, Sequence[str]] = {}  # by the digest of a field's name; values that share a digest are equal
+    rows: int = 1  # how many items it changed
+
+    @property
+    def where(self) -> str:
+        """The application's line that caused it; empty if only libraries were running."""
+        return self.stack[0] if self.stack else ""
+
+    @property
+    def site(self) -> str:
+        """What is the same for this effect in every request, and in every turn of a loop."""
+        has_fixed_target = self.kind in (EffectKind.SQL, EffectKind.PUBLISH)
+        return " ".join((self.kind, self.target if has_fixed_target else "", *self.stack))
+
+
+class Operation(NamedTuple):
+    """One line."""
+
+    process: str  # as in the journal
+    number: int  # the same in both lines of an operation, and in no other of its process
+    time: int  # microseconds since the epoch
+    has_ended: bool
+    effects: Sequence[Effect]  # before: at least the first that is about to happen. After: all that did happen
+    task: str = ""  # the id of the running task; empty outside a task, as in a web request
+    name: str = ""  # that task's name
+    run: str = ""  # tells the runs of one task id apart
+    uncommitted: Effect | None = None  # of a publication: the first write of a transaction that is still open
+
+
+def compose(operation: Operation) -> bytes:
+    """Encode a line with its newline."""
+    return json.dumps([VERSION, *operation], separators=(",", ":")).encode() + b"\n"
+
+
+def parse(line: bytes) -> Operation:
+    """Parse a line. Raises ValueError if it is damaged or has another version."""
+    try:
+        version, process, number, time, has_ended, effects, task, name, run, uncommitted = json.loads(line)
+        if version != VERSION:
+            raise ValueError(version)
+        return Operation(
+            str(process), int(number), int(time), bool(has_ended), [_parse_effect(*effect) for effect in effects],
+            str(task), str(name), str(run), uncommitted and _parse_effect(*uncommitted),
+        )  # fmt: skip
+    except (TypeError, AttributeError, OverflowError, RecursionError) as exc:
+        raise ValueError(line[:100]) from exc
+
+
+def _parse_effect(  # noqa: PLR0917 - the columns of a line
+    kind: str, target: str, stack: Sequence[str], action: str, item: str, values: Mapping[str, Sequence[str]], rows: int
+) -> Effect:
+    digests = {field: tuple(map(str, value)) for field, value in values.items()}
+    return Effect(EffectKind(kind), str(target), tuple(map(str, stack)), Action(action), str(item), digests, int(rows))
