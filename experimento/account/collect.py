@@ -27,6 +27,7 @@ from experimento.journal.lazy import get_loaded
 from experimento.journal.reader import Journals
 from experimento.journal.rotation import pin_segments
 from experimento.journal.tasks import Task, find_request
+from experimento.journal.uncommitted import read_publications
 from experimento.journal.worker_records import Liveness, is_running, read_beats, read_workers
 from experimento.journal.workers import Worker
 
@@ -164,6 +165,7 @@ def take_account(
                 broker=snapshot.details,
                 alive=check_liveness(account, liveness),
                 warnings=(*copies, *double_schedules),
+                read_publications=lambda: read_publications(journals.folders),
             )
 
         if journals.index is None:

@@ -10,7 +10,7 @@ from experimento.account.evidence import BrokerDetails, Doubt, QueueWait
 from experimento.journal.gaps import Gap
 from experimento.journal.lazy import LazyMapping, apply_change, get_loaded
 from experimento.journal.tasks import Stage, Task, find_request
-from experimento.journal.workers import Worker
+from experimento.journal.workers import Publication, Worker
 from experimento.runs.models import End
 
 
@@ -130,6 +130,7 @@ class Account:
     listing: Callable[[], Iterator[RequestModel]] | None = field(default=None, compare=False)  # see `likenesses`
     warnings: Sequence[str] = ()  # translated sentences about problems that change no request's outcome
     queues: Mapping[str, QueueWait] = field(default_factory=dict)  # set by `waiting.examine_queues`
+    read_publications: Callable[[], Sequence[Publication]] = field(default=tuple, compare=False)  # oldest first
 
     def likenesses(self) -> Iterator[RequestModel]:
         """Yield every request in order, without loading the hidden ones."""

@@ -22,6 +22,7 @@ from experimento.causes import (
     stalled,
     task_error,
     time_limit,
+    uncommitted,
     unsent,
     vanished,
 )
@@ -65,6 +66,7 @@ class Diagnosis(Enum):
     PUBLISHED_TWICE = duplicates.PUBLISHED_TWICE
     RETRIED_TWICE = duplicates.RETRIED_TWICE
     DOUBLE_SCHEDULE = misconfigured.DOUBLE_SCHEDULE
+    PUBLISHED_BEFORE_COMMIT = uncommitted.PUBLISHED_BEFORE_COMMIT
     TASK_ERROR = task_error.TASK_ERROR
     REVOKED = discarded.REVOKED
     STEP_UNSENT = unsent.STEP_UNSENT

@@ -4,7 +4,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any
@@ -16,6 +16,8 @@ from comun.text import clean
 from experimento.account.outcomes import Account, Ending, Outcome
 from experimento.causes.catalogue import DIAGNOSES, FACTS, Diagnosis, Remedy, respell_settings
 from experimento.causes.model import GATHER_EVIDENCE, Case, Context, Fact
+from experimento.causes.uncommitted import explain_missing_row
+from experimento.journal.tasks import find_request
 from experimento.journal.workers import collect_names, select_current_workers
 from experimento.output.document import Item, Styled, Text, Untrusted
 
@@ -29,6 +31,8 @@ OUTCOME_TITLES = {  # singular and plural, the worst outcome first
     "started_twice": (N_("{n} hecha y empezada de nuevo"), N_("{n} hechas y empezadas de nuevo")),
 }
 OUTCOMES = tuple(OUTCOME_TITLES)
+RETRIED = "retried"  # the outcome of a finding about requests that were done, and so did no harm
+_TITLES = {**OUTCOME_TITLES, RETRIED: (N_("{n} hecha tras reintentar"), N_("{n} hechas tras reintentar"))}
 _NAMES = {"celery": "Celery", "python": "Python"}
 _LONGEST = 2_000  # characters of a line
 _TIMES = ("at", "until")  # names of values in epoch seconds
@@ -60,7 +64,7 @@ class Finding:
     """The requests that had one outcome at one task, for one cause."""
 
     diagnosis: Diagnosis
-    outcome: str  # one of OUTCOMES, which are values of the account's `Outcome`
+    outcome: str  # one of OUTCOMES, which are values of the account's `Outcome`, or RETRIED
     count: int
     remedy: Remedy
     task: str = ""  # its name; empty if no journal has the requests
@@ -88,6 +92,27 @@ def diagnose(account: Account) -> list[Finding]:
             groups[ending.fate, *location, *cause][request] = case
     findings = [_merge_cases(account, cases) for cases in groups.values()]
     return sorted(findings, key=lambda finding: (OUTCOMES.index(finding.outcome), -finding.count, finding.task))
+
+
+def diagnose_retries(account: Account) -> list[Finding]:
+    """Return the findings of the requests that were done after a task retried for a missing row.
+
+    In a large account, each task of the sample stands for its copies.
+    """
+    context, tasks = Context(account, {}), account.sample
+    groups: dict[tuple[object, ...], dict[str, tuple[str, Case]]] = defaultdict(dict)
+    for task_id, task in tasks.items():
+        if task.retried and task.finished and (case := explain_missing_row(context, task)):
+            request = find_request(task_id, tasks)
+            if (ending := account.endings.get(request)) and ending.fate is Outcome.DONE:
+                groups[task.name, task.queue, case.cause, generalize_error(case.error)][request] = task_id, case
+    findings = []
+    for group in groups.values():
+        members = [tasks[task_id] for task_id, _case in group.values()]
+        finding = _merge_cases(account, {request: case for request, (_id, case) in group.items()})
+        total = sum(member.copies for member in members)
+        findings.append(replace(finding, outcome=RETRIED, count=total, task=members[0].name, queue=members[0].queue))
+    return findings
 
 
 def _apply_rules(context: Context, ending: Ending) -> Case | None:
@@ -178,7 +203,7 @@ def _format_value(name: str, value: str | float) -> str:
 
 def format_count(finding: Finding) -> str:
     """Format the number of a finding's requests with their outcome."""
-    titles = OUTCOME_TITLES.get(finding.outcome)
+    titles = _TITLES.get(finding.outcome)
     return _(titles[finding.count != 1], n=count(finding.count)) if titles else count(finding.count)
 
 

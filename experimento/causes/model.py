@@ -1,5 +1,6 @@
 """The definition of a cause, and the inputs and results of its rules. Backticks in texts enclose code."""
 
+from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -15,7 +16,7 @@ from experimento.account.outcomes import Account, Ending, Outcome
 from experimento.journal.gaps import Damage
 from experimento.journal.tasks import SECOND, Stage, Task, find_request
 from experimento.journal.timings import Timing
-from experimento.journal.workers import Beat, Publisher, TaskSettings, Worker
+from experimento.journal.workers import Beat, Publication, Publisher, TaskSettings, Worker
 
 LONG_HOLD = 300.0  # seconds
 CONSUMER_TIMEOUT = 1800.0  # seconds: RabbitMQ's default
@@ -158,6 +159,7 @@ class Deployment(NamedTuple):
     beats: Sequence[Beat] = ()
     queues: Mapping[str, QueueWait] = {}  # those in which something waits now
     publishers: Sequence[Publisher] = ()  # the current ones
+    uncommitted: Sequence[Publication] = ()  # made before their commit, by code that still runs
 
     @property
     def acceptable_hold(self) -> float:
@@ -210,6 +212,7 @@ class Cause:
     trial: Trial = Trial.BASELINE  # the fault that would show it
     evidence: Mapping[str, str] = field(default_factory=dict)  # the sentence of each fact of its cases
     settings: Mapping[str, str] = field(default_factory=dict)  # the sentence of each fact of its predictions
+    is_observed: bool = False  # its predictions are records of what happened, so they need no fault
     rules: list[tuple[Rank, Outcome, Rule]] = field(default_factory=list, init=False)
     unrecorded_rules: list[UnrecordedRule] = field(default_factory=list, init=False)
     crash_rules: list[tuple[Rank, Outcome, CrashRule]] = field(default_factory=list, init=False)
@@ -319,6 +322,20 @@ class Context:
         """Return whether a worker is known to have ended before a time, in epoch seconds."""
         end = worker.stopped or self._replacement_times.get(worker.key)
         return worker.is_alive is False and end is not None and end < time
+
+    def find_uncommitted(self, task: str, time: float, tolerance: float) -> Publication | None:
+        """Return the recorded publication of a task name that is nearest to a time, if it preceded its commit."""
+        publications = self._publications.get(task, [])
+        index = bisect_left(publications, time, key=lambda one: one.time)
+        nearest = min(publications[max(0, index - 1) : index + 1], key=lambda one: abs(one.time - time), default=None)
+        return nearest if nearest and nearest.uncommitted and abs(nearest.time - time) <= tolerance else None
+
+    @cached_property
+    def _publications(self) -> dict[str, list[Publication]]:
+        by_task = defaultdict(list)
+        for publication in self.account.read_publications():
+            by_task[publication.task].append(publication)
+        return by_task
 
     @cached_property
     def _replacement_times(self) -> dict[str, float]:

@@ -1,8 +1,10 @@
 """`python -m experimento diagnose`: list the risks of a Celery application's settings, and demonstrate them."""
 
+import time
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
+from math import inf
 from pathlib import Path
 
 import click
@@ -18,7 +20,7 @@ from experimento.cli.options.load import select_typed_options
 from experimento.cli.options.quantities import Rate, Seconds
 from experimento.diagnosis import history, render
 from experimento.diagnosis.inspection import inspect_settings, read_current_workers
-from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
+from experimento.diagnosis.model import DiagnosisReport, RiskState, choose_exit_code, judge_risks
 from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS, NOTHING, SandboxKind
 from experimento.faults.runner import make_unsupported_error
@@ -109,12 +111,12 @@ def command(
         risk.fact.values.get("timeout", 0) for risk in report.risks if risk.fact.code == "held" and risk.is_tradeoff
     )
     is_explicit = bool(select_typed_options(ctx, ("rate", "seconds")))
-    results = ProofResults()
+    results, began = ProofResults(), time.time()
 
     def inspect_again() -> None:
-        """The request may have shown an ETA or a publisher that the journals lacked."""
+        """The request may have shown an ETA, a publisher or an open transaction that the journals lacked."""
         nonlocal report
-        report = _inspect(described, workers, prove=True)
+        report = _inspect(described, workers, prove=True, since=began)
 
     def add_results(*notes: Fact) -> DiagnosisReport:
         notes = (*report.notes, *results.list_notes(), *notes)
@@ -142,8 +144,8 @@ def command(
     return Exit.INTERRUPTED if report.is_interrupted else choose_exit_code(report)
 
 
-def _inspect(system: System, workers: Sequence[Worker], *, prove: bool) -> DiagnosisReport:
-    report, app = inspect_settings(system, workers), system.tables.app
+def _inspect(system: System, workers: Sequence[Worker], *, prove: bool, since: float = inf) -> DiagnosisReport:
+    report, app = inspect_settings(system, workers, since=since), system.tables.app
     ignored = (
         [Fact.of("ignored_tasks", tasks=render.format_task_names(app.ignore))] if prove and app and app.ignore else []
     )
@@ -173,6 +175,6 @@ def _save(report: DiagnosisReport, earlier: DiagnosisReport | None, folder: Path
 def _save_and_print(report: DiagnosisReport, earlier: DiagnosisReport | None, folder: Path) -> None:
     _save(report, earlier, folder)
     render.print_text(make_screen(), report, earlier)
-    if not report.is_proved and choose_exit_code(report) is Exit.NOT_MET:
+    if any(verdict.counts and verdict.state is RiskState.PREDICTED for verdict in judge_risks(report)):
         click.echo(_("\nAñada --prove para demostrarlos con fallos reales."))
     click.echo(_("Informe: {path}", path=shorten_path(folder / history.PAGE)))

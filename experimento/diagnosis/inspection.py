@@ -3,6 +3,7 @@
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from math import inf
 
 from comun.causes import Code
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
@@ -14,16 +15,18 @@ from experimento.account.evidence import BrokerDetails, QueueWait
 from experimento.account.waiting import examine_queues
 from experimento.causes.hold_time import find_longest_run, list_computed_delays
 from experimento.causes.model import CONSUMER_TIMEOUT, LONG_HOLD, Deployment, Expected, Fact
-from experimento.diagnosis.model import DiagnosisReport
+from experimento.diagnosis.model import ENDED_UNCOMMITTED, DiagnosisReport
 from experimento.diagnosis.planning import plan_patch
 from experimento.diagnosis.risks import collect_settings, list_risks
 from experimento.journal.containers import drop_replaced_workers
 from experimento.journal.reader import Journals, stream_events
 from experimento.journal.segments import find_load_folders
 from experimento.journal.timings import Timing, measure_timings
+from experimento.journal.uncommitted import read_publications, select_running
 from experimento.journal.worker_records import read_beats, read_publishers, read_workers
 from experimento.journal.workers import (
     PUBLISHER_SILENCE,
+    Publication,
     Publisher,
     Worker,
     collect_names,
@@ -61,8 +64,13 @@ def read_current_workers(system: System) -> list[Worker]:
     )
 
 
-def inspect_settings(system: System, workers: Sequence[Worker], *, long_hold: float = LONG_HOLD) -> DiagnosisReport:
-    """Return the diagnosis that the settings and the journals' times allow. `long_hold` is as in `Expected`."""
+def inspect_settings(
+    system: System, workers: Sequence[Worker], *, long_hold: float = LONG_HOLD, since: float = inf
+) -> DiagnosisReport:
+    """Return the diagnosis that the settings and the journals allow. `long_hold` is as in `Expected`.
+
+    Effects recorded after the epoch time `since` are of the present code, even if a proof has ended their process.
+    """
     notes = [Fact("no_worker")] if all(worker.is_alive is False for worker in workers) else []
     if any(worker.configuration is None for worker in workers):
         notes.append(Fact("old_record"))
@@ -81,7 +89,11 @@ def inspect_settings(system: System, workers: Sequence[Worker], *, long_hold: fl
             notes.append(Fact("persistence_unknown"))
     timings: Mapping[str, Timing] = {}
     queues: Mapping[str, QueueWait] = {}
+    now, publications = time.time(), read_publications(system.journals)
+    uncommitted = [one for one in publications if one.uncommitted and one.time >= since]
     try:
+        if earlier := [one for one in publications if one.uncommitted and one.time < since]:
+            uncommitted += select_running(earlier, system.journals, list_containers(system), now)
         timings = measure_timings(stream_events(Journals(tuple(system.journals))), broker.etas)
         queues = _examine_queues(system, workers) if broker.transport else {}
     except (ConfigurationError, StoreUnavailable) as exc:
@@ -91,10 +103,10 @@ def inspect_settings(system: System, workers: Sequence[Worker], *, long_hold: fl
     unexplained = (queue for queue, wait in queues.items() if wait.cause and wait.cause.code is Code.UNKNOWN)
     notes += (Fact.of("unexplained_wait", queue=queue) for queue in unexplained)
     expected = replace(_read_expectations(system), long_hold=long_hold)
-    now, beats, recorded = time.time(), read_beats(system.journals), read_publishers(system.journals)
+    beats, recorded = read_beats(system.journals), read_publishers(system.journals)
     publishers = select_current_publishers(recorded, now)
     deployment = Deployment(
-        workers, expected, broker.append_only, broker.eviction_policy, timings, beats, queues, publishers
+        workers, expected, broker.append_only, broker.eviction_policy, timings, beats, queues, publishers, uncommitted
     )
     return DiagnosisReport(
         name=system.tables.name,
@@ -107,7 +119,11 @@ def inspect_settings(system: System, workers: Sequence[Worker], *, long_hold: fl
         risks=tuple(list_risks(deployment)),
         notes=tuple(notes),
         patch=plan_patch(deployment),
-        unexamined=(*_list_unexamined(deployment), *_list_unexamined_publishers(publishers, recorded, now)),
+        unexamined=(
+            *_list_unexamined(deployment),
+            *_list_unexamined_publishers(publishers, recorded, now),
+            *_list_unexamined_commits(publications, uncommitted, now),
+        ),
         names=collect_names(workers),
     )
 
@@ -144,6 +160,16 @@ def _list_unexamined_publishers(
     roles = {publisher.role for publisher in current}
     if ended := [one for one in recorded if one.role not in roles and now - one.seen <= PUBLISHER_SILENCE]:
         yield Fact.of("ended_publishers", publishers=name_publishers(reversed(ended)))
+
+
+def _list_unexamined_commits(
+    publications: Sequence[Publication], current: Sequence[Publication], now: float
+) -> Iterator[Fact]:
+    """Yield the tasks that an ended process has lately published before a commit, and none has published since."""
+    latest = {one.task: one for one in publications if now - one.time <= PUBLISHER_SILENCE}
+    for task in sorted(latest.keys() - {one.task for one in current}):
+        if latest[task].uncommitted:
+            yield Fact.of(ENDED_UNCOMMITTED, task=task, where=latest[task].where or "?")
 
 
 def _read_expectations(system: System) -> Expected:

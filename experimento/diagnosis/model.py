@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 from experimento.causes.catalogue import Diagnosis, Remedy
-from experimento.causes.findings import OUTCOMES, Finding
+from experimento.causes.findings import OUTCOMES, RETRIED, Finding
 from experimento.causes.model import Fact
 from experimento.diagnosis.patch import Patch
 from experimento.exits import Exit
@@ -14,6 +14,7 @@ from experimento.proof.under_load import Proof, summarize_crashes
 
 VERSION = 1
 UNCRASHED = ("not_crashed", "not_planned")  # the notes that list tasks
+ENDED_UNCOMMITTED = "ended_uncommitted"  # in `unexamined`: only ended processes published a task before its commit
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +66,7 @@ class RiskState(Enum):
     """The evidence for a risk."""
 
     DEMONSTRATED = "demonstrated"  # a fault produced a finding with this cause
+    OBSERVED = "observed"  # it was recorded as it happened, without any fault
     UNDECIDED = "undecided"  # its fault ran, but the outcome or cause of some requests is unknown
     UNTRIED = "untried"  # `--prove` could not inject its fault
     PREDICTED = "predicted"  # `--prove` was not used
@@ -90,13 +92,14 @@ class RiskVerdict:
 
 def judge_risks(report: DiagnosisReport) -> list[RiskVerdict]:
     """Return a verdict for each risk and for each unpredicted cause, the demonstrated ones first."""
-    unmatched = [(proof, finding) for proof in report.all_proofs for finding in proof.findings]
+    unmatched = [(proof, finding) for proof in report.all_proofs for finding in _list_findings(proof)]
     unmatched.sort(key=lambda pair: OUTCOMES.index(pair[1].outcome))
     verdicts = []
     for risk in report.risks:
         matches = [pair for pair in unmatched if _choose_risk(pair[1], report.risks) is risk]
         unmatched = [pair for pair in unmatched if pair not in matches]
         state = judge_untriggered_cause(report, risk.diagnosis) if report.is_proved else RiskState.PREDICTED
+        state = RiskState.OBSERVED if risk.diagnosis.cause.is_observed else state
         verdicts.append(RiskVerdict(risk.diagnosis, RiskState.DEMONSTRATED if matches else state, risk, matches))
     verdicts += _judge_unpredicted(unmatched)
     return sorted(verdicts, key=lambda verdict: (not verdict.counts, list(RiskState).index(verdict.state)))
@@ -118,7 +121,14 @@ def _choose_risk(finding: Finding, risks: Sequence[Risk]) -> Risk | None:
 
 
 def _demonstrates(finding: Finding, risk: Risk) -> bool:
-    return finding.diagnosis is risk.diagnosis and (not risk.tasks or finding.task in risk.tasks)
+    """Return whether a finding has a risk's cause. An observed risk also decides among a finding's candidates."""
+    causes = (finding.diagnosis, *(finding.candidates if risk.diagnosis.cause.is_observed else ()))
+    return risk.diagnosis in causes and (not risk.tasks or finding.task in risk.tasks)
+
+
+def _list_findings(proof: Proof) -> list[Finding]:
+    """Leave out the findings about requests that were simply done."""
+    return [finding for finding in proof.findings if finding.outcome != RETRIED]
 
 
 def judge_untriggered_cause(report: DiagnosisReport, diagnosis: Diagnosis) -> RiskState:
@@ -131,7 +141,7 @@ def judge_untriggered_cause(report: DiagnosisReport, diagnosis: Diagnosis) -> Ri
 
 def _is_undecided(proof: Proof, diagnosis: Diagnosis | None = None) -> bool:
     """Return whether a fault left requests unexplained, that might be due to `diagnosis` if it is given."""
-    findings = proof.findings
+    findings = _list_findings(proof)
     explained = sum(finding.count for finding in findings if finding.outcome == "under_way")
     if proof.is_partial or proof.counts.get("unknown") or not proof.counts.get("accepted"):
         return True

@@ -8,7 +8,7 @@ from rich.console import Console
 from comun.i18n.language import N_, _
 from experimento.causes.catalogue import SETTINGS, respell_settings
 from experimento.causes.model import Fact
-from experimento.diagnosis.model import DiagnosisReport
+from experimento.diagnosis.model import ENDED_UNCOMMITTED, DiagnosisReport
 
 SENTENCES = {
     "in_module": N_(
@@ -92,6 +92,10 @@ SENTENCES = {
     ),
     "ended_publishers": N_(
         "Los ajustes de {publishers}, que ya no está en marcha o no se ve desde aquí, y no ha vuelto a publicar."
+    ),
+    ENDED_UNCOMMITTED: N_(
+        "Si `{task}` aún se publica antes del commit, como hizo en `{where}` un proceso que ya terminó. "
+        "`diagnose --prove` lo comprueba."
     ),
     "call_options": N_(  # in stored diagnoses
         "Las opciones de cada llamada (`countdown`, `eta`, `expires`, `time_limit`), salvo las ETA que muestran los "

@@ -16,6 +16,7 @@ from experimento.causes.findings import format_count, format_evidence, format_ve
 from experimento.causes.model import Fact, Trial
 from experimento.diagnosis import crash_table
 from experimento.diagnosis.model import (
+    ENDED_UNCOMMITTED,
     UNCRASHED,
     DiagnosisReport,
     Risk,
@@ -78,6 +79,7 @@ NOTES = {
 }
 STATES = {
     RiskState.DEMONSTRATED: N_("Demostrado"),
+    RiskState.OBSERVED: N_("Observado"),
     RiskState.UNDECIDED: N_("Sin decidir"),
     RiskState.UNTRIED: N_("Sin probar"),
     RiskState.PREDICTED: N_("Riesgo"),
@@ -92,6 +94,7 @@ COLUMNS = {
     "pending": N_("En curso"),
     "unknown": N_("Sin saberse"),
 }
+_SEEN = (RiskState.DEMONSTRATED, RiskState.OBSERVED)
 _MAX_NAMES = 5  # tasks named per risk
 
 
@@ -121,7 +124,7 @@ def print_text(screen: Console, report: DiagnosisReport, before: DiagnosisReport
         rows, advice = entry.rows[:-2], entry.rows[-2:]  # the last remedy and its price
         rows += [(_("Remedio"), _("El mismo que el anterior."))] if advice == previous_advice else advice
         previous_advice = advice
-        colour = "red" if entry.state is RiskState.DEMONSTRATED else "yellow"
+        colour = "red" if entry.state in _SEEN else "yellow"
         screen.print(
             to_rich_text(["\n", Styled(entry.label, bold=True, colour=colour), " · ", Styled(entry.title, bold=True)])
         )
@@ -222,7 +225,7 @@ def _describe_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> VerdictT
     if risk and (outcome := explain_test_outcome(report, risk, verdict.state)):
         rows.append((_("Prueba"), outcome))
     remedies = [finding.remedy for _proof, finding in verdict.findings] or ([risk.remedy] if risk else [])
-    for remedy in dict.fromkeys(remedies):
+    for remedy in [risk.remedy] if risk and cause.cause.is_observed else dict.fromkeys(remedies):
         rows += [(_("Remedio"), respell_settings(remedy.text, report.names)), (_("Precio"), remedy.price)]
     return VerdictText(verdict.state, _(STATES[verdict.state]), cause.title, rows, cause.link, cause.value)
 
@@ -271,6 +274,8 @@ def _format_state(report: DiagnosisReport, cause: Diagnosis, *, was_predicted: b
     verdicts = [verdict for verdict in judge_risks(report) if verdict.diagnosis is cause]
     if relevant_verdicts := [verdict for verdict in verdicts if verdict.counts]:
         return _(STATES[relevant_verdicts[0].state])
+    if cause.cause.is_observed and any(fact.code == ENDED_UNCOMMITTED for fact in report.unexamined):
+        return _(STATES[RiskState.UNTRIED])
     if was_predicted and (verdicts or all(note.code in UNCRASHED for note in report.notes)):
         return _("Solo un límite") if verdicts else _("Sin riesgo")
     return _(STATES[judge_untriggered_cause(report, cause)])
@@ -295,7 +300,7 @@ def format_headline(report: DiagnosisReport) -> str:
     risks = ngettext("{n} riesgo", "{n} riesgos", len(verdicts), n=count(len(verdicts)))
     if not report.is_proved:
         return risks
-    demonstrated = sum(verdict.state is RiskState.DEMONSTRATED for verdict in verdicts)
+    demonstrated = sum(verdict.state in _SEEN for verdict in verdicts)
     return ngettext(
         "{risks}, {n} demostrado", "{risks}, {n} demostrados", demonstrated, risks=risks, n=count(demonstrated)
     )

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from itertools import combinations
 from typing import Any
 
+from celery_accounting.effects.record import Effect
 from experimento.runs.validation import Integer, Number, Text
 
 PUBLISHER_SILENCE = 86_400.0  # after which a publisher that cannot be checked no longer counts
@@ -222,6 +223,19 @@ class Publisher:
     def role(self) -> tuple[str, str]:
         """The identity that a restart keeps, also in a container with a new host name."""
         return self.program, self.main
+
+
+@dataclass(frozen=True, slots=True)
+class Publication:
+    """One publication by a process that records its effects."""
+
+    host: str
+    process: str
+    time: float
+    task: str  # the name of the published task
+    where: str  # the application's `file:line`
+    parent: str = ""  # the id of the task that published it
+    uncommitted: Effect | None = None  # the first write of a transaction that was still open
 
 
 def select_current_publishers(publishers: Collection[Publisher], now: float) -> list[Publisher]:

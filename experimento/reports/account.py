@@ -20,6 +20,7 @@ from experimento.causes.findings import (
     OUTCOME_TITLES,
     describe_finding,
     diagnose,
+    diagnose_retries,
     format_findings,
     format_versions,
     generalize_error,
@@ -264,7 +265,7 @@ def group_problems(account: Account) -> list[tuple[Outcome, list[tuple[str, list
 
 def describe_findings(account: Account) -> list[dict[str, Any]]:
     """Return the account's findings with their translated texts."""
-    return [describe_finding(finding) for finding in diagnose(account)]
+    return [describe_finding(finding) for finding in (*diagnose(account), *diagnose_retries(account))]
 
 
 def format_application(account: Account) -> str:

@@ -27,7 +27,7 @@ from experimento.account.outcomes import Account, Outcome, store_counts
 from experimento.account.structure import collect_end_times
 from experimento.account.witnesses.databases import query_rows
 from experimento.account.witnesses.result_backend import ResultBackends
-from experimento.causes.findings import diagnose, to_document
+from experimento.causes.findings import diagnose, diagnose_retries, to_document
 from experimento.interrupt import Interrupt
 from experimento.journal.gaps import Damage
 from experimento.journal.reader import Journals
@@ -339,9 +339,10 @@ class ApplicationEvidence:
 
     def _store_findings(self, account: Account, names: Mapping[str, str]) -> list[dict[str, Any]]:
         """Return the stored form of the findings, with the ids that the client saw. They need the journals."""
-        diagnoses = diagnose(account) if self.system.tables.app and not self._is_misdirected(account) else []
+        if not self.system.tables.app or self._is_misdirected(account):
+            return []
         history = fault_history.folder(self.settings.var_dir, self.system.file)
-        diagnoses = list(blame_deploy(history, account, diagnoses))
+        diagnoses = [*blame_deploy(history, account, diagnose(account)), *diagnose_retries(account)]
         ids = {account.request(name): request_id for request_id, name in names.items()} if diagnoses else {}
         renamed = (
             replace(finding, requests=tuple(ids.get(name, name) for name in finding.requests)) for finding in diagnoses

@@ -187,3 +187,33 @@ def test_of_two_risks_with_one_cause_a_finding_demonstrates_the_one_with_its_rem
     stranded = to_document(Finding(Diagnosis.HELD, "under_way", 1, Remedy.ADD_RESTORER))
     verdicts = judge_risks(report(tuple(risks), kill(stranded)))
     assert [verdict.risk for verdict in verdicts if verdict.state is RiskState.DEMONSTRATED] == risks[1:]
+
+
+OPEN = Risk(
+    Diagnosis.PUBLISHED_BEFORE_COMMIT,
+    Remedy.PUBLISH_ON_COMMIT,
+    Fact.of("open_transaction", task="work", where="views.py:9", table="shop_order", written="views.py:8"),
+    ("work",),
+)
+
+
+@pytest.mark.parametrize("proofs", [(), (kill(),), (Proof(Trial.BASELINE, "nothing", counts={"accepted": 1}),)])
+def test_an_observed_risk_counts_whatever_the_faults_showed(proofs):
+    diagnosis = report((OPEN,), *proofs)
+    text = text_of(diagnosis)
+    assert choose_exit_code(diagnosis) is Exit.NOT_MET
+    assert all(part in text for part in ("Observado", "views.py:9", "delay_on_commit", "outbox"))
+    assert "Prueba:" not in text
+    assert ("1 riesgo, 1 demostrado" in text) is bool(proofs)
+
+
+def test_an_observed_risk_decides_among_the_candidates_of_a_finding():
+    suspected = finding(Diagnosis.UNDECIDED, candidates=(Diagnosis.PUBLISHED_BEFORE_COMMIT, Diagnosis.TASK_ERROR))
+    diagnosis = report((OPEN,), kill(suspected))
+    assert [(verdict.risk, verdict.state) for verdict in judge_risks(diagnosis)] == [(OPEN, RiskState.DEMONSTRATED)]
+    assert "delay_on_commit" in text_of(diagnosis)
+
+
+def test_a_request_that_a_retry_saved_is_no_harm_of_a_fault():
+    saved = finding(Diagnosis.UNDECIDED) | {"outcome": "retried"}
+    assert choose_exit_code(report((), kill(saved))) is Exit.MET
