@@ -98,7 +98,9 @@ KILLED_CHILD = Cause(
 def _predict_early_ack(deployment: Deployment) -> Iterator[Prediction]:
     for worker, name, task in deployment.list_tasks():
         if not task.acks_late:
-            yield Prediction(Fact("early_ack"), worker, name, changes=_list_changes(worker, name))
+            yield Prediction(
+                Fact("early_ack"), worker, name, changes=_list_changes(worker, name), outcomes=(Outcome.LOST,)
+            )
 
 
 @KILLED_CHILD.predicts
@@ -106,7 +108,8 @@ def _predict_killed_child(deployment: Deployment) -> Iterator[Prediction]:
     for worker, name, task in deployment.list_tasks():
         is_requeued = task.retry_on_worker_lost or (task.acks_late and task.reject_on_worker_lost)
         if worker.pool == "prefork" and not is_requeued:
-            yield Prediction(Fact("not_requeued"), worker, name, changes=_list_changes(worker, name))
+            changes, outcomes = _list_changes(worker, name), (Outcome.LOST, Outcome.FAILED)
+            yield Prediction(Fact("not_requeued"), worker, name, changes=changes, outcomes=outcomes)
         if worker.pool == "prefork" and task.retry_on_worker_lost:  # even with `reject_on_worker_lost`
             yield Prediction(Fact("last_retry"), worker, name, is_tradeoff=True)
 

@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum, auto
 from functools import cached_property
@@ -134,6 +134,7 @@ class Prediction(NamedTuple):
     remedy: Advice | None = None  # by default, the one that the cause chooses for the worker
     changes: tuple[Change, ...] = ()  # empty if no value removes it
     publisher: Publisher | None = None  # the process that needs the changes, if it is not the worker
+    outcomes: tuple[Outcome, ...] = ()  # if the task accepts one of these, it accepts the whole risk
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,6 +147,7 @@ class Expected:
     queues: Sequence[str] = ()  # that the load publishes to
     consumer_timeout: float = CONSUMER_TIMEOUT
     long_hold: float = LONG_HOLD  # a delay after a crash that is acceptable whatever the deadline
+    accepted: Collection[tuple[str, str]] = ()  # the task and the outcome of each `[[accept]]`
 
 
 class Deployment(NamedTuple):
@@ -292,6 +294,7 @@ UNDECIDED = Cause(
             "Ese plazo de {limit} es el `visibility_timeout` de otro trabajador, {node} (PID {pid}), que devuelve los "
             "mensajes vencidos de todas las colas de ese Redis. El de {holder}, que tenía el mensaje, es de {seconds}."
         ),
+        "beside_accepted": N_("Además del resultado aceptado, no se sabe qué hizo la caída con: {subjects}."),
         "deliveries": N_("Entregas: {n}; ejecuciones: {runs}."),
     },
 )

@@ -19,6 +19,7 @@ from experimento.cli.options import system as system_options
 from experimento.cli.options.load import select_typed_options
 from experimento.cli.options.quantities import Rate, Seconds
 from experimento.diagnosis import history, render
+from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.inspection import inspect_settings, read_current_workers
 from experimento.diagnosis.model import DiagnosisReport, RiskState, choose_exit_code, judge_risks
 from experimento.exits import Exit
@@ -120,7 +121,9 @@ def command(
 
     def add_results(*notes: Fact) -> DiagnosisReport:
         notes = (*report.notes, *results.list_notes(), *notes)
-        return replace(report, crashes=results.sort_rows(), proofs=tuple(results.proofs), notes=notes)
+        return apply_acceptances(
+            replace(report, crashes=results.sort_rows(), proofs=tuple(results.proofs), notes=notes)
+        )
 
     request = ProofRequest(
         rate, seconds, is_explicit, causes, max(map(float, holds), default=0.0), render.format_proof, tasks,

@@ -7,7 +7,7 @@ from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.text import clean
 from experimento.causes.catalogue import respell_settings
-from experimento.causes.findings import format_evidence
+from experimento.causes.findings import format_evidence, from_documents
 from experimento.output import junit
 from experimento.output.document import Styled, Table, Text, Untrusted
 from experimento.proof.points import BASELINE, CrashOutcome, CrashRow
@@ -48,9 +48,11 @@ def tabulate_crashes(rows: Sequence[CrashRow]) -> Table:
     cells: list[list[Text]] = []
     for row in rows:
         causes = list(dict.fromkeys(finding.diagnosis for finding in row.findings))
-        colour = "red" if _is_harmful(row) else "yellow" if row.is_undecided else ""
+        colour = "red" if _is_harmful(row) else "yellow" if _is_undecided(row) else ""
         link = Styled("; ".join(cause.title for cause in causes), link=f"#{causes[0].value}") if causes else ""
-        cells.append([*map(Untrusted, list_point_cells(row.point)), Styled(format_outcome(row), colour=colour), link])
+        outcome: list[Text] = [Styled(format_outcome(row), colour=colour)]
+        outcome += (Untrusted(f" · {mark}") for mark in _list_accepted(row))
+        cells.append([*map(Untrusted, list_point_cells(row.point)), outcome, link])
     return Table((*_list_point_titles(), _("Resultado"), _("Causa")), cells)
 
 
@@ -75,16 +77,31 @@ def list_crash_cases(rows: Sequence[CrashRow], names: Mapping[str, str]) -> Iter
         ]
         yield junit.Case(
             format_point(row.point),
-            "failure" if _is_harmful(row) else "skipped" if row.is_undecided else None,
+            "failure" if _is_harmful(row) else "skipped" if _is_undecided(row) else None,
             format_outcome(row),
             "\n".join([*details, clean(row.why, 300)]).strip(),
-            output=clean(row.request),
+            output="\n".join([clean(row.request), *_list_accepted(row)]),
             seconds=row.seconds,
         )
 
 
 def _is_harmful(row: CrashRow) -> bool:
     return any(finding.outcome != "incomplete" for finding in row.findings)
+
+
+def _is_undecided(row: CrashRow) -> bool:
+    """An accepted outcome may hide a doubt, which is then a finding."""
+    return row.is_undecided or bool(row.accepted and row.findings)
+
+
+def _list_accepted(row: CrashRow) -> list[str]:
+    """Mark each accepted finding with its reason; also with its task and cause, if the row has another finding."""
+    marks = []
+    for document, finding in zip(row.accepted, from_documents(row.accepted), strict=True):
+        reason = clean(str(document.get("reason", "")), 200)
+        subject = f"{clean(finding.task, 200)}, {finding.diagnosis.title}: " if row.findings else ""
+        marks.append(subject + _("se acepta: {reason}", reason=reason))
+    return list(dict.fromkeys(marks))
 
 
 def _list_point_titles() -> tuple[str, str, str]:

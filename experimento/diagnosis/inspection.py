@@ -15,9 +15,9 @@ from experimento.account.evidence import BrokerDetails, QueueWait
 from experimento.account.waiting import examine_queues
 from experimento.causes.hold_time import find_longest_run, list_computed_delays
 from experimento.causes.model import CONSUMER_TIMEOUT, LONG_HOLD, Deployment, Expected, Fact
-from experimento.diagnosis.model import ENDED_UNCOMMITTED, DiagnosisReport
+from experimento.diagnosis.model import ENDED_UNCOMMITTED, Acceptance, DiagnosisReport
 from experimento.diagnosis.planning import plan_patch
-from experimento.diagnosis.risks import collect_settings, list_risks
+from experimento.diagnosis.risks import collect_settings, list_accepted_predictions, list_risks
 from experimento.journal.containers import drop_replaced_workers
 from experimento.journal.reader import Journals, stream_events
 from experimento.journal.segments import find_load_folders
@@ -125,7 +125,18 @@ def inspect_settings(
             *_list_unexamined_commits(publications, uncommitted, now),
         ),
         names=collect_names(workers),
+        acceptances=tuple(_read_acceptances(system, deployment)),
     )
+
+
+def _read_acceptances(system: System, deployment: Deployment) -> Iterator[Acceptance]:
+    """Yield each `[[accept]]` table, with the risks of the settings that it sets aside."""
+    names = {task for worker in deployment.workers for task in worker.tasks}
+    names |= {process.name for process in system.tables.process}
+    for table in dict.fromkeys(system.tables.accept):
+        own = deployment._replace(expected=replace(deployment.expected, accepted=[(table.task, table.outcome)]))
+        risks = tuple(dict.fromkeys(diagnosis for diagnosis, _prediction in list_accepted_predictions(own)))
+        yield Acceptance(table.task, table.outcome, table.reason, table.effects, table.task in names, risks)
 
 
 def _examine_queues(system: System, workers: Sequence[Worker]) -> Mapping[str, QueueWait]:
@@ -181,4 +192,5 @@ def _read_expectations(system: System) -> Expected:
         tasks=list(dict.fromkeys(filter(None, tasks))),
         queues=[put.queue] if put.task else [],
         consumer_timeout=app.consumer_timeout if app else CONSUMER_TIMEOUT,
+        accepted={(table.task, table.outcome) for table in system.tables.accept},
     )

@@ -29,6 +29,21 @@ class Risk:
 
 
 @dataclass(frozen=True, slots=True)
+class Acceptance:
+    """An `[[accept]]` table of the experiment file, and what it covered."""
+
+    task: str
+    outcome: str
+    reason: str
+    effects: tuple[str, ...] = ()
+    is_known: bool = True  # a worker has the task, or it is a `[[process]]`
+    risks: tuple[Diagnosis, ...] = ()  # those of the settings that no longer count for the task
+    count: int = 0  # of the crashed requests that it covered
+    causes: tuple[Diagnosis, ...] = ()  # of their harm
+    has_occurred: bool = False  # the task had this outcome, covered or not
+
+
+@dataclass(frozen=True, slots=True)
 class DiagnosisReport:
     """One run of `diagnose`."""
 
@@ -46,6 +61,12 @@ class DiagnosisReport:
     unexamined: tuple[Fact, ...] = ()  # `patch_text.SENTENCES` has the sentences
     names: Mapping[str, str] = field(default_factory=dict)  # the application's spelling of settings, where it differs
     crashes: tuple[CrashRow, ...] = ()
+    acceptances: tuple[Acceptance, ...] = ()
+
+    @property
+    def accepted_causes(self) -> set[Diagnosis]:
+        """The causes of the accepted risks and of the accepted harm."""
+        return {cause for table in self.acceptances for cause in (*table.risks, *table.causes)}
 
     @property
     def all_proofs(self) -> list[Proof]:
@@ -96,7 +117,7 @@ def judge_risks(report: DiagnosisReport) -> list[RiskVerdict]:
     unmatched.sort(key=lambda pair: OUTCOMES.index(pair[1].outcome))
     verdicts = []
     for risk in report.risks:
-        matches = [pair for pair in unmatched if _choose_risk(pair[1], report.risks) is risk]
+        matches = [pair for pair in unmatched if choose_risk(pair[1], report.risks) is risk]
         unmatched = [pair for pair in unmatched if pair not in matches]
         state = judge_untriggered_cause(report, risk.diagnosis) if report.is_proved else RiskState.PREDICTED
         state = RiskState.OBSERVED if risk.diagnosis.cause.is_observed else state
@@ -114,7 +135,7 @@ def choose_exit_code(report: DiagnosisReport) -> Exit:
     return Exit.INCONCLUSIVE if is_undecided or report.notes else Exit.MET
 
 
-def _choose_risk(finding: Finding, risks: Sequence[Risk]) -> Risk | None:
+def choose_risk(finding: Finding, risks: Sequence[Risk]) -> Risk | None:
     """Return the risk that a finding demonstrates. Of several with its cause, the first that has its remedy."""
     candidates = (risk for risk in risks if _demonstrates(finding, risk))
     return min(candidates, key=lambda risk: (risk.is_tradeoff, risk.remedy is not finding.remedy), default=None)

@@ -11,7 +11,7 @@ from typing import Any
 from experimento.causes import held, hold_time
 from experimento.causes.model import RESTORE_QUEUE, Change, Deployment, Fact, Prediction, Scope
 from experimento.diagnosis.patch import Patch, Snippet, write_services, write_settings
-from experimento.diagnosis.risks import list_predictions, list_risks
+from experimento.diagnosis.risks import list_accepted_predictions, list_predictions, list_risks
 from experimento.journal.workers import Configuration, Publisher, Worker, name_publishers
 
 _Edit = tuple[Configuration | None, str, Change]  # with the task that it concerns
@@ -57,6 +57,9 @@ def plan_patch(deployment: Deployment) -> Patch:
                 continue
             worker, task = prediction.worker, prediction.task if change.scope is Scope.TASK else ""
             round_steps[worker.key if worker else "", task, change.scope, change.name] = prediction, change
+        for owner, prediction, change in _list_kept_choices(changed):
+            if (owner, "", Scope.SETTING, f"task_{change.name}") in round_steps:
+                round_steps[owner, prediction.task, change.scope, change.name] = prediction, change
         for key, (prediction, change) in round_steps.items():
             steps[key] = prediction.worker.configuration if prediction.worker else None, change
             changed = _apply_change(changed, prediction, change)
@@ -79,6 +82,19 @@ def plan_patch(deployment: Deployment) -> Patch:
         tuple(prices.values()),
         tuple(dict.fromkeys(risk.diagnosis for risk in after if not risk.is_tradeoff)),
     )
+
+
+def _list_kept_choices(deployment: Deployment) -> Iterator[tuple[str, Prediction, Change]]:
+    """Yield the option that keeps each accepted risk as it is, should another task need the setting that ends it."""
+    for _diagnosis, prediction in list_accepted_predictions(deployment):
+        for change in prediction.changes[:1]:
+            is_moot = change.name == "task_acks_late" and any(  # its early acknowledgement is not accepted
+                other.task == prediction.task and change in other.changes
+                for _other_diagnosis, other in list_predictions(deployment)
+            )
+            if prediction.worker and change.scope is Scope.SETTING and not is_moot:
+                kept = Change(Scope.TASK, change.name.removeprefix("task_"), value=False)
+                yield prediction.worker.key, prediction, kept
 
 
 def _find_shared_configuration(

@@ -15,6 +15,7 @@ from experimento.causes.catalogue import SETTINGS, Diagnosis, respell_settings
 from experimento.causes.findings import format_count, format_evidence, format_versions
 from experimento.causes.model import Fact, Trial
 from experimento.diagnosis import crash_table
+from experimento.diagnosis.acceptance_text import describe_acceptances, print_acceptances
 from experimento.diagnosis.model import (
     ENDED_UNCOMMITTED,
     UNCRASHED,
@@ -130,6 +131,7 @@ def print_text(screen: Console, report: DiagnosisReport, before: DiagnosisReport
         )
         for label, text in rows:
             screen.print(f"  {label}: {text}", soft_wrap=True)
+    print_acceptances(screen, describe_acceptances(report))
     if tradeoffs := _describe_tradeoffs(report):
         screen.print(f"\n{_('Límites de estos ajustes')}", style="bold")
         for entry in tradeoffs:
@@ -155,6 +157,7 @@ def render_page(report: DiagnosisReport, before: DiagnosisReport | None) -> str:
         "notes": _list_notes(report),
         "entries": _describe_risks(report),
         "tradeoffs": _describe_tradeoffs(report),
+        "accepted": describe_acceptances(report),
         "patch": describe_patch(report, format_setting),
         "compared_with": _format_compared_with(before) if before else "",
         "comparison": _tabulate_changes(before, report) if before else [],
@@ -176,6 +179,7 @@ def render_junit(report: DiagnosisReport) -> str:
         if verdict.counts or not verdict.risk:
             cases.append(junit.Case(entry.title, "failure" if verdict.counts else "skipped", entry.label, details))
     cases += [junit.Case(note, "skipped", note) for note in _list_notes(report)]
+    cases += [junit.Case(f"[[accept]] {line}") for line in describe_acceptances(report).tables]
     if not any(case.result for case in cases):
         is_met = choose_exit_code(report) is Exit.MET
         cases.append(junit.Case(format_headline(report), None if is_met else "skipped"))
@@ -274,6 +278,8 @@ def _format_state(report: DiagnosisReport, cause: Diagnosis, *, was_predicted: b
     verdicts = [verdict for verdict in judge_risks(report) if verdict.diagnosis is cause]
     if relevant_verdicts := [verdict for verdict in verdicts if verdict.counts]:
         return _(STATES[relevant_verdicts[0].state])
+    if cause in report.accepted_causes:
+        return _("Aceptado")
     if cause.cause.is_observed and any(fact.code == ENDED_UNCOMMITTED for fact in report.unexamined):
         return _(STATES[RiskState.UNTRIED])
     if was_predicted and (verdicts or all(note.code in UNCRASHED for note in report.notes)):
@@ -293,6 +299,13 @@ def format_headline(report: DiagnosisReport) -> str:
     verdicts = [verdict for verdict in judge_risks(report) if verdict.counts]
     if choose_exit_code(report) is Exit.INCONCLUSIVE:
         return _("Ningún riesgo encontrado, pero falta evidencia")
+    if not verdicts and (accepted := {(one.task, one.outcome) for one in report.acceptances if one.count or one.risks}):
+        return ngettext(
+            "Ningún riesgo, salvo {n} resultado aceptado",
+            "Ningún riesgo, salvo {n} resultados aceptados",
+            len(accepted),
+            n=count(len(accepted)),
+        )
     if not verdicts and any(row.outcome is CrashOutcome.RAN_TWICE for row in report.crashes):
         return _("Ningún riesgo: algunas caídas repiten una tarea, y los testigos cuentan un solo efecto")
     if not verdicts:
@@ -329,7 +342,9 @@ def explain_test_outcome(report: DiagnosisReport, risk: Risk, state: RiskState) 
     trial = risk.diagnosis.cause.trial
     faults = ", ".join(f"`{proof.fault}`" for proof in report.all_proofs if proof.trial is trial)
     if state is RiskState.NOT_SEEN:
-        return _("No apareció con {faults}. Los ajustes siguen permitiéndolo.", faults=faults)
+        unseen = _("No apareció con {faults}. Los ajustes siguen permitiéndolo.", faults=faults)
+        is_accepted = any(risk.diagnosis in table.causes for table in report.acceptances)
+        return _("Solo apareció en resultados aceptados.") if is_accepted else unseen
     if state is RiskState.UNDECIDED:
         return _("Tras {faults} quedaron peticiones sin terminar o sin explicar.", faults=faults)
     if state is not RiskState.UNTRIED or any(note.code in ("request_failed", "proof_aborted") for note in report.notes):

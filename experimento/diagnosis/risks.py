@@ -28,7 +28,20 @@ def predict_risks(workers: Sequence[Worker], expected: Expected, *, append_only:
 
 
 def list_predictions(deployment: Deployment) -> Iterator[tuple[Diagnosis, Prediction]]:
-    """Yield what every cause predicts, in the order of the catalogue."""
+    """Yield what every cause predicts, in the order of the catalogue, except what the experiment file accepts."""
+    return (pair for pair in _predict_all(deployment) if not _is_accepted(pair[1], deployment.expected))
+
+
+def list_accepted_predictions(deployment: Deployment) -> Iterator[tuple[Diagnosis, Prediction]]:
+    """Yield the predictions that mean just an outcome that the experiment file accepts for their task."""
+    return (pair for pair in _predict_all(deployment) if _is_accepted(pair[1], deployment.expected))
+
+
+def _is_accepted(prediction: Prediction, expected: Expected) -> bool:
+    return any((prediction.task, outcome.value) in expected.accepted for outcome in prediction.outcomes)
+
+
+def _predict_all(deployment: Deployment) -> Iterator[tuple[Diagnosis, Prediction]]:
     for diagnosis in Diagnosis:
         for predict in diagnosis.cause.predictors:
             yield from ((diagnosis, prediction) for prediction in predict(deployment))

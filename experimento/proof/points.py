@@ -91,6 +91,7 @@ class CrashRow:
     effects: tuple[EffectDifference, ...] = ()
     is_compared: bool = False  # its effects were recorded, and compared with those of the request without a crash
     sent_at: float = 0.0  # when its request was sent, in epoch seconds
+    accepted: tuple[Mapping[str, Any], ...] = ()  # the findings that `[[accept]]` covers, each with its `reason`
 
     @property
     def findings(self) -> list[Finding]:

@@ -10,8 +10,9 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Annotated, Any, Literal, get_args
 
-from pydantic import Field, model_validator
+from pydantic import Field, field_validator, model_validator
 
+from celery_accounting.effects.record import EffectKind
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs.typed_file import Scalar, Table
@@ -50,11 +51,13 @@ _ONLY_FOR = {  # key of a witness → the kinds that use it
     "table": ("result_backend",),
 }
 _NO_LETTER = re.compile(r"[^a-z]+")  # characters that a hop name in a requirement cannot contain
+_LINE = re.compile(r"\.py:\d+$")
 
 
 _Arrivals = Literal["constant", "poisson"]
 _Part = Literal["main", "child", "group"]
 _Sigterm = Literal["top", "all"]
+_Harm = Literal["lost", "failed", "effect_twice"]
 
 
 class Application(Table):
@@ -321,6 +324,39 @@ class Process(Table):
         return self
 
 
+class Accept(Table):
+    """An outcome of a crash that stays in the report of `diagnose`, and no longer fails it."""
+
+    task: str
+    """A task's full name, or the `name` of the web server's `[[process]]`."""
+    outcome: Annotated[_Harm, any_case(*get_args(_Harm))]
+    """`lost`, `failed` or `effect_twice`."""
+    reason: str
+    """Why it is acceptable. It must not be empty."""
+    effects: tuple[str, ...] = ()
+    """The effects that it covers, each as a kind (`mail`) or a kind and a target (`sql shop_order`). Default: one."""
+
+    @field_validator("task", "reason")
+    @classmethod
+    def _is_written(cls, text: str) -> str:
+        if not text.strip():
+            raise ValueError(_("no puede quedar en blanco"))
+        return text.strip()
+
+    @field_validator("effects")
+    @classmethod
+    def _are_effects(cls, effects: tuple[str, ...]) -> tuple[str, ...]:
+        kinds, spelled = [kind.value for kind in EffectKind if kind.is_seen], []
+        for effect in effects:
+            kind, *target = effect.split() or [""]
+            if kind.lower() not in kinds or _LINE.search(effect.strip()):
+                raise ValueError(_("«{effect}» debe ser una clase de efecto ({kinds}), sola o con su destino, como "
+                                   "«sql shop_order»; nunca una línea, que cambia de sitio",
+                                   effect=effect, kinds=", ".join(kinds)))  # fmt: skip
+            spelled.append(" ".join([kind.lower(), *target]))
+        return tuple(spelled)
+
+
 class Require(Table):
     """The requirements that a run must meet."""
 
@@ -350,6 +386,7 @@ class Experiment(Table):
     fault: tuple[CommandFault, ...] = ()
     monitor: Monitor | None = None
     require: Require = Require()
+    accept: tuple[Accept, ...] = ()
 
     @model_validator(mode="after")
     def _fits_together(self) -> "Experiment":

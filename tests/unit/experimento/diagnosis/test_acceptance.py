@@ -1,0 +1,195 @@
+"""`[[accept]]` on constructed rows."""
+
+from dataclasses import replace
+from xml.etree import ElementTree as ET
+
+import pytest
+
+from celery_accounting.effects.record import EffectKind
+from comun.errors import ConfigurationError
+from experimento.causes.catalogue import Diagnosis
+from experimento.causes.findings import Finding, to_document
+from experimento.causes.model import Fact, Trial
+from experimento.diagnosis import history, render
+from experimento.diagnosis.acceptance import apply_acceptances
+from experimento.diagnosis.acceptance_text import describe_acceptances
+from experimento.diagnosis.model import Acceptance, Risk, choose_exit_code
+from experimento.diagnosis.planning import plan_patch
+from experimento.diagnosis.risks import list_risks
+from experimento.exits import Exit
+from experimento.journal.workers import TaskSettings
+from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, Deviation, EffectDifference
+from experimento.proof.steps import CrashStep
+from experimento.proof.under_load import Proof
+from experimento.system.reading import read_system
+from tests.unit.experimento.diagnosis.test_patch import deployed, lines, risks
+from tests.unit.experimento.diagnosis.test_reports import report, text_of
+from tests.unit.experimento.diagnosis.test_risks import LATE
+
+MAIL, SQL, DRIVER = "mail smtp:25", "sql shop_order", "driver psycopg2"
+
+
+def effect(text, deviation=Deviation.REPEATED, task="work"):
+    kind, target = text.split(maxsplit=1)
+    return EffectDifference(deviation, task, EffectKind(kind), target, "tasks.py:41", 2, 1)
+
+
+def harm(outcome="effect_twice", task="work", cause=Diagnosis.NOT_IDEMPOTENT):
+    return to_document(Finding(cause, outcome, 1, cause.remedy, task))
+
+
+def row(*effects, findings=None, task="work", trial=Trial.WORKER_KILL, **more):
+    findings = (harm(),) if findings is None else findings
+    outcome = CrashOutcome(findings[0]["outcome"]) if findings else CrashOutcome.UNKNOWN
+    point = CrashPoint(task, CrashStep.FINISHED, trial, process="worker")
+    return CrashRow(point, outcome, "r1", diagnoses=findings, effects=effects, is_compared=bool(effects), **more)
+
+
+def loss(*effects, outcome="lost", cause=Diagnosis.EARLY_ACK, **more):
+    return row(*(effect(one, Deviation.MISSING) for one in effects), findings=(harm(outcome, cause=cause),), **more)
+
+
+def accept(*effects, task="work", outcome="effect_twice"):
+    return Acceptance(task, outcome, "better <twice> than never", effects)
+
+
+def judged(rows, *tables, **more):
+    crashes = (CrashRow(BASELINE, CrashOutcome.ONCE, "r0"), *rows)
+    return apply_acceptances(replace(report(()), is_proved=True, crashes=crashes, acceptances=tables, **more))
+
+
+def read_tables(tmp_path, text):
+    (tmp_path / "experiment.toml").write_text(f'name = "a"\n[put]\nurl = "http://localhost/"\n{text}\n')
+    tables = read_system(tmp_path / "experiment.toml", {}.get).tables.accept
+    return [Acceptance(table.task, table.outcome, table.reason, table.effects) for table in tables]
+
+
+LOST = accept(outcome="lost")
+TWO_TASKS = row(effect(MAIL), effect(MAIL, task="next"), findings=(harm(), harm(task="next")))
+
+
+@pytest.mark.parametrize(
+    ("rows", "tables", "code"),
+    [
+        ([row(effect(MAIL))], [accept()], Exit.MET),
+        ([row(effect(MAIL))], [accept("mail")], Exit.MET),
+        ([row(effect(MAIL), effect(SQL))], [accept("mail"), accept(SQL)], Exit.MET),
+        ([row()], [accept()], Exit.MET),
+        # Another task, outcome, effect or target.
+        ([row(effect(MAIL))], [accept(task="next")], Exit.NOT_MET),
+        ([row(effect(MAIL))], [LOST], Exit.NOT_MET),
+        ([row(effect(MAIL)), row(effect(SQL))], [accept()], Exit.NOT_MET),
+        ([row(effect(MAIL), effect(SQL))], [accept("mail")], Exit.NOT_MET),
+        ([row(effect(SQL))], [accept("sql shop_invoice")], Exit.NOT_MET),
+        ([row()], [accept("mail")], Exit.NOT_MET),  # only a witness saw it
+        # A second harm in the row.
+        ([TWO_TASKS], [accept()], Exit.NOT_MET),
+        ([TWO_TASKS], [accept(), accept(task="next")], Exit.MET),
+        ([row(effect(MAIL), findings=(harm("failed"), harm()))], [accept()], Exit.NOT_MET),
+        # What is undecided stays so, in another row and behind the accepted outcome.
+        ([row(effect(MAIL)), row(findings=())], [accept()], Exit.INCONCLUSIVE),
+        ([row(effect(MAIL), effect(DRIVER, Deviation.UNSEEN))], [accept()], Exit.INCONCLUSIVE),
+        ([row(effect(MAIL), effect(SQL, Deviation.UNEXPECTED))], [accept()], Exit.INCONCLUSIVE),
+        ([row(effect(MAIL), others={"next": CrashOutcome.UNKNOWN})], [accept()], Exit.INCONCLUSIVE),
+        # At most once: Celery records the loss of a pool process as a failure.
+        ([loss(MAIL), loss(MAIL, outcome="failed", cause=Diagnosis.KILLED_CHILD)], [LOST], Exit.MET),
+        ([loss(MAIL, outcome="failed", cause=Diagnosis.NOT_IDEMPOTENT)], [LOST], Exit.NOT_MET),
+        ([row(effect(DRIVER, Deviation.UNSEEN), findings=(harm("lost"),))], [LOST], Exit.MET),
+        # A loss belongs to the crashed task, with what its descendants would have done.
+        ([loss(MAIL, task="web")], [accept("mail", task="web", outcome="lost")], Exit.MET),
+        ([loss(MAIL, task="web")], [LOST], Exit.NOT_MET),
+        ([loss(MAIL, SQL, task="web")], [accept("mail", task="web", outcome="lost")], Exit.NOT_MET),
+        ([loss(MAIL, task="web", others={"work": CrashOutcome.LOST})], [LOST], Exit.MET),
+        ([row(task="", trial=Trial.BASELINE)], [accept()], Exit.NOT_MET),
+    ],
+)
+def test_only_the_named_outcome_stops_failing(rows, tables, code):
+    diagnosis = judged(rows, *tables)
+    suite = ET.fromstring(render.render_junit(diagnosis))  # noqa: S314
+    assert choose_exit_code(diagnosis) is code
+    assert (suite.get("failures") != "0") is (code is Exit.NOT_MET)
+    assert (suite.get("failures") == suite.get("skipped") == "0") is (code is Exit.MET)
+
+
+def test_a_kill_under_load_is_accepted_too_but_not_a_risk_of_the_settings():
+    proof = Proof(Trial.WORKER_KILL, "kill", counts={"accepted": 9, "duplicated": 1}, diagnoses=(harm(),))
+    assert choose_exit_code(judged([], accept(), proofs=(proof,))) is Exit.MET
+    risk = Risk(Diagnosis.BROKER_RESTART, Diagnosis.BROKER_RESTART.remedy, Fact("no_persistence"))
+    diagnosis = judged([loss(cause=Diagnosis.BROKER_RESTART)], LOST, risks=(risk,))
+    assert render.format_headline(diagnosis) == "1 riesgo, 1 demostrado"
+
+
+def test_an_accepted_row_stays_in_every_report_with_its_reason(tmp_path):
+    before, after = judged([row(effect(MAIL))]), judged([row(effect(MAIL))], accept())
+    history.write_report(tmp_path, after)
+    assert history.read_report(tmp_path) == after
+    text = text_of(after, before)
+    assert "app: Ningún riesgo, salvo 1 resultado aceptado" in text
+    assert all(part in text for part in ("efecto doble: 1", "se acepta: better <twice> than never", "│ Aceptado"))
+    assert "se acepta: better &lt;twice&gt;" in render.render_page(after, before)
+    assert "se acepta: better &lt;twice&gt;" in render.render_junit(after)
+    assert "[[accept]]" not in text
+
+
+@pytest.mark.parametrize("written", [(), (accept(),), (accept("mail"),)])
+def test_the_printed_tables_cover_the_harm_once_they_have_a_reason(tmp_path, written):
+    rows = [row(effect(MAIL)), TWO_TASKS, row(effect('file ${out}/"*".pdf')), row()]
+    diagnosis = judged(rows, *written)
+    pasted = "\n".join(table for _instruction, table in describe_acceptances(diagnosis).offers)
+    assert text_of(diagnosis).count('task = "next"') == 1
+    assert ("enumérelos en `effects`" in text_of(diagnosis)) is bool(written)
+    with pytest.raises(ConfigurationError, match=r"reason.*en blanco"):
+        read_tables(tmp_path, pasted)
+    tables = read_tables(tmp_path, pasted.replace('reason = ""', 'reason = "rare"'))
+    assert choose_exit_code(judged(rows, *written, *tables)) is Exit.MET
+
+
+def test_no_table_is_offered_for_what_a_setting_cures():
+    assert "[[accept]]" not in text_of(judged([loss(MAIL)]))
+
+
+def test_a_table_that_was_not_needed_is_remarked_on_only_after_a_whole_proof():
+    rows = [replace(row(findings=()), outcome=CrashOutcome.ONCE)]
+    whole = judged(rows, accept(), replace(accept(task="wrok"), is_known=False))
+    assert (choose_exit_code(whole), text_of(whole).count("ya sobra")) == (Exit.MET, 1)
+    assert "Ningún trabajador tiene esa tarea" in text_of(whole)
+    assert "ya sobra" not in text_of(judged(rows, accept(), notes=(Fact("interrupted"),)))
+
+
+@pytest.mark.parametrize(
+    ("keys", "why"),
+    [
+        ('outcome = "twice"\nreason = "r"', "effect_twice"),
+        ('outcome = "lost"', "reason"),
+        ('outcome = "lost"\nreason = " "', "en blanco"),
+        ('outcome = "lost"\nreason = "r"\neffects = ["email"]', "sql, mail, http"),
+        ('outcome = "lost"\nreason = "r"\neffects = ["mail shop/tasks.py:41"]', "nunca una línea"),
+        ('outcome = "lost"\nreason = "r"\neffect = ["mail"]', "effects"),
+    ],
+)
+def test_a_wrong_table_is_refused(tmp_path, keys, why):
+    with pytest.raises(ConfigurationError, match=why):
+        read_tables(tmp_path, f'[[accept]]\ntask = "work"\n{keys}')
+
+
+def accepting(deployment, outcome="lost"):
+    return deployment._replace(expected=replace(deployment.expected, accepted=[("work", outcome)]))
+
+
+def test_a_task_that_runs_at_most_once_has_no_risk_and_no_patch():
+    early = deployed(TaskSettings())
+    assert (risks(accepting(early)), lines(accepting(early))) == ([], [])
+    assert risks(accepting(early, "failed")) == ["early_ack"]
+    assert plan_patch(accepting(early, "failed")).remaining == ()
+    assert risks(accepting(early, "effect_twice")) == risks(early) == ["early_ack", "not_requeued"]
+
+
+@pytest.mark.parametrize(
+    ("settings", "option"),
+    [(TaskSettings(), "acks_late"), (replace(LATE, reject_on_worker_lost=False), "reject_on_worker_lost")],
+)
+def test_the_patch_for_other_tasks_keeps_that_choice(settings, option):
+    deployment = accepting(deployed(settings, defaults=settings, tasks={"work": settings, "next": settings}))
+    assert {risk.tasks for risk in list_risks(deployment) if not risk.is_tradeoff} == {("next",)}
+    assert f"task_{option} = True" in lines(deployment)
+    assert f'task_annotations = {{"work": {{"{option}": False}}}}' in lines(deployment)
