@@ -23,8 +23,7 @@ import os
 from typing import Literal
 
 from celery_accounting.identity import request, request_id
-from celery_accounting.journal import Journal
-from celery_accounting.settings import allows_pauses, load
+from celery_accounting.settings import allows_pauses, load, records_effects
 
 __all__ = ["install", "request", "request_id"]
 
@@ -44,6 +43,7 @@ def install(
 
     A repeated call does nothing unless it has arguments.
     """
+    from celery_accounting.journal import Journal  # noqa: PLC0415 - it imports `socket`, which gevent patches later
     from celery_accounting.publications import watch_publications  # noqa: PLC0415 - as below
     from celery_accounting.receivers import RECEIVERS  # noqa: PLC0415 - journal readers do not need Celery
 
@@ -59,3 +59,7 @@ def install(
         from celery_accounting.pause import PAUSES  # noqa: PLC0415 - only in a test environment
 
         PAUSES.listen(journal)
+    if records_effects():
+        from celery_accounting.effects.hooks import install_hooks  # noqa: PLC0415 - as above
+
+        install_hooks(journal)

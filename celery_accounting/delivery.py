@@ -16,7 +16,7 @@ from celery.utils.time import rate
 from celery_accounting.configuration import describe_configuration, list_overrides
 from celery_accounting.masking import without_secrets
 from celery_accounting.retries import describe_retries
-from celery_accounting.settings import allows_pauses
+from celery_accounting.settings import allows_pauses, records_effects
 from celery_accounting.sources import name_module
 
 _VISIBILITY_TIMEOUTS = {"redis": 3600, "sqs": 1800}  # kombu's defaults in seconds; other transports have none
@@ -39,6 +39,7 @@ def describe(consumer: Any) -> dict[str, Any]:
     return {
         "node": consumer.hostname,
         "can_pause": allows_pauses(),
+        "records_effects": records_effects(),
         "versions": {"celery": celery.__version__, "kombu": kombu.__version__, "python": platform.python_version()},
         "transport": transport,
         "broker_url": without_secrets(app.conf.broker_read_url),

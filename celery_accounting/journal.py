@@ -14,6 +14,7 @@ from time import monotonic, time_ns
 from typing import NamedTuple
 
 from celery_accounting.event import PROBE_ID_PREFIX, Kind, compose
+from celery_accounting.process_name import PROCESS_NAME
 from celery_accounting.segments import Segments
 
 LOOKED_AFTER = 256  # events between checks for a full or removed segment; also checked after a second
@@ -102,9 +103,7 @@ class Journal:
                 self._segments.record_length()
 
     def _reset_writer(self) -> None:
-        self._writer = _Writer(
-            f"{os.getpid()}.{_read_start_time()}-{_read_namespace()}-{os.urandom(4).hex()}", count(1)
-        )
+        self._writer = _Writer(PROCESS_NAME.take(), count(1))
         self._checked_at = 0
         self._check_lock = RLock()  # reentrant: a signal handler may publish a task
 
@@ -158,17 +157,3 @@ class Journal:
         _log.warning("events missing in the journal in %s: %d (%s)", self._segments.folder, dropped_events, reason)
         with suppress(OSError, NotImplementedError):  # if this fails, a later event still reveals the gap
             self._segments.mark_incomplete()
-
-
-def _read_start_time() -> str:
-    """Return this process's start time in clock ticks since boot (proc(5), field 22); empty without /proc."""
-    with suppress(OSError):
-        return Path("/proc/self/stat").read_text("utf-8", errors="replace").rpartition(")")[2].split()[19]
-    return ""
-
-
-def _read_namespace() -> str:
-    """Return this process's PID namespace (pid_namespaces(7)); empty without /proc."""
-    with suppress(OSError):
-        return str(Path("/proc/self/ns/pid").stat().st_ino)
-    return ""

@@ -5,6 +5,8 @@ through files in the journal's folder:
 
 - `pause-STEP.request` describes a task. The first process that has one at that step renames it to `pause-STEP.claim`.
   With `"skip": N`, the first N such tasks that no task published go on, and each leaves a `pause-STEP.skipped-K`.
+  For an effect it holds `task`, `site`, `occurrence` and `token`: each process counts its matching operations anew
+  for each token.
 - That process writes `pause-STEP.status`, and waits until the claim is removed.
 - `pause.lease` is touched by the suite. A few seconds after the last touch, pauses end and requests are ignored.
 
@@ -19,10 +21,9 @@ import time
 from contextlib import suppress
 from pathlib import Path
 from types import FrameType
-from typing import Any
+from typing import Any, Protocol
 
 from celery_accounting.identity import carried_by
-from celery_accounting.journal import Journal
 
 RESERVED = "reserved"  # the worker has the message, and has not given it to its pool
 STARTED = "started"  # the pool has the task, and its body has not begun
@@ -41,16 +42,29 @@ def get_path(folder: Path, step: str, kind: str) -> Path:
     return folder / f"pause-{step}.{kind}"
 
 
+class Writer(Protocol):
+    """The journal, or the recorder of effects in a process that has no journal yet."""
+
+    @property
+    def folder(self) -> Path: ...
+
+    @property
+    def process(self) -> str: ...
+
+
 class Pauses:
     """The signal receivers that pause. They run after those of the journal, which has then recorded the step."""
 
-    _journal: Journal
+    _journal: Writer
 
-    def __init__(self) -> None:
+    def __init__(self, writer: Writer | None = None) -> None:
+        if writer:
+            self._journal = writer
+        self._matches: tuple[object, int] = (None, 0)  # a request's token, and the operations that have matched it
         self._requests: list[Any] = []  # Celery's, of the messages that this worker received during the lease
         self._held: Any = None  # the one that was paused last
 
-    def listen(self, journal: Journal) -> None:
+    def listen(self, journal: Writer) -> None:
         """Connect the receivers. Safe to repeat."""
         from celery import signals  # noqa: PLC0415 - the suite reads this module's constants without Celery
 
@@ -63,6 +77,21 @@ class Pauses:
             (signals.task_postrun, self._on_postrun),
         ):
             signal.connect(receiver, weak=False)
+
+    def pause_before_effect(self, task_id: str, site: str) -> None:
+        """Block this thread, if the suite asked for that before this operation. It needs no Celery."""
+        try:
+            wanted = json.loads(self._get_path(EFFECT, "request").read_text("utf-8"))
+            if (wanted["task"], wanted["site"]) != (task_id, site) or not self._is_leased():
+                return
+            token, matches = self._matches
+            self._matches = (wanted["token"], matches + 1 if token == wanted["token"] else 1)
+            if self._matches[1] != wanted["occurrence"]:
+                return
+            self._get_path(EFFECT, "request").replace(self._get_path(EFFECT, "claim"))
+        except (OSError, ValueError, LookupError, TypeError):
+            return
+        self._wait(EFFECT, {"task": task_id, "has_returned": False})
 
     def _on_received(self, sender: Any, request: Any, **_others: Any) -> None:
         if not self._is_leased():
@@ -152,9 +181,10 @@ class Pauses:
 
     def _pause(self, step: str, task_id: str, *, has_returned: bool = False) -> None:
         """Block this run, if the suite asked for that."""
-        if not self._claim(step, {"task": task_id}):
-            return
-        status = {"task": task_id, "has_returned": has_returned or step in (FINISHED, STORED)}
+        if self._claim(step, {"task": task_id}):
+            self._wait(step, {"task": task_id, "has_returned": has_returned or step in (FINISHED, STORED)})
+
+    def _wait(self, step: str, status: dict[str, Any]) -> None:
         self._write_status(step, {**status, "is_paused": True})
         try:
             while self._get_path(step, "claim").exists() and self._is_leased():

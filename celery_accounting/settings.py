@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,8 +11,7 @@ from celery_accounting.masking import list_secrets
 SEGMENTS = 8  # files per host
 SEGMENT_SIZE = 32 * 1024 * 1024  # bytes
 PAUSES_VARIABLE = "CELERY_ACCOUNTING_PAUSES"
-
-_log = logging.getLogger(__name__)
+EFFECTS_VARIABLE = "CELERY_ACCOUNTING_EFFECTS"
 
 
 @dataclass(frozen=True)
@@ -34,7 +32,7 @@ def load(
     exceptions = exceptions or os.environ.get("CELERY_ACCOUNTING_EXCEPTIONS") or "text"
     return Settings(
         # Absolute, because a daemon changes its working directory.
-        folder=Path(folder or os.environ.get("CELERY_ACCOUNTING_DIR") or "celery-accounting").absolute(),
+        folder=Path(folder or read_folder()).absolute(),
         segments=segments or _read_number("CELERY_ACCOUNTING_SEGMENTS", SEGMENTS),
         segment_size=segment_size or _read_number("CELERY_ACCOUNTING_SEGMENT_SIZE", SEGMENT_SIZE),
         exception_texts=exceptions == "text",  # any other value omits messages, so a typo cannot leak secrets
@@ -45,6 +43,16 @@ def load(
 def allows_pauses() -> bool:
     """Return whether `diagnose --prove` may pause this process's tasks."""
     return os.environ.get(PAUSES_VARIABLE) == "1"
+
+
+def records_effects() -> bool:
+    """Return whether this process records what the application does outside it."""
+    return allows_pauses() and os.environ.get(EFFECTS_VARIABLE) != "0"
+
+
+def read_folder() -> str:
+    """Return the journal's folder, unless `install` names another. It may be relative."""
+    return os.environ.get("CELERY_ACCOUNTING_DIR") or "celery-accounting"
 
 
 def read_loader() -> str:
@@ -62,5 +70,9 @@ def _read_number(variable: str, default: int) -> int:
     if text.isdecimal() and int(text) > 1:
         return int(text)
     if text:
-        _log.warning("%s has to be a number above 1, and is %r: %d holds", variable, text, default)
+        import logging  # noqa: PLC0415 - it creates locks, and this module may be loaded before gevent patches them
+
+        logging.getLogger(__name__).warning(
+            "%s has to be a number above 1, and is %r: %d holds", variable, text, default
+        )
     return default

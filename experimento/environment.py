@@ -115,9 +115,13 @@ def _abort(text: str) -> None:
 
 
 def link_checkout() -> None:
-    """Add a `.pth` file so that the checkout is importable from any directory, which `chaos run` requires."""
+    """Add a `.pth` file so that the checkout is importable from any directory, which `chaos run` requires.
+
+    Also add the one that the wheels have, which lets `celery_accounting` record effects from a process's start.
+    """
     site_packages = Path(sysconfig.get_path("purelib"))
     (site_packages / "experimento.pth").write_text(os.path.relpath(ROOT, site_packages) + "\n")
+    shutil.copy(ROOT / "celery_accounting" / "start_celery_accounting.pth", site_packages)
 
 
 if __name__ == "__main__":  # run by the Python of venv/ after it is created

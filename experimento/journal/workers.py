@@ -96,6 +96,7 @@ class Worker:
     is_alive: bool | None = None  # when the record was read; None: on another host or in another container
     stopping: Number | None = None  # when a signal told it to shut down
     can_pause: bool | None = None  # None: its celery_accounting has no pauses, and does not record `stopping`
+    records_effects: bool = False
     # Recorded from celery_accounting 1.6 on. The defaults predict no risk, so check `configuration` first.
     configuration: Configuration | None = None
     has_event_loop: bool | None = None

@@ -1,0 +1,79 @@
+"""Record the committed writes of Django's database connections. Those to SQLite are recorded by `sqlite`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from celery_accounting.effects.origin import add_package
+from celery_accounting.effects.record import EffectKind
+from celery_accounting.effects.recorder import Intent, describe_unseen, guard, locate, replace, watch_before
+from celery_accounting.effects.transactions import Connection, is_watched
+
+_UNWATCHED_METHODS = ("copy_from", "copy_expert", "executescript")  # of the driver's cursor, which Django passes on
+
+
+def watch_settings(module: Any) -> None:
+    replace(module.Settings, "__init__", _load_settings)
+    if module.settings.configured:
+        _add_packages(module.settings)
+
+
+def watch_cursors(module: Any) -> None:
+    replace(module.CursorWrapper, "_execute", partial(_execute, is_many=False))
+    replace(module.CursorWrapper, "_executemany", partial(_execute, is_many=True))
+    watch_before(module.CursorWrapper, "callproc", lambda cursor, *_args, **_kwargs: _describe_unwatched(cursor))
+    watch_before(module.CursorWrapper, "__getattr__", _check_attribute)
+
+
+def watch_connections(module: Any) -> None:
+    replace(module.BaseDatabaseWrapper, "_commit", _commit)
+    for name in ("_rollback", "close", "connect"):
+        watch_before(module.BaseDatabaseWrapper, name, lambda database: _get_connection(database).transaction.clear())
+
+
+def _load_settings(load: Callable[..., None], settings: Any, /, *args: Any, **kwargs: Any) -> None:
+    load(settings, *args, **kwargs)
+    guard(_add_packages, settings)
+
+
+def _add_packages(settings: Any) -> None:
+    for name in ("SETTINGS_MODULE", "ROOT_URLCONF"):
+        add_package(getattr(settings, name, ""))
+
+
+def _get_connection(database: Any) -> Connection:
+    if "_accounting_connection" not in vars(database):
+        database._accounting_connection = Connection()
+    connection: Connection = database._accounting_connection
+    return connection
+
+
+def _execute(execute: Callable[..., Any], cursor: Any, sql: Any, parameters: Any, *others: Any, is_many: bool) -> Any:
+    if is_watched(cursor.db.connection):
+        return execute(cursor, sql, parameters, *others)
+    return _get_connection(cursor.db).execute(
+        lambda values: execute(cursor, sql, values, *others),
+        cursor.cursor,
+        guard(sql.as_string, cursor.cursor) if hasattr(sql, "as_string") else sql,  # composed with psycopg
+        parameters,
+        is_many=is_many,
+        autocommits=cursor.db.autocommit,
+    )
+
+
+def _commit(commit: Callable[..., Any], database: Any) -> Any:
+    if is_watched(database.connection):
+        return commit(database)
+    return _get_connection(database).commit(partial(commit, database), database.connection)
+
+
+def _check_attribute(cursor: Any, name: str) -> Intent | None:
+    return _describe_unwatched(cursor) if name in _UNWATCHED_METHODS else None
+
+
+def _describe_unwatched(cursor: Any) -> Intent | None:
+    if is_watched(cursor.db.connection):
+        return None
+    return describe_unseen(EffectKind.DRIVER, cursor.db.Database.__name__.partition(".")[0], locate())
