@@ -177,7 +177,7 @@ def _parse_statement(tokens: _Tokens) -> Statement:  # noqa: PLR0911 - one per k
             action = Action.ADD if words[main] == "insert" and statement.action is Action.ADD else Action.UNSURE
             return statement._replace(action=action, first_word="with", rows=(), assignments=(), condition=tokens)
     if first in ("select", "with", "values", "table"):
-        return Statement(Verb.WRITE, "*") if _may_write(tokens) else Statement(Verb.READ)
+        return Statement(Verb.WRITE, "*", first_word="select") if _may_write(tokens) else Statement(Verb.READ)
     if first in _WRITES:
         return _parse_write(tokens)._replace(first_word=first, returns_rows="returning" in words)
     if first == "truncate":

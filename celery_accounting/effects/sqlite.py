@@ -165,7 +165,7 @@ def _execute(
     if not args or not isinstance(args[0], str) or _read_state(connection) is None:
         return execute(*args)  # it raises
     guard(_add_missed_changes, connection)
-    prepared = guard(prepare, args[0], args[1] if args[1:] else (), is_many=is_many)
+    prepared = guard(prepare, args[0], args[1] if args[1:] else (), is_many=is_many, queries_write=False)
     statement, write = prepared or (Statement(Verb.READ), None)
     is_outermost = not transaction.is_explicit and transaction.savepoints[:1] == [(statement.name, 0)]
     if statement.verb is Verb.COMMIT or (statement.verb is Verb.RELEASE and is_outermost):

@@ -100,9 +100,13 @@ class Write:
             yield parameters
 
 
-def prepare(text: object, parameters: Any, *, is_many: bool) -> tuple[Statement, Write | None]:
+def prepare(
+    text: object, parameters: Any, *, is_many: bool, queries_write: bool = True
+) -> tuple[Statement, Write | None]:
     """Parse a statement, and return its write if that is an effect."""
     statement = sql.parse(text.decode(errors="replace") if isinstance(text, bytes) else str(text))
+    if statement.first_word == "select" and not queries_write:
+        return Statement(Verb.READ), None
     caller = RECORDER.find_caller() if statement.verb is Verb.WRITE else None
     return statement, caller and Write(statement, parameters, caller, is_many=is_many)
 
