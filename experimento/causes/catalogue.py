@@ -14,6 +14,7 @@ from experimento.causes import (
     deploy,
     discarded,
     duplicates,
+    effects,
     held,
     misconfigured,
     model,
@@ -62,6 +63,9 @@ class Diagnosis(Enum):
     EVICTED = vanished.EVICTED
     REMOVED = vanished.REMOVED  # only a candidate: a purge leaves no trace
     NOT_IDEMPOTENT = duplicates.NOT_IDEMPOTENT
+    HALF_DONE = effects.HALF_DONE
+    SPLIT_REQUEST = effects.SPLIT_REQUEST
+    BREAKS_LATER_REQUESTS = effects.BREAKS_LATER_REQUESTS
     UNCOUNTED_REPEAT = crashed.UNCOUNTED_REPEAT
     PUBLISHED_TWICE = duplicates.PUBLISHED_TWICE
     RETRIED_TWICE = duplicates.RETRIED_TWICE

@@ -11,7 +11,6 @@ import click
 
 from comun import files
 from comun.i18n.language import N_, _
-from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Fact
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
@@ -121,17 +120,25 @@ def command(
 
     def add_results(*notes: Fact) -> DiagnosisReport:
         notes = (*report.notes, *results.list_notes(), *notes)
-        return apply_acceptances(
-            replace(report, crashes=results.sort_rows(), proofs=tuple(results.proofs), notes=notes)
+        # The comparison of effects has examined the tasks' code, as far as this request runs it.
+        examined = {"task_code": Fact("other_paths")} if any(row.is_compared for row in results.rows) else {}
+        own = [examined.get(fact.code, fact) for fact in report.unexamined]
+        proved = replace(
+            report,
+            crashes=results.sort_rows(),
+            proofs=tuple(results.proofs),
+            notes=notes,
+            unexamined=(*results.unexamined, *own),
+            effects=results.effects,
         )
+        return apply_acceptances(proved)
 
     request = ProofRequest(
         rate, seconds, is_explicit, causes, max(map(float, holds), default=0.0), render.format_proof, tasks,
         on_request=inspect_again,
         on_row=lambda: _save(add_results(Fact("interrupted")), earlier, folder),  # in case this process is killed
     )  # fmt: skip
-    kills = under_load.plan_proof(described, workers, {Diagnosis.BROKER_RESTART})  # of every process that may die
-    initial_processes = set(under_load.list_restarted_processes(described, kills))
+    initial_processes = set(under_load.list_restartable_processes(described))
     initially_running = under_load.list_running_processes(described)
     try:
         run_proof(described, request, folder, results)
@@ -141,7 +148,7 @@ def command(
     click.echo()
     _save_and_print(report, earlier, folder)
     _report_processes(
-        set(under_load.list_restarted_processes(described, kills)) - initial_processes,
+        set(under_load.list_restartable_processes(described)) - initial_processes,
         initially_running - under_load.list_running_processes(described),
     )
     return Exit.INTERRUPTED if report.is_interrupted else choose_exit_code(report)

@@ -8,6 +8,7 @@ from comun.i18n.language import _, ngettext
 from comun.text import clean
 from experimento.causes.catalogue import respell_settings
 from experimento.causes.findings import format_evidence, from_documents
+from experimento.causes.model import Fact, Trial
 from experimento.output import junit
 from experimento.output.document import Styled, Table, Text, Untrusted
 from experimento.proof.points import BASELINE, CrashOutcome, CrashRow
@@ -22,6 +23,23 @@ def summarize_crashes(rows: Sequence[CrashRow]) -> str:
     return f"{total} ({counts})" if counts else total
 
 
+def describe_coverage(rows: Sequence[CrashRow], effects: int, unexamined: Sequence[Fact]) -> str:
+    """Say where a request with recorded effects was crashed; "" if its effects were not compared."""
+    made = [row.point for row in rows if row.was_made and row.is_compared]
+    if not made:
+        return ""
+    tasks = len({point.task for point in made if point.trial is not Trial.WEB_KILL})
+    places = [ngettext("{n} tarea", "{n} tareas", tasks, n=count(tasks))] if tasks else []
+    places += [_("el servidor web")] if any(point.trial is Trial.WEB_KILL for point in made) else []
+    where = _("{first} y {second}", first=places[0], second=places[1]) if len(places) > 1 else places[0]
+    parts = [
+        ngettext("{n} caída en {where}", "{n} caídas en {where}", len(made), n=count(len(made)), where=where),
+        ngettext("{n} efecto comparado", "{n} efectos comparados", effects, n=count(effects)),
+    ]
+    is_web_missing = any(fact.code in ("no_web", "silent_web") for fact in unexamined)
+    return "; ".join([*parts, _("servidor web sin examinar")] if is_web_missing else parts)
+
+
 def list_remarks(rows: Sequence[CrashRow], pools: str) -> list[str]:
     """Explain the unknown outcomes, and those that would surprise. `pools` is the setting `worker_pool`."""
     remarks = [
@@ -29,8 +47,12 @@ def list_remarks(rows: Sequence[CrashRow], pools: str) -> list[str]:
         for why in dict.fromkeys(row.why for row in rows if row.why)
         for points in [[format_point(row.point) for row in rows if row.why == why]]
     ]
-    if any(row.outcome is CrashOutcome.RAN_TWICE and row.is_counted for row in rows):
+    if any(row.outcome is CrashOutcome.RAN_TWICE and row.is_counted and not row.is_compared for row in rows):
         remarks.append(_("«Un solo efecto» vale para lo que ven los testigos: compruebe que cubren cada tarea."))
+    if any(not one.deviation.is_harm for row in rows if row.is_undecided for one in row.effects):
+        remarks.append(
+            _("Lo que el agente no ve no se da por bueno: un `[[witness]]` que cuente ese efecto lo decide.")
+        )
     losses = (row.point.step.spec.loss_remark for row in rows if row.outcome is CrashOutcome.LOST)
     remarks += [_(remark) for remark in dict.fromkeys(losses) if remark]
     if "solo" in pools and any(row.outcome in (CrashOutcome.RAN_TWICE, CrashOutcome.EFFECT_TWICE) for row in rows):

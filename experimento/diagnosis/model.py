@@ -62,6 +62,7 @@ class DiagnosisReport:
     names: Mapping[str, str] = field(default_factory=dict)  # the application's spelling of settings, where it differs
     crashes: tuple[CrashRow, ...] = ()
     acceptances: tuple[Acceptance, ...] = ()
+    effects: int = 0  # that the agent recorded in one request
 
     @property
     def accepted_causes(self) -> set[Diagnosis]:
@@ -80,7 +81,9 @@ class DiagnosisReport:
     @property
     def is_partial(self) -> bool:
         """Whether its proof ended early, or left out a task."""
-        return any(note.code in ("interrupted", "proof_aborted", *UNCRASHED) for note in self.notes)
+        return any(
+            note.code in ("interrupted", "proof_aborted", "application_broken", *UNCRASHED) for note in self.notes
+        )
 
 
 class RiskState(Enum):

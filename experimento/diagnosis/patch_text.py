@@ -78,6 +78,19 @@ SENTENCES = {
     "computed_delays": N_("La mayor demora de los reintentos de {tasks}, que se calcula al ejecutarse."),
     "ignored_tasks": N_("Las caídas de las tareas de `[app] ignore`: {tasks}."),
     "task_code": N_("Lo que hacen las tareas: sus errores, y si son idempotentes."),
+    "other_paths": N_("Los caminos del código que esta petición no recorre, y las peticiones simultáneas."),
+    "no_effects": N_(
+        "Las caídas entre dos efectos, y las del servidor web: algún trabajador no registra sus efectos. Hace falta "
+        "celery_accounting 1.7 o posterior, sin `CELERY_ACCOUNTING_EFFECTS=0`."
+    ),
+    "no_web": N_(
+        "Las caídas del servidor web, que no está en el archivo. Añada un `[[process]]` llamado `web`, con su `start`."
+    ),
+    "silent_web": N_(
+        "Las caídas del servidor web: {names} no registró ningún efecto de la petición. Necesita celery_accounting 1.7 "
+        "o posterior, el mismo `CELERY_ACCOUNTING_DIR`, y un `start` o `CELERY_ACCOUNTING_PAUSES=1`."
+    ),
+    "relay": N_("Las caídas del proceso que publica una tarea después de la respuesta, como el relay de un outbox."),
     "each_call": N_(
         "Las opciones de cada llamada (`countdown`, `eta`, `expires`, `time_limit`), salvo las ETA que muestran los "
         "diarios."

@@ -75,6 +75,10 @@ NOTES = {
         "Al reiniciarse, un trabajador volvió con otros ajustes ({settings}): su `start` o su código no son aquellos "
         "con los que se arrancó. Los riesgos son de los ajustes anteriores, y las caídas de los nuevos."
     ),
+    "application_broken": N_(
+        "Tras una caída, las peticiones salen mal por sí solas, así que no se han provocado las demás. Repare los "
+        "datos que dejó, y repita la prueba."
+    ),
     "proof_aborted": N_("La prueba no pudo seguir: {why}"),
     "interrupted": N_("La prueba se interrumpió antes de terminar."),
 }
@@ -296,6 +300,12 @@ def _format_time(report: DiagnosisReport) -> str:
 
 
 def format_headline(report: DiagnosisReport) -> str:
+    """Return the verdict and, if effects were compared, what was tried."""
+    tried = crash_table.describe_coverage(report.crashes, report.effects, report.unexamined)
+    return f"{_format_verdict(report)} ({tried})" if tried else _format_verdict(report)
+
+
+def _format_verdict(report: DiagnosisReport) -> str:
     verdicts = [verdict for verdict in judge_risks(report) if verdict.counts]
     if choose_exit_code(report) is Exit.INCONCLUSIVE:
         return _("Ningún riesgo encontrado, pero falta evidencia")
@@ -306,7 +316,7 @@ def format_headline(report: DiagnosisReport) -> str:
             len(accepted),
             n=count(len(accepted)),
         )
-    if not verdicts and any(row.outcome is CrashOutcome.RAN_TWICE for row in report.crashes):
+    if not verdicts and any(row.outcome is CrashOutcome.RAN_TWICE and not row.is_compared for row in report.crashes):
         return _("Ningún riesgo: algunas caídas repiten una tarea, y los testigos cuentan un solo efecto")
     if not verdicts:
         return _("Ningún riesgo, y ningún fallo causó daño") if report.is_proved else _("Ningún riesgo en los ajustes")

@@ -231,9 +231,9 @@ class LocalInstance(Instance):
 
     def stop(self) -> None:
         pids = {match_pid(worker.process, self.pids) for worker in self.workers}
-        mains = [member for member in self.tree if member.pid in pids]
+        mains = [member for member in self.tree if member.pid in pids] if self.workers else self.tree[:1]
         self._signal(mains, psutil.Process.terminate)
-        _wait_for_exit(mains, max(READY, self.process.grace))
+        _wait_for_exit(mains, max(READY if self.workers else 0.0, self.process.grace))
         self.kill()
 
     def deploy(self, *, to_all: bool, on_stopping: Callable[[], object] = lambda: None) -> Deploy:

@@ -64,7 +64,7 @@ def plan_restart(instance: Instance, own: Mapping[str, str] | None) -> Restart:
     process, system, ours = instance.process, instance.system, get_user_environment()
     warning = ""
     if own is None:
-        if process.start and instance.workers and not instance.is_managed:
+        if process.start and process.name != BROKER and not instance.is_managed:
             warning = _("No se puede leer el entorno de «{name}»: se reinicia con el de esta orden.", name=process.name)
         # Celery's command line obeys the variable, which would move the worker to the suite's broker.
         is_foreign = ours.get("BROKER_URL") != system.broker.url and "BROKER_URL" not in process.start

@@ -2,51 +2,41 @@
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
 from celery_accounting import pause
 from celery_accounting.event import Kind
-from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.account.brokers.snapshot import read_snapshot
 from experimento.account.outcomes import Ending, Outcome, Reason
-from experimento.causes.findings import to_document
 from experimento.causes.model import Trial
 from experimento.faults.instances import BROKER, Instance, find_instances
 from experimento.faults.sandbox import wait_until
 from experimento.journal.tasks import SECOND, Stage
-from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import TaskSettings, Worker
+from experimento.proof.effects import has_missing
+from experimento.proof.follower import Follower
 from experimento.proof.outcome import (
     Aftermath,
     Crash,
-    explain_crash,
-    judge_crash,
-    judge_request,
+    has_ended_well,
     list_repeated_runs,
-    list_side_effects,
+    make_row,
 )
 from experimento.proof.pauses import PauseControl, PauseStatus
 from experimento.proof.points import (
-    BASELINE,
     CrashOutcome,
     CrashPoint,
     CrashRow,
-    plan_crashes,
 )
-from experimento.proof.probe import CONFIRMATION, Missed, Probe, WaitListener, return_held_messages
+from experimento.proof.probe import CONFIRMATION, Missed, Probe, return_held_messages
 from experimento.proof.restarter import RedisChanged, Restarter
-from experimento.proof.siblings import Siblings
-from experimento.reports.account import describe_ending
-from experimento.system.application import ApplicationEvidence
 from experimento.system.containers import list_containers
-from experimento.system.reading import System
 
 _TRIES = 3  # requests per point: another client's task may take the pause
 _ACKNOWLEDGEMENT = 10.0  # seconds allowed for a worker to send one; gevent in Celery 5.2 takes up to 2
@@ -66,107 +56,23 @@ class ResponseWaits(SuiteError):
     """Raised when the application does not answer while a task is paused. The request's id then stays unknown."""
 
 
-class CrashProof:
-    """The crashes of one application. Methods raise SuiteError if the proof cannot go on."""
+class TaskCrasher:
+    """Makes the crashes of tasks. Methods raise SuiteError if the proof cannot go on."""
 
     def __init__(
-        self, system: System, settings: Settings, restarter: Restarter, on_wait: WaitListener, *, tolerated_hold: float
+        self, follower: Follower, restarter: Restarter, control: PauseControl, points: Sequence[CrashPoint], hold: float
     ) -> None:
-        """A message that would be held for up to `tolerated_hold` seconds is not harmed."""
-        self._system, self._restarter, self._on_wait = system, restarter, on_wait
-        self._tolerated_hold = tolerated_hold
-        self._evidence = ApplicationEvidence(system, settings, started=time.time())
-        self._journals, _query = self._evidence.question((), 0.0)  # kept, so that each account reads only new lines
-        self._siblings = Siblings({*self._journals.ignore}, set())
-        self._queues: set[str] = set()
-        self._serving: set[str] = set()  # the names of the `[[process]]` tables that ran a task of the request
-        self._publishers: set[str] = set()  # the names of the tasks that publish others
+        """A message that would be held for up to `hold` seconds is not harmed."""
+        self._follower, self._system, self._restarter = follower, follower.system, restarter
+        self._control, self._tolerated_hold = control, hold
+        self._publishers = {point.task for point in points if point.step.follows_publication}  # of other tasks
         self._unwitnessed: set[tuple[str, int]] = set()  # the names and calls without which the witnesses are satisfied
-        self.task_names = {hop.task for hop in system.tables.hop}  # that any request has had, or the file declares
-        self.start_seconds = 1.0  # of a worker; at least this
-        self.request_seconds = 0.0  # of the request without a crash
-
-    def follow_request(self) -> tuple[CrashRow, list[CrashPoint]]:
-        """Follow a request without a crash. Return its row and, if it went well, the crashes to make.
-
-        If it has independent tasks, a pause and a second request tell them from those of other clients.
-        """
-        self._journals.read()
-        self._siblings.earlier.update(self._journals.sample)
-        row, probe = self._follow_once()
-        requests = [probe.siblings]
-        if probe.siblings and row.outcome is CrashOutcome.ONCE:
-            with self._make_probe() as idle:
-                self._siblings.foreign = idle.list_foreign_tasks()
-            row, probe = self._follow_once()
-            requests.append(probe.siblings)
-        if row.outcome is not CrashOutcome.ONCE:
-            return row, []
-        self._siblings.learn(requests, has_journal=probe.has_journal, has_id=probe.has_id)
-        strays = [one.task for one in probe.siblings if one.name not in self._siblings.expected]
-        stray_tasks = Trace.of("", probe.trace.entries, *strays).tasks
-        self.request_seconds, self._queues = row.seconds, probe.trace.queues - {""}
-        workers = {
-            worker.process: (instance.process.name, worker)
-            for instance in find_instances(self._system)
-            for worker in instance.workers
-        }
-        has_broker = any(process.name == BROKER for process in self._system.tables.process)
-        events = [event for event in probe.events if event.task not in stray_tasks]
-        points = plan_crashes(events, workers, has_broker=has_broker)
-        self._publishers = {point.task for point in points if point.step.follows_publication}
-        self._serving = {point.process for point in points}
-        return row, points
-
-    def _follow_once(self) -> tuple[CrashRow, Probe]:
-        with self._make_probe() as probe:
-            try:
-                probe.send()
-            except Missed as exc:
-                return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(exc)), probe
-            probe.discover_siblings()
-            began, crash = time.monotonic(), Crash(BASELINE)
-            seconds = probe.seconds  # without the wait for further siblings
-            row = self._make_row(probe, crash, probe.gather(crash, partial(probe.is_at_rest, crash, {})))
-        if row.outcome is CrashOutcome.ONCE and not probe.events:  # such as an answer from a cache
-            return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=_("la petición no publicó ninguna tarea nueva")), probe
-        return replace(row, seconds=seconds + time.monotonic() - began), probe
-
-    @contextmanager
-    def _make_probe(self) -> Iterator[Probe]:
-        probe = Probe(self._evidence, self._journals, self._siblings, self._on_wait)
-        try:
-            yield probe
-        finally:
-            probe.close()
-            self.task_names |= probe.names - {*self._journals.ignore}
-
-    def list_instances(self) -> list[Instance]:
-        """Return the instances that may get one of the request's tasks."""
-        return [
-            instance
-            for instance in find_instances(self._system)
-            if instance.process.name in self._serving or any(self._queues & {*one.queues} for one in instance.workers)
-        ]
-
-    def enable_pauses(self, announce: Callable[[str], object]) -> list[Worker]:
-        """Restart the workers that need the variable, and return those that still cannot be paused."""
-        self.start_seconds = max([self.start_seconds, *(one.measure_start() for one in self.list_instances())])
-        instances = [one for one in self.list_instances() if not all(worker.can_pause for worker in one.workers)]
-        if all(one.process.start and None not in (worker.can_pause for worker in one.workers) for one in instances):
-            for instance in instances:
-                announce(instance.process.name)
-            self._restarter.stop(instances)
-            began = time.monotonic()
-            self._restarter.start_all()
-            self.start_seconds = time.monotonic() - began if instances else self.start_seconds
-        return [worker for instance in self.list_instances() for worker in instance.workers if not worker.can_pause]
 
     def crash(self, point: CrashPoint) -> CrashRow:
         """Send a request, crash it at a point, restart what died, and return what became of the request."""
         began, why = time.monotonic(), _("ningún [[process]] del archivo es su trabajador")
         for _try in range(_TRIES if point.process else 0):
-            with self._make_probe() as probe:
+            with self._follower.make_probe() as probe:
                 try:
                     return replace(self._crash_request(point, probe), seconds=time.monotonic() - began)
                 except Missed as exc:
@@ -176,7 +82,7 @@ class CrashProof:
         return CrashRow(point, CrashOutcome.UNKNOWN, why=why, seconds=time.monotonic() - began)
 
     def _crash_request(self, point: CrashPoint, probe: Probe) -> CrashRow:
-        instances = self.list_instances()
+        instances = self._follower.list_instances()
         for instance in instances if point.trial is Trial.DEPLOY else ():
             if instance.process.name == point.process and (why := instance.describe_missing_wrapper()):
                 raise Missed(why)
@@ -186,52 +92,57 @@ class CrashProof:
         except SuiteError as exc:
             raise Missed(str(exc)) from exc
         workers = [worker for instance in instances for worker in instance.workers]
-        with PauseControl(self._system.journals, workers) as control:
-            held = self._hold_message(point, probe, control)
+        try:
+            held = self._hold_message(point, probe)
             worker = next((worker for worker in workers if worker.process == held.process), None)
             if worker is None:
                 raise Missed(_("ningún [[process]] del archivo es su trabajador"))
             crash = Crash(point, held.task, worker)
-            self._wait_for_other_tasks(crash, probe, control, has_started=False)
+            self._wait_for_other_tasks(crash, probe, has_started=False)
             is_needed = probe.siblings or point.trial is Trial.BROKER_KILL
             if is_needed and point.attempt == 1 and self._system.tables.witness and probe.has_effect():
                 self._unwitnessed.add((point.task, point.call))
-            paused = self._advance(crash, probe, control)
+            paused = self._advance(crash, probe)
             make_crash = self._kill_child if point.trial is Trial.CHILD_KILL else self._end_worker
-            crash, owed = make_crash(crash, paused, probe, control, instances)
+            crash, owed = make_crash(crash, paused, probe, instances)
+        finally:
+            self._control.clear()
         self._restarter.start_all()
         self._revive(instances)
         return self._make_row(probe, crash, probe.gather(crash, partial(probe.is_at_rest, crash, *owed)))
 
-    def _hold_message(self, point: CrashPoint, probe: Probe, control: PauseControl) -> PauseStatus:
+    def _hold_message(self, point: CrashPoint, probe: Probe) -> PauseStatus:
         """Send the request, and wait until a worker keeps the point's message from its pool."""
         skip = {"skip": point.call - 1} if point.call > 1 else {}  # an older celery_accounting then pauses nothing
-        control.request(pause.RESERVED, name=point.task, attempt=point.attempt, **skip)
+        self._control.request(pause.RESERVED, name=point.task, attempt=point.attempt, **skip)
         try:
             probe.send()
         except Missed as exc:
-            if control.read_status(pause.RESERVED):
+            if self._control.read_status(pause.RESERVED):
                 raise ResponseWaits(str(exc)) from exc
             raise
-        status = self._wait_for_pause(pause.RESERVED, probe, control)
+        status = self._wait_for_pause(pause.RESERVED, probe)
         if not probe.wait(lambda: status.task in probe.trace.tasks, CONFIRMATION):
             raise Missed(_("la tarea que se detuvo no consta como de esta petición"))
         return status
 
-    def _advance(self, crash: Crash, probe: Probe, control: PauseControl) -> PauseStatus:
+    def _advance(self, crash: Crash, probe: Probe) -> PauseStatus:
         """Let the held task go on to the step of its crash, and return the status of its pause."""
         step = crash.point.step.spec.pause
         if crash.point.step.is_in_pool:
-            control.request(step, task=crash.task)
-            self._release(crash, probe, control)
-            self._wait_for_pause(step, probe, control)
-            self._wait_for_other_tasks(crash, probe, control, has_started=True)
-        status = control.read_status(step)
+            if crash.point.effect:
+                self._control.request_effect(crash.task, crash.point.effect)
+            else:
+                self._control.request(step, task=crash.task)
+            self._release(crash, probe)
+            self._wait_for_pause(step, probe)
+            self._wait_for_other_tasks(crash, probe, has_started=True)
+        status = self._control.read_status(step)
         if not (status and status.is_paused):
             raise Missed(_("la pausa terminó antes de la caída"))
         return status
 
-    def _release(self, crash: Crash, probe: Probe, control: PauseControl) -> None:
+    def _release(self, crash: Crash, probe: Probe) -> None:
         """Give the held message to the pool.
 
         While it held the message, a solo worker asked Redis for the next one, which it never does during a task.
@@ -241,24 +152,24 @@ class CrashProof:
         must_wait = is_solo and crash.point.task in self._publishers
         is_first_step = not crash.point.step.has_begun
         if must_wait and not is_first_step:
-            control.request(pause.STARTED, task=crash.task)
-        control.release(pause.RESERVED)
+            self._control.request(pause.STARTED, task=crash.task)
+        self._control.release(pause.RESERVED)
         if must_wait and (not is_first_step or crash.point.trial is Trial.DEPLOY):  # its body will run
-            self._wait_for_pause(pause.STARTED, probe, control)
+            self._wait_for_pause(pause.STARTED, probe)
             time.sleep(_POP_TIMEOUT)
         if not is_first_step:
-            control.release(pause.STARTED)
+            self._control.release(pause.STARTED)
 
-    def _wait_for_pause(self, step: str, probe: Probe, control: PauseControl) -> PauseStatus:
+    def _wait_for_pause(self, step: str, probe: Probe) -> PauseStatus:
         def is_over() -> bool:
             return bool(probe.events) and not probe.trace.unfinished and probe.silence > CONFIRMATION
 
-        probe.wait(lambda: control.read_status(step) or (is_over() and not probe.list_open_tasks()))
-        if status := control.read_status(step):
+        probe.wait(lambda: self._control.read_status(step) or (is_over() and not probe.list_open_tasks()))
+        if status := self._control.read_status(step):
             return status
         raise Missed(_("la petición no llegó a este paso en un trabajador del archivo"))
 
-    def _wait_for_other_tasks(self, crash: Crash, probe: Probe, control: PauseControl, *, has_started: bool) -> None:
+    def _wait_for_other_tasks(self, crash: Crash, probe: Probe, *, has_started: bool) -> None:
         """Wait until the request's other tasks have ended, and the acknowledgements that are due have been sent.
 
         Otherwise the outcome would depend on which of them the crash also hits.
@@ -280,14 +191,15 @@ class CrashProof:
             runs = {(one.task, one.attempt) for one in probe.deliveries if one.start}
             if not has_started or worker.task(crash.point.task).acks_late:
                 runs.discard(own_run)
-            status = control.read_status(pause.RESERVED)
+            status = self._control.read_status(pause.RESERVED)
             return status is None or runs.isdisjoint(status.unacknowledged)
 
-        probe.wait(have_others_ended, self.request_seconds + CONFIRMATION)  # a parent may be waiting for this task
+        # Not for long: a parent may be waiting for this task.
+        probe.wait(have_others_ended, self._follower.request_seconds + CONFIRMATION)
         probe.wait(are_acknowledged, _ACKNOWLEDGEMENT)
 
     def _kill_child(
-        self, crash: Crash, paused: PauseStatus, probe: Probe, control: PauseControl, instances: Sequence[Instance]
+        self, crash: Crash, paused: PauseStatus, probe: Probe, instances: Sequence[Instance]
     ) -> tuple[Crash, _Owed]:
         """Kill the pool process, and wait for its worker's reaction."""
         instance, crash = _find_instance(instances, crash.worker), _note_progress(crash, paused, probe)
@@ -296,22 +208,22 @@ class CrashProof:
             raise Missed(_("la tarea no se ejecuta en un proceso del pool"))
 
         def has_reacted() -> bool:
-            status = control.read_status(pause.RESERVED)
+            status = self._control.read_status(pause.RESERVED)
             return status is not None and not status.is_active and status.message != "RECEIVED"
 
         probe.wait(has_reacted)
-        status = control.read_status(pause.RESERVED)
+        status = self._control.read_status(pause.RESERVED)
         is_requeued = status is not None and _is_requeued(status, crash)
         is_dropped = has_reacted() and not is_requeued
         return replace(crash, is_dropped=is_dropped), _Owed(Counter({crash.task: int(is_requeued)}))
 
     def _end_worker(
-        self, crash: Crash, paused: PauseStatus, probe: Probe, control: PauseControl, instances: Sequence[Instance]
+        self, crash: Crash, paused: PauseStatus, probe: Probe, instances: Sequence[Instance]
     ) -> tuple[Crash, _Owed]:
         """Kill or deploy the worker, and return the messages that it held to their queues."""
         instance, trial = _find_instance(instances, crash.worker), crash.point.trial
         if trial is Trial.DEPLOY:
-            crash = self._deploy(crash, instance, probe, control)
+            crash = self._deploy(crash, instance, probe)
         else:  # a message waits in its queue only while none of the queue's workers runs
             others = [other for other in instances if other is not instance and trial is Trial.BROKER_KILL]
             for victim in (*others, instance):
@@ -325,7 +237,7 @@ class CrashProof:
         if returned:
             return self._note_hold(replace(crash, returned=returned)), self._count_waiting(probe, returned)
         # RabbitMQ requeues the message of a killed worker a moment later, so the queue may not show it yet.
-        status = control.read_status(pause.RESERVED)
+        status = self._control.read_status(pause.RESERVED)
         is_unacknowledged = status is not None and (crash.task, crash.point.attempt) in status.unacknowledged
         was_cut = crash.was_cut and (crash.deploy is None or not crash.has_returned)
         is_coming = self._system.broker.is_rabbitmq and is_unacknowledged and was_cut
@@ -333,21 +245,21 @@ class CrashProof:
 
     def _count_waiting(self, probe: Probe, requeued: Iterable[str]) -> _Owed:
         """Return the deliveries to expect: the `requeued` task ids, and whatever waits in the request's queues."""
-        snapshot, tasks = read_snapshot(self._system.broker, self._queues), probe.trace.tasks
+        snapshot, tasks = read_snapshot(self._system.broker, self._follower.queues), probe.trace.tasks
         queued = Counter(task for task in tasks if snapshot.ids.get(task) is Stage.QUEUED)
         unread = sum(snapshot.details.waiting.values()) if self._system.broker.is_rabbitmq else 0
         return _Owed(queued | Counter(task for task in requeued if task in tasks), unread)
 
-    def _deploy(self, crash: Crash, instance: Instance, probe: Probe, control: PauseControl) -> Crash:
+    def _deploy(self, crash: Crash, instance: Instance, probe: Probe) -> Crash:
         """Deploy a worker whose task is about to begin.
 
         A worker that never gets SIGTERM is killed in the middle of some task, so this one stays paused for that.
         """
-        release = partial(control.release, pause.STARTED)
+        release = partial(self._control.release, pause.STARTED)
         with self._restarter.ending(instance):
             to_all = instance.process.sigterm == "all"
             deploy = instance.deploy(to_all=to_all, on_stopping=release)
-        status, ended_at = control.read_status(pause.STARTED), probe.mark_time()
+        status, ended_at = self._control.read_status(pause.STARTED), probe.mark_time()
         ends = (event for event in probe.events if event.kind in (Kind.FINISHED, Kind.RETRIED))
         ended_runs = sum(event.task == crash.task and event.name == crash.point.task for event in ends)
         return replace(
@@ -373,7 +285,7 @@ class CrashProof:
 
     def _kill_broker(self, crash: Crash) -> None:
         def is_waiting() -> bool:
-            snapshot = read_snapshot(self._system.broker, self._queues)
+            snapshot = read_snapshot(self._system.broker, self._follower.queues)
             return snapshot.ids.get(crash.task) is Stage.QUEUED or any(snapshot.counts.values())
 
         try:
@@ -396,7 +308,7 @@ class CrashProof:
 
     def _revive(self, instances: Sequence[Instance]) -> None:
         """Start a worker that did not survive the crash of its pool process."""
-        running = Counter(instance.process.name for instance in self.list_instances())
+        running = Counter(instance.process.name for instance in self._follower.list_instances())
         for instance in instances:
             running[instance.process.name] -= 1
             if running[instance.process.name] < 0:
@@ -415,23 +327,13 @@ class CrashProof:
         if ending.cause is Reason.UNSEEN_RUN and ending.task == crash.task and is_unwitnessed:
             # The effect is another task's, so it does not suggest that a worker without a journal ran this one.
             aftermath = replace(aftermath, ending=Ending(Outcome.LOST, Stage.HANDED_OVER, crash.task))
-        own = judge_crash(crash, aftermath)
-        findings = explain_crash(crash, aftermath, own, tolerated_hold=self._tolerated_hold)
-        outcome, endings = judge_request(own, aftermath), [one.ending for one in aftermath.others if one.harm]
-        unknown = aftermath.ending if own is CrashOutcome.UNKNOWN or not endings else endings[0]
-        why = describe_ending(unknown, None) if outcome is CrashOutcome.UNKNOWN else ""
-        diagnoses = tuple(to_document(replace(finding, requests=(probe.id,))) for finding in findings)
-        return CrashRow(
-            crash.point,
-            outcome,
-            probe.id,
-            crash.held,
-            crash.is_stranded,
-            aftermath.is_counted,
-            why,
-            diagnoses=diagnoses,
-            others=list_side_effects(crash, aftermath),
-        )
+        if judge := self._follower.judge:
+            aftermath = replace(aftermath, differences=judge.compare(probe, crash))
+            if has_missing(aftermath.differences or ()) and has_ended_well(crash, aftermath):
+                judge.wait_for_relay(probe, crash)
+                judge.wait_for_tasks(probe)
+                aftermath = replace(aftermath, differences=judge.compare(probe, crash, adopts=True))
+        return replace(make_row(crash, aftermath, probe.id, tolerated_hold=self._tolerated_hold), sent_at=probe.sent_at)
 
 
 def _is_requeued(status: PauseStatus, crash: Crash) -> bool:

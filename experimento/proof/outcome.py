@@ -11,23 +11,29 @@ from celery_accounting.event import BROADCAST, Event, Kind, Role
 from comun.secrets import mask
 from experimento.account.evidence import TaskState
 from experimento.account.outcomes import Ending, Outcome, Reason
+from experimento.causes import effects
 from experimento.causes.catalogue import DIAGNOSES, Remedy, find_crash_cause
 from experimento.causes.crashed import UNCOUNTED_REPEAT
 from experimento.causes.deploy import Deploy
-from experimento.causes.findings import Finding
+from experimento.causes.duplicates import NOT_IDEMPOTENT
+from experimento.causes.findings import Finding, to_document
 from experimento.causes.held import explain_hold
 from experimento.causes.model import UNDECIDED, Case, CrashFacts, Fact, Trial
 from experimento.journal.deliveries import Deliveries, is_final_failure
 from experimento.journal.tasks import SECOND, Stage
 from experimento.journal.workers import Worker
-from experimento.proof.points import CrashOutcome, CrashPoint
+from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, Deviation, EffectDifference
+from experimento.proof.steps import CrashStep
+from experimento.reports.account import describe_ending
 
+_MAX_FACTS = 3  # effects that a finding names
 _FINDING_OUTCOMES = {
     CrashOutcome.LOST: Outcome.LOST,
     CrashOutcome.FAILED: Outcome.FAILED,
     CrashOutcome.EFFECT_TWICE: Outcome.EFFECT_TWICE,
 }
 _BRANCH_OUTCOMES = {Outcome.LOST: CrashOutcome.LOST, Outcome.FAILED: CrashOutcome.FAILED}
+_EXPLAIN_MISSING = (CrashOutcome.LOST, CrashOutcome.FAILED, CrashOutcome.UNKNOWN)  # its task did not end well
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +92,25 @@ class Aftermath:
     state: TaskState | None = None  # of the crashed task, in that backend
     others: Sequence[Branch] = ()
     is_sibling: bool = False  # the crashed task does not carry the request's id, so its ending ignores the witnesses
+    differences: Sequence[EffectDifference] | None = None  # in the effects that the agent recorded; None without any
+
+    def list_differences(self, *deviations: Deviation) -> list[EffectDifference]:
+        return [one for one in self.differences or () if one.deviation in deviations]
+
+    @property
+    def doubts(self) -> list[EffectDifference]:
+        """What the agent cannot judge, unless a witness counts the effects."""
+        return [] if self.is_counted else self.list_differences(Deviation.UNSEEN, Deviation.UNEXPECTED)
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the agent saw every effect of the request without a crash."""
+        return self.differences is not None and not self.list_differences(Deviation.MISSING, Deviation.UNSEEN)
+
+    @property
+    def is_decided(self) -> bool:
+        """Whether a second effect would have been seen, by the agent or by a witness."""
+        return self.is_counted or (self.differences is not None and not self.doubts)
 
     def add_branches(self, crash: Crash, branches: Sequence[Branch]) -> "Aftermath":
         """Return the evidence about all branches. This is that of the first, which carries the request's id."""
@@ -102,11 +127,22 @@ class Aftermath:
 
 
 def judge_request(own: CrashOutcome, aftermath: Aftermath) -> CrashOutcome:
-    """Return the worst of the outcome of the crashed branch and those of the others."""
+    """Return the worst of the outcome of the crashed branch, those of the others, and that of the effects."""
     outcomes = {own, *(other.harm for other in aftermath.others if other.harm)}
+    if aftermath.list_differences(Deviation.MISSING) and outcomes.isdisjoint(_EXPLAIN_MISSING):
+        outcomes.add(CrashOutcome.LOST)
+    if aftermath.list_differences(Deviation.REPEATED):
+        outcomes.add(CrashOutcome.EFFECT_TWICE)
+    if aftermath.doubts and CrashOutcome.RAN_TWICE not in outcomes:
+        outcomes.add(CrashOutcome.UNKNOWN)
     if CrashOutcome.UNKNOWN in outcomes:
         outcomes.discard(CrashOutcome.RAN_TWICE)
     return min(outcomes, key=list(CrashOutcome).index)
+
+
+def has_ended_well(crash: Crash, aftermath: Aftermath) -> bool:
+    """Return whether Celery did its part, so that only the application's code can explain a missing effect."""
+    return judge_crash(crash, aftermath) not in _EXPLAIN_MISSING and not any(one.harm for one in aftermath.others)
 
 
 def list_side_effects(crash: Crash, aftermath: Aftermath) -> dict[str, CrashOutcome]:
@@ -137,7 +173,8 @@ def judge_crash(crash: Crash, aftermath: Aftermath) -> CrashOutcome:
         return CrashOutcome.UNKNOWN
     is_blamed = not (ending.fate.is_done or (is_success and aftermath.effects != 0))
     is_cut_short = is_abandoned and not _did_its_work(crash, aftermath, own_events, is_blamed=is_blamed)
-    is_made_up_for = ran_twice and bool(aftermath.effects)  # the second run published the lost task again
+    has_effects = aftermath.is_whole if aftermath.effects is None else bool(aftermath.effects)
+    is_made_up_for = ran_twice and has_effects  # the second run published the lost task again
     if is_cut_short or (ending.fate is Outcome.LOST and not is_about_run and not is_made_up_for):
         return CrashOutcome.LOST
     if (aftermath.effects or 0) > 1:
@@ -160,9 +197,13 @@ def _was_restarted(crash: Crash, own_events: Sequence[Event]) -> bool:
 
 def _did_its_work(crash: Crash, aftermath: Aftermath, own_events: Sequence[Event], *, is_blamed: bool) -> bool:
     """Return whether a run that never ended had nothing left to do. `is_blamed`: the account thinks otherwise."""
-    if not crash.has_returned:  # only a witness can tell that a publication was the last thing that a body had to do
-        return crash.point.step.follows_publication and bool(aftermath.effects) and not is_blamed
-    if aftermath.effects is None and aftermath.has_backend and crash.task in (event.request for event in own_events):
+    is_awaited = aftermath.has_backend and crash.task in (event.request for event in own_events)
+    if not crash.has_returned:  # only the effects can tell that a body had nothing more to do
+        step = crash.point.step
+        if aftermath.is_whole and aftermath.effects is None and not is_awaited:
+            return step.follows_publication or step is CrashStep.EFFECT
+        return step.follows_publication and bool(aftermath.effects) and not is_blamed
+    if aftermath.effects is None and is_awaited:
         return aftermath.state is TaskState.SUCCEEDED  # the client waits for this result
     has_successors = any(event.kind == Kind.EXPECTS for event in own_events)
     is_unwitnessed = aftermath.effects is None or (aftermath.is_sibling and aftermath.effects > 0)
@@ -191,6 +232,11 @@ def explain_crash(crash: Crash, aftermath: Aftermath, outcome: CrashOutcome, *, 
     `outcome` is that of `judge_crash`.
     """
     findings = list(_find_causes(crash, aftermath, outcome))
+    is_explained = not has_ended_well(crash, aftermath)
+    if effect_findings := explain_effects(crash.point, aftermath, is_loss_explained=is_explained):
+        named = {finding.outcome for finding in effect_findings}  # these have the line, unlike a witness's
+        findings = [one for one in findings if one.outcome not in named or one.outcome == Outcome.LOST.value]
+        findings += effect_findings
     for other in aftermath.others:
         if fate := _FINDING_OUTCOMES.get(other.harm or CrashOutcome.ONCE):
             findings += other.findings or [_make_finding(crash, UNDECIDED.blame(), fate)]
@@ -206,9 +252,36 @@ def explain_crash(crash: Crash, aftermath: Aftermath, outcome: CrashOutcome, *, 
     return findings
 
 
+def explain_effects(point: CrashPoint, aftermath: Aftermath, *, is_loss_explained: bool) -> list[Finding]:
+    """Return the findings of the effects that differ: one for a loss, and one for each task with a repeat."""
+    findings, is_web = [], point.trial is Trial.WEB_KILL
+
+    def add(case: Case, outcome: Outcome, task: str) -> None:
+        findings.append(replace(_make_finding(Crash(point), case, outcome), task=task))
+
+    if (missing := aftermath.list_differences(Deviation.MISSING)) and not is_loss_explained:
+        remedy = effects.advise_on_loss(missing[0].kind, is_web=is_web)
+        cause = effects.SPLIT_REQUEST if is_web else effects.HALF_DONE
+        add(cause.blame(*_describe_differences(missing), remedy=remedy), Outcome.LOST, point.task)
+    repeats = aftermath.list_differences(Deviation.REPEATED)
+    for task in dict.fromkeys(one.task for one in repeats):
+        own = [one for one in repeats if one.task == task]
+        case = NOT_IDEMPOTENT.blame(*_describe_differences(own), remedy=effects.advise_on_repeat(own[0].kind))
+        add(case, Outcome.EFFECT_TWICE, task)
+    if aftermath.doubts and not findings:
+        add(UNCOUNTED_REPEAT.blame(*_describe_differences(aftermath.doubts)), Outcome.INCOMPLETE, point.task)
+    return findings
+
+
+def _describe_differences(differences: Sequence[EffectDifference]) -> Iterator[Fact]:
+    for one in differences[:_MAX_FACTS]:
+        values = {"where": one.where or one.task, "kind": one.kind.value, "target": one.target}
+        yield Fact.of(f"effect_{one.deviation}", **values, n=one.count, expected=one.expected)
+
+
 def _find_causes(crash: Crash, aftermath: Aftermath, outcome: CrashOutcome) -> Iterator[Finding]:
     fate = _FINDING_OUTCOMES.get(outcome)
-    if outcome is CrashOutcome.RAN_TWICE and not aftermath.is_counted:
+    if outcome is CrashOutcome.RAN_TWICE and not aftermath.is_decided:
         yield _make_finding(crash, UNCOUNTED_REPEAT.blame(Fact("uncounted")), Outcome.INCOMPLETE)
     elif fate is None:
         yield from aftermath.findings if not crash.task or outcome is CrashOutcome.UNKNOWN else ()
@@ -237,3 +310,33 @@ def _collect_facts(crash: Crash, aftermath: Aftermath) -> CrashFacts:
 def _make_finding(crash: Crash, case: Case, outcome: Outcome) -> Finding:
     diagnosis, remedy = DIAGNOSES[case.cause.code], Remedy(case.remedy.code)
     return Finding(diagnosis, outcome.value, 1, remedy, crash.point.task, evidence=case.evidence)
+
+
+def make_row(crash: Crash, aftermath: Aftermath, request: str, *, tolerated_hold: float = 0.0) -> CrashRow:
+    """Return the row of a request that has come to rest. `tolerated_hold` is as in `explain_crash`."""
+    own = judge_crash(crash, aftermath)
+    findings = explain_crash(crash, aftermath, own, tolerated_hold=tolerated_hold)
+    harmed = [other.ending for other in aftermath.others if other.harm]
+    endings = [aftermath.ending] if own is CrashOutcome.UNKNOWN else harmed
+    outcome = judge_request(own, aftermath)
+    return CrashRow(
+        crash.point,
+        outcome,
+        request,
+        crash.held,
+        crash.is_stranded,
+        aftermath.is_decided,
+        describe_ending(endings[0], None) if outcome is CrashOutcome.UNKNOWN and endings else "",
+        diagnoses=tuple(to_document(replace(finding, requests=(request,))) for finding in findings),
+        others=list_side_effects(crash, aftermath),
+        effects=(*aftermath.list_differences(Deviation.MISSING, Deviation.REPEATED), *aftermath.doubts),
+        is_compared=aftermath.differences is not None,
+    )
+
+
+def blame_later_failure(row: CrashRow, why: str) -> CrashRow:
+    """Return the row of a crash after which requests went wrong by themselves."""
+    case = effects.BREAKS_LATER_REQUESTS.blame(Fact.of("later_failed", why=mask(why).rstrip(".")))
+    finding = to_document(_make_finding(Crash(row.point), case, Outcome.FAILED))
+    outcome = min(row.outcome, CrashOutcome.FAILED, key=list(CrashOutcome).index)
+    return replace(row, outcome=outcome, diagnoses=(*row.diagnoses, finding), breaks_later_requests=True)

@@ -2,6 +2,7 @@
 
 import json
 import os
+import secrets
 import threading
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -10,13 +11,16 @@ from pathlib import Path
 from typing import Any, Self
 
 from celery_accounting import pause
+from celery_accounting.effects.record import SUFFIX as EFFECTS_SUFFIX
+from celery_accounting.publisher_record import SUFFIX as PUBLISHER_SUFFIX
 from celery_accounting.worker_record import SUFFIX
 from comun import files
 from experimento.journal.containers import find_record_files
 from experimento.journal.workers import Worker
+from experimento.proof.points import NextEffect
 
 _RENEWAL = pause.LEASE_SECONDS / 10
-_READABLE = 0o644  # a request names a task, and holds no secret
+_READABLE = 0o644  # a request names a task; the lease is in a folder that only the application's user can enter
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,20 +37,29 @@ class PauseStatus:
 
 
 class PauseControl:
-    """The pause requests for some workers. They hold only inside a `with` block, which leaves no file behind."""
+    """The pause requests for some workers and for the processes that publish.
+
+    They hold only inside a `with` block, which leaves no file behind. So does the salt of the effects' digests.
+    """
 
     def __init__(self, journals: Iterable[Path], workers: Iterable[Worker]) -> None:
-        endings = tuple(f".{worker.process}{SUFFIX}" for worker in workers)
+        journals, endings = tuple(journals), tuple(f".{worker.process}{SUFFIX}" for worker in workers)
         records = (path for path in find_record_files(journals, SUFFIX) if path.name.endswith(endings))
         self._folders = {record.parent: record for record in records}  # each with the record of one of its workers
+        for suffix in (PUBLISHER_SUFFIX, EFFECTS_SUFFIX):
+            for record in find_record_files(journals, suffix):
+                if os.access(record.parent, os.W_OK):  # not a copy of another host's journal
+                    self._folders.setdefault(record.parent, record)
+        self._earlier_tasks: set[str] = set()
         self._is_over = threading.Event()
         self._renewer = threading.Thread(target=self._renew_lease, daemon=True)
 
     def __enter__(self) -> Self:
         """Raises OSError."""
         self._remove("pause-*")
+        salt = secrets.token_hex(16)
         for folder in self._folders:
-            (folder / pause.LEASE).touch()
+            self._write(folder / pause.LEASE, salt)
         self._renewer.start()
         return self
 
@@ -58,22 +71,21 @@ class PauseControl:
 
     def request(self, step: str, **task: Any) -> None:
         """Ask for one pause at a step, of a task with these properties. Raises OSError."""
-        for folder, record in self._folders.items():
-            draft = pause.get_path(folder, step, "draft")
-            draft.unlink(missing_ok=True)
-            with files.open_bytes(draft, "xb") as file:
-                file.write(json.dumps(task).encode())
-                # The worker may be another user. It reads the file, and in a sticky folder renames only its own.
-                os.fchmod(file.fileno(), _READABLE)
-                with suppress(OSError):  # only root can give a file away
-                    os.fchown(file.fileno(), record.stat().st_uid, -1)
-            draft.replace(pause.get_path(folder, step, "request"))
+        for folder in self._folders:
+            self._write(pause.get_path(folder, step, "request"), json.dumps(task))
+
+    def request_effect(self, task: str, effect: NextEffect) -> None:
+        """Ask for a pause before an effect of a task with this id, or of a web request if it is empty."""
+        token = secrets.token_hex(8)  # a process counts the occurrences anew for each token
+        self.request(pause.EFFECT, task=task, site=effect.site, occurrence=effect.occurrence, token=token)
 
     def read_status(self, step: str) -> PauseStatus | None:
         """Return the status of a step's pause; None until a task has reached it."""
         for folder in self._folders:
             with suppress(OSError, ValueError):
                 status = json.loads(files.read_text(pause.get_path(folder, step, "status")))
+                if status["task"] in self._earlier_tasks:  # its worker reports on it until it holds another
+                    continue
                 return PauseStatus(**status | {"unacknowledged": [*map(tuple, status.get("unacknowledged", ()))]})
         return None
 
@@ -81,6 +93,23 @@ class PauseControl:
         """Withdraw a step's request, and let its task go on."""
         self._remove(f"pause-{step}.request")
         self._remove(f"pause-{step}.claim")
+
+    def clear(self) -> None:
+        """Withdraw every request, and forget the pauses so far."""
+        if status := self.read_status(pause.RESERVED):
+            self._earlier_tasks.add(status.task)
+        self._remove("pause-*")
+
+    def _write(self, path: Path, text: str) -> None:
+        draft = path.with_name(f"pause-{path.name}.draft")
+        draft.unlink(missing_ok=True)
+        with files.open_bytes(draft, "xb") as file:
+            file.write(text.encode())
+            # The worker may be another user. It reads the file, and in a sticky folder renames only its own.
+            os.fchmod(file.fileno(), _READABLE)
+            with suppress(OSError):  # only root can give a file away
+                os.fchown(file.fileno(), self._folders[path.parent].stat().st_uid, -1)
+        draft.replace(path)
 
     def _renew_lease(self) -> None:
         while not self._is_over.wait(_RENEWAL):

@@ -1,6 +1,6 @@
 """The points at which a request is crashed, and the stored result of each crash. Durations are in seconds."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any
@@ -22,7 +22,7 @@ class CrashOutcome(StrEnum):
     LOST = "lost"
     FAILED = "failed"
     EFFECT_TWICE = "effect_twice"
-    RAN_TWICE = "ran_twice"  # a body did; harmless only if a witness counted one effect
+    RAN_TWICE = "ran_twice"  # a body did; harmless only if the agent or a witness counted one effect
     UNKNOWN = "unknown"
     HELD = "held"  # done once, after the visibility timeout
     ONCE = "once"
@@ -35,6 +35,10 @@ class Deviation(StrEnum):
     REPEATED = "repeated"
     UNEXPECTED = "unexpected"  # only the crashed request has it, so the row is undecided
     UNSEEN = "unseen"  # the agent cannot tell what it did, so the row is undecided
+
+    @property
+    def is_harm(self) -> bool:
+        return self in (Deviation.MISSING, Deviation.REPEATED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +63,7 @@ class NextEffect:
     where: str
     site: str  # as in `Effect.site`
     occurrence: int = 1  # among the operations of that site in one run
+    number: int = 0  # among all those of the run that changed something
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +88,7 @@ class CrashRow:
     request: str = ""
     held: float = 0.0  # how long production would have kept its message from the queue
     is_stranded: bool = False  # no running worker would return it even then
-    is_counted: bool = False  # a witness counted the request's effects
+    is_counted: bool = False  # the agent or a witness counted the request's effects
     why: str = ""  # of an unknown outcome
     seconds: float = 0.0
     diagnoses: tuple[Mapping[str, Any], ...] = ()
@@ -92,6 +97,8 @@ class CrashRow:
     is_compared: bool = False  # its effects were recorded, and compared with those of the request without a crash
     sent_at: float = 0.0  # when its request was sent, in epoch seconds
     accepted: tuple[Mapping[str, Any], ...] = ()  # the findings that `[[accept]]` covers, each with its `reason`
+    is_void: bool = False  # the web server died without answering, and nothing had happened
+    breaks_later_requests: bool = False  # the requests that followed it went wrong without any crash
 
     @property
     def findings(self) -> list[Finding]:
@@ -99,8 +106,8 @@ class CrashRow:
 
     @property
     def was_made(self) -> bool:
-        """Whether its task was crashed."""
-        return bool(self.point.task and self.request)
+        """Whether its crash took place. A request that got no response has no id."""
+        return bool(self.point.task and (self.request or self.is_compared))
 
     @property
     def is_undecided(self) -> bool:
@@ -111,13 +118,18 @@ BASELINE = CrashPoint("", CrashStep.NONE, Trial.BASELINE)
 
 
 def plan_crashes(
-    events: Sequence[Event], workers: Mapping[str, tuple[str, Worker]], *, has_broker: bool
+    events: Sequence[Event],
+    workers: Mapping[str, tuple[str, Worker]],
+    *,
+    has_broker: bool,
+    list_gaps: Callable[[Delivery], Sequence[NextEffect]] = lambda _run: (),
 ) -> list[CrashPoint]:
     """Return the crashes for a request with these events, in the order of its tasks and their steps.
 
     `workers` has the `[[process]]` and the worker of each process that the suite can kill. Of the tasks with one name,
     one is crashed; of its retries, the last. If the request itself publishes that name several times, they may do
-    different things, so the first `_MAX_CALLS` and the last are crashed.
+    different things, so the first `_MAX_CALLS` and the last are crashed. Between two effects, one kill is enough:
+    that of the pool process if there is one, since it needs no restart.
     """
     points, deliveries = [], [delivery for delivery in Deliveries(events) if not delivery.is_poll]
     runs = sorted((one for one in deliveries if one.start), key=lambda run: int(run.start.time) if run.start else 0)
@@ -131,12 +143,11 @@ def plan_crashes(
             for attempt in (1, max(run.attempt for run in own_runs))
         }
         for (attempt, call), run in (chosen | _choose_later_calls(own_runs)).items():
-            points += [
-                CrashPoint(name, step, trial, attempt, process, call)
-                for step in list_steps(RunShape.of(run, events))
-                for trial in step.spec.trials
-                if not impossible.get(trial)
-            ]
+            for step in list_steps(RunShape.of(run, events)):
+                trials = [trial for trial in step.spec.trials if not impossible.get(trial)]
+                points += [CrashPoint(name, step, trial, attempt, process, call) for trial in trials]
+                gaps = list_gaps(run) if step is CrashStep.STARTED else ()
+                points += [CrashPoint(name, CrashStep.EFFECT, trials[0], attempt, process, call, gap) for gap in gaps]
     return points
 
 

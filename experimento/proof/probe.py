@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
+from celery_accounting.effects.record import Operation
 from celery_accounting.event import CHORD_UNLOCK, Event, Kind
 from comun.brokers.address import BrokerAddress
 from comun.brokers.connection import connect, get_redis_channel, make_redis_client
@@ -19,6 +20,7 @@ from experimento.account.collect import AccountQuery, take_account
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes.findings import diagnose
 from experimento.journal.deliveries import Deliveries, DeliveryState
+from experimento.journal.effects import EffectTail
 from experimento.journal.reader import Journals
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.trace import Trace
@@ -27,7 +29,7 @@ from experimento.proof.clocks import ClockAligner
 from experimento.proof.outcome import Aftermath, Branch, Crash
 from experimento.proof.points import BASELINE
 from experimento.proof.siblings import Siblings, has_publisher_journal
-from experimento.runs.records import RequestOutcome
+from experimento.runs.records import Record, RequestOutcome
 from experimento.system.application import ApplicationEvidence
 from experimento.workload.client import send_one_request
 
@@ -35,6 +37,7 @@ CONFIRMATION = 3.0  # seconds of silence after which a missing step is not merel
 _LATE_SIBLING = 1.5  # seconds after its response in which a request may still publish, as from a thread
 _LONG_WAIT = 10.0  # seconds of silence after which the user is told what the proof waits for
 _POLL = 0.02
+_GATEWAY_ERRORS = (502, 503, 504)  # a proxy's answers while its server starts
 _REREAD = 0.25  # seconds between two accounts, or two queries of `known_as`
 
 WaitListener = Callable[[Collection[str], float], object]  # gets the names of some tasks, and the seconds allowed
@@ -44,6 +47,10 @@ class Missed(SuiteError):
     """Raised when a request did not get to the point of its crash. Nothing was killed."""
 
 
+class Unreachable(Missed):
+    """Raised when no web server was there to take a request."""
+
+
 class Probe:
     """One request. It follows the journals from its creation, so create it before anything can pause."""
 
@@ -51,13 +58,14 @@ class Probe:
         self, evidence: ApplicationEvidence, journals: Journals, siblings: Siblings, on_wait: WaitListener
     ) -> None:
         self._evidence, self._journals, self._system = evidence, journals, evidence.system
-        self._siblings, self._on_wait = siblings, on_wait
+        self._siblings, self._on_wait, self._earlier = siblings, on_wait, frozenset(siblings.earlier)
         self._tail = JournalTail(self._system.journals, relist=_REREAD)
-        self._clocks = ClockAligner()
+        self._effects, self._clocks = EffectTail(self._system.journals), ClockAligner()
         self._entries: list[JournalEntry] = []
         self._name, self._named_at = "", 0.0  # its id in the journals, and when that was last sought
         self._answered = self._closed = 0  # as in `Siblings.select`
         self._created_at = self._changed_at = time.monotonic()
+        self._late: Counter[str] = Counter()  # as in `Siblings`
         self._has_announced_wait = False
         self.id = ""  # as the client knows it
         self.trace = Trace(())
@@ -66,20 +74,35 @@ class Probe:
         self.siblings: list[Event] = []  # the first event of each
         self.names: set[str] = set()  # of every task that it has had, also those that were left out since
         self.has_journal = False  # its publisher
+        self.sent_at = 0.0  # in epoch seconds
+        self.operations: list[Operation] = []  # the lines of every process since its creation
+        self.answered_operations = 0  # how many of them preceded the response
+        self.crashed_operations = sys.maxsize  # and the crash
 
     def send(self) -> None:
         """Raises Missed if the application does not accept the request."""
-        record, _body = send_one_request(self._system, self._system.tables.require.deadline)
+        record = self.ask()
         if record.outcome is not RequestOutcome.ACCEPTED or record.id is None:
             why = record.reason or _("no lleva el id donde dice [request.id]")
-            raise Missed(_("la aplicación no aceptó la petición: {why}", why=why))
+            error = Unreachable if record.code is None or record.code in _GATEWAY_ERRORS else Missed
+            raise error(_("la aplicación no aceptó la petición: {why}", why=why))
         self._entries += self._clocks.align(self._tail.read())
+        self.operations += (entry.operation for entry in self._effects.read())
+        self.answered_operations = len(self.operations)
         self.id, self._changed_at, self._answered = record.id, time.monotonic(), len(self._entries)
         self._find_name()
         self._select_events()
 
+    def ask(self) -> Record:
+        """Send the request and wait for its response, without reading any journal. Any thread may call this."""
+        self.sent_at = time.time()
+        return send_one_request(self._system, self._system.tables.require.deadline)[0]
+
     def discover_siblings(self) -> None:
-        """Look for siblings that are not expected, and leave out those that do not end, such as a reminder."""
+        """Look for siblings that are not expected, and leave out those that do not end, such as a reminder.
+
+        An outbox's relay may take until the deadline. It is waited for if one is suspected, or there is no task yet.
+        """
         if self._system.tables.put.task:
             return
         deadline, is_at_rest = self._system.tables.require.deadline, partial(self.is_at_rest, Crash(BASELINE), {})
@@ -89,6 +112,10 @@ class Probe:
 
         self._closed = sys.maxsize
         self.wait(lambda: False, _LATE_SIBLING)
+        if self._siblings.awaits_relay or not self.events:
+            self._siblings.awaits_relay = True
+            if self.wait(lambda: self._late or (self.events and not self._answered), deadline):
+                self.wait(lambda: False, _LATE_SIBLING)
         if not self.has_journal:  # a task then appears only when a worker has room for it
             self.wait(lambda: is_at_rest() and self.silence > _LATE_SIBLING, deadline)
         self._closed = len(self._entries)
@@ -100,11 +127,10 @@ class Probe:
                 self._siblings.excluded.add(sibling.name)
         self._select_events()
 
-    def list_foreign_tasks(self) -> set[str]:
-        """Send nothing for a while, and return the names of the first tasks that appear meanwhile."""
-        self.wait(lambda: False, CONFIRMATION)
-        events = (entry.event for entry in self._entries if entry.event.task not in self._siblings.earlier)
-        return {event.name for event in events if event.task and not event.parent}
+    def list_foreign_tasks(self, seconds: float) -> set[str]:
+        """Send nothing for some seconds, and return the names of the first tasks that appear meanwhile."""
+        self.wait(lambda: False, seconds)
+        return {event.name for event in self.new_events if not event.parent or self._siblings.awaits_relay}
 
     def close(self) -> None:
         """Keep the next requests from taking this one's tasks as theirs."""
@@ -114,6 +140,22 @@ class Probe:
     def seconds(self) -> float:
         """The time until its last event."""
         return self._changed_at - self._created_at
+
+    @property
+    def new_events(self) -> list[Event]:
+        """The events of every task that has appeared since its creation, whoever published it."""
+        events = (entry.event for entry in self._entries)
+        return [event for event in events if event.task and event.task not in self._earlier]
+
+    @property
+    def own_tasks(self) -> dict[str, str]:
+        """The names of its tasks by id, without the periodic ones that relayed them."""
+        return {task: name for task, name in self.trace.tasks.items() if name not in self._siblings.relays}
+
+    @property
+    def late_tasks(self) -> Counter[str]:
+        """The names of its first tasks that were published after the response."""
+        return self._late
 
     @property
     def has_id(self) -> bool:
@@ -127,7 +169,9 @@ class Probe:
 
     @property
     def is_complete(self) -> bool:
-        """Whether no further sibling is to be waited for."""
+        """Whether no further sibling is to be waited for, nor a task from a relay."""
+        if self._siblings.late - self.trace.hops:
+            return self.silence > self._system.tables.require.deadline - _POLL * 10  # before `wait` gives up
         return not self.missing or self.silence > CONFIRMATION
 
     @property
@@ -166,6 +210,7 @@ class Probe:
         """Return a time, in epoch microseconds, that separates the events so far from all later ones."""
         self._tail.relist()
         self.read()
+        self.crashed_operations = min(self.crashed_operations, len(self.operations))
         return self._clocks.mark()
 
     @property
@@ -270,6 +315,7 @@ class Probe:
         """Read the journals' new lines."""
         entries = self._clocks.align(self._tail.read())
         self._entries += entries
+        self.operations += (entry.operation for entry in self._effects.read())  # later, so an ended task's are whole
         is_named = not self._name and self._find_name()
         if entries or is_named:
             self._select_events()
@@ -288,7 +334,13 @@ class Probe:
         if any(event.name != CHORD_UNLOCK for event in set(events) - set(self.events)):
             self._changed_at = time.monotonic()
         self.events, self.deliveries = events, Deliveries(events)
-        self.names.update(self.trace.hops)
+        if self._siblings.awaits_relay:
+            periodic = self._siblings.list_periodic_tasks(everything, beats)
+            self._siblings.relays.update(periodic[one.parent] for one in events if one.parent in periodic)
+        own_tasks = self.own_tasks
+        self.names.update(own_tasks.values())
+        late = (event for event in everything[self._answered :] if event.kind == Kind.PUBLISHED)
+        self._late = Counter(one.name for one in late if one.task in own_tasks and one.parent not in own_tasks)
 
     def _find_name(self) -> bool:
         if not self.id or (self._system.tables.request.known_as and time.monotonic() - self._named_at < _REREAD):

@@ -1,5 +1,6 @@
 """End the instances that a proof crashes, and start them again."""
 
+import socket
 import subprocess
 import tempfile
 import time
@@ -9,6 +10,7 @@ from functools import cache
 from operator import attrgetter
 from pathlib import Path
 from typing import IO, NamedTuple
+from urllib.parse import urlsplit
 
 from celery_accounting.settings import PAUSES_VARIABLE
 from comun.config.durations import spoken
@@ -16,6 +18,7 @@ from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import _
 from comun.shell import start_command
 from experimento.faults.instances import (
+    BROKER,
     Instance,
     describe_shared_container,
     find_instances,
@@ -32,6 +35,8 @@ from experimento.system.reading import System
 
 _START_MARGIN = 5  # times the slowest start, since a proof keeps the machine busy
 _LATE_ACKNOWLEDGEMENT = 2.5  # seconds; older green pools send one up to 2 s late, and not at all when they stop
+_CONNECTION = 1.0  # seconds
+_PORTS = {"https": 443}
 _SETTINGS = (  # of a worker or its tasks' defaults, on which a crash's outcome depends
     *("broker_url", "broker_options", "visibility_timeout", "confirm_publish", "result_backend_url"),
     *("pool", "prefetch_multiplier", "acks_late", "reject_on_worker_lost", "time_limit", "soft_time_limit"),
@@ -51,7 +56,7 @@ class _Launch(NamedTuple):
 
 
 class Restarter:
-    """Starts again the instances that the proof ends, and in the end leaves workers that cannot be paused."""
+    """Starts again the instances that the proof ends, and in the end leaves none that can be paused."""
 
     def __init__(self, system: System, history: Path, warn: Callable[[str], object] = lambda _message: None) -> None:
         self._system, self._history, self._warn = system, history, cache(warn)  # each warning once
@@ -61,6 +66,7 @@ class Restarter:
         self._starting: list[_Launch] = []
         self._known: set[str] = set()  # the workers that were recorded before the first of those went down
         self._pausable: set[str] = set()  # the workers that were given the variable here
+        self._pausable_services: set[str] = set()  # and the names of the other processes, such as the web server
         self._records: dict[str, list[rollback.Step]] = {}  # the steps of the undo records, by name
         self._containers: list[Restart] = []  # that ran at first
         self.changed_settings: set[str] = set()  # those in which a restarted worker differed
@@ -71,7 +77,7 @@ class Restarter:
         name = instance.process.name
         own = instance.read_environment() or self._last_read.get(name)  # it may have died already
         if own is not None:
-            if any(worker.key in self._pausable for worker in instance.workers):
+            if name in self._pausable_services or any(worker.key in self._pausable for worker in instance.workers):
                 own.pop(PAUSES_VARIABLE, None)
             self._last_read[name] = own
         return plan_restart(instance, own)
@@ -131,7 +137,7 @@ class Restarter:
 
     def start_broker(self) -> None:
         """Start the broker if it is down, and wait until it answers. Raises SuiteError."""
-        self._start([restart for restart in self._down.values() if not restart.instance.workers], can_pause=False)
+        self._start([one for one in self._down.values() if one.instance.process.name == BROKER], can_pause=False)
 
     def start_all(self, *, can_pause: bool = True) -> None:
         """Start whatever is down, and wait until it is ready. Raises SuiteError."""
@@ -142,7 +148,8 @@ class Restarter:
                 self._keep_undo_record(self.plan(instance))
 
     def _list_pausable(self) -> list[Instance]:
-        return [one for one in find_instances(self._system) if self._pausable & {w.key for w in one.workers}]
+        services = [one for name in self._pausable_services for one in find_instances(self._system, name)]
+        return services + [one for one in find_instances(self._system) if self._pausable & {w.key for w in one.workers}]
 
     def restore(self) -> None:
         """Leave everything running, with workers as their `start` command makes them. Raises SuiteError."""
@@ -157,6 +164,7 @@ class Restarter:
             self.stop([instance for instance in self._list_pausable() if instance.key not in self._down])
         finally:
             self.start_all(can_pause=False)
+        self._pausable_services.clear()
         for name in self._records:  # of workers that ended by themselves
             rollback.forget(self._history, name)
 
@@ -172,6 +180,8 @@ class Restarter:
                     variables = {**restart.environment, **({PAUSES_VARIABLE: "1"} if can_pause else {})}
                     options = {"env": variables, "stderr": errors or subprocess.DEVNULL}
                     command = start_command(restart.command, self._system.folder, detached=True, **options)
+                    if can_pause and not instance.workers and PAUSES_VARIABLE not in restart.environment:
+                        self._pausable_services.add(instance.process.name)
                 self._starting.append(_Launch(restart, command, errors))
                 del self._down[instance.key]
                 if can_pause and command and (steps := self._records.get(_name_record(instance))):
@@ -196,8 +206,9 @@ class Restarter:
             return list({one.key: one for instance in instances for one in instance.select_successors(new)}.values())
 
         def is_ready() -> bool:
-            if expected:
-                return len(list_new_workers()) >= expected
+            if instances[0].process.name != BROKER:
+                services = [instance.process.name for instance in instances if not instance.workers]
+                return (not expected or len(list_new_workers()) >= expected) and self._are_serving(services)
             with suppress(StoreUnavailable):
                 for restart in (launch.restart for launch in launches if launch.restart.redis_settings):
                     changed.update(redis_settings.restore_settings(restart.redis_url, restart.redis_settings))
@@ -228,6 +239,17 @@ class Restarter:
             raise RedisChanged(
                 _("Redis volvió con otro valor de «appendonly», que se ha repuesto: corrija su arranque.")
             )
+
+    def _are_serving(self, names: Sequence[str]) -> bool:
+        """Return whether these processes run, and the address of the file's request takes connections."""
+        if not all(find_instances(self._system, name) for name in names):
+            return False
+        if names and (url := urlsplit(self._system.tables.put.url)).hostname:
+            try:
+                socket.create_connection((url.hostname, url.port or _PORTS.get(url.scheme, 80)), _CONNECTION).close()
+            except (OSError, ValueError):
+                return False
+        return True
 
     def _compare_settings(self, before: Sequence[Worker], after: Sequence[Worker]) -> None:
         for name in _SETTINGS:

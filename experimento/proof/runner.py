@@ -24,12 +24,18 @@ from experimento.faults.runner import interrupt_on_signals, run_fault
 from experimento.faults.sandbox import READY, Sandbox, lock_faults, wait_until
 from experimento.faults.target import FaultScope
 from experimento.journal.worker_records import read_workers
-from experimento.journal.workers import select_current_workers
+from experimento.journal.workers import Worker, select_current_workers
 from experimento.proof import under_load
-from experimento.proof.crashes import CrashProof, ResponseWaits
-from experimento.proof.points import BASELINE, CrashPoint, CrashRow
+from experimento.proof.crashes import ResponseWaits, TaskCrasher
+from experimento.proof.follower import Follower
+from experimento.proof.outcome import blame_later_failure
+from experimento.proof.pauses import PauseControl
+from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow
 from experimento.proof.restarter import Restarter
+from experimento.proof.services import find_services, has_opt_in
+from experimento.proof.steps import CrashStep
 from experimento.proof.under_load import Proof
+from experimento.proof.web import WebCrasher
 from experimento.proof.wording import format_outcome, format_point
 from experimento.supervision import fault_history, rollback
 from experimento.system.reading import System
@@ -64,6 +70,8 @@ class ProofResults:
     rows: list[CrashRow] = field(default_factory=list)
     proofs: list[Proof] = field(default_factory=list)
     notes: list[Fact] = field(default_factory=list)
+    unexamined: list[Fact] = field(default_factory=list)
+    effects: int = 0  # of one request; 0 also if they were not recorded
     task_names: Collection[str] = ()  # of the request
     planned: frozenset[str] = frozenset()  # those that can be crashed
 
@@ -111,8 +119,8 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
         try:
             restarter = Restarter(system, history_folder, click.echo)
             restarter.note_containers()
-            proof = CrashProof(system, settings, restarter, _announce_wait, tolerated_hold=request.tolerated_hold)
-            has_table = bool(find_instances(system)) and _crash_each_step(proof, restarter, request, results)
+            table = _CrashTable(Follower(system, settings, _announce_wait), restarter, request, results)
+            has_table = bool(find_instances(system)) and table.make()
         except (SuiteError, OSError) as exc:
             if (note := Fact.of("proof_aborted", why=str(exc))) not in results.notes:  # restoring may fail alike
                 results.notes.append(note)
@@ -122,37 +130,159 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
             _kill_under_load(system, request, Sandbox(history_folder, settings, variables=variables), folder, results)
 
 
-def _crash_each_step(proof: CrashProof, restarter: Restarter, request: ProofRequest, results: ProofResults) -> bool:
-    """Make the table of crashes. Return False if the workers cannot be paused. Raises SuiteError or OSError."""
-    click.echo(_("Siguiendo una petición sin ninguna caída…"))
-    baseline, results.points = proof.follow_request()
-    request.on_request()
-    if not results.points:
-        results.rows.append(baseline)
-        results.notes.append(Fact("request_failed"))
-        return True
-    results.planned = frozenset(point.task for point in results.points)
-    results.points, results.task_names = _select_points(results.points, request.tasks), proof.task_names
-    try:
-        if unpausable := proof.enable_pauses(lambda name: click.echo(_("Reiniciando «{name}» con pausas…", name=name))):
-            results.notes += [Fact.of("no_pauses", node=worker.node) for worker in unpausable]
-            return False
-        results.rows.append(baseline)
-        _make_crashes(proof, results, request.on_row)
-    except ResponseWaits:
-        results.notes.append(Fact("response_waits"))
-        return False
-    finally:
+class _CrashTable:
+    """The making of the table of crashes. Methods raise SuiteError or OSError."""
+
+    def __init__(self, follower: Follower, restarter: Restarter, request: ProofRequest, results: ProofResults) -> None:
+        self._follower, self._restarter, self._request, self._results = follower, restarter, request, results
+        self._system = follower.system
+        self._start_seconds = 1.0  # of a worker; at least this
+        self._end = 0.0  # as it was last announced
+
+    def make(self) -> bool:
+        """Return False if the workers cannot be paused."""
+        results = self._results
+        click.echo(_("Siguiendo una petición sin ninguna caída…"))
+        baseline, points = self._follower.follow_request()
+        self._request.on_request()
+        services = [instance.process.name for instance in find_services(self._system)]
+        # A task that fails may have been published before its commit, which only the recorded effects can show.
+        if not (points or (services and baseline.outcome in (CrashOutcome.FAILED, CrashOutcome.LOST))):
+            self._plan(baseline, points)
+            return True
+        _select_points(points, [task for task in self._request.tasks if points and task not in services])
+        results.planned, results.task_names = frozenset(point.task for point in points), self._follower.task_names
         try:
-            restarter.restore()
+            if unpausable := self._enable_pauses():
+                results.notes += [Fact.of("no_pauses", node=worker.node) for worker in unpausable if points]
+                if not points:
+                    self._plan(baseline, points)
+                return not points
+            workers = [worker for instance in self._follower.list_instances() for worker in instance.workers]
+            with PauseControl(self._system.journals, workers) as control:
+                if workers and all(worker.records_effects for worker in workers):
+                    click.echo(_("Registrando los efectos de unas peticiones sin ninguna caída…"))
+                    recorded = self._follower.record_effects()
+                    baseline, points = recorded if points else (baseline, points)
+                    self._request.on_request()
+                self._plan(baseline, points)
+                if points:
+                    self._make_crashes(control)
+        except ResponseWaits:
+            results.notes.append(Fact("response_waits"))
+            return False
+        finally:
+            results.task_names = self._follower.task_names
+            self._restore()
+        return True
+
+    def _enable_pauses(self) -> list[Worker]:
+        """Restart the processes that need the variable, and return the workers that still cannot be paused."""
+        serving = self._follower.list_instances()
+        self._start_seconds = max([self._start_seconds, *(one.measure_start() for one in serving)])
+        instances = [one for one in serving if not all(worker.can_pause for worker in one.workers)]
+        if all(one.process.start and None not in (worker.can_pause for worker in one.workers) for one in instances):
+            instances += [one for one in find_services(self._system) if one.process.start and not has_opt_in(one)]
+            for instance in instances:
+                click.echo(_("Reiniciando «{name}» con pausas…", name=instance.process.name))
+            self._restarter.stop(instances)
+            began = time.monotonic()
+            self._restarter.start_all()
+            self._start_seconds = time.monotonic() - began if instances else self._start_seconds
+        return [worker for one in self._follower.list_instances() for worker in one.workers if not worker.can_pause]
+
+    def _plan(self, baseline: CrashRow, points: Sequence[CrashPoint]) -> None:
+        """Note the request without a crash, the crashes to make, and what they leave out."""
+        follower, results, put = self._follower, self._results, self._system.tables.put
+        results.rows.append(baseline)
+        if not points:
+            results.notes.append(Fact("request_failed"))
+            return
+        results.planned = frozenset(point.task for point in points)
+        results.points = _select_points(points, self._request.tasks)
+        results.task_names = follower.task_names
+        results.effects = follower.judge.effect_count if follower.judge else 0
+        if not follower.judge:
+            results.unexamined.append(Fact("no_effects"))
+        elif not (follower.web or put.task):
+            names = [f"`{instance.process.name}`" for instance in find_services(self._system)]
+            results.unexamined.append(Fact.of("silent_web", names=", ".join(names)) if names else Fact("no_web"))
+        if follower.judge and follower.has_relay:
+            results.unexamined.append(Fact("relay"))
+
+    def _restore(self) -> None:
+        notes = self._results.notes
+        try:
+            self._restarter.restore()
         except KeyboardInterrupt:
-            results.notes.append(Fact("not_restored"))
+            notes.append(Fact("not_restored"))
             raise
         except SuiteError as exc:  # it must not hide an earlier error, nor an interrupt
-            results.notes.append(Fact.of("proof_aborted", why=str(exc)))
-        if restarter.changed_settings:
-            results.notes.append(Fact.of("restart_differs", settings=", ".join(sorted(restarter.changed_settings))))
-    return True
+            notes.append(Fact.of("proof_aborted", why=str(exc)))
+        if changed := self._restarter.changed_settings:
+            notes.append(Fact.of("restart_differs", settings=", ".join(sorted(changed))))
+
+    def _make_crashes(self, control: PauseControl) -> None:
+        """Announce the crashes and make them, the least invasive first. One that breaks the application is the last."""
+        follower, results = self._follower, self._results
+        points = sorted(results.points, key=_rank_point)
+        self._announce_crashes(points)
+        tasks = TaskCrasher(follower, self._restarter, control, points, self._request.tolerated_hold)
+        web_points, web_rows = [point for point in points if point.trial is Trial.WEB_KILL], list[CrashRow]()
+        for number, point in enumerate(points, 1):
+            click.echo(f"[{number}/{len(points)}] {format_point(point)}: ", nl=False)
+            if point in web_points and follower.judge:
+                web = WebCrasher(follower, follower.judge, self._restarter, control)
+                web_rows = web_rows or web.crash_all(web_points, self._check_later_requests)
+                row = web_rows[web_points.index(point)]
+            else:
+                row = self._check_later_requests(tasks.crash(point))
+            results.rows.append(row)
+            click.echo(format_outcome(row))
+            self._request.on_row()
+            if row.breaks_later_requests:
+                results.notes += [Fact("application_broken")] * (number < len(points))
+                return
+            self._announce_drift(points[number:])
+
+    def _check_later_requests(self, row: CrashRow) -> CrashRow:
+        """Return a row, with the harm that its crash between two effects does to the next requests."""
+        judge = self._follower.judge
+        if not (judge and row.was_made and row.point.step is CrashStep.EFFECT):
+            return row
+        why = self._follower.check_next_request()
+        return blame_later_failure(row, why) if why and not judge.has_early_publication else row
+
+    def _announce_crashes(self, points: Sequence[CrashPoint]) -> None:
+        seconds = self._estimate(points)
+        click.echo(
+            _(
+                "Caídas: {n}, en los pasos de {tasks}. Reinicios: {restarts}. Duración estimada: {time}.",
+                n=count(len(points)),
+                tasks=clean(", ".join(dict.fromkeys(point.task for point in self._results.points)), 500),
+                restarts=count(sum(point.trial is not Trial.CHILD_KILL for point in points)),
+                time=spoken(ceil(seconds)),
+            )
+        )
+        self._end = time.monotonic() + seconds
+
+    def _announce_drift(self, points: Sequence[CrashPoint]) -> None:
+        if points and points[0].trial is self._results.rows[-1].point.trial is Trial.WEB_KILL:
+            return  # they have all been made
+        seconds = self._estimate(points)
+        if seconds and abs(time.monotonic() + seconds - self._end) > max(_NOTICEABLE, _DRIFT * seconds):
+            click.echo(_("Tiempo restante estimado: {time}.", time=spoken(ceil(seconds))))
+            self._end = time.monotonic() + seconds
+
+    def _estimate(self, points: Sequence[CrashPoint]) -> float:
+        has_web = any(point.trial is Trial.WEB_KILL for point in points)
+        seconds = estimate_seconds(points, self._results.rows, self._follower.request_seconds, self._start_seconds)
+        return seconds + has_web * self._system.tables.require.deadline
+
+
+def _rank_point(point: CrashPoint) -> tuple[bool, bool, int]:
+    """A crash between two effects may leave data that breaks later requests, and a broker may lose its own."""
+    return point.trial is Trial.BROKER_KILL, point.step is CrashStep.EFFECT, list(Trial).index(point.trial)
 
 
 def _select_points(points: Sequence[CrashPoint], tasks: Collection[str]) -> list[CrashPoint]:
@@ -169,31 +299,6 @@ def _select_points(points: Sequence[CrashPoint], tasks: Collection[str]) -> list
             raise click.BadParameter(message, param_hint="--task")
         chosen.update(matches)
     return [point for point in points if point.task in chosen or not tasks]
-
-
-def _make_crashes(proof: CrashProof, results: ProofResults, on_row: Callable[[], object]) -> None:
-    """Announce the crashes and make them, the least invasive first."""
-    points = sorted(results.points, key=lambda point: list(Trial).index(point.trial))
-    seconds = estimate_seconds(points, (), proof.request_seconds, proof.start_seconds)
-    click.echo(
-        _(
-            "Caídas: {n}, en los pasos de {tasks}. Reinicios: {restarts}. Duración estimada: {time}.",
-            n=count(len(points)),
-            tasks=clean(", ".join(dict.fromkeys(point.task for point in results.points)), 500),
-            restarts=count(sum(point.trial is not Trial.CHILD_KILL for point in points)),
-            time=spoken(ceil(seconds)),
-        )
-    )
-    end = time.monotonic() + seconds
-    for number, point in enumerate(points, 1):
-        click.echo(f"[{number}/{len(points)}] {format_point(point)}: ", nl=False)
-        results.rows.append(proof.crash(point))
-        click.echo(format_outcome(results.rows[-1]))
-        on_row()
-        seconds = estimate_seconds(points[number:], results.rows, proof.request_seconds, proof.start_seconds)
-        if seconds and abs(time.monotonic() + seconds - end) > max(_NOTICEABLE, _DRIFT * seconds):
-            click.echo(_("Tiempo restante estimado: {time}.", time=spoken(ceil(seconds))))
-            end = time.monotonic() + seconds
 
 
 def estimate_seconds(points: Sequence[CrashPoint], rows: Sequence[CrashRow], request: float, start: float) -> float:

@@ -57,6 +57,7 @@ _FAULT_NAMES = {  # under which the crashes of each kind are summed up
     Trial.WORKER_KILL: "{process}-kill",
     Trial.DEPLOY: "{process}-deploy",
     Trial.BROKER_KILL: "broker-kill",
+    Trial.WEB_KILL: "{process}-kill",
 }
 
 
@@ -111,11 +112,10 @@ def choose_load_duration(rate: float) -> float:
     return float(min(max(_DURATION_LIMITS[0], round(_REQUESTS / rate)), _DURATION_LIMITS[1]))
 
 
-def list_restarted_processes(system: System, steps: Sequence[ProofStep]) -> Iterator[tuple[str, int]]:
-    """Yield the name and PID of each killed process that now runs from its `start` command."""
-    killed = {step.fault.arguments["process"] for step in steps if step.trial in (Trial.WORKER_KILL, Trial.BROKER_KILL)}
+def list_restartable_processes(system: System) -> Iterator[tuple[str, int]]:
+    """Yield the name and PID of each running process that has a `start` command."""
     for process in system.tables.process:
-        if process.name in killed and process.start:
+        if process.start and process.part != "child":
             with suppress(SuiteError):  # also for a container, which runs as it did
                 yield process.name, list_process_tree(system, process.name)[0]
 

@@ -1,10 +1,12 @@
 """A crash and its outcome in words, for the proof's progress and for its reports."""
 
+from celery_accounting.effects.record import EffectKind
 from comun.config.durations import spoken
+from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from comun.text import clean
 from experimento.causes.model import Trial
-from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow
+from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, Deviation, EffectDifference
 
 ABSENT = "—"
 _VICTIMS = {
@@ -12,6 +14,19 @@ _VICTIMS = {
     Trial.WORKER_KILL: N_("trabajador"),
     Trial.DEPLOY: N_("despliegue"),
     Trial.BROKER_KILL: N_("broker"),
+    Trial.WEB_KILL: N_("servidor web"),
+}
+_MAX_DIFFERENCES = 3  # that a row names
+_EFFECTS = {
+    EffectKind.SQL: N_("escritura en {target}"),
+    EffectKind.MAIL: N_("correo"),
+    EffectKind.HTTP: N_("llamada {target}"),
+    EffectKind.REDIS: N_("Redis {target}"),
+    EffectKind.FILE: N_("escritura en {target}"),
+    EffectKind.PUBLISH: N_("publicación de {target}"),
+    EffectKind.DRIVER: N_("controlador {target}"),
+    EffectKind.CONNECTION: N_("conexión con {target}"),
+    EffectKind.PROCESS: N_("proceso hijo {target}"),
 }
 OUTCOME_TITLES = {
     CrashOutcome.LOST: N_("perdida"),
@@ -31,6 +46,8 @@ def format_point(point: CrashPoint) -> str:
 
 def format_outcome(row: CrashRow) -> str:
     """Return a row's outcome, with the time for which its message would have been held and the other tasks hit."""
+    if row.is_void and row.outcome is CrashOutcome.ONCE:
+        return _("sin respuesta ni efectos")
     parts = [] if row.outcome is CrashOutcome.HELD else [_(OUTCOME_TITLES[row.outcome])]
     if row.outcome is CrashOutcome.RAN_TWICE:
         parts.append(_("un solo efecto") if row.is_counted else _("sin decidir"))
@@ -38,12 +55,51 @@ def format_outcome(row: CrashRow) -> str:
         parts.append(_("retenida {time} o más", time=spoken(row.held)))
     elif row.held:
         parts.append(_("retenida {time}", time=spoken(row.held)))
+    if row.breaks_later_requests:
+        parts.append(_("y fallan las peticiones siguientes"))
     others = "; ".join(f"{clean(name, 200)}: {_(OUTCOME_TITLES[outcome])}" for name, outcome in row.others.items())
-    return ", ".join(parts) + (f" ({others})" if others else "")
+    effects = _list_telling_differences(row)
+    return ", ".join(parts) + (f" ({others})" if others else "") + (f": {'; '.join(effects)}" if effects else "")
+
+
+def _list_telling_differences(row: CrashRow) -> list[str]:
+    """Name the first harms, or else the doubts. A missing publication stands for the effects of its task."""
+    unpublished = {one.target for one in row.effects if one.kind is EffectKind.PUBLISH and not one.count}
+    harms = [one for one in row.effects if one.deviation.is_harm]
+    differences = [one for one in harms if one.task not in unpublished] or harms or row.effects
+    texts = list(dict.fromkeys(map(format_difference, differences)))
+    rest = len(texts) - _MAX_DIFFERENCES
+    return texts[:_MAX_DIFFERENCES] + ([_("y {n} más", n=count(rest))] if rest > 0 else [])
+
+
+def format_difference(difference: EffectDifference) -> str:
+    """Return what happened to an effect and its line, such as "mail sent twice, shop/tasks.py:41"."""
+    effect, deviation = _name_effect(difference.kind, difference.target), difference.deviation
+    numbers = {"n": count(difference.count), "expected": count(difference.expected)}
+    if deviation is Deviation.UNSEEN:
+        text = _("no se ve: {effect}", effect=effect)
+    elif deviation is Deviation.UNEXPECTED:
+        text = _("solo tras la caída: {effect}", effect=effect)
+    elif not difference.count:
+        text = _("falta: {effect}", effect=effect)
+    elif (difference.count, difference.expected) != (2, 1):
+        text = _("{effect}: {n} en vez de {expected}", effect=effect, **numbers)
+    else:
+        is_mail = difference.kind is EffectKind.MAIL
+        text = _("correo enviado dos veces") if is_mail else _("{effect} dos veces", effect=effect)
+    return f"{text}, {clean(difference.where or difference.task, 200)}"
+
+
+def _name_effect(kind: EffectKind, target: str) -> str:
+    return _(_EFFECTS[kind], target=clean(target, 120))
 
 
 def list_point_cells(point: CrashPoint) -> tuple[str, str, str]:
     """Return a crash's task, its step and what dies."""
     task = _("{task} (intento {n})", task=point.task, n=point.attempt) if point.attempt > 1 else point.task
     task = _("{task} (llamada {n})", task=task, n=point.call) if point.call > 1 else task
-    return task or ABSENT, _(point.step.spec.title), _(_VICTIMS[point.trial]) if point.trial in _VICTIMS else ABSENT
+    step = _(point.step.spec.title)
+    if effect := point.effect:
+        name = ", ".join(filter(None, (_name_effect(effect.kind, effect.target), effect.where)))
+        step = _("antes del efecto {n}: {effect}", n=effect.number, effect=name)
+    return task or ABSENT, step, _(_VICTIMS[point.trial]) if point.trial in _VICTIMS else ABSENT

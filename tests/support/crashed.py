@@ -65,6 +65,7 @@ class CrashedApp:
         task, arguments, self.effects = REQUESTS[request]
         queue = {"task_default_queue": self.folder.name}  # a RabbitMQ may be shared
         self._variables = {"CONFIG": json.dumps(config | queue), "BACKEND": self.redis * backend, **variables}
+        self._variables["CELERY_ACCOUNTING_EFFECTS"] = "0"  # or the agent would see the application's log of bodies
         words = [python, "-m", "celery", "-A", "tests.support.crash_app", "worker", "-l", "info", "-P", pool, "-c", "2"]
         worker = shlex.join([*words, "--without-mingle", "--without-gossip", "--pidfile", "worker.pid"])
         start = wrap.format(f"{worker} >>worker.log 2>&1")

@@ -1,0 +1,101 @@
+"""What a crash between two effects reveals: work that stays half done, or is done twice. The remedies are in code."""
+
+from celery_accounting.effects.record import EffectKind
+from comun.i18n.language import N_
+from experimento.causes.model import Advice, Cause, Trial
+
+OUTBOX = Advice(
+    "outbox",
+    N_(
+        "Use un outbox: guarde la tarea en una tabla, en la misma transacción que sus datos, y deje que otro proceso "
+        "la publique y la marque después. `on_commit` no basta, porque la caída puede llegar justo tras el commit "
+        "(docs/es/remedies.md)."
+    ),
+    N_("Una tabla y un proceso más. La tarea llega algo más tarde y a veces dos veces, así que debe ser idempotente."),
+)
+ONE_TRANSACTION = Advice(
+    "one_transaction",
+    N_(
+        "Haga esas escrituras en una sola transacción. Lo que no cabe en ella, como un archivo o una llamada, hágalo "
+        "en una tarea que compruebe cada efecto por separado, y marque el trabajo como hecho solo al final "
+        "(docs/es/remedies.md)."
+    ),
+    N_("La transacción mantiene sus bloqueos más tiempo, y lo que queda fuera de ella puede repetirse."),
+)
+CHOOSE_MAIL = Advice(
+    "choose_mail",
+    N_(
+        "Ningún código envía un correo exactamente una vez por SMTP. Si lo marca como enviado antes de enviarlo, una "
+        "caída lo pierde; si lo marca después, lo repite. Elija, y acepte ese resultado con `[[accept]]`; o use la API "
+        "de un proveedor que admita una clave de idempotencia (docs/es/remedies.md)."
+    ),
+    N_("El correo se pierde o se repite alguna vez, aunque solo si la caída llega entre el envío y la marca."),
+)
+SEND_IDEMPOTENCY_KEY = Advice(
+    "send_idempotency_key",
+    N_(
+        "Envíe con la llamada una cabecera `Idempotency-Key` que sea igual en cada ejecución, como el id del pedido, "
+        "y marque el trabajo como hecho solo después (docs/es/remedies.md)."
+    ),
+    N_("El otro servicio debe respetar esa clave, y suele recordarla solo un tiempo limitado."),
+)
+UNIQUE_KEY = Advice(
+    "unique_key",
+    N_(
+        "Dé a la escritura una clave única, como el id del pedido, y use `get_or_create` o "
+        "`INSERT … ON CONFLICT DO NOTHING`. Incremente un contador solo si esa inserción añadió su fila, y en su misma "
+        "transacción. En Redis o en un archivo, escriba bajo un nombre fijo en vez de añadir (docs/es/remedies.md)."
+    ),
+    N_("Un índice único más, y una migración que antes debe quitar los duplicados."),
+)
+REPAIR_LEFTOVERS = Advice(
+    "repair_leftovers",
+    N_(
+        "Haga que el código tolere lo que dejó la caída, o que esos efectos ocurran todos o ninguno. Repare los datos "
+        "de la petición interrumpida antes de repetir la prueba."
+    ),
+    N_("Todo código que lee esos datos debe prever que estén a medias."),
+)
+
+HALF_DONE = Cause(
+    "half_done",
+    N_("la segunda ejecución no termina el trabajo"),
+    "faq.html#faq-acks-late-vs-retry",
+    [ONE_TRANSACTION, OUTBOX, CHOOSE_MAIL, SEND_IDEMPOTENCY_KEY, UNIQUE_KEY],
+    Trial.WORKER_KILL,
+    evidence={
+        "effect_missing": N_("Falta el efecto de `{where}` ({kind} `{target}`): {n} de {expected}."),
+        "effect_repeated": N_("El efecto de `{where}` ({kind} `{target}`) ocurrió {n} veces; sin caída, {expected}."),
+        "effect_unseen": N_("No se sabe qué hizo `{where}` ({kind} `{target}`) en un cuerpo repetido o interrumpido."),
+        "effect_unexpected": N_("El efecto de `{where}` ({kind} `{target}`) solo ocurre después de una caída."),
+    },
+)
+SPLIT_REQUEST = Cause(
+    "split_request",
+    N_("una caída del servidor web deja la petición a medias"),
+    "userguide/tasks.html#database-transactions",
+    [OUTBOX, ONE_TRANSACTION],
+    Trial.WEB_KILL,
+)
+BREAKS_LATER_REQUESTS = Cause(
+    "breaks_later_requests",
+    N_("una caída rompe las peticiones siguientes"),
+    "",
+    [REPAIR_LEFTOVERS],
+    Trial.WORKER_KILL,
+    evidence={"later_failed": N_("Tras esa caída, dos peticiones más salieron mal sin ninguna caída: {why}.")},
+)
+
+_OUTSIDE = {EffectKind.MAIL: CHOOSE_MAIL, EffectKind.HTTP: SEND_IDEMPOTENCY_KEY}
+
+
+def advise_on_repeat(kind: EffectKind) -> Advice:
+    """Return the remedy for an effect that a second run repeats."""
+    return _OUTSIDE.get(kind, UNIQUE_KEY)
+
+
+def advise_on_loss(kind: EffectKind, *, is_web: bool) -> Advice:
+    """Return the remedy for the first effect that is missing. Nothing runs a web request again."""
+    if kind is EffectKind.PUBLISH or (is_web and kind in _OUTSIDE):
+        return OUTBOX
+    return _OUTSIDE.get(kind, ONE_TRANSACTION)

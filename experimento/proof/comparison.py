@@ -1,0 +1,264 @@
+"""Compare the effects of a crashed request with those of requests without a crash.
+
+Effects are matched by their task and their site: kind, table and the application's call stack. Each site is then
+judged by how often it changed something.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from celery_accounting.effects.record import Action, Effect, EffectKind
+from experimento.proof.points import Deviation, EffectDifference
+
+WEB = ""  # the owner of the web server's effects
+RELAY = "\0"  # the owner of what another process does after a crash. Its effects can only make up for missing ones
+_STORES = (EffectKind.SQL, EffectKind.REDIS, EffectKind.FILE)
+
+_Site = tuple[str, str]  # the owner, and `Effect.site`
+
+
+class OwnedEffect(NamedTuple):
+    owner: str  # a task's name, WEB or RELAY
+    effect: Effect
+
+    @property
+    def site(self) -> _Site:
+        return self.owner, self.effect.site
+
+
+class Recording(NamedTuple):
+    """What one request did."""
+
+    effects: Sequence[OwnedEffect]  # in order
+    tasks: Mapping[str, int] = {}  # how many tasks of each name ran on workers that record
+    interrupted: Sequence[OwnedEffect] = ()  # begun and never ended, so they may have happened
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether anything happened that is compared."""
+        return any(one.owner != RELAY and one.effect.action is not Action.CACHE for one in self.effects)
+
+    def count_sites(self) -> Counter[_Site]:
+        return Counter(one.site for one in self.effects if one.effect.action is not Action.CACHE)
+
+
+@dataclass
+class _Tally:
+    """The effects of one site in one request."""
+
+    effect: Effect  # the first
+    count: int = 0
+    changes: int = 0  # those that wrote something that the request had not written yet
+    rows: int = 0
+    items: set[str] = field(default_factory=set)
+
+
+class Reference:
+    """Some requests without a crash. With two, a site may have a range of counts, and a field a constant last value."""
+
+    def __init__(self, recordings: Sequence[Recording], ignored_tasks: Collection[str] = ()) -> None:
+        self._recordings, self._ignored_tasks = recordings, ignored_tasks
+        self._last_values = _find_constants(recordings, by_item=False)
+        self._item_values = _find_constants(recordings, by_item=True)
+        self._tallies = [self._tally(recording) for recording in recordings]
+        self._sites = {site: tally.effect for tallies in self._tallies for site, tally in tallies.items()}
+
+    def is_stable(self, owner: str, site: str) -> bool:
+        """Return whether every request without a crash had a site equally often."""
+        return len({sum(one.site == (owner, site) for one in each.effects) for each in self._recordings}) == 1
+
+    def compare(self, recording: Recording, *, exposed: Collection[str]) -> list[EffectDifference]:
+        """Return the differences, those of missing effects first.
+
+        `exposed` has the owners whose body was interrupted or repeated. The web server's effects count only if it is
+        among them.
+        """
+        tallies = self._tally(recording)
+        sites = [site for site in self._sites if site[0] != WEB or (WEB in exposed and self._get_least(site))]
+        new = {site: tally for site, tally in tallies.items() if site not in self._sites}
+        interrupted = {one.site: one.effect for one in recording.interrupted}
+        differences = list(self._list_missing([site for site in sites if site not in interrupted], recording, new))
+        differences += self._list_repeated(sites, recording, tallies, new)
+        differences += self._list_unexpected(new, recording)
+        unseen = {
+            site: effect
+            for site, effect in (self._sites | {site: tally.effect for site, tally in tallies.items()}).items()
+            if site[0] in exposed and (not effect.kind.is_seen or (site[0] != WEB and self._varies(site)))
+        }
+        differences += (_describe(Deviation.UNSEEN, site, one) for site, one in (unseen | interrupted).items())
+        return list(dict.fromkeys(differences))
+
+    def _list_missing(
+        self, sites: Sequence[_Site], recording: Recording, new: Mapping[_Site, _Tally]
+    ) -> Iterator[EffectDifference]:
+        """Yield what is missing, and take what makes up for it out of the `new` sites."""
+        tallies, absent, is_relay_unseen = self._tally(recording), [], False
+        for site in (site for site in sites if self._sites[site].kind.is_seen):
+            effect, least = self._sites[site], self._get_least(site)
+            tally = tallies.get(site) or _Tally(effect)
+            least_items = min(len(each[site].items) if site in each else 0 for each in self._tallies)
+            lack = max(least - tally.count, least_items - len(tally.items))
+            for (owner, _site), other in new.items():
+                if lack > 0 and _makes_up_for(other.effect, effect, is_relay=owner == RELAY):
+                    taken = min(lack, other.count)
+                    lack, other.count, other.changes = lack - taken, other.count - taken, other.changes - taken
+            if lack > 0 and effect.kind is EffectKind.PUBLISH:
+                has_run = recording.tasks.get(effect.target, 0) >= (self._count_tasks(effect.target) or least + 1)
+                is_relay_unseen |= has_run
+                lack = 0 if has_run or effect.target in self._ignored_tasks else lack
+            absent += [(site, effect, least - lack, least)] if lack > 0 else []
+        for site, effect, count, least in absent:
+            # A relay that records nothing may have marked its outbox's row in the place of the crashed process.
+            is_unknown = is_relay_unseen and effect.kind in _STORES and effect.action is not Action.ADD
+            yield _describe(Deviation.UNSEEN if is_unknown else Deviation.MISSING, site, effect, count, least)
+
+    def _list_repeated(
+        self, sites: Sequence[_Site], recording: Recording, tallies: Mapping[_Site, _Tally], new: Mapping[_Site, _Tally]
+    ) -> Iterator[EffectDifference]:
+        """Yield what was repeated, and take the deletions that undid a repeat out of the `new` sites."""
+        stale = self._list_stale_sites(recording)
+        for site in (site for site in sites if site in tallies and self._sites[site].kind.is_seen):
+            tally, usual = tallies[site], [each[site] for each in self._tallies if site in each]
+            effect, most = tally.effect, max(one.count for one in usual)
+            copies = tally.count - len(tally.items) - max(one.count - len(one.items) for one in usual)
+            surplus = tally.changes - max(one.changes for one in usual) if tally.count > most else 0
+            surplus = max(surplus, copies if effect.action is Action.ADD and tally.changes == tally.count else 0)
+            if surplus > 0 and self._is_undone(site, tallies, new):
+                continue
+            if surplus > 0 or (tally.count > most and site in stale):
+                yield from self._judge_surplus(site, effect, max(tally.count, most + surplus), most, recording)
+
+    def _is_undone(self, site: _Site, tallies: Mapping[_Site, _Tally], new: Mapping[_Site, _Tally]) -> bool:
+        """Return whether a second run deleted as much as it added again. A first run has nothing to delete."""
+        effect, surplus = tallies[site].effect, tallies[site].rows - self._get_most_rows(site)
+        if effect.kind not in _STORES:
+            return False
+        if effect.action is Action.REMOVE:  # the other half of such a pair
+            return any(
+                _is_same_target(tally.effect, effect)
+                and tally.effect.action is not Action.REMOVE
+                and tally.rows - self._get_most_rows(other) >= surplus
+                for other, tally in tallies.items()
+            )
+        removals = {
+            other: tally.rows - self._get_most_rows(other)
+            for other, tally in tallies.items()
+            if tally.effect.action is Action.REMOVE and _is_same_target(tally.effect, effect)
+        }
+        is_addition = effect.kind is EffectKind.FILE or effect.action is Action.ADD
+        if not is_addition or not 0 < surplus <= sum(max(0, rows) for rows in removals.values()):
+            return False
+        for other in removals.keys() & new.keys():
+            new[other].changes = 0
+        return True
+
+    def _list_unexpected(self, new: Mapping[_Site, _Tally], recording: Recording) -> Iterator[EffectDifference]:
+        for site, tally in new.items():
+            effect = tally.effect
+            if tally.changes <= 0 or site[0] == RELAY or not effect.kind.is_seen:
+                continue
+            usual = sum(self._get_least(other) for other, one in self._sites.items() if _is_same_target(one, effect))
+            if usual and effect.action is Action.ADD:
+                yield from self._judge_surplus(site, effect, usual + tally.changes, usual, recording)
+            elif not (effect.kind is EffectKind.PUBLISH and effect.target in self._ignored_tasks):
+                yield _describe(Deviation.UNEXPECTED, site, effect, tally.count)
+
+    def _judge_surplus(
+        self, site: _Site, effect: Effect, count: int, expected: int, recording: Recording
+    ) -> Iterator[EffectDifference]:
+        """A second publication is judged by the effects of its task, if that ran where they are recorded."""
+        if effect.kind is not EffectKind.PUBLISH:
+            deviation = Deviation.UNSEEN if effect.action is Action.UNSURE else Deviation.REPEATED
+            yield _describe(deviation, site, effect, count, expected)
+        elif not (recording.tasks.get(effect.target) or effect.target in self._ignored_tasks):
+            yield _describe(Deviation.UNSEEN, site, effect, count, expected)
+
+    def _list_stale_sites(self, recording: Recording) -> set[_Site]:
+        """Return the sites that left a field with another value than every request without a crash ends with."""
+        last = {name: (one.site, value) for one in recording.effects for name, value in one.effect.values.items()}
+        constants = self._last_values
+        return {site for name, (site, value) in last.items() if name in constants and constants[name].isdisjoint(value)}
+
+    def _tally(self, recording: Recording) -> dict[_Site, _Tally]:
+        tallies: dict[_Site, _Tally] = {}
+        effects = [one for one in recording.effects if one.effect.action is not Action.CACHE]
+        for index, one in enumerate(effects):
+            tally = tallies.setdefault(one.site, _Tally(one.effect))
+            tally.count, tally.rows = tally.count + 1, tally.rows + one.effect.rows
+            tally.changes += self._is_change(one, effects[:index], effects[index + 1 :])
+            tally.items.add(one.effect.item)
+        return tallies
+
+    def _is_change(self, own: OwnedEffect, earlier: Sequence[OwnedEffect], later: Sequence[OwnedEffect]) -> bool:
+        """Return whether an effect wrote something lasting that the request had not written before."""
+        effect = own.effect
+        if effect.action not in (Action.SET, Action.REMOVE) or not effect.item:
+            return True
+        same = [one.effect for one in earlier if _is_same_item(one.effect, effect)]
+        if effect.action is Action.REMOVE:
+            return not any(one.action is Action.REMOVE for one in same)
+        # An INSERT has no condition by which to recognise its row later.
+        inserts = [one.effect for one in earlier if one.effect.action is Action.ADD and one.site == own.site]
+        if not (same or inserts):
+            return True
+        following = [effect, *(one.effect for one in later if _is_same_item(one.effect, effect))]
+        if following[-1].action is Action.REMOVE:  # such as a lock with a random token
+            return False
+        # A full save also writes back what another line has stored, perhaps under another condition.
+        sources = [*same, *inserts, *(one.effect for one in earlier if one.site != own.site)]
+        last = {name: value for one in following for name, value in one.values.items()}
+        return any(
+            all(set(value).isdisjoint(one.values.get(name, ())) for one in sources)
+            and self._item_values.get(name, set()).isdisjoint(last[name])
+            for name, value in effect.values.items()
+        )
+
+    def _get_least(self, site: _Site) -> int:
+        return min(tallies[site].count if site in tallies else 0 for tallies in self._tallies)
+
+    def _get_most_rows(self, site: _Site) -> int:
+        return max(tallies[site].rows if site in tallies else 0 for tallies in self._tallies)
+
+    def _varies(self, site: _Site) -> bool:
+        return len({tallies[site].count if site in tallies else 0 for tallies in self._tallies}) > 1
+
+    def _count_tasks(self, name: str) -> int:
+        return min(recording.tasks.get(name, 0) for recording in self._recordings)
+
+
+def _find_constants(recordings: Sequence[Recording], *, by_item: bool) -> dict[str, set[str]]:
+    """Return the digests of the value with which a field ends in every request: at its last write, or in every item."""
+    finals = defaultdict(list)
+    for recording in recordings:
+        effects = [one.effect for one in recording.effects if not by_item or one.effect.action is Action.SET]
+        last = {(name, one.item * by_item): value for one in effects for name, value in one.values.items()}
+        for (name, _item), value in last.items():
+            finals[name].append(set(value))
+    constants = {name: set.intersection(*values) for name, values in finals.items() if len(values) > 1}
+    return {name: digests for name, digests in constants.items() if digests}
+
+
+def _is_same_target(one: Effect, other: Effect) -> bool:
+    if one.kind is other.kind is EffectKind.REDIS:  # whatever the command
+        return one.target.partition(" ")[2] == other.target.partition(" ")[2]
+    return (one.kind, one.target) == (other.kind, other.target)
+
+
+def _is_same_item(one: Effect, other: Effect) -> bool:
+    is_same_table = one.kind is not EffectKind.SQL or one.target == other.target
+    return (one.kind, one.item) == (other.kind, other.item) and is_same_table
+
+
+def _makes_up_for(other: Effect, missing: Effect, *, is_relay: bool) -> bool:
+    """Return whether an effect at another site is the missing one. Another mail from another line is not."""
+    if not _is_same_target(other, missing):
+        return False
+    if is_relay or other.where == missing.where or other.kind is EffectKind.PUBLISH:
+        return True
+    return other.kind in _STORES and other.action is missing.action and missing.values.keys() <= other.values.keys()
+
+
+def _describe(deviation: Deviation, site: _Site, effect: Effect, count: int = 0, expected: int = 0) -> EffectDifference:
+    return EffectDifference(deviation, site[0], effect.kind, effect.target, effect.where, count, expected)

@@ -1,0 +1,201 @@
+"""Record the effects of the proof's requests, find the gaps between them, and compare a crashed request."""
+
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from celery_accounting.effects.record import Action, EffectKind, Operation
+from celery_accounting.event import Kind
+from experimento.causes.model import Trial
+from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
+from experimento.proof.comparison import RELAY, WEB, OwnedEffect, Recording, Reference
+from experimento.proof.outcome import Crash
+from experimento.proof.points import Deviation, EffectDifference, NextEffect
+from experimento.proof.probe import Probe
+from experimento.system.reading import System
+
+_QUIET = 0.3  # seconds without an event after which the tasks that have ended are taken to be all
+
+
+class Baseline(NamedTuple):
+    """A request without a crash, followed while the agent recorded."""
+
+    probe: Probe
+    web_processes: Collection[str]  # those of the web server, as journals call them
+
+    @property
+    def web_operations(self) -> list[Operation]:
+        return [one for one in self.probe.operations if not one.task and one.process in self.web_processes]
+
+    @property
+    def recording(self) -> Recording:
+        sites = {effect.site for one in self.web_operations for effect in one.effects}
+        return _record(self.probe, self.probe.own_tasks, sites, len(self.probe.operations))
+
+
+class EffectJudge:
+    """The effects of the request without a crash, and the comparison of other requests with them."""
+
+    def __init__(self, system: System, baselines: Sequence[Baseline], *, web: str, followed: Collection[str]) -> None:
+        """`web` names the web server's `[[process]]`, and `followed` the tasks whose workers record."""
+        self._baseline, self._web, self.followed = baselines[-1], web, followed
+        app, self._deadline = system.tables.app, system.tables.require.deadline
+        self._longest, ignored = (app.longest, app.ignore) if app else (0.0, ())
+        self._reference = Reference([self._keep_followed(one.recording) for one in baselines], ignored)
+        self._web_sites = {effect.site for one in baselines for each in one.web_operations for effect in each.effects}
+        self._runs = _count_runs(self._baseline.probe, self._baseline.probe.own_tasks)
+
+    @property
+    def effect_count(self) -> int:
+        """The number of effects of one request."""
+        return self._baseline.recording.count_sites().total()
+
+    @property
+    def has_early_publication(self) -> bool:
+        """Whether a task may run before its data is committed, so that requests may fail without a crash."""
+        return any(one.uncommitted for one in self._baseline.probe.operations)
+
+    def list_task_gaps(self, run: Delivery) -> list[NextEffect]:
+        """Return the effects before which one run of the request without a crash is to be crashed."""
+        operations = [one for one in self._baseline.probe.operations if one.task == run.task]
+        runs = list(dict.fromkeys(one.run for one in operations))  # an attempt that retries has its publication
+        own = [one for one in operations if runs.index(one.run) == run.attempt - 1]
+        return self._list_gaps(run.name, own, lambda _operation, earlier: bool(earlier))
+
+    def list_web_gaps(self) -> list[NextEffect]:
+        """Return the effects before which the web server is to be crashed."""
+        probe = self._baseline.probe
+
+        def has_begun(operation: Operation, earlier: Sequence[Operation]) -> bool:
+            is_after_response = probe.operations.index(operation) >= probe.answered_operations
+            return not _is_cache(operation) and (is_after_response or not all(map(_is_cache, earlier)))
+
+        return self._list_gaps(WEB, self._baseline.web_operations, has_begun)
+
+    def _list_gaps(
+        self, owner: str, lines: Sequence[Operation], is_gap: Callable[[Operation, Sequence[Operation]], bool]
+    ) -> list[NextEffect]:
+        """Of the operations of one site, as in a loop, only the first and the last are taken."""
+        ends = {(one.process, one.number): one for one in lines if one.has_ended and one.effects}
+        occurrences, by_site, done = Counter[str](), dict[str, list[NextEffect | None]](), list[Operation]()
+        for start in (one for one in lines if not one.has_ended and one.effects):
+            effect = start.effects[0]
+            occurrences[effect.site] += 1
+            end = ends.get((start.process, start.number))
+            if end is None or not self._reference.is_stable(owner, end.effects[0].site):
+                continue
+            occurrence = occurrences[effect.site]
+            gap = NextEffect(effect.kind, effect.target, effect.where, effect.site, occurrence, len(done) + 1)
+            is_canvas = effect.kind is EffectKind.PUBLISH and not effect.stack  # it follows the body
+            by_site.setdefault(effect.site, []).append(gap if is_gap(start, done) and not is_canvas else None)
+            done.append(end)
+        gaps = {gap for own in by_site.values() for gap in (own[0], own[-1]) if gap}
+        return sorted(gaps, key=lambda gap: gap.number)
+
+    def has_recorded_up_to(self, probe: Probe, gap: NextEffect) -> bool:
+        """Return whether a paused web request has the effects that precede a gap. A late agent misses the first."""
+        expected = [one for one in self._baseline.web_operations if one.has_ended and one.effects]
+        sites = [one.effects[0].site for one in expected if self._reference.is_stable(WEB, one.effects[0].site)]
+        seen = {effect.site for one in probe.operations if not one.task for effect in one.effects}
+        return seen.issuperset(sites[: gap.number - 1])
+
+    def compare(self, probe: Probe, crash: Crash, *, adopts: bool = False) -> list[EffectDifference]:
+        """Return how a request differs.
+
+        With `adopts`, every new task with one of the request's names is its own, as when a relay has published it.
+        """
+        tasks = self._select_tasks(probe, adopts=adopts)
+        unbegun = [crash.point.task] if crash.task and crash.point.step.is_in_pool and not crash.has_begun else []
+        exposed = set(_count_runs(probe, tasks) - self._runs - Counter(unbegun))
+        if crash.point.trial is Trial.WEB_KILL:
+            exposed.add(WEB)
+        elif crash.has_begun and not crash.has_returned:
+            exposed.add(crash.point.task)
+        differences = self._reference.compare(self.record(probe, adopts=adopts), exposed=exposed)
+        return [replace(one, task=self._web) if one.task == WEB else one for one in differences]
+
+    def record(self, probe: Probe, *, adopts: bool) -> Recording:
+        """Return what a request has done so far."""
+        tasks = self._select_tasks(probe, adopts=adopts)
+        return self._keep_followed(_record(probe, tasks, self._web_sites, probe.crashed_operations))
+
+    def wait_for_relay(self, probe: Probe, crash: Crash) -> None:
+        """Wait until another process has made up for what is missing, or until the deadline."""
+        probe.wait(lambda: not has_missing(self.compare(probe, crash, adopts=True)), self._deadline)
+
+    def wait_for_tasks(self, probe: Probe) -> bool:
+        """Wait until the new tasks with the request's names have ended, and return whether they have.
+
+        The probe's own tasks are left out: it has waited for them, and knows which of them a crash has ended.
+        """
+        began, count, changed_at = time.monotonic(), -1, 0.0
+
+        def list_open() -> list[Delivery]:
+            nonlocal count, changed_at
+            own = probe.own_tasks
+            events = [one for one in probe.new_events if one.name in self.followed and one.task not in own]
+            if len(events) != count:
+                count, changed_at = len(events), time.monotonic()
+            latest = {one.task: one for one in Deliveries(sorted(events, key=lambda event: int(event.time)))}
+            return [delivery for delivery in latest.values() if delivery.end is None]
+
+        while not probe.wait(lambda: not list_open() and time.monotonic() - changed_at > _QUIET, self._deadline):
+            is_running = any(delivery.state is DeliveryState.RUNNING for delivery in list_open())
+            if not is_running or time.monotonic() - began > self._longest:
+                return False
+        return True
+
+    def has_relayed(self, probe: Probe) -> bool:
+        """Return whether anything but the web server or a task has published one of the request's tasks."""
+        events = [event for event in probe.new_events if event.name in self.followed]
+        ids = {event.task for event in events}
+        firsts = {event.task for event in events if event.kind == Kind.RECEIVED and event.parent not in ids}
+        own = [
+            effect
+            for one in probe.operations
+            for effect in (one.effects if one.has_ended and not one.task else ())
+            if effect.kind is EffectKind.PUBLISH and effect.target in self.followed and effect.site in self._web_sites
+        ]
+        return len(firsts) > len(own)
+
+    def _select_tasks(self, probe: Probe, *, adopts: bool) -> dict[str, str]:
+        adopted = {event.task: event.name for event in probe.new_events if adopts and event.name in self.followed}
+        return adopted | probe.own_tasks
+
+    def _keep_followed(self, recording: Recording) -> Recording:
+        return recording._replace(tasks={name: n for name, n in recording.tasks.items() if name in self.followed})
+
+
+def has_missing(differences: Iterable[EffectDifference]) -> bool:
+    return any(one.deviation is Deviation.MISSING for one in differences)
+
+
+def suggests_relay(operations: Iterable[Operation]) -> bool:
+    """Return whether a request wrote to something that is named like an outbox."""
+    return any("outbox" in effect.target.lower() for one in operations for effect in one.effects)
+
+
+def _record(probe: Probe, tasks: dict[str, str], web_sites: Collection[str], crashed: int) -> Recording:
+    """Select a request's effects. `tasks` has its tasks' names by id. From line `crashed` on, a relay may work."""
+    effects, begun = [], dict[tuple[str, int], OwnedEffect]()
+    for index, operation in enumerate(probe.operations):
+        is_web = not operation.task and any(effect.site in web_sites for effect in operation.effects)
+        owner = tasks.get(operation.task) or (WEB if is_web else RELAY if index >= crashed else None)
+        key = (operation.process, operation.number)
+        if operation.has_ended:
+            begun.pop(key, None)
+            effects += [OwnedEffect(owner, effect) for effect in operation.effects if owner is not None]
+        elif owner not in (None, RELAY) and operation.effects and not _is_cache(operation):
+            begun[key] = OwnedEffect(str(owner), operation.effects[0])
+    started = {event.task for event in probe.new_events if event.kind == Kind.STARTED}
+    return Recording(effects, Counter(name for task, name in tasks.items() if task in started), list(begun.values()))
+
+
+def _count_runs(probe: Probe, tasks: Collection[str]) -> Counter[str]:
+    return Counter(event.name for event in probe.new_events if event.kind == Kind.STARTED and event.task in tasks)
+
+
+def _is_cache(operation: Operation) -> bool:
+    return all(effect.action is Action.CACHE for effect in operation.effects)

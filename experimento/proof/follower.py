@@ -1,0 +1,192 @@
+"""Follow requests without a crash, to learn their tasks and effects and where they can be crashed."""
+
+import time
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+
+from comun.config.settings import Settings
+from comun.i18n.language import _
+from experimento.causes.model import Trial
+from experimento.faults.instances import BROKER, Instance, find_instances
+from experimento.faults.sandbox import READY
+from experimento.journal.trace import Trace
+from experimento.proof.effects import Baseline, EffectJudge, has_missing, suggests_relay
+from experimento.proof.outcome import Crash, make_row
+from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, plan_crashes
+from experimento.proof.probe import CONFIRMATION, Missed, Probe, Unreachable, WaitListener
+from experimento.proof.services import WEB, find_services
+from experimento.proof.siblings import Siblings
+from experimento.proof.steps import CrashStep
+from experimento.system.application import ApplicationEvidence
+from experimento.system.reading import System
+
+_MAX_BASELINES = 8  # requests among which two are sought that have the same effects
+_MAX_FAILURES = 2
+_RETRY = 0.2  # seconds between two requests to a web server that is starting
+
+
+class Follower:
+    """What a proof knows about the application's request. Methods raise SuiteError if the proof cannot go on."""
+
+    def __init__(self, system: System, settings: Settings, on_wait: WaitListener) -> None:
+        self.system, self._on_wait = system, on_wait
+        self._evidence = ApplicationEvidence(system, settings, started=time.time())
+        self._journals, _query = self._evidence.question((), 0.0)  # kept, so that each account reads only new lines
+        self._siblings = Siblings({*self._journals.ignore}, set())
+        self._serving: set[str] = set()  # the names of the `[[process]]` tables that ran a task of the request
+        self._names = {hop.task for hop in system.tables.hop}
+        self.queues: set[str] = set()
+        self.request_seconds = 0.0  # of the request without a crash
+        self.judge: EffectJudge | None = None  # None unless the workers record effects
+        self.web = ""  # the `[[process]]` that had the effects of the web request
+
+    @property
+    def task_names(self) -> set[str]:
+        """The names that any request has had, or the file declares."""
+        return self._names - {*self._journals.ignore} - self._siblings.relays
+
+    @property
+    def relays(self) -> Collection[str]:
+        """The periodic tasks that publish one of the request's."""
+        return self._siblings.relays
+
+    @property
+    def has_relay(self) -> bool:
+        """Whether a task is published after the response even without a crash."""
+        return bool(self._siblings.late)
+
+    @contextmanager
+    def make_probe(self) -> Iterator[Probe]:
+        probe = Probe(self._evidence, self._journals, self._siblings, self._on_wait)
+        try:
+            yield probe
+        finally:
+            probe.close()
+            self._names |= probe.names
+
+    def list_instances(self) -> list[Instance]:
+        """Return the instances that may get one of the request's tasks."""
+        return [
+            instance
+            for instance in find_instances(self.system)
+            if instance.process.name in self._serving or any(self.queues & {*one.queues} for one in instance.workers)
+        ]
+
+    def follow_request(self) -> tuple[CrashRow, list[CrashPoint]]:
+        """Follow a request without a crash. Return its row and, if it went well, the crashes to make.
+
+        If it has independent tasks, a pause and a second request tell them from those of other clients.
+        """
+        self._journals.read()
+        self._siblings.earlier.update(self._journals.sample)
+        row, probe = self._follow_once(discovers=True)
+        requests = [probe.siblings]
+        if probe.siblings and row.outcome is CrashOutcome.ONCE:
+            with self.make_probe() as idle:
+                self._siblings.foreign = idle.list_foreign_tasks(CONFIRMATION + bool(probe.late_tasks) * probe.seconds)
+            row, probe = self._follow_once(discovers=True)
+            requests.append(probe.siblings)
+        self.queues |= probe.trace.queues - {""}
+        if row.outcome is not CrashOutcome.ONCE:
+            return row, []
+        self._siblings.learn(requests, has_journal=probe.has_journal, has_id=probe.has_id)
+        self._siblings.late, self.request_seconds = probe.late_tasks, row.seconds
+        return row, self._plan(probe)
+
+    def record_effects(self) -> tuple[CrashRow, list[CrashPoint]]:
+        """Follow requests while the agent records, until two have the same effects. Return as `follow_request` does.
+
+        A process's first request is not used: it fills caches, and the agent may load in the middle of it.
+        """
+        baselines: list[Baseline] = []
+        warm, failures, services = set[str](), 0, find_services(self.system)
+        for _request in range(_MAX_BASELINES):
+            row, probe = self._follow_once(starts=READY)
+            if row.outcome is CrashOutcome.ONCE and self._suspects_relay(probe):
+                self._siblings.awaits_relay = True
+                self.follow_request()
+                row, probe = self._follow_once()
+            if row.outcome is not CrashOutcome.ONCE:
+                if (failures := failures + 1) == _MAX_FAILURES:
+                    return row, []
+                continue
+            baseline, good_row = self._make_baseline(probe, services), row
+            baselines = [*baselines, baseline] if warm and warm.issuperset(baseline.web_processes) else baselines
+            warm.update(baseline.web_processes, [""])
+            counts = [one.recording.count_sites() for one in baselines[-2:]]
+            if len(counts) == 2 and counts[0] == counts[1]:
+                baselines = baselines[-2:]
+                break
+        baselines = baselines or [baseline]
+        followed = {point.task for point in self._plan(baselines[-1].probe) if point.process}
+        self.judge = EffectJudge(self.system, baselines, web=self.web, followed=followed)
+        gaps = self.judge.list_web_gaps()
+        web_points = [CrashPoint(self.web, CrashStep.EFFECT, Trial.WEB_KILL, 1, self.web, 1, gap) for gap in gaps]
+        return replace(good_row, is_compared=True), [*web_points, *self._plan(baselines[-1].probe)]
+
+    def check_next_request(self) -> str:
+        """Send a request without a crash, and another if it goes wrong. Return why both did; "" if one went well."""
+        for _try in range(2):
+            row, probe = self._follow_once(starts=READY)
+            missing = self.judge.compare(probe, Crash(BASELINE)) if self.judge and probe.id else []
+            if row.outcome is CrashOutcome.ONCE and not has_missing(missing):
+                return ""
+        failures = (event.detail for event in probe.trace.failures)
+        where = (one.where or one.task for one in missing)
+        return next(failures, "") or row.why or _("falta el efecto de {where}", where=next(where, "?"))
+
+    def _follow_once(self, *, discovers: bool = False, starts: float = 0.0) -> tuple[CrashRow, Probe]:
+        """`starts` is the time in which a web server that does not answer may still be starting."""
+        give_up = time.monotonic() + starts
+        with self.make_probe() as probe:
+            try:
+                probe.send()
+            except Missed as exc:
+                if not (isinstance(exc, Unreachable) and self.system.tables.put.url and time.monotonic() < give_up):
+                    return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(exc), sent_at=probe.sent_at), probe
+            else:
+                return self._follow_tasks(probe, discovers=discovers), probe
+        time.sleep(_RETRY)
+        return self._follow_once(discovers=discovers, starts=give_up - time.monotonic())
+
+    def _follow_tasks(self, probe: Probe, *, discovers: bool) -> CrashRow:
+        if discovers:
+            probe.discover_siblings()
+        began, crash = time.monotonic(), Crash(BASELINE)
+        seconds = probe.seconds  # without the wait for further siblings
+        row = make_row(crash, probe.gather(crash, partial(probe.is_at_rest, crash, {})), probe.id)
+        if row.outcome is CrashOutcome.ONCE and not probe.events:  # such as an answer from a cache
+            row = CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=_("la petición no publicó ninguna tarea nueva"))
+        return replace(row, seconds=seconds + time.monotonic() - began, sent_at=probe.sent_at)
+
+    def _suspects_relay(self, probe: Probe) -> bool:
+        """Return whether the request may have a task that comes too late to have been seen."""
+        is_known = self._siblings.awaits_relay or bool(self._siblings.late or self.system.tables.put.task)
+        return not is_known and suggests_relay(probe.operations)
+
+    def _make_baseline(self, probe: Probe, services: Sequence[Instance]) -> Baseline:
+        """Find the web server: the first process that had an effect before the response, or else the one named so."""
+        processes = list(dict.fromkeys(one.process for one in probe.operations if not one.task))
+        early = {one.process for one in probe.operations[: probe.answered_operations]}
+        services = find_services(self.system) if processes and services else []  # a server may have forked since
+        names = {process: next((one.process.name for one in services if one.has(process)), "") for process in processes}
+        candidates = (name for process, name in names.items() if name and (name == WEB or process in early))
+        self.web = self.web or min(candidates, key=lambda name: name != WEB, default="")
+        return Baseline(probe, {process for process, name in names.items() if name and name == self.web})
+
+    def _plan(self, probe: Probe) -> list[CrashPoint]:
+        strays = [one.task for one in probe.siblings if one.name not in self._siblings.expected]
+        stray_tasks = Trace.of("", probe.trace.entries, *strays).tasks
+        events = [one for one in probe.events if one.task not in stray_tasks and one.name not in self._siblings.relays]
+        workers = {
+            worker.process: (instance.process.name, worker)
+            for instance in find_instances(self.system)
+            for worker in instance.workers
+        }
+        has_broker = any(process.name == BROKER for process in self.system.tables.process)
+        list_gaps = self.judge.list_task_gaps if self.judge else lambda _run: ()
+        points = plan_crashes(events, workers, has_broker=has_broker, list_gaps=list_gaps)
+        self._serving = {point.process for point in points}
+        return points

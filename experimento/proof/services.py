@@ -1,0 +1,42 @@
+"""Find the application's processes that are no workers and may have effects: its web server, or an outbox's relay."""
+
+from contextlib import suppress
+
+import psutil
+
+from celery_accounting.settings import PAUSES_VARIABLE
+from experimento.faults.instances import BROKER, Instance, LocalInstance, find_instances
+from experimento.journal.worker_records import read_beats, read_publishers
+from experimento.system.reading import System
+
+WEB = "web"  # the name that `init` gives the web server's `[[process]]`
+_NAMES = (WEB, "relay")
+
+
+def find_services(system: System) -> list[Instance]:
+    """Return the instances that run `celery_accounting`. A file may also name a database or a proxy, for its faults."""
+    publishers = [publisher.process for publisher in read_publishers(system.journals)]
+    beats = [beat.process for beat in read_beats(system.journals)]
+    names = [process.name for process in system.tables.process if process.name != BROKER and process.part != "child"]
+    return [
+        instance
+        for name in names
+        for instance in find_instances(system, name)
+        if not instance.workers
+        and not any(map(instance.has, beats))
+        and (name in _NAMES or _loads_agent(instance) or any(map(instance.has, publishers)))
+    ]
+
+
+def has_opt_in(instance: Instance) -> bool:
+    """Return whether an instance is known to run with pauses."""
+    return (instance.read_environment() or {}).get(PAUSES_VARIABLE) == "1"
+
+
+def _loads_agent(instance: Instance) -> bool:
+    """Any program inherits the variable from the shell that started the application, so it must be Python too."""
+    if "celery_accounting" not in (instance.read_environment() or {}).get("CELERY_LOADER", ""):
+        return False
+    with suppress(psutil.Error):
+        return isinstance(instance, LocalInstance) and any("python" in one.exe().lower() for one in instance.tree)
+    return False

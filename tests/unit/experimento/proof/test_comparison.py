@@ -1,0 +1,136 @@
+"""The comparison of effects. Its truth is a model of a database and a mailbox, in which seeded bodies are crashed."""
+
+import random
+from copy import deepcopy
+
+import pytest
+
+from celery_accounting.effects.record import Action, Effect, EffectKind
+from experimento.proof.comparison import RELAY, WEB, OwnedEffect, Recording, Reference
+
+SQL, MAIL, PUBLISH = EffectKind.SQL, EffectKind.MAIL, EffectKind.PUBLISH
+
+
+def effect(line, kind=SQL, action=Action.ADD, item="", *, owner="task", target="orders", rows=1, **values):
+    digests = {name: (f"{name}={value}",) for name, value in values.items()}
+    return OwnedEffect(owner, Effect(kind, target, (f"tasks.py:{line}",), action, item, digests, rows))
+
+
+def update(line, item="row", **values):
+    return effect(line, SQL, Action.SET, item, **values)
+
+
+def compare(usual, crashed, *, exposed=("task",), tasks=(), second=None, interrupted=()):
+    reference = Reference([Recording(usual, dict(tasks)), Recording(second or usual, dict(tasks))])
+    differences = reference.compare(Recording(crashed, dict(tasks), interrupted), exposed=exposed)
+    return [f"{one.deviation} {one.where.partition(':')[2]}" for one in differences]
+
+
+mail, flag, insert = effect(1, MAIL, item="ana"), update(2, sent=True), effect(3, item="order", total=5)
+others = [effect(1, MAIL, item=name) for name in ("bo", "cy")]
+call = effect(4, EffectKind.HTTP, Action.SET, "key")
+cached = effect(7, EffectKind.REDIS, Action.CACHE)
+
+
+@pytest.mark.parametrize(
+    ("usual", "crashed", "differences"),
+    [
+        ([mail, flag], [mail, mail, flag], ["repeated 1"]),
+        ([flag, mail], [flag], ["missing 1"]),
+        ([call, flag], [call, call, flag], []),  # the same idempotency key
+        ([call], [call, effect(4, EffectKind.HTTP, Action.SET, "random")], ["repeated 4"]),
+        ([update(1)], [update(1), update(1)], []),  # only a timestamp
+        ([update(1, n=1)], [update(1, n=1), update(1, n=2)], ["repeated 1"]),
+        ([update(1, used=1)], [update(1, used=1), update(1, "next", used=1)], ["repeated 1"]),  # another row
+        ([insert], [insert, update(3, total=5)], []),  # update_or_create
+        ([insert], [insert, effect(9, action=Action.REMOVE), insert], []),  # deleted, and made again
+        ([insert], [insert, insert], ["repeated 3"]),
+        ([mail, *others], [mail, mail, others[0]], ["missing 1", "repeated 1"]),  # the same count, other people
+        ([mail, cached], [mail], []),
+        ([flag], [flag, effect(8, target="audit")], ["unexpected 8"]),
+        ([mail], [mail, effect(8, MAIL, item="sorry")], ["repeated 8"]),
+        ([mail], [effect(8, MAIL, item="sorry")], ["missing 1", "repeated 8"]),  # another mail is not the one
+        ([effect(1, action=Action.UNSURE)], [effect(1, action=Action.UNSURE)] * 2, ["unseen 1"]),
+        # The second run takes the order back to an earlier state.
+        ([update(1, s=1), update(2, s=2)], [update(1, s=1), update(2, s=2), update(1, s=1)], ["repeated 1"]),
+    ],
+)
+def test_a_repeat_is_harm_only_if_it_changes_something(usual, crashed, differences):
+    assert compare(usual, crashed) == differences
+
+
+def test_a_lock_that_is_taken_again_with_another_token_is_no_harm():
+    locks, unlock = [update(5, "lock", token=token) for token in range(4)], effect(6, action=Action.REMOVE, item="lock")
+    assert compare([locks[0], unlock], [*locks[2:], unlock], second=[locks[1], unlock]) == []
+
+
+def test_what_is_not_seen_matters_only_in_a_body_that_was_repeated_or_interrupted():
+    child = effect(1, EffectKind.PROCESS)
+    assert compare([child], [child], exposed=()) == []
+    assert compare([child], [child]) == ["unseen 1"]
+    assert compare([mail, flag], [mail, flag], exposed=(), interrupted=[mail]) == ["unseen 1"]
+    assert compare([flag], [flag, mail], second=[flag, mail]) == ["unseen 1"]  # not every request has it
+
+
+def test_a_second_publication_is_judged_by_its_task_only_if_that_is_recorded():
+    publication = effect(1, PUBLISH, target="next")
+    assert compare([publication], [publication] * 2, tasks={"next": 1}) == []
+    assert compare([publication], [publication] * 2) == ["unseen 1"]
+
+
+def test_a_relay_makes_up_for_the_web_server_and_one_that_records_nothing_leaves_a_doubt():
+    def list_effects(owner, line):
+        return [effect(line, PUBLISH, owner=owner, target="next"), update(line + 1, owner=owner, target="outbox")]
+
+    order = effect(1, owner=WEB)
+    usual = [order, *list_effects(WEB, 2)]
+    assert compare(usual, [order], exposed=[WEB]) == ["missing 2", "missing 3"]
+    assert compare(usual, [order, *list_effects(RELAY, 20)], exposed=[WEB], tasks={"next": 1}) == []
+    assert compare(usual, [order], exposed=[WEB], tasks={"next": 1}) == ["unseen 3"]
+    assert compare(usual, []) == []  # in a task's crash, the web server has had its turn
+
+
+class Crashed(Exception):
+    pass
+
+
+def run_body(body, world, recorded, crash_before=None):
+    """Run a body against the model, and record its effects as the agent would."""
+    row, done = deepcopy(world["row"]), 0
+    for line, (step, is_guarded) in enumerate(body):
+        if is_guarded and row["done"]:
+            continue
+        if step == "insert_once" and (line, "once") in world["log"]:
+            continue
+        if done == crash_before:
+            raise Crashed
+        done += 1
+        if step in ("mail", "insert", "insert_once"):
+            world["log"].append((line, step.partition("_")[2]))
+            recorded.append(effect(line, MAIL if step == "mail" else SQL, item=str(line), target=step))
+            continue
+        change = {"count": {"n": row["n"] + 1}, "flag": {"done": True}, "state": {"state": line}, "touch": {}}[step]
+        row |= change
+        written = row if world["saves_all"] else change
+        world["row"] |= written
+        recorded.append(update(line, **written))
+
+
+@pytest.mark.parametrize("seed", range(300))
+def test_a_crash_has_a_difference_exactly_if_the_world_ends_differently(seed):
+    chance = random.Random(seed)
+    steps = ["mail", "insert", "insert_once", "count", "flag", "state", "touch"]
+    body = [(step, chance.random() < 0.4) for step in chance.sample(steps, chance.randint(1, 5))]
+    start = {"row": {"n": 0, "done": False, "state": -1}, "log": [], "saves_all": chance.random() < 0.5}
+    expected, usual = deepcopy(start), []
+    run_body(body, expected, usual)
+    for crash_before in range(1, len(usual) + 1):
+        world, recorded = deepcopy(start), []
+        try:
+            run_body(body, world, recorded, crash_before)
+        except Crashed:
+            assert crash_before < len(usual)
+        run_body(body, world, recorded)
+        is_same = (world["row"], sorted(world["log"])) == (expected["row"], sorted(expected["log"]))
+        has_touched = all(one.site in {other.site for other in recorded} for one in usual)  # a timestamp counts too
+        assert (compare(usual, recorded) == []) == (is_same and has_touched), (body, crash_before)
