@@ -3,6 +3,7 @@
 from celery_accounting.effects.record import EffectKind
 from comun.i18n.language import N_
 from experimento.causes.model import Advice, Cause, Trial
+from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 
 OUTBOX = Advice(
     "outbox",
@@ -74,7 +75,7 @@ SPLIT_REQUEST = Cause(
     "split_request",
     N_("una caída del servidor web deja la petición a medias"),
     "userguide/tasks.html#database-transactions",
-    [OUTBOX, ONE_TRANSACTION],
+    [OUTBOX, ONE_TRANSACTION, PUBLISH_ON_COMMIT],
     Trial.WEB_KILL,
 )
 BREAKS_LATER_REQUESTS = Cause(

@@ -37,8 +37,12 @@ class Recording(NamedTuple):
 
     @property
     def has_changes(self) -> bool:
-        """Whether anything happened that is compared."""
-        return any(one.owner != RELAY and one.effect.action is not Action.CACHE for one in self.effects)
+        """Whether the request is known to have changed more than a cache, or a timestamp such as that of a login."""
+        effects = (one.effect for one in self.effects if one.owner != RELAY and one.effect.kind.is_seen)
+        return any(
+            one.action is not Action.CACHE and (one.kind, one.action, one.values) != (EffectKind.SQL, Action.SET, {})
+            for one in effects
+        )
 
     def count_sites(self) -> Counter[_Site]:
         return Counter(one.site for one in self.effects if one.effect.action is not Action.CACHE)
@@ -70,7 +74,7 @@ class Reference:
         return len({sum(one.site == (owner, site) for one in each.effects) for each in self._recordings}) == 1
 
     def compare(self, recording: Recording, *, exposed: Collection[str]) -> list[EffectDifference]:
-        """Return the differences, those of missing effects first.
+        """Return the differences.
 
         `exposed` has the owners whose body was interrupted or repeated. The web server's effects count only if it is
         among them.
@@ -104,6 +108,8 @@ class Reference:
                 if lack > 0 and _makes_up_for(other.effect, effect, is_relay=owner == RELAY):
                     taken = min(lack, other.count)
                     lack, other.count, other.changes = lack - taken, other.count - taken, other.changes - taken
+                    if taken and owner != RELAY and effect.kind in (EffectKind.MAIL, EffectKind.HTTP):
+                        yield _describe(Deviation.UNEXPECTED, site, other.effect, taken)  # it may say something else
             if lack > 0 and effect.kind is EffectKind.PUBLISH:
                 has_run = recording.tasks.get(effect.target, 0) >= (self._count_tasks(effect.target) or least + 1)
                 is_relay_unseen |= has_run
@@ -252,12 +258,14 @@ def _is_same_item(one: Effect, other: Effect) -> bool:
 
 
 def _makes_up_for(other: Effect, missing: Effect, *, is_relay: bool) -> bool:
-    """Return whether an effect at another site is the missing one. Another mail from another line is not."""
+    """Return whether an effect at another site may be the missing one. Another mail from another line is not."""
     if not _is_same_target(other, missing):
         return False
-    if is_relay or other.where == missing.where or other.kind is EffectKind.PUBLISH:
+    if is_relay or other.kind is EffectKind.PUBLISH:
         return True
-    return other.kind in _STORES and other.action is missing.action and missing.values.keys() <= other.values.keys()
+    if other.kind in _STORES:
+        return other.action is missing.action and missing.values.keys() <= other.values.keys()
+    return other.where == missing.where
 
 
 def _describe(deviation: Deviation, site: _Site, effect: Effect, count: int = 0, expected: int = 0) -> EffectDifference:

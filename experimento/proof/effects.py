@@ -86,8 +86,9 @@ class EffectJudge:
             end = ends.get((start.process, start.number))
             if end is None or not self._reference.is_stable(owner, end.effects[0].site):
                 continue
-            occurrence = occurrences[effect.site]
-            gap = NextEffect(effect.kind, effect.target, effect.where, effect.site, occurrence, len(done) + 1)
+            is_late = any(one.uncommitted and one.uncommitted.site == effect.site for one in done)
+            numbers = (occurrences[effect.site], len(done) + 1)
+            gap = NextEffect(effect.kind, effect.target, effect.where, effect.site, *numbers, is_late)
             is_canvas = effect.kind is EffectKind.PUBLISH and not effect.stack  # it follows the body
             by_site.setdefault(effect.site, []).append(gap if is_gap(start, done) and not is_canvas else None)
             done.append(end)

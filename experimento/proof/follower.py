@@ -1,22 +1,25 @@
 """Follow requests without a crash, to learn their tasks and effects and where they can be crashed."""
 
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 
+from celery_accounting.event import CHORD_UNLOCK, Kind
 from comun.config.settings import Settings
 from comun.i18n.language import _
 from experimento.causes.model import Trial
 from experimento.faults.instances import BROKER, Instance, find_instances
 from experimento.faults.sandbox import READY
 from experimento.journal.trace import Trace
+from experimento.journal.worker_records import read_beats
 from experimento.proof.effects import Baseline, EffectJudge, has_missing, suggests_relay
 from experimento.proof.outcome import Crash, make_row
 from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, plan_crashes
 from experimento.proof.probe import CONFIRMATION, Missed, Probe, Unreachable, WaitListener
-from experimento.proof.services import WEB, find_services
+from experimento.proof.services import RELAY_PROCESS, WEB_PROCESS, find_services
 from experimento.proof.siblings import Siblings
 from experimento.proof.steps import CrashStep
 from experimento.system.application import ApplicationEvidence
@@ -24,7 +27,8 @@ from experimento.system.reading import System
 
 _MAX_BASELINES = 8  # requests among which two are sought that have the same effects
 _MAX_FAILURES = 2
-_RETRY = 0.2  # seconds between two requests to a web server that is starting
+_MIN_REQUESTS = 6  # from which a count of tasks says that they follow the requests
+_RETRY = 0.5  # seconds between two requests to a web server that is starting
 
 
 class Follower:
@@ -37,6 +41,7 @@ class Follower:
         self._siblings = Siblings({*self._journals.ignore}, set())
         self._serving: set[str] = set()  # the names of the `[[process]]` tables that ran a task of the request
         self._names = {hop.task for hop in system.tables.hop}
+        self._watch, self._requests = Probe(self._evidence, self._journals, Siblings(set(), set()), on_wait), 0
         self.queues: set[str] = set()
         self.request_seconds = 0.0  # of the request without a crash
         self.judge: EffectJudge | None = None  # None unless the workers record effects
@@ -47,10 +52,15 @@ class Follower:
         """The names that any request has had, or the file declares."""
         return self._names - {*self._journals.ignore} - self._siblings.relays
 
-    @property
-    def relays(self) -> Collection[str]:
-        """The periodic tasks that publish one of the request's."""
-        return self._siblings.relays
+    def list_trailing_tasks(self) -> set[str]:
+        """Return the names of the tasks that were published about once per request, too late to be taken as its own."""
+        self._watch.read()
+        beats = {beat.process for beat in read_beats(self.system.journals)}
+        events = (event for event in self._watch.new_events if event.kind == Kind.PUBLISHED)
+        counts = Counter(event.name for event in events if event.process not in beats and event.task != event.parent)
+        others = {*self._journals.ignore, *self._siblings.foreign, *self._siblings.relays, CHORD_UNLOCK}
+        is_known = self._requests >= _MIN_REQUESTS and not self.system.tables.put.task
+        return {name for name, n in counts.items() if is_known and self._requests / 2 < n < self._requests * 2} - others
 
     @property
     def has_relay(self) -> bool:
@@ -65,6 +75,7 @@ class Follower:
         finally:
             probe.close()
             self._names |= probe.names
+            self._requests += bool(probe.id)
 
     def list_instances(self) -> list[Instance]:
         """Return the instances that may get one of the request's tasks."""
@@ -104,7 +115,7 @@ class Follower:
         warm, failures, services = set[str](), 0, find_services(self.system)
         for _request in range(_MAX_BASELINES):
             row, probe = self._follow_once(starts=READY)
-            if row.outcome is CrashOutcome.ONCE and self._suspects_relay(probe):
+            if row.outcome is CrashOutcome.ONCE and self._suspects_relay(probe, services):
                 self._siblings.awaits_relay = True
                 self.follow_request()
                 row, probe = self._follow_once()
@@ -144,7 +155,7 @@ class Follower:
             try:
                 probe.send()
             except Missed as exc:
-                if not (isinstance(exc, Unreachable) and self.system.tables.put.url and time.monotonic() < give_up):
+                if not (isinstance(exc, Unreachable) and time.monotonic() < give_up):
                     return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(exc), sent_at=probe.sent_at), probe
             else:
                 return self._follow_tasks(probe, discovers=discovers), probe
@@ -161,10 +172,11 @@ class Follower:
             row = CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=_("la petición no publicó ninguna tarea nueva"))
         return replace(row, seconds=seconds + time.monotonic() - began, sent_at=probe.sent_at)
 
-    def _suspects_relay(self, probe: Probe) -> bool:
+    def _suspects_relay(self, probe: Probe, services: Sequence[Instance]) -> bool:
         """Return whether the request may have a task that comes too late to have been seen."""
         is_known = self._siblings.awaits_relay or bool(self._siblings.late or self.system.tables.put.task)
-        return not is_known and suggests_relay(probe.operations)
+        has_process = any(instance.process.name == RELAY_PROCESS for instance in services)
+        return not is_known and (has_process or suggests_relay(probe.operations))
 
     def _make_baseline(self, probe: Probe, services: Sequence[Instance]) -> Baseline:
         """Find the web server: the first process that had an effect before the response, or else the one named so."""
@@ -172,8 +184,8 @@ class Follower:
         early = {one.process for one in probe.operations[: probe.answered_operations]}
         services = find_services(self.system) if processes and services else []  # a server may have forked since
         names = {process: next((one.process.name for one in services if one.has(process)), "") for process in processes}
-        candidates = (name for process, name in names.items() if name and (name == WEB or process in early))
-        self.web = self.web or min(candidates, key=lambda name: name != WEB, default="")
+        candidates = (name for process, name in names.items() if name and (name == WEB_PROCESS or process in early))
+        self.web = self.web or min(candidates, key=lambda name: name != WEB_PROCESS, default="")
         return Baseline(probe, {process for process, name in names.items() if name and name == self.web})
 
     def _plan(self, probe: Probe) -> list[CrashPoint]:

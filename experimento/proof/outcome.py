@@ -19,6 +19,7 @@ from experimento.causes.duplicates import NOT_IDEMPOTENT
 from experimento.causes.findings import Finding, to_document
 from experimento.causes.held import explain_hold
 from experimento.causes.model import UNDECIDED, Case, CrashFacts, Fact, Trial
+from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.journal.deliveries import Deliveries, is_final_failure
 from experimento.journal.tasks import SECOND, Stage
 from experimento.journal.workers import Worker
@@ -261,6 +262,8 @@ def explain_effects(point: CrashPoint, aftermath: Aftermath, *, is_loss_explaine
 
     if (missing := aftermath.list_differences(Deviation.MISSING)) and not is_loss_explained:
         remedy = effects.advise_on_loss(missing[0].kind, is_web=is_web)
+        if is_web and point.effect and point.effect.follows_early_publication:
+            remedy = PUBLISH_ON_COMMIT
         cause = effects.SPLIT_REQUEST if is_web else effects.HALF_DONE
         add(cause.blame(*_describe_differences(missing), remedy=remedy), Outcome.LOST, point.task)
     repeats = aftermath.list_differences(Deviation.REPEATED)

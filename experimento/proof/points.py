@@ -64,6 +64,7 @@ class NextEffect:
     site: str  # as in `Effect.site`
     occurrence: int = 1  # among the operations of that site in one run
     number: int = 0  # among all those of the run that changed something
+    follows_early_publication: bool = False  # it is the commit of a transaction that has published a task
 
 
 @dataclass(frozen=True, slots=True)

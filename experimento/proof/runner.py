@@ -79,7 +79,8 @@ class ProofResults:
         """Return the notes, and the tasks that the table lacks."""
         if not (self.rows and self.points):  # without a table, another note says why
             return self.notes
-        missing, notes = {*self.task_names} - {row.point.task for row in self.rows if row.was_made}, list(self.notes)
+        missing = {*self.task_names, *self.planned} - {row.point.task for row in self.rows if row.was_made}
+        notes = list(self.notes)
         for code, tasks in (("not_crashed", missing & self.planned), ("not_planned", missing - self.planned)):
             names = [f"`{name}`" for name in sorted(tasks)]
             starts = range(0, len(names), _NAMES_PER_NOTE)
@@ -172,7 +173,7 @@ class _CrashTable:
             results.notes.append(Fact("response_waits"))
             return False
         finally:
-            results.task_names = self._follower.task_names
+            results.task_names = self._follower.task_names | self._follower.list_trailing_tasks()
             self._restore()
         return True
 
@@ -199,6 +200,9 @@ class _CrashTable:
             results.notes.append(Fact("request_failed"))
             return
         results.planned = frozenset(point.task for point in points)
+        if follower.web in {*self._request.tasks} - results.planned:
+            message = _("«{name}» no tiene dos efectos entre los que provocar una caída.", name=follower.web)
+            raise click.BadParameter(message, param_hint="--task")
         results.points = _select_points(points, self._request.tasks)
         results.task_names = follower.task_names
         results.effects = follower.judge.effect_count if follower.judge else 0

@@ -9,8 +9,8 @@ from experimento.faults.instances import BROKER, Instance, LocalInstance, find_i
 from experimento.journal.worker_records import read_beats, read_publishers
 from experimento.system.reading import System
 
-WEB = "web"  # the name that `init` gives the web server's `[[process]]`
-_NAMES = (WEB, "relay")
+WEB_PROCESS = "web"  # the name that `init` gives the web server's `[[process]]`
+RELAY_PROCESS = "relay"
 
 
 def find_services(system: System) -> list[Instance]:
@@ -24,7 +24,7 @@ def find_services(system: System) -> list[Instance]:
         for instance in find_instances(system, name)
         if not instance.workers
         and not any(map(instance.has, beats))
-        and (name in _NAMES or _loads_agent(instance) or any(map(instance.has, publishers)))
+        and (name in (WEB_PROCESS, RELAY_PROCESS) or _loads_agent(instance) or any(map(instance.has, publishers)))
     ]
 
 

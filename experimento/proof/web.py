@@ -16,7 +16,7 @@ from experimento.proof.effects import EffectJudge, has_missing
 from experimento.proof.follower import Follower
 from experimento.proof.outcome import Aftermath, Crash, explain_effects, judge_request
 from experimento.proof.pauses import PauseControl
-from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, NextEffect
+from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, Deviation, NextEffect
 from experimento.proof.probe import CONFIRMATION, Missed, Probe
 from experimento.proof.restarter import Restarter
 from experimento.runs.records import RequestOutcome
@@ -111,7 +111,10 @@ class WebCrasher:
             has_ended = self._judge.wait_for_tasks(probe)
         if not has_ended:
             return CrashRow(point, CrashOutcome.UNKNOWN, why=_("alguna de sus tareas no terminó"), is_compared=True)
-        differences = [] if is_void else self._judge.compare(probe, crash, adopts=True)
+        differences = self._judge.compare(probe, crash, adopts=True)
+        if is_void:  # unless something that the agent cannot see came first
+            begun = {effect.where for one in probe.operations[: probe.crashed_operations] for effect in one.effects}
+            differences = [one for one in differences if one.deviation is Deviation.UNSEEN and one.where in begun]
         aftermath = Aftermath((), Ending(Outcome.DONE), differences=differences)
         return CrashRow(
             point,
