@@ -15,7 +15,7 @@ from comun.installation import accounting_install_command
 from comun.messages import DEADLINE
 from comun.secrets import mask_url
 from comun.text import clean
-from experimento.discovery import addresses, applications, broker_process, machine, restart, toml_text
+from experimento.discovery import addresses, applications, broker_process, machine, restart, toml_text, web_process
 from experimento.discovery.machine import LocalProcess, make_relative
 from experimento.discovery.vault import Vault, holds_secret
 from experimento.journal.trace import Trace
@@ -40,6 +40,7 @@ class Draft:
     missing: Callable[[str], object]  # reports something that the user has to supply
     server: Sequence[LocalProcess] = ()  # the web server's processes, whose settings may name the broker too
     lines: list[str] = field(default_factory=list)
+    has_relay: bool = False  # a process that is no web server published the task
     _broker_url: str = field(default="", init=False, repr=False)  # empty unless it answers
 
     def add_application(
@@ -83,6 +84,7 @@ class Draft:
         if whole.receivers:
             members = [*workers, *(other for group in kin.values() for other in group)]
             self._add_broker_process(members, whole, paths, is_given=bool(broker))
+            self._add_services(members, whole, paths)
         else:
             self.missing(_("Ningún trabajador recibió la tarea, así que no se sabe qué procesos son de esta aplicación "
                            "y no se escribe ningún [[process]]."))  # fmt: skip
@@ -269,6 +271,43 @@ class Draft:
             remark = _("«diagnose --prove» lo mata, y puede perder sus datos. Borre esta tabla si otros lo usan.")
             self.found(_("Proceso del broker: PID {pid}. {how}", pid=pid, how=remark))
             self.lines += toml_text.format_table("[[process]]", keys, {"": remark})
+
+    def _add_services(self, workers: Sequence[Worker], trace: Trace, journals: Sequence[Path]) -> None:
+        """Add the web server, and the relay that published for it."""
+        others = {(worker.host, worker.process) for worker in workers}
+        others |= {(beat.host, beat.process) for beat in read_beats(journals)}
+        first = (entry for entry in trace.entries if entry.event.kind == Kind.PUBLISHED and not entry.event.parent)
+        publishers = [one for entry in first if (one := (entry.host, entry.event.process)) not in others]
+        pids = list(filter(None, starmap(machine.find_pid, publishers)))
+        web, is_sure, relay = web_process.find_services(self.server, pids, journals)
+        if web:
+            doubt = "" if is_sure else _("no consta que sea el servidor de esta aplicación")
+            remark = _("«diagnose --prove» lo mata entre cada dos efectos de una petición, y lo reinicia.")
+            self._add_service("web", _("Servidor web"), web, remark, doubt)
+        else:
+            how = _("No se encontró el proceso del servidor web, así que «diagnose --prove» no lo examinará. Añada un "
+                    "[[process]] llamado «web», con «start»; si está en un contenedor, también con «stop», «kill» y "
+                    "«exec» (docs/es/crash-proof.md).")  # fmt: skip
+            self.missing(how)
+            example = {"name": "web", "pid_file": "web.pid", "part": "group", "start": "…"}
+            self.lines += _comment_out(toml_text.format_table("[[process]]", example, {"": how}))
+        if relay:
+            self.has_relay = True
+            doubt = "" if web and is_sure else _("no consta que publique para el servidor de esta aplicación")
+            remark = _("Publicó la tarea en lugar del servidor, como con un outbox. «diagnose --prove» lo reinicia.")
+            self._add_service("relay", _("Proceso que publica"), relay, remark, doubt)
+
+    def _add_service(self, name: str, title: str, process: LocalProcess, remark: str, doubt: str) -> None:
+        plan = restart.describe_process(
+            process, self.folder, self.vault, self.ours, locator=None, has_title=web_process.has_title(process)
+        )
+        if why := doubt or ("" if plan.is_complete else plan.remark):
+            remark += " " + _("Su [[process]] queda comentado: {why}. Revise «start» y quite los comentarios.", why=why)
+        else:
+            remark = f"{remark} {plan.remark}".strip()
+        table = toml_text.format_table("[[process]]", {"name": name, **plan.keys}, {"": remark})
+        (self.missing if why else self.found)(f"{title}: PID {process.pid}. {remark}")
+        self.lines += _comment_out(table) if why else table
 
     def _add_load(self, trace: Trace, workers: Sequence[Worker]) -> None:
         slots = sum(

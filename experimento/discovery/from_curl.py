@@ -14,6 +14,7 @@ from comun.config.settings import get_user_environment, variable
 from comun.i18n.language import _
 from comun.inputs.variables import escape_literal
 from comun.installation import accounting_install_command, shell_join
+from comun.messages import DEADLINE
 from comun.text import clean
 from experimento.discovery import curl, machine, toml_text
 from experimento.discovery.browsing import Browser
@@ -101,6 +102,8 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
         draft.add_application(
             trace, observer.folders, observer.given, order.broker, order.transport_options, whole=whole
         )
+        if "task" in match.place and (match.is_late or draft.has_relay):
+            match.place["within"] = f"{DEADLINE:g}s"
         if all(event.parent for event in trace.events(Kind.PUBLISHED)):
             report.missing(_("El servidor no lleva diario, así que no se verá si un mensaje se pierde antes de llegar "
                              "a un trabajador. {how}",
@@ -158,7 +161,8 @@ def _explain_missing_trace(observer: JournalObserver, status: int) -> str:
         folders = dict.fromkeys(machine.make_relative(entry.folder, Path.cwd()) for entry in entries)
         cause = _("Entretanto se publicó {tasks} en {folders}, pero no se sabe si por esta petición: no lleva su id ni "
                   "lo publicó el servidor que respondió, así que no se escribe ningún [[process]]. Si es su "
-                  "aplicación, tras un proxy o en un contenedor, repita con --force y --journals CARPETA. Si no:",
+                  "aplicación, tras un proxy, en un contenedor o con un outbox, repita con --force y --journals "
+                  "CARPETA. Si no:",
                   tasks=clean(", ".join(dict.fromkeys(entry.event.name for entry in entries)), 200),
                   folders=clean(", ".join(folders), 200))  # fmt: skip
     elif observer.has_received():

@@ -50,7 +50,7 @@ class LocalProcess:
 
 def find_workers() -> list[LocalProcess]:
     """Return the main processes of the Celery workers."""
-    own_pids = _list_own_pids()
+    own_pids = list_own_pids()
     parents = {}
     for process in psutil.process_iter(["cmdline", "ppid"]):
         words = process.info["cmdline"] or [""]
@@ -85,7 +85,7 @@ def find_clients(port: int) -> set[int]:
         host, remote_port = getattr(connection, "raddr", None) or ("", 0)
         return remote_port == port and is_loopback(host.removeprefix("::ffff:"))
 
-    return _find_owners(is_client) - _list_own_pids()
+    return _find_owners(is_client) - list_own_pids()
 
 
 def find_pid(host: str, process: str) -> int | None:
@@ -114,7 +114,8 @@ def make_relative(path: Path, folder: Path) -> str:
     return str(path)
 
 
-def _list_own_pids() -> set[int]:
+def list_own_pids() -> set[int]:
+    """Return the PIDs of this process and of its ancestors."""
     return {psutil.Process().pid, *(parent.pid for parent in psutil.Process().parents())}
 
 

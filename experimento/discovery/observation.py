@@ -30,6 +30,7 @@ class RequestMatch:
     place: dict[str, str]
     others: list[str] = field(default_factory=list)  # names of the independent tasks that were published with it
     other_ids: list[str] = field(default_factory=list)  # their requests
+    is_late: bool = False  # it was published well after the response
 
 
 class JournalObserver:
@@ -75,6 +76,7 @@ class JournalObserver:
         while True:
             self._read()
             if match := self._match(response, sent):
+                match.is_late = time.monotonic() - started_at > GRACE / 2
                 return match
             if time.monotonic() - started_at >= (max(GRACE, min(wait, _BUSY_WORKER)) if self.own_folders else GRACE):
                 return None

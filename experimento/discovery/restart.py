@@ -1,4 +1,4 @@
-"""Describe a running worker as a `[[process]]` table: how to find it, and how to start it again."""
+"""Describe a running process as a `[[process]]` table: how to find it, and how to start it again."""
 
 import os
 import re
@@ -73,10 +73,14 @@ def describe_process(
     *,
     locator: Mapping[str, str] | None,
     is_worker: bool = False,
+    has_title: bool = False,
 ) -> RestartPlan:
-    """Describe any process. It is started again through its wrapper, as a deploy would."""
+    """Describe any process. It is started again through its wrapper, as a deploy would.
+
+    `has_title`: it has overwritten its command line.
+    """
     keys = {**(locator or _build_locator(process, folder)), "part": "group"}
-    top = _find_wrapper(process.pid) or process
+    top = _find_wrapper(process.pid, is_worker=is_worker) or process
     if top is not process:
         keys["wrapper"] = f"^{_build_pattern(top.words, '.+')}$"
     supervisor, start = _find_supervisor(top.pid)
@@ -88,26 +92,26 @@ def describe_process(
         return RestartPlan({**keys, "start": start}, "")
     if supervisor:
         return RestartPlan(keys, _("Lo reinicia {supervisor}.", supervisor=supervisor))
-    if why := _explain_no_start_command(top):
+    if why := _explain_no_start_command(top, has_title=has_title and top is process):
         return RestartPlan({**keys, "start": "…"}, why, is_complete=False)
     remark = _("Si cambia las opciones o las variables del trabajador, cámbielas también aquí.")
-    return RestartPlan({**keys, "start": _build_start_command(top, folder, vault, ours)}, remark)
+    return RestartPlan({**keys, "start": _build_start_command(top, folder, vault, ours)}, remark if is_worker else "")
 
 
-def _find_wrapper(pid: int) -> LocalProcess | None:
+def _find_wrapper(pid: int, *, is_worker: bool = True) -> LocalProcess | None:
     """Return the highest of the shells, scripts and launchers that exist only to run this process."""
     wrapper = None
     with suppress(*DENIED):
         own_pids = {psutil.Process().pid, *(parent.pid for parent in psutil.Process().parents())}
         for parent in psutil.Process(pid).parents()[:MAX_WRAPPERS]:
-            if parent.pid in own_pids or len(parent.children()) != 1 or not _is_wrapper(parent):
+            if parent.pid in own_pids or len(parent.children()) != 1 or not _is_wrapper(parent, is_worker=is_worker):
                 break
             wrapper = LocalProcess.of(parent.pid)
     return wrapper
 
 
-def _is_wrapper(process: psutil.Process) -> bool:
-    """Raises psutil's errors."""
+def _is_wrapper(process: psutil.Process, *, is_worker: bool) -> bool:
+    """A script that also starts a worker is no wrapper of anything else. Raises psutil's errors."""
     program, *arguments = process.cmdline() or [""]
     if Path(program).name not in _SHELLS:
         return Path(program).name in _LAUNCHERS
@@ -115,7 +119,8 @@ def _is_wrapper(process: psutil.Process) -> bool:
     if not operands or _is_subshell(process.pid):  # a terminal, or a part of a script that does other things too
         return False
     has_command = any(re.fullmatch(r"-[a-z]*c[a-z]*", word) for word in arguments)
-    return not loops_over_celery(" ".join(operands) if has_command else _read_script(Path(process.cwd(), operands[0])))
+    script = " ".join(operands) if has_command else _read_script(Path(process.cwd(), operands[0]))
+    return not (loops_over_celery(script) if is_worker else re.search(_WORKER, re.sub(r"(?m)^\s*#.*", "", script)))
 
 
 def _is_subshell(pid: int) -> bool:
@@ -202,11 +207,11 @@ def _find_systemd_unit(pid: int) -> tuple[str, str]:
     return "", ""
 
 
-def _explain_no_start_command(worker: LocalProcess) -> str:
+def _explain_no_start_command(worker: LocalProcess, *, has_title: bool) -> str:
     """Return why no start command can be written, or ""."""
     if os.name == "nt":
         return _("en Windows no se deduce su comando de arranque")
-    if worker.words and worker.words[0].startswith("[celeryd"):
+    if has_title or (worker.words and worker.words[0].startswith("[celeryd")):
         return _("setproctitle ha borrado su línea de comandos")
     with suppress(*DENIED):
         is_ours = psutil.Process(worker.pid).username() == psutil.Process().username()

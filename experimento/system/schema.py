@@ -119,6 +119,8 @@ class Id(Table):
     """Regular expression whose first group is the id. It searches the body, or the value of `json` or `header`."""
     task: str = ""
     """Name of the request's first task. The id is that of a publication that the journals record during the request."""
+    within: PositiveTime | None = None
+    """For `task`: how long after the response it may be published, as by an outbox's relay. Default: 2 s."""
     like: Expression = ""
     """Regular expression that the whole id must match."""
 
@@ -128,6 +130,8 @@ class Id(Table):
             self.pointer or self.header or self.text
         ):
             raise ValueError(_("hace falta una de estas claves, y solo una: {names}", names="json, header, text, task"))
+        if self.within and not self.task:
+            raise ValueError(_("«{one}» necesita «{other}»", one="within", other="task"))
         return self
 
 

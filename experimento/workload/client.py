@@ -34,8 +34,8 @@ class Publications:
     requests may exchange their ids, which changes no count. The order of reading decides, so no clocks are compared.
     """
 
-    def __init__(self, folders: Iterable[Path], task: str) -> None:
-        self._tail, self._task = JournalTail(folders), task
+    def __init__(self, folders: Iterable[Path], task: str, within: float | None = None) -> None:
+        self._tail, self._task, self._within = JournalTail(folders), task, within or GRACE
         self._seen = set[str]()
         self._unclaimed: list[tuple[int, str]] = []  # (position, request id), sorted
 
@@ -50,7 +50,7 @@ class Publications:
 
     async def claim(self, since: int) -> str:
         """Return the id of a request that was sent at position `since`, or "" if nothing was published."""
-        end = time.monotonic() + GRACE
+        end = time.monotonic() + self._within
         while True:
             self.position()
             if (index := bisect_left(self._unclaimed, (since, ""))) < len(self._unclaimed):
@@ -118,8 +118,8 @@ class LoadClient:
         self._request_table = system.tables.request
         self._makes_id = self._request_table.id is None
         self._needs_id = self._makes_id or system.tables.put.sends_id  # `{id}` may also just make a value unique
-        task = self._request_table.id.task if self._request_table.id else ""
-        self._publications = Publications(system.journals, task) if task else None
+        place = self._request_table.id
+        self._publications = Publications(system.journals, place.task, place.within) if place and place.task else None
         self._has_setup = bool(system.tables.setup)
         self._timeout = timeout
         self._idle_transports = lines

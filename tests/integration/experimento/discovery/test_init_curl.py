@@ -103,11 +103,12 @@ def busy(app, **variables):
 
 
 def discover(app, url, *options):
-    """Run `init` in a deployment's folder. Return its output, the file, and the first PID of each `[[process]]`."""
+    """Run `init` in a deployment's folder. Return its output, the file, and the PIDs of its workers and broker."""
     code, output = experimento(app.folder, "init", "--force", "--curl", f"curl '{url}' -X POST", *options)
     assert code == 0, output
     system = read_system(app.folder / "experiment.toml", {}.get)
-    return output, system, [processes.find_pids(process, system.folder)[0] for process in system.tables.process]
+    tables = (process for process in system.tables.process if process.name != "web")
+    return output, system, [processes.find_pids(process, system.folder)[0] for process in tables]
 
 
 def test_without_journals_it_prints_how_to_enable_them_and_overwrites_nothing(tmp_path):
@@ -167,7 +168,7 @@ def test_the_written_process_finds_and_restarts_only_this_worker(tmp_path):
             assert code == 0, output
             assert "hidden" not in (app.folder / "experiment.toml").read_text() + output
             system = read_system(app.folder / "experiment.toml", {}.get)
-            process, broker = system.tables.process
+            process, broker, _web = system.tables.process
             assert processes.find_pids(broker, system.folder) == [app.client.info()["process_id"]]
             assert (system.broker.url, system.tables.witness) == (app.url, ())
             assert processes.find_pids(process, system.folder)[0] == worker.pid
