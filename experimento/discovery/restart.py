@@ -139,7 +139,7 @@ def _build_locator(worker: LocalProcess, folder: Path) -> dict[str, str]:
             if int((worker.cwd / option[1]).read_text()) == worker.pid:
                 return {"pid_file": make_relative(worker.cwd / option[1], folder)}
     words = _build_pattern(arguments, r"\S+")
-    pattern = f"^{words}$"
+    pattern = f"^{words}$" if words == words.rstrip() else f"^{words.rstrip()} *$"  # a title's padding varies
     if title:  # the worker's state comes between its name and its arguments
         pattern = f"^{_escape(title.name)}" + (rf" \S+ \({words}\)" if arguments else "")
     return {"command": pattern, **({"cwd": make_relative(worker.cwd, folder)} if worker.cwd else {})}

@@ -79,5 +79,6 @@ def _list_addresses(pid: int) -> set[object]:
     """Return the ports at which a process listens, and the paths of its Unix sockets."""
     with suppress(*DENIED):
         sockets = psutil.Process(pid).net_connections("all")
-        return {one.laddr for one in sockets if one.status == psutil.CONN_LISTEN or isinstance(one.laddr, str)} - {""}
+        bound = (one.laddr for one in sockets if one.status == psutil.CONN_LISTEN or isinstance(one.laddr, str))
+        return set(filter(None, bound))
     return set()

@@ -169,6 +169,25 @@ def test_what_init_writes_of_a_running_application_fits_it_without_an_edit(start
     assert "first.toml: ya existe; elija otro con --out" in done.stdout
 
 
+def test_the_stores_scripts_still_stop_it_after_its_web_server_was_restarted(start: Callable[[str], Example]) -> None:
+    example, init = (
+        start("store"),
+        """python -m experimento init --force --curl "curl 127.0.0.1:$PORT/orders --json {}\"""",
+    )
+    example.run("sh examples/store/start.sh", "for _ in $(seq 20); do", f"{init} && break; done")
+    try:
+        for file in ("experiment.toml", "examples/store/experiment.toml"):
+            before = (example.folder / "api.pid").read_text()
+            done = example.run(
+                f"python -m experimento faults run web-kill --experiment {file} --rate 2/s --duration 4s"
+            )
+            assert "lost==0: cumple" in done.stdout, done.stdout
+            assert (example.folder / "api.pid").read_text() != before
+    finally:
+        example.run("sh examples/store/stop.sh")
+    example.assert_all_end()
+
+
 def test_the_suites_own_call_center_is_described_likewise(suite: Suite, tmp_path: Path) -> None:
     path = str(tmp_path / "experiment.toml")
     assert suite.run("init", suite.url, "--out", path).returncode == Exit.MET
