@@ -49,7 +49,10 @@ def _on_open(file: Any, mode: str | None, flags: int) -> Intent | None:
     effect = _describe(Caller(origin, RECORDER.read_digests()), path, action)
     if len(_opened) < _MAX_OPENED:
         _opened[path] = effect
-    if origin.is_background:
+    if origin.is_background:  # a module that a task imports may keep it open
+        size = info.st_size if not flags & os.O_TRUNC and (info := _stat(path)) else 0
+        for run in list(RUNS.running):
+            run.at_end[path] = partial(_check_new_file, run, path, size)
         return None
 
     def will_open() -> bool:
@@ -130,6 +133,14 @@ def _check_held_file(run: Run, descriptor: int, before: os.stat_result, effect: 
     after = _stat(descriptor)
     if not after or (after.st_size, after.st_mtime_ns) != (before.st_size, before.st_mtime_ns):
         RECORDER.note(effect, run)
+
+
+def _check_new_file(run: Run, path: str, size: int) -> None:
+    _find_held_files()
+    if (after := _stat(path)) and after.st_size != size:
+        for opened, effect in list(_held.values()):
+            if os.path.samestat(opened, after):
+                RECORDER.note(effect, run)
 
 
 def _change(changes: list[tuple[str, Action]], will_succeed: Callable[[], bool]) -> Intent | None:

@@ -155,7 +155,7 @@ class Recorder:
         self._drop_closed_ends()
         self._open_ends[key] = (effect._replace(stack=effect.stack[:1]), is_open)
         for run in list(RUNS.running):
-            if run is not current_run.get():
+            if run is not current_run.get() or locate().is_background:  # otherwise the opening itself is recorded
                 self.note(effect, run)
 
     def note_open_ends(self, run: Run) -> None:
