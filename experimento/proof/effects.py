@@ -124,7 +124,7 @@ class EffectJudge:
 
     def wait_for_relay(self, probe: Probe, crash: Crash) -> None:
         """Wait until another process has made up for what is missing, or until the deadline."""
-        probe.wait(lambda: not has_missing(self.compare(probe, crash, adopts=True)), self._deadline)
+        probe.wait(lambda: not has_missing(self.compare(probe, crash, adopts=True)), self._deadline, is_relay=True)
 
     def wait_for_tasks(self, probe: Probe) -> bool:
         """Wait until the new tasks with the request's names have ended, and return whether they have.

@@ -114,7 +114,7 @@ class Probe:
         self.wait(lambda: False, _LATE_SIBLING)
         if self._siblings.awaits_relay or not self.events:
             self._siblings.awaits_relay = True
-            if self.wait(lambda: self._late or (self.events and not self._answered), deadline):
+            if self.wait(lambda: self._late or (self.events and not self._answered), deadline, is_relay=True):
                 self.wait(lambda: False, _LATE_SIBLING)
         if not self.has_journal:  # a task then appears only when a worker has room for it
             self.wait(lambda: is_at_rest() and self.silence > _LATE_SIBLING, deadline)
@@ -179,11 +179,11 @@ class Probe:
         """The seconds since its last event."""
         return time.monotonic() - self._changed_at
 
-    def wait(self, condition: Callable[[], object], seconds: float | None = None) -> bool:
+    def wait(self, condition: Callable[[], object], seconds: float | None = None, *, is_relay: bool = False) -> bool:
         """Follow the journals until a condition holds, and return whether it does.
 
         By default it gives up after `[require] deadline` of silence, or `[app] longest` if a worker has one of its
-        messages.
+        messages. `is_relay` names what a long wait is for.
         """
         tables, began = self._system.tables, time.monotonic()
         longest = max(tables.require.deadline, tables.app.longest if tables.app else 0.0)
@@ -197,7 +197,7 @@ class Probe:
                 return False
             if min(waited, self.silence) > _LONG_WAIT and not self._has_announced_wait:
                 self._has_announced_wait = True
-                self._on_wait(self.trace.unfinished, seconds or limit)
+                self._on_wait([_("un posible outbox")] if is_relay else self.trace.unfinished, seconds or limit)
             time.sleep(_POLL)
 
     def list_dead_processes(self) -> set[str]:

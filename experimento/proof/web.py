@@ -48,9 +48,9 @@ class WebCrasher:
             if not any(has_missing(row.effects) for row in rows) or rows[-1].breaks_later_requests:
                 return rows
             deadline = self._follower.system.tables.require.deadline
-            if not watch.wait(lambda: self._judge.has_relayed(watch), deadline):
+            if not watch.wait(lambda: self._judge.has_relayed(watch), deadline, is_relay=True):
                 return rows
-            watch.wait(lambda: False, deadline if len(rows) > 1 else 0.0)  # for the tasks of the other crashes
+            watch.wait(lambda: False, deadline if len(rows) > 1 else 0.0, is_relay=True)  # for the other crashes
             self._judge.wait_for_tasks(watch)
         return self._crash_each(points, check, awaits_relay=True)
 
