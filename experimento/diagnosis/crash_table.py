@@ -72,7 +72,7 @@ def tabulate_crashes(rows: Sequence[CrashRow]) -> Table:
         causes = list(dict.fromkeys(finding.diagnosis for finding in row.findings))
         colour = "red" if _is_harmful(row) else "yellow" if _is_undecided(row) else ""
         link = Styled("; ".join(cause.title for cause in causes), link=f"#{causes[0].value}") if causes else ""
-        outcome: list[Text] = [Styled(format_outcome(row), colour=colour)]
+        outcome: list[Text] = [Styled(format_outcome(row, "\n"), colour=colour)]
         outcome += (Untrusted(f" · {mark}") for mark in _list_accepted(row))
         cells.append([*map(Untrusted, list_point_cells(row.point)), outcome, link])
     return Table((*_list_point_titles(), _("Resultado"), _("Causa")), cells)

@@ -163,8 +163,9 @@ class _CrashTable:
             with PauseControl(self._system.journals, workers) as control:
                 if workers and all(worker.records_effects for worker in workers):
                     click.echo(_("Registrando los efectos de unas peticiones sin ninguna caída…"))
-                    recorded = self._follower.record_effects()
-                    baseline, points = recorded if points else (baseline, points)
+                    row, recorded = self._follower.record_effects()
+                    if points or not recorded:  # otherwise the request fails only now and then
+                        baseline, points = row, recorded
                     self._request.on_request()
                 self._plan(baseline, points)
                 if points:

@@ -44,8 +44,8 @@ def format_point(point: CrashPoint) -> str:
     return " · ".join(clean(cell, 200) for cell in list_point_cells(point) if cell != ABSENT)
 
 
-def format_outcome(row: CrashRow) -> str:
-    """Return a row's outcome, with the time for which its message would have been held and the other tasks hit."""
+def format_outcome(row: CrashRow, space: str = " ") -> str:
+    """Return a row's outcome, with its message's hold, the other tasks hit, and its effects, each after a `space`."""
     if row.is_void and row.outcome is CrashOutcome.ONCE:
         return _("sin respuesta ni efectos")
     parts = [] if row.outcome is CrashOutcome.HELD else [_(OUTCOME_TITLES[row.outcome])]
@@ -58,8 +58,8 @@ def format_outcome(row: CrashRow) -> str:
     if row.breaks_later_requests:
         parts.append(_("y fallan las peticiones siguientes"))
     others = "; ".join(f"{clean(name, 200)}: {_(OUTCOME_TITLES[outcome])}" for name, outcome in row.others.items())
-    effects = _list_telling_differences(row)
-    return ", ".join(parts) + (f" ({others})" if others else "") + (f": {'; '.join(effects)}" if effects else "")
+    effects = ";".join(space + text for text in _list_telling_differences(row))
+    return ", ".join(parts) + (f" ({others})" if others else "") + (f":{effects}" if effects else "")
 
 
 def _list_telling_differences(row: CrashRow) -> list[str]:
