@@ -24,6 +24,8 @@ _DROPPED = (  # Celery gave up the task with its process. It records that as a f
 )
 _IN_CODE = (
     Diagnosis.NOT_IDEMPOTENT,
+    Diagnosis.HALF_DONE,
+    Diagnosis.SPLIT_REQUEST,
     Diagnosis.PUBLISHED_TWICE,
     Diagnosis.RETRIED_TWICE,
     Diagnosis.TASK_ERROR,
@@ -140,8 +142,9 @@ def _list_all_harms(report: DiagnosisReport) -> Iterator[Harm]:
 
 
 def _list_load_harms(trial: Trial, findings: Sequence[Finding]) -> list[Harm]:
-    """What goes wrong without any fault cannot be accepted."""
-    harmful = (finding for finding in findings if finding.outcome in (_LOST, _FAILED, _TWICE))
+    """What goes wrong without any fault cannot be accepted, nor can what a crash does to later requests."""
+    own = (finding for finding in findings if finding.diagnosis is not Diagnosis.BREAKS_LATER_REQUESTS)
+    harmful = (finding for finding in own if finding.outcome in (_LOST, _FAILED, _TWICE))
     return [] if trial is Trial.BASELINE else [Harm(finding, finding.task) for finding in harmful]
 
 
@@ -172,7 +175,7 @@ def _list_hidden_doubts(row: CrashRow, accepted: Sequence[Finding]) -> list[Find
     named = {effect for harm in harms for effect in harm.effects}
 
     def is_open(effect: EffectDifference) -> bool:
-        if effect.deviation in (Deviation.MISSING, Deviation.REPEATED):
+        if effect.deviation.is_harm:
             return (str(effect.kind), effect.target) not in named
         return not row.is_counted and not (effect.deviation is Deviation.UNSEEN and effect.task in gone)
 

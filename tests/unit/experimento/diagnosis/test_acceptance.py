@@ -86,6 +86,7 @@ TWO_TASKS = row(effect(MAIL), effect(MAIL, task="next"), findings=(harm(), harm(
         ([TWO_TASKS], [accept()], Exit.NOT_MET),
         ([TWO_TASKS], [accept(), accept(task="next")], Exit.MET),
         ([row(effect(MAIL), findings=(harm("failed"), harm()))], [accept()], Exit.NOT_MET),
+        ([loss(outcome="failed", cause=Diagnosis.BREAKS_LATER_REQUESTS)], [accept(outcome="failed")], Exit.NOT_MET),
         # What is undecided stays so, in another row and behind the accepted outcome.
         ([row(effect(MAIL)), row(findings=())], [accept()], Exit.INCONCLUSIVE),
         ([row(effect(MAIL), effect(DRIVER, Deviation.UNSEEN))], [accept()], Exit.INCONCLUSIVE),
