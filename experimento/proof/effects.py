@@ -62,7 +62,15 @@ class EffectJudge:
         operations = [one for one in self._baseline.probe.operations if one.task == run.task]
         runs = list(dict.fromkeys(one.run for one in operations))  # an attempt that retries has its publication
         own = [one for one in operations if runs.index(one.run) == run.attempt - 1]
-        return self._list_gaps(run.name, own, lambda _operation, earlier: bool(earlier))
+        events = self._baseline.probe.events
+        has_canvas = any(event.kind == Kind.EXPECTS and event.task == run.task for event in events)
+
+        def is_in_body(operation: Operation, earlier: Sequence[Operation]) -> bool:
+            """Celery continues a canvas after the body, from none of the application's lines."""
+            effect = operation.effects[0]
+            return bool(earlier) and not (has_canvas and effect.kind is EffectKind.PUBLISH and not effect.stack)
+
+        return self._list_gaps(run.name, own, is_in_body)
 
     def list_web_gaps(self) -> list[NextEffect]:
         """Return the effects before which the web server is to be crashed."""
@@ -89,8 +97,7 @@ class EffectJudge:
             is_late = any(one.uncommitted and one.uncommitted.site == effect.site for one in done)
             numbers = (occurrences[effect.site], len(done) + 1)
             gap = NextEffect(effect.kind, effect.target, effect.where, effect.site, *numbers, is_late)
-            is_canvas = effect.kind is EffectKind.PUBLISH and not effect.stack  # it follows the body
-            by_site.setdefault(effect.site, []).append(gap if is_gap(start, done) and not is_canvas else None)
+            by_site.setdefault(effect.site, []).append(gap if is_gap(start, done) else None)
             done.append(end)
         gaps = {gap for own in by_site.values() for gap in (own[0], own[-1]) if gap}
         return sorted(gaps, key=lambda gap: gap.number)

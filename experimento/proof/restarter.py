@@ -1,6 +1,5 @@
 """End the instances that a proof crashes, and start them again."""
 
-import socket
 import subprocess
 import tempfile
 import time
@@ -10,7 +9,6 @@ from functools import cache
 from operator import attrgetter
 from pathlib import Path
 from typing import IO, NamedTuple
-from urllib.parse import urlsplit
 
 from celery_accounting.settings import PAUSES_VARIABLE
 from comun.config.durations import spoken
@@ -29,14 +27,13 @@ from experimento.faults.restart import Restart, plan_restart
 from experimento.faults.sandbox import READY, wait_until
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import Worker
+from experimento.proof.services import is_serving
 from experimento.supervision import redis_settings, rollback
 from experimento.system.commands import quote_last_line, read_output
 from experimento.system.reading import System
 
 _START_MARGIN = 5  # times the slowest start, since a proof keeps the machine busy
 _LATE_ACKNOWLEDGEMENT = 2.5  # seconds; older green pools send one up to 2 s late, and not at all when they stop
-_CONNECTION = 1.0  # seconds
-_PORTS = {"https": 443}
 _SETTINGS = (  # of a worker or its tasks' defaults, on which a crash's outcome depends
     *("broker_url", "broker_options", "visibility_timeout", "confirm_publish", "result_backend_url"),
     *("pool", "prefetch_multiplier", "acks_late", "reject_on_worker_lost", "time_limit", "soft_time_limit"),
@@ -208,7 +205,9 @@ class Restarter:
         def is_ready() -> bool:
             if instances[0].process.name != BROKER:
                 services = [instance.process.name for instance in instances if not instance.workers]
-                return (not expected or len(list_new_workers()) >= expected) and self._are_serving(services)
+                are_running = all(find_instances(self._system, name) for name in services)
+                has_workers = not expected or len(list_new_workers()) >= expected
+                return has_workers and are_running and (not services or is_serving(self._system))
             with suppress(StoreUnavailable):
                 for restart in (launch.restart for launch in launches if launch.restart.redis_settings):
                     changed.update(redis_settings.restore_settings(restart.redis_url, restart.redis_settings))
@@ -239,17 +238,6 @@ class Restarter:
             raise RedisChanged(
                 _("Redis volvió con otro valor de «appendonly», que se ha repuesto: corrija su arranque.")
             )
-
-    def _are_serving(self, names: Sequence[str]) -> bool:
-        """Return whether these processes run, and the address of the file's request takes connections."""
-        if not all(find_instances(self._system, name) for name in names):
-            return False
-        if names and (url := urlsplit(self._system.tables.put.url)).hostname:
-            try:
-                socket.create_connection((url.hostname, url.port or _PORTS.get(url.scheme, 80)), _CONNECTION).close()
-            except (OSError, ValueError):
-                return False
-        return True
 
     def _compare_settings(self, before: Sequence[Worker], after: Sequence[Worker]) -> None:
         for name in _SETTINGS:

@@ -32,7 +32,7 @@ from experimento.proof.outcome import blame_later_failure
 from experimento.proof.pauses import PauseControl
 from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow
 from experimento.proof.restarter import Restarter
-from experimento.proof.services import find_services, has_opt_in
+from experimento.proof.services import RELAY_PROCESS, WEB_PROCESS, find_services, has_opt_in, is_serving
 from experimento.proof.steps import CrashStep
 from experimento.proof.under_load import Proof
 from experimento.proof.web import WebCrasher
@@ -101,9 +101,10 @@ def recover(system: System) -> None:
 
     def are_ready() -> bool:
         tables = (table for table in system.tables.process if table.name != BROKER and table.part != "child")
-        workers = [instance.workers for table in tables for instance in find_instances(system, table.name)]
+        instances = [instance for table in tables for instance in find_instances(system, table.name)]
+        workers = [one.workers for one in instances if one.process.name not in (WEB_PROCESS, RELAY_PROCESS)]
         has_new = any(worker.key not in known for group in workers for worker in group)
-        return all(workers) and (has_new or time.monotonic() > began + _SPAWN)
+        return all(workers) and is_serving(system) and (has_new or time.monotonic() > began + _SPAWN)
 
     began = time.monotonic()
     if messages:

@@ -1,6 +1,8 @@
 """Find the application's processes that are no workers and may have effects: its web server, or an outbox's relay."""
 
+import socket
 from contextlib import suppress
+from urllib.parse import urlsplit
 
 import psutil
 
@@ -11,6 +13,7 @@ from experimento.system.reading import System
 
 WEB_PROCESS = "web"  # the name that `init` gives the web server's `[[process]]`
 RELAY_PROCESS = "relay"
+_CONNECTION = 1.0  # seconds
 
 
 def find_services(system: System) -> list[Instance]:
@@ -26,6 +29,19 @@ def find_services(system: System) -> list[Instance]:
         and not any(map(instance.has, beats))
         and (name in (WEB_PROCESS, RELAY_PROCESS) or _loads_agent(instance) or any(map(instance.has, publishers)))
     ]
+
+
+def is_serving(system: System) -> bool:
+    """Return whether the address of the file's request takes connections, or the request has none."""
+    url = urlsplit(system.tables.put.url)
+    try:
+        if url.hostname:
+            socket.create_connection(
+                (url.hostname, url.port or (443 if url.scheme == "https" else 80)), _CONNECTION
+            ).close()
+    except (OSError, ValueError):
+        return False
+    return True
 
 
 def has_opt_in(instance: Instance) -> bool:
