@@ -38,8 +38,8 @@ class Side:
         environment = os.environ | {"BROKER_URL": url, "PYTHONPATH": str(ROOT)} | variables
         route = f"from benchmarks.accounting_tasks import *\napp.conf.task_default_queue = {queue!r}\n"
         worker = f"{route}app.worker_main(['worker', '-c', '1', '-l', 'warning', '-n', '{queue}@%h'])"
-        self._worker = psutil.Process(stack.enter_context(_running(worker, environment)).pid)
-        self._producer = stack.enter_context(_running(f"{route}produce()", environment))
+        self._worker = psutil.Process(stack.enter_context(running(worker, environment)).pid)
+        self._producer = stack.enter_context(running(f"{route}produce()", environment))
 
     def cost(self, task: str, count: int) -> float:
         """Run `count` tasks and return the CPU seconds per task."""
@@ -55,7 +55,7 @@ class Side:
 
 
 @contextmanager
-def _running(code: str, environment: dict[str, str]) -> Iterator[subprocess.Popen[str]]:
+def running(code: str, environment: dict[str, str]) -> Iterator[subprocess.Popen[str]]:
     argv = [sys.executable, "-c", code]
     pipe = subprocess.PIPE
     with subprocess.Popen(argv, env=environment, stdin=pipe, stdout=pipe, text=True) as process:
@@ -65,13 +65,13 @@ def _running(code: str, environment: dict[str, str]) -> Iterator[subprocess.Pope
             process.terminate()
 
 
-def row(name: str, costs: "np.ndarray[tuple[int, int], np.dtype[np.float64]]") -> str:
+def row(name: str, costs: "np.ndarray[tuple[int, int], np.dtype[np.float64]]", events: int = EVENTS) -> str:
     """Format a table row. `costs` holds seconds per task: a row per round, columns without and with the journal."""
     without, accounted = costs.T
     ratios = np.log(accounted / without)
     spread = t.ppf(0.975, len(ratios) - 1) * ratios.std(ddof=1) / len(ratios) ** 0.5 if len(ratios) > 1 else np.inf
     low, middle, high = np.exp(ratios.mean() + np.array([-spread, 0, spread]))
-    event = (accounted - without).mean() / EVENTS
+    event = (accounted - without).mean() / events
     return (
         f"| {name} | {without.mean() * 1e6:,.0f} µs | {accounted.mean() * 1e6:,.0f} µs "
         f"| {middle:.3f} ({low:.3f} to {high:.3f}) | {event * 1e6:.1f} µs |"

@@ -11,8 +11,6 @@ from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import Intent, describe_unseen, guard, locate, replace, watch_before
 from celery_accounting.effects.transactions import Connection, is_watched
 
-_UNWATCHED_METHODS = ("copy_from", "copy_expert", "executescript")  # of the driver's cursor, which Django passes on
-
 
 def watch_settings(module: Any) -> None:
     replace(module.Settings, "__init__", _load_settings)
@@ -70,7 +68,7 @@ def _commit(commit: Callable[..., Any], database: Any) -> Any:
 
 
 def _check_attribute(cursor: Any, name: str) -> Intent | None:
-    return _describe_unwatched(cursor) if name in _UNWATCHED_METHODS else None
+    return _describe_unwatched(cursor) if name == "executescript" else None
 
 
 def _describe_unwatched(cursor: Any) -> Intent | None:

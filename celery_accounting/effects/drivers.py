@@ -42,7 +42,6 @@ _USES = {
 }
 # A module → the functions that open a connection, which counts in every run until it is closed.
 _CONNECTS = {
-    "psycopg2": "connect",
     "pyodbc": "connect",
     "cx_Oracle": "connect",
     "pymssql": "connect",
@@ -62,7 +61,7 @@ def watch(module: Any) -> None:
     for path in _USES.get(module.__name__, "").split():
         owner, _dot, method = path.partition(".")
         if hasattr(module, owner):
-            watch_before(getattr(module, owner), method, partial(_on_use, driver))
+            watch_before(getattr(module, owner), method, partial(on_copy if "copy" in method else on_use, driver))
     if module.__name__ in _CONNECTS:
         replace(module, _CONNECTS[module.__name__], partial(_connect, driver))
     if module.__name__ in _IMPORTS and not _is_imported_by_kombu():
@@ -76,11 +75,16 @@ def _is_imported_by_kombu() -> bool:
     return frame is not None and str(frame.f_globals.get("__name__")).startswith(("kombu.", "tornado."))
 
 
-def _on_use(driver: str, /, *_args: Any, **_kwargs: Any) -> Intent | None:
+def on_use(driver: str, /, *_args: Any, **_kwargs: Any) -> Intent | None:
     if is_driven.get():
         return None
     origin = locate()
     return None if origin.is_watched else describe_unseen(EffectKind.DRIVER, driver, origin)
+
+
+def on_copy(driver: str, /, *_args: Any, **_kwargs: Any) -> Intent | None:
+    """`COPY` is no statement that Django or SQLAlchemy would show, even when they pass it on."""
+    return describe_unseen(EffectKind.DRIVER, driver, locate())
 
 
 def _connect(driver: str, connect: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

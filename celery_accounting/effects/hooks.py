@@ -35,6 +35,7 @@ _WATCHERS = {
     "sqlite3.dbapi2": "sqlite.watch",
     "sqlite3": "sqlite.watch",
     "aiosqlite.core": "sqlite.watch_aiosqlite",
+    "psycopg2": "psycopg2.watch",
     "smtplib": "smtp.watch",
     "http.client": "http_calls.watch_http_client",
     "httpx._transports.default": "http_calls.watch_httpx",

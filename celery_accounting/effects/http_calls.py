@@ -107,7 +107,7 @@ def watch_http_client(module: Any) -> None:
     connection = module.HTTPConnection
     watch_before(connection, "putrequest", _put_request)
     watch_before(connection, "putheader", _put_header)
-    watch_before(connection, "send", _send)
+    watch_call(connection, "send", _send)
     watch_before(connection, "close", _close)
     replace(connection, "endheaders", _end_headers)
     replace(connection, "getresponse", _get_response)

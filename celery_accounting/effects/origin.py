@@ -6,6 +6,7 @@ import os
 import sys
 from contextvars import ContextVar
 from enum import Enum, auto
+from functools import cache
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -41,8 +42,8 @@ _MODULES = {
         prometheus_client.mmap_dict prometheus_client.multiprocess
         dns.resolver dns.asyncresolver eventlet.support.greendns gevent.resolver
         tempfile py_compile ctypes.util platform uuid warnings jinja2.bccache coverage
-        gunicorn.arbiter gunicorn.pidfile uvicorn.supervisors hypercorn.run granian.server django.utils.autoreload
-        werkzeug._reloader""",
+        gunicorn.arbiter gunicorn.pidfile gunicorn.instrument gunicorn.systemd gunicorn.ctl uvicorn.supervisors
+        hypercorn.run granian.server django.utils.autoreload werkzeug._reloader""",
     _Role.IMPORT: "importlib._bootstrap importlib._bootstrap_external _frozen_importlib _frozen_importlib_external",
     _Role.WORKER: "celery.worker celery.concurrency celery.apps celery.utils.timer2 kombu.asynchronous",
     _Role.WATCHED: """
@@ -187,7 +188,7 @@ def _classify(names: dict[str, Any]) -> _Module:
     label = "/".join(parts[-(name.count(".") + 1 + (parts[-1] == "__init__.py")) :])
     is_installed = "site-packages" in parts or "dist-packages" in parts
     is_launcher = parts[-2:-1] in (["bin"], ["Scripts"]) and not file.endswith(".py")
-    if is_installed:
+    if is_installed or _has_distribution(file[: -len(label)], name.partition(".")[0]):
         module = _Module(role, "" if prefix else get_package(name), label, file)
     elif file.startswith(_STANDARD_LIBRARY) or is_launcher or name.partition(".")[0] in _FRAMEWORKS:
         module = _Module(role, "", label, file)
@@ -195,3 +196,18 @@ def _classify(names: dict[str, Any]) -> _Module:
         module = _Module(role if "." in prefix else _Role.APPLICATION, "", label, file)
     _modules[file] = module
     return module
+
+
+def _has_distribution(folder: str, package: str) -> bool:
+    """Return whether a package was installed into an ordinary folder, as by `pip install --target`."""
+    return any(
+        name.startswith((f"{package.lower()}-", f"{package.lower()}_binary-")) for name in _list_installed(folder)
+    )
+
+
+@cache
+def _list_installed(folder: str) -> list[str]:
+    try:
+        return [name.lower() for name in os.listdir(folder or ".") if name.endswith(".dist-info")]
+    except OSError:
+        return []

@@ -14,6 +14,7 @@ from celery_accounting.event import _StrEnum
 
 VERSION = 1
 SUFFIX = ".effects.jsonl"
+_ENCODER = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 
 
 class EffectKind(_StrEnum):
@@ -84,7 +85,7 @@ class Operation(NamedTuple):
 
 def compose(operation: Operation) -> bytes:
     """Encode a line with its newline."""
-    return json.dumps([VERSION, *operation], separators=(",", ":")).encode() + b"\n"
+    return _ENCODER.encode([VERSION, *operation]).encode() + b"\n"
 
 
 def parse(line: bytes) -> Operation:

@@ -6,6 +6,7 @@ No error of the agent reaches the application. It is recorded as an unseen effec
 from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]
+import _socket
 import inspect
 import os
 import time
@@ -33,6 +34,8 @@ for _flag in ("O_NOFOLLOW", "O_NONBLOCK", "O_BINARY"):
     _FLAGS |= getattr(os, _flag, 0)
 _NO_DIGESTS = Digests(b"")
 _COMPARED_CACHE_METHODS = ("add", "incr", "decr", "incr_version", "decr_version")
+
+_combined: dict[tuple[type, type], type] = {}
 
 _Result = TypeVar("_Result")
 Conclude = Callable[[Any, "BaseException | None"], Sequence[Effect]]
@@ -94,12 +97,13 @@ class _Paths(NamedTuple):
 
 
 class Recorder:
-    """This process's writer of `<host>.effects.jsonl`. It holds no lock and no descriptor, so it survives a fork."""
+    """This process's writer of `<host>.effects.jsonl`. Threads and forked children share it without a lock."""
 
     def __init__(self) -> None:
         self.journal: Any = None
         self._numbers = count(1)
         self._pauses = pause.Pauses(self)
+        self._file = ("", -1, (0, 0))  # path, descriptor, and inode and device
         self._paths: dict[object, _Paths] = {}
         self._lease: tuple[object, Digests] = (None, _NO_DIGESTS)
         self._open_ends: dict[object, tuple[Effect, Callable[[], bool]]] = {}
@@ -133,9 +137,9 @@ class Recorder:
         """Pause if the suite asks for that, and write an operation's first line."""
         if not intent or not (run := run or guard(self._choose_run, intent.effect)):
             return None
-        if guard(self._is_pause_requested):  # not guarded: a time limit must be able to end the pause
+        if guard(self._is_pause_requested):  # the pause is not guarded: a time limit must be able to end it
             self._pauses.pause_before_effect(run.task, intent.effect.site)
-        number, run.last_site = next(self._numbers), intent.effect.site
+        number, run.last_effect = next(self._numbers), intent.effect
         guard(self.write, number, run, [intent.effect], intent.uncommitted, has_ended=False)
         return Begun(number, run, intent)
 
@@ -174,15 +178,29 @@ class Recorder:
         try:
             if not has_ended and number % _SIZE_CHECKED_AFTER == 1:
                 self._limit_size(path)
-            descriptor = os.open(path, _FLAGS, 0o600)
-            try:
-                if os.write(descriptor, line) < len(line):
-                    raise OSError("the disk is full")
-            finally:
-                os.close(descriptor)
+            if os.write(self._open(path), line) < len(line):
+                raise OSError("the disk is full")
         except OSError as exc:
             if self.journal and self._stat_lease():  # the gap keeps the proof from trusting what is left
                 self.journal.miss(exc)
+
+    def _open(self, path: str) -> int:
+        """Return the file's descriptor. The suite may have removed the file, and the application may have closed it."""
+        opened_path, descriptor, identity = self._file
+        try:
+            info = os.fstat(descriptor)
+        except OSError:
+            info = None
+        is_ours = info is not None and (info.st_ino, info.st_dev) == identity
+        if info and is_ours and info.st_nlink and opened_path == path:
+            return descriptor
+        opened = os.open(path, _FLAGS, 0o600)
+        info = os.fstat(opened)
+        if is_ours:  # keep the number, which another thread may be about to write to
+            os.dup2(opened, descriptor, inheritable=False)
+            os.close(opened)
+        self._file = (path, descriptor if is_ours else opened, (info.st_ino, info.st_dev))
+        return self._file[1]
 
     def _choose_run(self, effect: Effect) -> Run | None:
         runs = RUNS.find()
@@ -219,7 +237,7 @@ class Recorder:
         key = self.journal or os.path.abspath(read_folder())
         if key not in self._paths:
             folder = self.journal.folder if self.journal else Path(key)
-            host = __import__("_socket").gethostname().replace(os.sep, "_")
+            host = _socket.gethostname().replace(os.sep, "_")
             request = pause.get_path(folder, pause.EFFECT, "request")
             self._paths[key] = _Paths(folder, str(folder / f"{host}{SUFFIX}"), str(folder / pause.LEASE), str(request))
         return self._paths[key]
@@ -312,6 +330,16 @@ def replace(owner: Any, name: str, wrapper: Callable[..., Any]) -> None:
     setattr(owner, name, replacement)
 
 
+def combine(factory: Any, watcher: Any) -> Any:
+    """Return a class that is named like `factory`, in which the watcher lies between it and the driver's C class."""
+    if issubclass(factory, watcher):
+        return factory
+    if (factory, watcher) not in _combined:
+        bases = (watcher,) if issubclass(watcher, factory) else (factory, watcher)
+        _combined[factory, watcher] = type(factory.__name__, bases, {"__module__": factory.__module__})
+    return _combined[factory, watcher]
+
+
 def watch_call(owner: Any, name: str, describe: Callable[..., Intent | None]) -> None:
     """Make each call of a method an operation. `describe` receives its arguments, and returns None for no effect."""
 
@@ -353,7 +381,7 @@ def describe_unseen(kind: EffectKind, target: str, origin: Origin) -> Intent | N
     if origin.is_private or origin.is_background:
         return None
     effect, run = make_unseen(kind, target, origin.stack), current_run.get()
-    return None if run and run.last_site == effect.site and kind is EffectKind.CONNECTION else Intent(effect)
+    return None if run and run.last_effect == effect and kind is EffectKind.CONNECTION else Intent(effect)
 
 
 def _is_async(function: object) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_accounting.effects.recorder import RECORDER, Caller, Intent, doubt, was_never_sent, watch_call
+from celery_accounting.effects.recorder import RECORDER, Caller, Intent, doubt, is_driven, was_never_sent, watch_call
 from celery_accounting.effects.targets import generalise_key
 
 _READS = frozenset(
@@ -54,6 +54,8 @@ def _describe_pipeline(pipeline: Any, *_args: Any, **_kwargs: Any) -> Intent | N
 
 
 def _describe(commands: Sequence[Sequence[Any]], *, is_pipeline: bool) -> Intent | None:
+    if is_driven.get():  # by a publication
+        return None
     names = [_decode(command[0]).upper().partition(" ")[0] for command in commands]
     if _READS.issuperset(names) or not (caller := RECORDER.find_caller()):
         return None

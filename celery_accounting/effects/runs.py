@@ -16,7 +16,7 @@ class Run:
         self.task, self.name, self.package = task, name, package
         self.id = os.urandom(6).hex() if task else ""
         self.read_paths: set[str] = set()
-        self.last_site = ""  # of its latest operation
+        self.last_effect: object = None  # the first of its latest operation
         self.at_end: dict[object, Callable[[], None]] = {}
 
 
@@ -36,7 +36,9 @@ class Runs:
     def find(self) -> list[Run]:
         """Return the run of the calling code. There are several if it is ambiguous, and none in an idle worker."""
         if run := current_run.get():
-            return [run]
+            # A coroutine keeps the context of the task that created it, like the threads below.
+            is_outlived = run not in self.running and "asyncio" in sys.modules
+            return [run, *self.running] if is_outlived and sys.modules["asyncio"]._get_running_loop() else [run]
         if not self.is_worker:
             return [OUTSIDE]
         starter = get_thread_run()

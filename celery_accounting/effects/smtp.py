@@ -17,6 +17,7 @@ def watch(module: Any) -> None:
     watch_before(module.SMTP, "mail", lambda client, *_args, **_kwargs: _get_recipients(client).clear())
     watch_before(module.SMTP, "rcpt", lambda client, recip, *_args, **_kwargs: _get_recipients(client).append(recip))
     watch_before(module.SMTP, "docmd", _describe_command)
+    watch_call(module.SMTP, "send", lambda *_args, **_kwargs: None)  # spares its socket a look at the stack
     watch_call(module.SMTP, "data", _describe_mail)
 
 

@@ -90,7 +90,7 @@ class Statement(NamedTuple):
     verb: Verb
     name: str = ""  # a table or a savepoint
     action: Action = Action.UNSURE
-    first_word: str = ""
+    first_word: str = ""  # empty unless it can change nothing but rows
     rows: Sequence[_Fields] = ()  # that it inserts
     assignments: _Fields = ()
     condition: _Tokens = ()  # what chooses its rows, unless `rows` does
@@ -121,7 +121,9 @@ def _parse(sql: str) -> Statement:
     writes = [statement for statement in statements if statement.verb is Verb.WRITE]
     if not writes and any(statement.verb is Verb.COMMIT for statement in statements):
         return Statement(Verb.COMMIT)
-    return Statement(Verb.WRITE, writes[0].name) if writes else Statement(Verb.READ)
+    if not writes:
+        return Statement(Verb.READ)
+    return Statement(Verb.WRITE, writes[0].name, first_word="script" if all(one.first_word for one in writes) else "")
 
 
 _parse_cached = lru_cache(maxsize=2_048)(_parse)

@@ -5,18 +5,19 @@ Its classes are written in C and cannot be patched, so `connect` creates subclas
 
 from __future__ import annotations
 
+import sys
 from _sqlite3 import Connection, Cursor
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
-from functools import cache, partial
-from typing import Any, cast
+from functools import partial
+from typing import Any
 
 from celery_accounting.effects.drivers import is_in_memory
 from celery_accounting.effects.origin import carried_origin
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_accounting.effects.recorder import RECORDER, Intent, doubt, guard, locate, perform, replace
+from celery_accounting.effects.recorder import RECORDER, Intent, combine, doubt, guard, locate, perform, replace
 from celery_accounting.effects.sql import Statement, Verb
 from celery_accounting.effects.transactions import Transaction, Write, open_writes, prepare
 
@@ -37,7 +38,7 @@ def _connect(connect: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     if not (isinstance(factory, type) and issubclass(factory, Connection)):
         return connect(*args, **kwargs)  # the audit hook reports it as unseen
     in_memory = guard(is_in_memory, args[0] if args else kwargs.get("database"))
-    factory = _combine(cast("Any", factory), _MemoryConnection if in_memory else _Connection)
+    factory = combine(factory, _MemoryConnection if in_memory else _Connection)
     if len(args) > _FACTORY:
         return perform(None, connect, *args[:_FACTORY], factory, *args[_FACTORY + 1 :], **kwargs)
     return perform(None, connect, *args, **{**kwargs, "factory": factory})
@@ -51,15 +52,6 @@ async def _execute_in_thread(execute: Any, connection: Any, function: Any, /, *a
         return await execute(connection, partial(context.run, function), *args, **kwargs)
     finally:
         open_writes.set(context.get(open_writes, ()))
-
-
-@cache
-def _combine(factory: type, watcher: type) -> type:
-    """Return a class that is named like `factory`, in which the watcher lies between it and the C class."""
-    if issubclass(factory, watcher):
-        return factory
-    bases = (watcher,) if issubclass(watcher, factory) else (factory, watcher)
-    return type(factory.__name__, bases, {"__module__": factory.__module__})
 
 
 class _MemoryConnection(Connection):
@@ -76,16 +68,16 @@ class _Connection(Connection):
 
     def cursor(self, factory: Any = Cursor) -> Any:
         is_class = isinstance(factory, type) and issubclass(factory, Cursor)
-        return super().cursor(_combine(factory, _Cursor) if is_class else factory)
+        return super().cursor(combine(factory, _Cursor) if is_class else factory)
 
     def execute(self, *args: Any) -> Any:
-        return _Connection.cursor(self).execute(*args)
+        return _make_cursor(self).execute(*args)
 
     def executemany(self, *args: Any) -> Any:
-        return _Connection.cursor(self).executemany(*args)
+        return _make_cursor(self).executemany(*args)
 
     def executescript(self, *args: Any) -> Any:
-        return _Connection.cursor(self).executescript(*args)
+        return _make_cursor(self).executescript(*args)
 
     def commit(self) -> None:
         _commit(self, super().commit)
@@ -114,7 +106,7 @@ class _Connection(Connection):
             super().__setattr__(name, value)
 
     def __del__(self) -> None:
-        self._accounting_transaction.clear()
+        vars(self).get("_accounting_transaction", Transaction()).clear()
         getattr(super(), "__del__", lambda: None)()
 
 
@@ -154,6 +146,11 @@ class _Cursor(Cursor):
     def close(self) -> None:
         self._accounting_rows = None
         super().close()
+
+
+def _make_cursor(connection: _Connection) -> Any:
+    """Python called a subclass's `cursor` for its shortcuts until 3.11."""
+    return _Connection.cursor(connection) if sys.version_info[:2] >= (3, 11) else connection.cursor()
 
 
 def _execute(
@@ -202,7 +199,7 @@ def _write(cursor: _Cursor, send: Callable[[], Any], statement: Statement, write
     def conclude(_result: Any, error: BaseException | None) -> list[Effect]:
         changed = connection.total_changes - changes
         if error is not None or is_script:  # `executemany` and a script keep what they did before an error
-            return doubt(write.describe(changed or (0 if error or statement.counts_rows else -1)))
+            return doubt(write.describe(changed or (0 if error or statement.first_word else -1)))
         if not statement.counts_rows:
             return write.describe(changed or (0 if statement.first_word else -1))
         rows = len(cursor._accounting_rows) if cursor._accounting_rows else cursor.rowcount

@@ -25,7 +25,7 @@ CLIENTS = {
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
     with open_bench(tmp_path_factory.mktemp("effects")) as bench:
-        bench.start_worker("-P", "solo", PARTNER_TOKEN="plainword")
+        bench.start_worker("-P", "solo", PARTNER_TOKEN="plainword")  # noqa: S106
         yield bench
 
 

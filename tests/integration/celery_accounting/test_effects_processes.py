@@ -3,15 +3,17 @@
 import json
 import subprocess
 import sys
+from contextlib import suppress
 
 import pytest
+import requests
 
 from celery_accounting import pause
 from celery_accounting.effects.recorder import MAX_SIZE
 from tests.support import accounted
 from tests.support.effects_bench import START, open_bench, summarise
 from tests.support.packaging import UV, install_celery, run
-from tests.support.waiting import wait_until
+from tests.support.waiting import free_port, wait_until
 
 SETUP = """
 import os, smtplib, socket, sqlite3, sys, threading, time, urllib.request
@@ -204,8 +206,8 @@ def test_a_web_process_without_celery_pauses_before_its_commit(bench):
 
 @pytest.mark.elsewhere
 def test_the_wheel_records_an_installed_application_from_its_start(bench, old_python):
-    run(UV, "pip", "install", "--python", old_python, "--target", bench.folder / "site-packages", accounted.ROOT / "celery_accounting")  # fmt: skip
     packages = bench.folder / "site-packages"
+    run(UV, "pip", "install", "--python", old_python, "--target", packages, accounted.ROOT / "celery_accounting")
     for package, source in {
         "library": "def save(): open('a.txt', 'w').close()",
         "shop": "import celery, library\napp = celery.Celery()\ndef view(): library.save()",
@@ -215,3 +217,69 @@ def test_the_wheel_records_an_installed_application_from_its_start(bench, old_py
     code = f"import site; site.addsitedir({str(packages)!r}); import shop; shop.view()"
     assert bench.start([old_python, "-I", "-c", code]).wait(60) == 0
     assert bench.read()[-1].effects[0].stack == ("shop/__init__.py:3", "<string>:1")
+
+
+VIEW = """
+def order():
+    logging.getLogger("shop").warning("an order")
+    with sqlite3.connect("shop.db") as db:
+        db.execute("CREATE TABLE IF NOT EXISTS t (a)").execute("INSERT INTO t VALUES (1)")
+    from tests.support.effects_app import follow
+    follow.delay()
+    return "done"
+import logging, sqlite3
+"""
+FLASK = "import flask\napp = flask.Flask(__name__)\napp.post('/')(order)"
+FASTAPI = "import fastapi\napp = fastapi.FastAPI()\n@app.post('/')\nasync def view(): return order()"
+DJANGO = """
+SECRET_KEY, ROOT_URLCONF, ALLOWED_HOSTS = "s", "shop", ["*"]
+from django.http import HttpResponse
+from django.urls import path
+urlpatterns = [path("", lambda request: HttpResponse(order()))]
+"""
+
+
+@pytest.mark.parametrize(
+    ("source", "command"),
+    [
+        (FLASK, "flask --app shop run --reload --port {}"),
+        (FLASK, "granian --interface wsgi --port {} shop:app"),
+        (FASTAPI, "uvicorn shop:app --workers 2 --port {}"),
+        (DJANGO, "django runserver --noreload --settings shop 127.0.0.1:{}"),
+    ],
+    ids=["flask", "granian", "uvicorn", "django"],
+)
+def test_a_web_server_has_only_its_requests_effects_and_the_same_in_each(bench, source, command):
+    def post():
+        with suppress(requests.ConnectionError):
+            return requests.post(f"http://127.0.0.1:{port}/", timeout=30).ok
+
+    port = free_port()
+    (bench.folder / "shop.py").write_text(VIEW + source)
+    bench.start([sys.executable, "-m", *command.format(port).split()])
+    wait_until(post, 60, step=0.2)
+    assert post()
+    effects = [effect for one in bench.read() if one.has_ended for effect in one.effects]
+    assert summarise(effects) == "sql add, publish add, sql add, publish add"
+    assert [effect.site for effect in effects[:2]] == [effect.site for effect in effects[2:]]
+    assert [effect.where for effect in effects[:2]] == ["shop.py:5", "shop.py:7"]
+
+
+def test_telemetry_that_a_request_exports_is_no_effect(bench):
+    body = """
+    import prometheus_client
+    prometheus_client.pushadd_to_gateway(URL, "shop", prometheus_client.CollectorRegistry())
+    from opentelemetry.sdk.trace import TracerProvider
+    traced = TracerProvider().get_tracer("shop").start_as_current_span("mail")(mail)
+    traced("in a span")
+    """
+    (operation,) = bench.run_web(body, SETUP)
+    assert (summarise(operation.effects), len(bench.calls)) == ("mail add", 1)
+
+
+def test_a_soft_time_limit_ends_a_pause(bench):
+    bench.start_worker("-c", "1")
+    module = bench.write("try: mail('a')\nexcept Exception as exc: return type(exc).__name__", SETUP)
+    request_pause(bench, "chosen", bench.finish(bench.send(module))[1][0].site, 1)
+    sent = bench.client.send_task("execute", [module], task_id="chosen", soft_time_limit=1)
+    assert (bench.finish(sent), bench.mails) == (("SoftTimeLimitExceeded", []), ["a"])

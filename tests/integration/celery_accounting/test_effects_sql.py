@@ -1,12 +1,14 @@
 """The agent records exactly the committed writes. The truth is the rows that the database holds afterwards."""
 
 import sqlite3
+import sys
 from contextlib import closing
 
 import psycopg
 import pytest
 
 from tests.support.effects_bench import is_harmless, open_bench, summarise
+from tests.support.packaging import UV, run
 from tests.support.postgres import postgres
 
 TABLE = """CREATE TABLE item (id {key} PRIMARY KEY, name TEXT UNIQUE, n INTEGER, price NUMERIC(8, 2), data {json},
@@ -17,7 +19,8 @@ from django.conf import settings
 settings.configure(USE_TZ=True, DATABASES={{
     "default": {{"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3"}},
     "postgres": {{
-        "ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "suite", "HOST": "127.0.0.1", "PORT": {port}
+        "ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "suite",
+        "HOST": "127.0.0.1", "PORT": {port}
     }},
 }})
 django.setup()
@@ -140,9 +143,12 @@ def django(request, bench):
         ("INSERT INTO item (name) VALUES ('a') ON CONFLICT DO NOTHING", "sql add"),
         ("INSERT INTO item (name) VALUES ('a') ON CONFLICT (name) DO NOTHING RETURNING id", "sql add"),
         ("INSERT INTO item (name) SELECT 'a' WHERE NOT EXISTS (SELECT 1 FROM item WHERE name = 'a')", "sql add"),
-        ("INSERT INTO item (name, n) VALUES ('a', 5) ON CONFLICT (name) DO UPDATE SET n = excluded.n", "sql set, sql set"),
-        ("INSERT INTO item (name, n) VALUES ('a', 1) ON CONFLICT (name) DO UPDATE SET n = item.n + 1", "sql add, sql add"),
-        ("INSERT INTO item (name, n) VALUES ('a', 1) ON CONFLICT (name) DO UPDATE SET n = 2", "sql unsure, sql unsure"),
+        ("INSERT INTO item (name, n) VALUES ('a', 5) ON CONFLICT (name) DO UPDATE SET n = excluded.n",
+         "sql set, sql set"),
+        ("INSERT INTO item (name, n) VALUES ('a', 1) ON CONFLICT (name) DO UPDATE SET n = item.n + 1",
+         "sql add, sql add"),
+        ("INSERT INTO item (name, n) VALUES ('a', 1) ON CONFLICT (name) DO UPDATE SET n = 2",
+         "sql unsure, sql unsure"),
         ("UPDATE item SET n = 7 WHERE name = 'old'", "sql set, sql set"),
         ("UPDATE item SET n = 7 WHERE n = 1", "sql set"),
         ("UPDATE item SET n = n + 1", "sql add, sql add"),
@@ -312,3 +318,50 @@ def test_a_driver_that_is_used_directly_is_unseen_in_every_run(bench, library, b
     for _run in range(2):
         assert {(one.kind, one.target) for one in bench.finish(bench.send(module))[1]} == {("driver", "psycopg")}
     assert database.read() == {"old": 3}
+
+
+@pytest.fixture(scope="module")
+def other_drivers(tmp_path_factory):
+    """A folder with drivers that the project does not depend on."""
+    folder = tmp_path_factory.mktemp("drivers")
+    run(UV, "pip", "install", "--python", sys.executable, "--target", folder, "psycopg2-binary", "asyncpg", "aiosqlite")
+    return folder
+
+
+ENGINE = """
+import asyncio, sqlalchemy
+from sqlalchemy.ext.asyncio import create_async_engine
+from tests.support.effects_app import follow
+UPDATE = sqlalchemy.text("UPDATE item SET n = :n")
+def locate(driver): return POSTGRES.replace("postgresql", f"postgresql+{driver}")
+async def write(url):
+    async with create_async_engine(url, poolclass=sqlalchemy.NullPool).begin() as connection:
+        await connection.execute(UPDATE, {"n": 2})
+        follow.delay()
+"""
+
+
+@pytest.mark.elsewhere
+@pytest.mark.parametrize(
+    ("server", "body", "expected"),
+    [
+        ("postgres", "asyncio.run(write(locate('asyncpg')))", "publish add, sql set"),
+        ("sqlite", "asyncio.run(write('sqlite+aiosqlite:///db.sqlite3'))", "publish add, sql set"),
+        ("postgres", "with sqlalchemy.create_engine(locate('psycopg2')).begin() as one:\n"
+         " one.execute(UPDATE, [{'n': 2}]); follow.delay()", "publish add, sql set"),
+        ("postgres", "import psycopg2, psycopg2.extras\nwith psycopg2.connect(POSTGRES) as one:\n"
+         " one.cursor(cursor_factory=psycopg2.extras.DictCursor).execute('UPDATE item SET n = 2')", "driver unsure"),
+        ("postgres", "import asyncpg\nwith asyncio.Runner() as loop:\n"
+         " loop.run(loop.run(asyncpg.connect(POSTGRES)).execute('UPDATE item SET n = 2'))", "driver unsure"),
+    ],
+)  # fmt: skip
+def test_other_drivers_are_seen_under_sqlalchemy_and_unseen_alone(bench, other_drivers, server, body, expected):
+    database = Database(bench, "sqlalchemy", server)
+    operations = bench.run_web(body, ENGINE, PYTHONPATH=f"{bench.variables['PYTHONPATH']}:{other_drivers}")
+    effects = [effect for one in operations for effect in one.effects]
+    if expected == "driver unsure":  # asyncpg's socket is unseen too
+        effects = [effect for effect in effects if effect.kind != "connection"]
+    assert (summarise(effects), database.read()) == (expected, {"old": 2})
+    if effects[0].kind == "publish":
+        assert (len(operations), operations[0].uncommitted) == (2, effects[1])
+        assert effects[1].where.startswith("case")

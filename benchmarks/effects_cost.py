@@ -1,0 +1,100 @@
+"""Measure how much the recording of effects slows a task that has ten, during a proof.
+
+    python -m benchmarks.effects_cost [--rounds N] [--tasks N]
+
+Two workers take turns. Both have the opt-in and a lease, and one has `CELERY_ACCOUNTING_EFFECTS=0`. The servers are on
+this host and answer at once, which is the worst case: a real network adds time to the task and none to the recording.
+"""
+
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from contextlib import ExitStack
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import click
+import numpy as np
+from aiosmtpd.controller import Controller
+from celery import Celery
+
+from benchmarks.accounting_cost import row, running
+from celery_accounting import pause
+from celery_accounting.effects.record import SUFFIX, parse
+from comun.config.settings import ROOT
+from experimento.faults.sandbox import find_free_port
+from experimento.supervision import broker as embedded
+from experimento.supervision.probes import Probes
+
+EFFECTS = 10
+
+
+class _Sink(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_response(204)
+        self.end_headers()
+
+    def log_message(self, *_arguments: object) -> None:
+        pass
+
+
+@click.command(context_settings={"show_default": True})
+@click.option("--rounds", default=10, type=click.IntRange(1))
+@click.option("--tasks", default=200, type=click.IntRange(1), help="For each worker in a round.")
+def main(rounds: int, tasks: int) -> None:
+    """Measure and print a table."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop the child processes, as on Ctrl-C
+    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
+        broker = embedded.prepare(Path(folder), find_free_port())
+        server = stack.enter_context(subprocess.Popen(broker.argv, stdout=subprocess.DEVNULL))
+        stack.callback(server.terminate)
+        mail = Controller(object(), hostname="127.0.0.1", port=find_free_port())
+        mail.start()
+        stack.callback(mail.stop)
+        http = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), _Sink))
+        threading.Thread(target=http.serve_forever, daemon=True).start()
+        stack.callback(http.shutdown)
+        while not Probes(broker.url, "").broker_answers():
+            time.sleep(0.05)
+        variables = {"BROKER_URL": broker.tcp_url, "SMTP_PORT": str(mail.port), "HTTP_PORT": str(http.server_port)}
+        costs = np.array([one_round(Path(folder) / str(number), variables, tasks) for number in range(rounds)])
+        print("| task | without | recorded | ratio (95 %) | an effect |\n| --- | --- | --- | --- | --- |")
+        print(row("ten effects", costs, EFFECTS))
+
+
+def one_round(folder: Path, variables: dict[str, str], tasks: int) -> list[float]:
+    """Return the median seconds of the task's body, without and with the recording."""
+    folder.mkdir()
+    lease = folder / pause.LEASE
+    lease.write_text("salt")
+    common = {
+        "PYTHONPATH": str(ROOT),
+        "CELERY_LOADER": "celery_accounting.loader:Loader",
+        "CELERY_ACCOUNTING_DIR": str(folder),
+        "CELERY_ACCOUNTING_PAUSES": "1",
+        "PYTHONWARNINGS": "ignore",  # Celery's about root
+    }
+    url, seconds = variables["BROKER_URL"], []
+    with ExitStack() as stack, Celery(broker=url, backend=url) as app:
+        for side in "01":
+            code = f"from benchmarks.effects_tasks import serve; serve({str(folder / side)!r}, 'side{side}')"
+            environment = os.environ | variables | common | {"CELERY_ACCOUNTING_EFFECTS": side}
+            stack.enter_context(running(code, environment))
+        for number in range(tasks + 1):
+            if time.time() - lease.stat().st_mtime > 1:
+                lease.touch()
+            seconds.append([app.send_task("order", [number], queue=f"side{side}").get(60) for side in "01"])
+    (path,) = folder.glob(f"*{SUFFIX}")
+    operations = map(parse, path.read_bytes().splitlines())
+    if sum(len(one.effects) for one in operations if one.has_ended and one.task) != EFFECTS * (tasks + 1):
+        sys.exit(f"The task does not have {EFFECTS} recorded effects.")
+    return list(np.median(seconds[1:], axis=0))  # the first task is for warming up
+
+
+if __name__ == "__main__":
+    main()
