@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from celery_accounting.effects.files import is_exempt
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import (
     RECORDER,
@@ -115,15 +116,17 @@ def _is_open(reference: Callable[[], Any]) -> bool:
     return connection is not None and not getattr(connection, "closed", False)
 
 
-def is_in_memory(database: Any) -> bool:
-    """Return whether an SQLite database ends with its process."""
+def is_transient(database: Any) -> bool:
+    """Return whether an SQLite database is in memory or temporary."""
     name = os.fsdecode(database) if isinstance(database, (str, bytes, os.PathLike)) else ""
-    return name in ("", ":memory:") or (name.startswith("file:") and (":memory:" in name or "mode=memory" in name))
+    if name.startswith("file:"):
+        return ":memory:" in name or "mode=memory" in name
+    return name in ("", ":memory:") or is_exempt(os.path.abspath(name))
 
 
 def _on_sqlite_connect(database: Any) -> Intent | None:
     """Report a connection that did not come from the watched `sqlite3.connect`."""
-    return None if is_in_memory(database) else _on_connect("sqlite3", None)
+    return None if is_transient(database) else _on_connect("sqlite3", None)
 
 
 AUDITED: dict[str, Callable[..., Any]] = {"sqlite3.connect": _on_sqlite_connect}

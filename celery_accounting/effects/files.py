@@ -40,7 +40,7 @@ def _on_open(file: Any, mode: str | None, flags: int) -> Intent | None:
                 run.read_paths.add(_resolve(file))
         return None
     path = _resolve(file)
-    if _is_repeated(path, is_low_level=mode is None) or _is_exempt(path) or (origin := locate()).is_private:
+    if _is_repeated(path, is_low_level=mode is None) or is_exempt(path) or (origin := locate()).is_private:
         return None
     if flags & (os.O_APPEND | os.O_EXCL):
         action = Action.ADD
@@ -144,7 +144,7 @@ def _check_new_file(run: Run, path: str, size: int) -> None:
 
 
 def _change(changes: list[tuple[str, Action]], will_succeed: Callable[[], bool]) -> Intent | None:
-    changes = [(path, action) for path, action in changes if not _is_exempt(path)]
+    changes = [(path, action) for path, action in changes if not is_exempt(path)]
     if not changes or not (caller := RECORDER.find_caller()):
         return None
     return _expect([_describe(caller, path, action) for path, action in changes], will_succeed)
@@ -174,7 +174,8 @@ def _is_repeated(path: str, *, is_low_level: bool) -> bool:
     return any(_opening.get() == (path, id(one), one.f_lasti) for one in (frame, frame.f_back) if one)
 
 
-def _is_exempt(path: str) -> bool:
+def is_exempt(path: str) -> bool:
+    """Return whether an absolute path is temporary, a device, bytecode or the agent's own."""
     if path.startswith(_NOT_FILES) or path.endswith((SUFFIX, ".pyc")) or "\0" in path:
         return True
     parent = path

@@ -42,7 +42,7 @@ _WATCHERS = {
     **dict.fromkeys(("redis.client", "redis.asyncio.client", "valkey.client", "valkey.asyncio.client"), "redis.watch"),
     **dict.fromkeys(sockets.CLASSES, "sockets.watch"),
     "uvloop": "sockets.watch_uvloop",
-    "subprocess": "processes.watch_subprocess",
+    **dict.fromkeys(("subprocess", "gevent.subprocess"), "processes.watch_subprocess"),
     **dict.fromkeys(("multiprocessing.process", "billiard.process"), "processes.watch_multiprocessing"),
     **dict.fromkeys(drivers.MODULES, "drivers.watch"),
 }

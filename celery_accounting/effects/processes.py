@@ -77,7 +77,7 @@ def _name_program(command: Any) -> str:
     return mask(name) if _PROGRAM.fullmatch(name) else "*"
 
 
-def _on_start(command: Any = None, *_others: Any) -> Intent | None:
+def describe_start(command: Any = None, *_others: Any) -> Intent | None:
     if is_driven.get():
         return None
     frame: Any = sys._getframe()
@@ -89,6 +89,8 @@ def _on_start(command: Any = None, *_others: Any) -> Intent | None:
 
 
 AUDITED: dict[str, Callable[..., Any]] = {
-    **dict.fromkeys(("os.system", "os.fork", "os.forkpty", "os.exec", "os.posix_spawn", "os.startfile"), _on_start),
-    "os.spawn": lambda _mode, path, *_others: _on_start(path),
+    **dict.fromkeys(
+        ("os.system", "os.fork", "os.forkpty", "os.exec", "os.posix_spawn", "os.startfile"), describe_start
+    ),
+    "os.spawn": lambda _mode, path, *_others: describe_start(path),
 }

@@ -137,8 +137,7 @@ class Recorder:
         """Pause if the suite asks for that, and write an operation's first line."""
         if not intent or not (run := run or guard(self._choose_run, intent.effect)):
             return None
-        if guard(self._is_pause_requested):  # the pause is not guarded: a time limit must be able to end it
-            self._pauses.pause_before_effect(run.task, intent.effect.site)
+        self._pause_before(intent.effect, run)
         number, run.last_effect = next(self._numbers), intent.effect
         guard(self.write, number, run, [intent.effect], intent.uncommitted, has_ended=False)
         return Begun(number, run, intent)
@@ -149,7 +148,9 @@ class Recorder:
             begun.end()
 
     def note(self, effect: Effect, run: Run) -> None:
-        """Write both lines of something that has no moment at which to pause."""
+        """Write both lines of something that has no moment of its own, in this run or in another."""
+        if run is (current_run.get() or OUTSIDE):
+            self._pause_before(effect, run)
         number = next(self._numbers)
         self.write(number, run, [effect], None, has_ended=False)
         self.write(number, run, [effect], None, has_ended=True)
@@ -217,8 +218,14 @@ class Recorder:
             if not is_open():
                 self._open_ends.pop(key, None)
 
-    def _is_pause_requested(self) -> bool:
-        return os.access(self._get_paths().request, os.F_OK)
+    def _pause_before(self, effect: Effect, run: Run) -> None:
+        """Not guarded: a time limit must be able to end the pause."""
+        try:
+            is_requested = os.access(self._get_paths().request, os.F_OK)
+        except OSError:  # the working directory is gone
+            return
+        if is_requested:
+            self._pauses.pause_before_effect(run.task, effect.site)
 
     def _limit_size(self, path: str) -> None:
         with suppress(FileNotFoundError):

@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable
 from typing import Any
 
+from celery_accounting.effects.processes import describe_start
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import (
     RECORDER,
@@ -45,6 +46,8 @@ def watch_uvloop(module: Any) -> None:
     """Its sockets are written in C, so each connection counts for as long as it is open."""
     for method in ("create_connection", "create_unix_connection", "create_datagram_endpoint"):
         replace(module.Loop, method, _connect_with_uvloop)
+    for method in ("subprocess_exec", "subprocess_shell"):
+        watch_before(module.Loop, method, lambda _loop, _protocol, *command, **_options: describe_start(*command))
 
 
 def add_outbound(connection: Any, address: Any) -> None:

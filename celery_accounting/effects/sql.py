@@ -45,6 +45,8 @@ _RANDOM = _words("random rand randomblob gen_random_uuid uuid uuid_generate_v4 u
 _KEYWORDS = _words("""
     null true false default case when then else end and or not is in like ilike between as interval at time zone
     current_date current_time array collate distinct from epoch second minute hour day week month year""")
+_CASE_WORDS = _words("when then else end and or")
+_UNITS = _words("time zone epoch second minute hour day week month year")
 _PURE = _words("""
     cast coalesce nullif ifnull lower upper trim abs round floor ceil concat length substr substring replace greatest
     least min max sum count avg exists date time datetime strftime julianday unixepoch timezone extract date_trunc
@@ -131,8 +133,12 @@ _parse_cached = lru_cache(maxsize=2_048)(_parse)
 
 def _tokenize(sql: str) -> Iterator[_Token]:
     depth = position = 0
-    for match in _TOKEN.finditer(sql):
+    matches = list(_TOKEN.finditer(sql))
+    uses_percent = any(match.lastgroup == "parameter" and match[0][0] == "%" for match in matches)
+    for match in matches:
         kind, text = match.lastgroup, match[0]
+        if kind == "parameter" and uses_percent and text[0] != "%":  # such as PostgreSQL's operator `?`
+            kind = "sign"
         if kind == "parameter":
             name = text[2:-2] if text.startswith("%(") else "" if text[0] == "%" else text[1:]
             yield _Token(kind, str(position), depth, int(name) - 1 if name.isdecimal() else name or position)
@@ -321,13 +327,16 @@ def _list_columns(tokens: _Tokens) -> Iterator[tuple[str, bool]]:
         is_type = token.kind == "cast" or token.word == "as" or (is_type and is_name and token.word not in _CASE_WORDS)
         is_qualifier = at + 1 < len(tokens) and tokens[at + 1].word == "."
         is_new = at > 1 and tokens[at - 1].word == "." and tokens[at - 2].text == "excluded"
-        is_keyword = token.word in _NOW or (token.word in _KEYWORDS and not (at == 0 and token.word in _UNITS))
+        is_keyword = _is_unit(tokens, at) if token.word in _UNITS else token.word in _NOW or token.word in _KEYWORDS
         if is_name and not (is_type or is_qualifier or is_new or is_keyword or _is_call(tokens, at)):
             yield token.text, is_test
 
 
-_CASE_WORDS = _words("when then else end and or")
-_UNITS = _words("time zone epoch second minute hour day week month year")  # also plausible as names of columns
+def _is_unit(tokens: _Tokens, at: int) -> bool:
+    """Tell `INTERVAL 1 DAY`, `AT TIME ZONE` and `EXTRACT(DAY FROM …)` from a column with such a name."""
+    follows_amount = at > 0 and (tokens[at - 1].kind in ("text", "number", "parameter"))
+    follows_word = at > 0 and tokens[at - 1].word in ("at", "time")
+    return follows_amount or follows_word or (at + 1 < len(tokens) and tokens[at + 1].word == "from")
 
 
 def _get_excluded(tokens: _Tokens) -> str:

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_accounting.effects.recorder import RECORDER, Intent, describe_unseen, locate, replace, watch_before
+from celery_accounting.effects.recorder import RECORDER, Intent, describe_unseen, guard, locate, replace, watch_before
 from celery_accounting.effects.transactions import Connection, add_open_write, is_watched
 
 _connections: dict[int, tuple[Any, Connection]] = {}  # by the id of a driver's connection, until its transaction ends
@@ -44,7 +44,9 @@ def _watch_dialect(dialect: type) -> None:
 
 def _unwrap(connection: Any) -> Any:
     """Return the driver's connection, given that or the pool's proxy."""
-    return connection.dbapi_connection if type(connection).__module__.startswith("sqlalchemy.pool") else connection
+    if not type(connection).__module__.startswith("sqlalchemy.pool"):
+        return connection
+    return connection.dbapi_connection if hasattr(connection, "dbapi_connection") else connection.connection  # 1.4
 
 
 def _execute(  # noqa: PLR0917 - those of `do_execute`
@@ -68,14 +70,20 @@ def _run(
     if is_watched(raw):
         return send(parameters)
     connection = _connections.setdefault(id(raw), (raw, Connection()))[1]
-    return connection.execute(send, cursor, statement, parameters, is_many=is_many, autocommits=_autocommits(raw))
+    autocommits = bool(guard(_autocommits, raw, context))
+    return connection.execute(send, cursor, statement, parameters, is_many=is_many, autocommits=autocommits)
 
 
-def _autocommits(raw: Any) -> bool:
+def _autocommits(raw: Any, context: Any) -> bool:
     if type(raw).__module__ == "sqlite3":
         return raw.isolation_level is None
-    mode = getattr(raw, "autocommit", False)
-    return bool(getattr(raw, "get_autocommit", bool)() if callable(mode) else mode)  # a method in MySQL's drivers
+    mode = getattr(raw, "autocommit", None)
+    if isinstance(mode, bool):
+        return mode
+    if hasattr(raw, "get_autocommit"):  # MySQL's drivers
+        return bool(raw.get_autocommit())
+    default = getattr(context.dialect, "_on_connect_isolation_level", getattr(context.dialect, "isolation_level", None))
+    return bool(context.execution_options.get("isolation_level", default) == "AUTOCOMMIT")
 
 
 def _commit(commit: Callable[..., Any], dialect: Any, dbapi_connection: Any) -> Any:

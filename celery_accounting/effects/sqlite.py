@@ -14,7 +14,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
-from celery_accounting.effects.drivers import is_in_memory
+from celery_accounting.effects.drivers import is_transient
 from celery_accounting.effects.origin import carried_origin
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Intent, combine, doubt, guard, locate, perform, replace
@@ -37,8 +37,8 @@ def _connect(connect: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     factory = args[_FACTORY] if len(args) > _FACTORY else kwargs.get("factory", Connection)
     if not (isinstance(factory, type) and issubclass(factory, Connection)):
         return connect(*args, **kwargs)  # the audit hook reports it as unseen
-    in_memory = guard(is_in_memory, args[0] if args else kwargs.get("database"))
-    factory = combine(factory, _MemoryConnection if in_memory else _Connection)
+    is_unwatched = guard(is_transient, args[0] if args else kwargs.get("database"))
+    factory = combine(factory, _TransientConnection if is_unwatched else _Connection)
     if len(args) > _FACTORY:
         return perform(None, connect, *args[:_FACTORY], factory, *args[_FACTORY + 1 :], **kwargs)
     return perform(None, connect, *args, **{**kwargs, "factory": factory})
@@ -54,7 +54,7 @@ async def _execute_in_thread(execute: Any, connection: Any, function: Any, /, *a
         open_writes.set(context.get(open_writes, ()))
 
 
-class _MemoryConnection(Connection):
+class _TransientConnection(Connection):
     """Nothing outlives its process, so it has no effects."""
 
     _accounting_transaction = None

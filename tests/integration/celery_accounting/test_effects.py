@@ -141,6 +141,7 @@ def test_a_redis_lock_is_set_and_removed(bench):
         ("with tempfile.NamedTemporaryFile() as file: open(file.name, 'w').close()", ""),
         ("made = tempfile.mkdtemp(); open(made + '/a', 'w').close(); shutil.rmtree(made)", ""),
         ("with tempfile.NamedTemporaryFile(dir='.', delete=False) as file: os.replace(file.name, 'new')", "file set"),
+        ("with tempfile.TemporaryDirectory() as made: sqlite3.connect(made + '/a').execute('CREATE TABLE t (a)')", ""),
         ("open(os.devnull, 'w').close(); print('x')", ""),
     ],
 )
@@ -197,6 +198,7 @@ def test_the_cache_is_told_apart_unless_it_guards_or_counts(bench):
         ("asyncio.run(post())", "import aiohttp\nasync def post():\n async with aiohttp.request('POST', URL): pass", "connection"),  # noqa: E501
         ("uvloop.run(post())", "import aiohttp, uvloop\nasync def post():\n async with aiohttp.request('POST', URL): pass", "connection"),  # noqa: E501
         ("subprocess.run(['true'])", "", "process"),
+        ("uvloop.run(start())", "import uvloop\nasync def start():\n await (await asyncio.create_subprocess_exec('true')).wait()", "process"),  # noqa: E501
         ("os.system('true')", "", "process"),
         ("os.waitpid(os.posix_spawnp('true', ['true'], os.environ), 0)", "", "process"),
         ("os.waitpid(os.fork() or os._exit(0), 0)", "", "process"),

@@ -365,3 +365,19 @@ def test_other_drivers_are_seen_under_sqlalchemy_and_unseen_alone(bench, other_d
     if effects[0].kind == "publish":
         assert (len(operations), operations[0].uncommitted) == (2, effects[1])
         assert effects[1].where.startswith("case")
+
+
+@pytest.mark.elsewhere
+def test_sqlalchemy_1_4_is_recorded_with_its_own_autocommit(bench, other_drivers, tmp_path):
+    run(UV, "pip", "install", "--python", sys.executable, "--target", tmp_path, "--no-deps", "sqlalchemy==1.4.54")
+    database = Database(bench, "sqlalchemy", "postgres")
+    body = """
+    engine = sqlalchemy.create_engine(POSTGRES)
+    engine.execute("UPDATE item SET n = n + 1")
+    with engine.begin() as connection:
+        connection.execute("UPDATE item SET n = 9")
+        connection.get_transaction().rollback()
+    """
+    path = f"{bench.variables['PYTHONPATH']}:{other_drivers}:{tmp_path}"
+    (operation,) = bench.run_web(body, "import sqlalchemy", PYTHONPATH=path)
+    assert (summarise(operation.effects), database.read()) == ("sql add", {"old": 2})
