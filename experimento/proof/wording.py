@@ -81,7 +81,7 @@ def format_difference(difference: EffectDifference) -> str:
     elif deviation is Deviation.UNEXPECTED:
         text = _("solo tras la caída: {effect}", effect=effect)
     elif not difference.count:
-        text = _("falta: {effect}", effect=effect)
+        text = _("falta {effect}", effect=effect)
     elif (difference.count, difference.expected) != (2, 1):
         text = _("{effect}: {n} en vez de {expected}", effect=effect, **numbers)
     else:
