@@ -3,7 +3,8 @@
     python -m benchmarks.effects_cost [--rounds N] [--tasks N]
 
 Two workers take turns. Both have the opt-in and a lease, and one has `CELERY_ACCOUNTING_EFFECTS=0`. The servers are on
-this host and answer at once, which is the worst case: a real network adds time to the task and none to the recording.
+this host. In the first row they answer at once, which is the worst case. In the second, the two HTTP calls and the mail
+take LATENCY each, as a service on another host does.
 """
 
 import os
@@ -31,10 +32,20 @@ from experimento.supervision import broker as embedded
 from experimento.supervision.probes import Probes
 
 EFFECTS = 10
+LATENCY = 0.02  # seconds
+
+
+class _MailSink:
+    async def handle_DATA(self, *_arguments: object) -> str:
+        time.sleep(_Sink.latency)
+        return "250 OK"
 
 
 class _Sink(BaseHTTPRequestHandler):
+    latency = 0.0
+
     def do_POST(self) -> None:
+        time.sleep(self.latency)
         self.rfile.read(int(self.headers["Content-Length"]))
         self.send_response(204)
         self.end_headers()
@@ -44,8 +55,8 @@ class _Sink(BaseHTTPRequestHandler):
 
 
 @click.command(context_settings={"show_default": True})
-@click.option("--rounds", default=10, type=click.IntRange(1))
-@click.option("--tasks", default=200, type=click.IntRange(1), help="For each worker in a round.")
+@click.option("--rounds", default=5, type=click.IntRange(1))
+@click.option("--tasks", default=60, type=click.IntRange(1), help="For each worker in a round.")
 def main(rounds: int, tasks: int) -> None:
     """Measure and print a table."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop the child processes, as on Ctrl-C
@@ -53,7 +64,7 @@ def main(rounds: int, tasks: int) -> None:
         broker = embedded.prepare(Path(folder), find_free_port())
         server = stack.enter_context(subprocess.Popen(broker.argv, stdout=subprocess.DEVNULL))
         stack.callback(server.terminate)
-        mail = Controller(object(), hostname="127.0.0.1", port=find_free_port())
+        mail = Controller(_MailSink(), hostname="127.0.0.1", port=find_free_port())
         mail.start()
         stack.callback(mail.stop)
         http = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), _Sink))
@@ -62,14 +73,14 @@ def main(rounds: int, tasks: int) -> None:
         while not Probes(broker.url, "").broker_answers():
             time.sleep(0.05)
         variables = {"BROKER_URL": broker.tcp_url, "SMTP_PORT": str(mail.port), "HTTP_PORT": str(http.server_port)}
-        costs = np.array([one_round(Path(folder) / str(number), variables, tasks) for number in range(rounds)])
-        print("| task | without | recorded | ratio (95 %) | an effect |\n| --- | --- | --- | --- | --- |")
-        print(row("ten effects", costs, EFFECTS))
+        print("| services answer | without | recorded | ratio (95 %) | an effect |\n| --- | --- | --- | --- | --- |")
+        for name, _Sink.latency in (("at once", 0.0), (f"in {LATENCY * 1000:.0f} ms", LATENCY)):
+            costs = [one_round(Path(tempfile.mkdtemp(dir=folder)), variables, tasks) for _ in range(rounds)]
+            print(row(name, np.array(costs), EFFECTS), flush=True)
 
 
 def one_round(folder: Path, variables: dict[str, str], tasks: int) -> list[float]:
     """Return the median seconds of the task's body, without and with the recording."""
-    folder.mkdir()
     lease = folder / pause.LEASE
     lease.write_text("salt")
     common = {

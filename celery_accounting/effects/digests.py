@@ -82,6 +82,8 @@ def spell(value: Any) -> str:  # noqa: PLR0911 - one per type
     """Return the same text for a value as it is written and as it is read back."""
     if type(value) is str:
         return _spell_text(value)
+    if type(value) is int:
+        return str(value)
     if isinstance(value, Enum):
         return spell(value.value)
     if isinstance(value, str):

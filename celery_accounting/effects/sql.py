@@ -412,7 +412,7 @@ def _spell_out(tokens: _Tokens, parameters: Any) -> list[object]:
     return [
         _get_value(token, parameters)
         for at, token in enumerate(tokens)
-        if token.word not in ("(", ")", ".") and not (at + 1 < len(tokens) and tokens[at + 1].word == ".")
+        if token.text not in ("(", ")", ".") and not (at + 1 < len(tokens) and tokens[at + 1].text == ".")
     ]
 
 

@@ -9,7 +9,6 @@ import sys
 from _sqlite3 import Connection, Cursor
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any
@@ -246,9 +245,10 @@ def _roll_back(connection: Any) -> None:
 
 def _read_state(connection: Any) -> tuple[bool, int] | None:
     """Return whether a transaction is open, and the rows changed so far; None if the connection is closed."""
-    with suppress(connection.ProgrammingError):
+    try:
         return connection.in_transaction, connection.total_changes
-    return None
+    except connection.ProgrammingError:
+        return None
 
 
 def _add_missed_changes(connection: Any) -> None:
