@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from celery_accounting.effects.origin import add_package
+from celery_accounting.effects.origin import add_callback, add_package
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import Intent, describe_unseen, guard, locate, replace, watch_before
 from celery_accounting.effects.transactions import Connection, is_watched
@@ -27,8 +27,13 @@ def watch_cursors(module: Any) -> None:
 
 def watch_connections(module: Any) -> None:
     replace(module.BaseDatabaseWrapper, "_commit", _commit)
+    watch_before(module.BaseDatabaseWrapper, "on_commit", _note_callback)
     for name in ("_rollback", "close", "connect"):
         watch_before(module.BaseDatabaseWrapper, name, lambda database: _get_connection(database).transaction.clear())
+
+
+def _note_callback(_database: Any, func: object, *_args: Any, **_kwargs: Any) -> None:
+    add_callback(func, locate())
 
 
 def _load_settings(load: Callable[..., None], settings: Any, /, *args: Any, **kwargs: Any) -> None:

@@ -11,6 +11,8 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 MAX_FRAMES = 8
+_MAX_REGISTRATIONS = 1_024
+_OVERRIDDEN = ("save", "apply_async")
 
 
 class _Role(Enum):
@@ -21,6 +23,7 @@ class _Role(Enum):
     IMPORT = auto()  # under it, nothing belongs to a request
     WORKER = auto()  # like PRIVATE; and what it calls back belongs to no request
     WATCHED = auto()  # its effects are recorded, so its sockets and its driver are not unknown
+    COMMIT_HOOKS = auto()  # like WATCHED; and it runs the callbacks of Django's `on_commit`
     CACHE = auto()
     SERVER = auto()  # a request begins here
     TRACER = auto()  # a task begins here
@@ -49,6 +52,7 @@ _MODULES = {
     _Role.WATCHED: """
         smtplib http.client httpx._transports.default redis.client redis.asyncio.client valkey.client
         valkey.asyncio.client django.db.backends django.contrib.postgres sqlalchemy""",
+    _Role.COMMIT_HOOKS: "django.db.backends.base.base",
     _Role.CACHE: "django.core.cache.backends django_redis.cache",
     _Role.SERVER: "gunicorn.workers socketserver uvicorn.server granian.wsgi granian.asgi waitress.task",
     _Role.TRACER: "celery.app.trace",
@@ -87,6 +91,15 @@ carried_origin: ContextVar[Origin | None] = ContextVar("carried_origin", default
 
 _modules: dict[object, _Module] = {}
 _packages: set[str] = set()
+_registrations: dict[int, Origin] = {}  # by the id of a callback, which its connection keeps alive until it runs
+
+
+def add_callback(callback: object, origin: Origin) -> None:
+    """Remember where a callback of `on_commit` is registered. It runs later, when that line is off the stack."""
+    if len(_registrations) >= _MAX_REGISTRATIONS:
+        _registrations.pop(next(iter(_registrations)), None)
+    _registrations.pop(id(callback), None)  # so that it is the newest
+    _registrations[id(callback)] = origin
 
 
 def add_package(module_name: object) -> None:
@@ -101,7 +114,7 @@ def get_package(module_name: object) -> str:
     return "" if package in _FRAMEWORKS else package
 
 
-def find_origin(task_package: str = "") -> Origin:
+def find_origin(task_package: str = "") -> Origin:  # noqa: PLR0912 - one for each role
     """Walk the stack outwards, as far as the start of the task or the request."""
     if carried := carried_origin.get():
         return carried
@@ -112,11 +125,15 @@ def find_origin(task_package: str = "") -> Origin:
     library, application = _Role.LIBRARY, _Role.APPLICATION
     frame: FrameType | None = sys._getframe(1)
     inner = frame
+    callee: FrameType | None = None
+    overrides = 0  # the innermost frames that only pass on a call such as `save`
     while frame:
         names = frame.f_globals
         role, package, label, file = _modules.get(names.get("__file__")) or _classify(names)
         if role is application or (package and (package in _packages or package == task_package)):
-            if len(stack) < MAX_FRAMES:
+            name = frame.f_code.co_name
+            overrides += len(stack) == overrides and name in _OVERRIDDEN and name == (callee and callee.f_code.co_name)
+            if len(stack) < MAX_FRAMES + overrides:
                 stack.append(f"{label}:{frame.f_lineno}")
                 files.append(file)
             is_canvas = False
@@ -126,11 +143,14 @@ def find_origin(task_package: str = "") -> Origin:
             return Origin(is_private=True, is_background=True)
         elif role is _Role.SERVER:
             break
+        elif role is _Role.COMMIT_HOOKS and frame.f_code.co_name == "run_and_clear_commit_hooks":
+            registration = _registrations.get(id(frame.f_locals.get("func")), Origin())
+            stack += registration.stack
+            files += registration.files
         elif role is _Role.TRACER:
             if frame.f_code.co_name == "trace_task" and not _is_eager(frame):
-                return Origin(
-                    tuple(stack), tuple(files), is_private, is_background, is_watched, False, is_canvas, cache_method
-                )
+                inner = None
+                break
         elif role is _Role.CANVAS:
             is_canvas = frame.f_code.co_name == "apply_async"
         elif role is _Role.IMPORT or role is _Role.WORKER:
@@ -138,12 +158,14 @@ def find_origin(task_package: str = "") -> Origin:
             break
         elif not stack:
             is_private |= role is _Role.PRIVATE or (role is _Role.CELERY_APP and frame.f_code.co_name == "send_task")
-            is_watched |= role is _Role.WATCHED
+            is_watched |= role is _Role.WATCHED or role is _Role.COMMIT_HOOKS
             cache_method = frame.f_code.co_name if role is _Role.CACHE and _is_public(frame) else cache_method
-        frame = frame.f_back or _find_awaiting_frame(names)
+        callee, frame = frame, frame.f_back or _find_awaiting_frame(names)
+    skipped = overrides if overrides < len(stack) else 0
     return Origin(
-        tuple(stack), tuple(files), is_private, is_background, is_watched, _is_callback(inner), False, cache_method
-    )
+        tuple(stack[skipped:][:MAX_FRAMES]), tuple(files), is_private, is_background, is_watched, _is_callback(inner),
+        is_canvas and inner is None, cache_method,
+    )  # fmt: skip
 
 
 def _is_public(frame: FrameType) -> bool:

@@ -9,6 +9,7 @@ import sys
 from _sqlite3 import Connection, Cursor
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any
@@ -178,6 +179,11 @@ def _execute(
             transaction.is_explicit |= was_open and not transaction.savepoints
             transaction.follow(statement)
         return result
+    except BaseException:
+        # The traceback keeps this cursor alive, and its statement would keep the locks of a closed connection.
+        with suppress(Exception):
+            Cursor.execute(cursor, "")
+        raise
     finally:
         if state := _read_state(connection):
             connection._accounting_changes = state[1]

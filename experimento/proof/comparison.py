@@ -64,6 +64,7 @@ class Reference:
 
     def __init__(self, recordings: Sequence[Recording], ignored_tasks: Collection[str] = ()) -> None:
         self._recordings, self._ignored_tasks = recordings, ignored_tasks
+        self._scratch = set.intersection(*map(_find_scratch, recordings))
         self._last_values = _find_constants(recordings, by_item=False)
         self._item_values = _find_constants(recordings, by_item=True)
         self._tallies = [self._tally(recording) for recording in recordings]
@@ -189,7 +190,8 @@ class Reference:
 
     def _tally(self, recording: Recording) -> dict[_Site, _Tally]:
         tallies: dict[_Site, _Tally] = {}
-        effects = [one for one in recording.effects if one.effect.action is not Action.CACHE]
+        lasting = (one for one in recording.effects if (one.site, one.effect.action) not in self._scratch)
+        effects = [one for one in lasting if one.effect.action is not Action.CACHE]
         for index, one in enumerate(effects):
             tally = tallies.setdefault(one.site, _Tally(one.effect))
             tally.count, tally.rows = tally.count + 1, tally.rows + one.effect.rows
@@ -232,6 +234,19 @@ class Reference:
 
     def _count_tasks(self, name: str) -> int:
         return min(recording.tasks.get(name, 0) for recording in self._recordings)
+
+
+def _find_scratch(recording: Recording) -> set[tuple[_Site, Action]]:
+    """Return the sites that only make or remove what is gone when their task ends: a temporary file, or a lock."""
+    effects = [one for one in recording.effects if one.effect.kind in (EffectKind.FILE, EffectKind.REDIS)]
+    lives = defaultdict(list)
+    for one in effects:
+        lives[one.owner, one.effect.item].append(one.effect.action is Action.REMOVE)
+    verdicts = defaultdict(list)
+    for one in effects:
+        removals = lives[one.owner, one.effect.item]
+        verdicts[one.site, one.effect.action].append(bool(one.effect.item) and removals[-1] and not removals[0])
+    return {site for site, are_gone in verdicts.items() if all(are_gone)}
 
 
 def _find_constants(recordings: Sequence[Recording], *, by_item: bool) -> dict[str, set[str]]:

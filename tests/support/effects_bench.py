@@ -2,6 +2,7 @@
 
 import email
 import os
+import signal
 import subprocess
 import sys
 import textwrap
@@ -120,7 +121,12 @@ class Bench:
     def start(self, argv, **variables):
         with (self.folder / "output").open("ab") as output:
             process = subprocess.Popen(
-                argv, env=self.variables | variables, cwd=self.folder, stdout=output, stderr=output
+                argv,
+                env=self.variables | variables,
+                cwd=self.folder,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
             )
         self._stack.callback(_stop, process)
         return process
@@ -173,12 +179,10 @@ class Bench:
 
 
 def _stop(process):
-    process.terminate()
-    try:
-        process.wait(20)
-    finally:
-        process.kill()
-        process.wait()
+    """Kill it with its children: a pool that is stopped just as a task ends may take 30 s to exit."""
+    with suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
 
 
 @contextmanager

@@ -210,6 +210,35 @@ def test_only_a_publication_before_the_commit_names_the_uncommitted_write(databa
     ]  # fmt: skip
 
 
+def test_the_line_is_the_one_that_calls_on_commit_or_an_overridden_save(django):
+    body = """
+    class Proxy(Item):
+        class Meta: app_label, proxy = ALIAS, True
+        def save(self): super().save(using=ALIAS)
+    with atomic():
+        Proxy(name="a").save()
+        transaction.on_commit(follow.delay, ALIAS)
+    sql("DELETE FROM item")
+    """
+    saved, published, deleted = (int(effect.where.rpartition(":")[2]) for effect in django.run(body))
+    assert (published - saved, len({saved, deleted})) == (1, 2)
+
+
+def test_a_failed_statement_keeps_no_lock_while_its_exception_lives(django):
+    body = """
+    import sqlite3
+    def insert():
+        with contextlib.closing(sqlite3.connect("own.db")) as own:
+            own.execute("CREATE TABLE IF NOT EXISTS t (a UNIQUE)")
+            own.execute("INSERT INTO t VALUES (1), (1)")
+    try: insert()
+    except sqlite3.IntegrityError as exc: kept = exc
+    with contextlib.closing(sqlite3.connect("own.db", timeout=1)) as own: own.execute("BEGIN IMMEDIATE")
+    items.create(name=type(kept).__name__)
+    """
+    assert summarise(django.run(body)) == "sql add"
+
+
 def test_a_commit_ends_before_its_callbacks_run(django):
     effects = django.run("with atomic():\n items.create(name='a')\n transaction.on_commit(follow.delay, ALIAS)")
     assert summarise(effects) == "sql add, publish add"

@@ -64,6 +64,15 @@ def test_a_lock_that_is_taken_again_with_another_token_is_no_harm():
     assert compare([locks[0], unlock], [*locks[2:], unlock], second=[locks[1], unlock]) == []
 
 
+def test_a_temporary_file_that_a_crash_leaves_behind_is_no_harm():
+    def write(name):
+        steps = ((1, Action.SET, name), (2, Action.SET, "invoice"), (2, Action.REMOVE, name))
+        return [effect(line, EffectKind.FILE, action, item) for line, action, item in steps]
+
+    assert compare(write("a"), [write("b")[0], *write("c")], second=write("d")) == []
+    assert compare(write("a"), write("b")[:1], second=write("d")) == ["missing 2"]
+
+
 def test_what_is_not_seen_matters_only_in_a_body_that_was_repeated_or_interrupted():
     child = effect(1, EffectKind.PROCESS)
     assert compare([child], [child], exposed=()) == []
