@@ -94,7 +94,7 @@ class Shop(CrashedApp):
         with self._connect() as database:
             for statement in list_schema(self.source):
                 database.execute(statement)
-        self.start_redis()
+        self.start_redis("--appendonly", "yes")
         worker = f"celery -A shop.base worker -l info -P {self.plan.pool} -c 2 --without-mingle --without-gossip"
         modules = {"worker": worker, "web": _SERVERS[self.plan.framework].format(self.web_port)}
         modules |= {"relay": "shop.relay"} if self.plan.handover.has_relay else {}

@@ -77,6 +77,9 @@ def list_faults(rows: Sequence[JudgedRow], report: DiagnosisReport, exit_code: i
         faults.append(f"the publication before the commit is {'missed' if is_early else 'made up'}")
     if plan.is_unsafe and exit_code == 0:
         faults.append("an unsafe application passes")
+    is_clean = not any(row.harmed or row.row.is_undecided or row.row.outcome in HARMFUL for row in rows)
+    if is_clean and exit_code and not (plan.is_unsafe or plan.has_unseen_effect):
+        faults.append(f"a safe application gets exit code {exit_code}")
     if not (is_early and len(rows) == 1):  # its request may fail without any crash, and then none is made
         faults += _list_untried_gaps(rows, source)
     return faults
