@@ -65,6 +65,8 @@ class JudgedRow:
         if effect.kind == "publish":
             messages = sum(name in labels for name, _id in self.truth.runs["started"])
             return bool(labels) and (messages == 0 if is_missing else messages > 1)
+        if labels - {label for label, _item in self._source.expected} and is_missing:
+            return bool(self.missing)  # a timestamp or the outbox's row, which no truth counts, may be lost with others
         return bool(labels & (self.missing if is_missing else self.repeated))
 
 
