@@ -26,7 +26,7 @@ class JudgedRow:
         self.repeated = {label for label, _item in effects - source.expected}
 
     def __str__(self) -> str:
-        named = [f"{effect.deviation} {effect.kind} {effect.where}" for effect in self.row.effects]
+        named = [f"{effect.deviation} {effect.kind} {effect.where} ({effect.count})" for effect in self.row.effects]
         return (
             f"{format_point(self.row.point)}: {self.row.outcome} {named} {self.row.why}; in truth {self.truth.ref} "
             f"misses {sorted(self.missing)} and repeats {sorted(self.repeated)}"
@@ -59,7 +59,7 @@ class JudgedRow:
         return bool(self.missing or runs["started"] - runs["succeeded"]) or not self._source.plan.acks_late
 
     def _is_right(self, effect: EffectDifference) -> bool:
-        """Return whether that line has an effect of that kind, which really is missing or repeated."""
+        """Return whether that line has an effect of that kind, which is missing or repeated that often."""
         is_missing = effect.deviation is Deviation.MISSING
         labels = {site.label for site in self._source.sites if effect.where in site.places and site.kind == effect.kind}
         if effect.kind == "publish":
@@ -67,7 +67,15 @@ class JudgedRow:
             return bool(labels) and (messages == 0 if is_missing else messages > 1)
         if labels - {label for label, _item in self._source.expected} and is_missing:
             return bool(self.missing)  # a timestamp or the outbox's row, which no truth counts, may be lost with others
-        return bool(labels & (self.missing if is_missing else self.repeated))
+        wrong = labels & (self.missing if is_missing else self.repeated)
+        return effect.count - effect.expected in map(self._count_surplus, wrong)
+
+    def _count_surplus(self, label: str) -> int:
+        done, expected = (
+            sum(times for (own, _item), times in effects.items() if own == label)
+            for effects in (self.truth.effects, self._source.expected)
+        )
+        return done - expected
 
 
 def list_faults(rows: Sequence[JudgedRow], report: DiagnosisReport, exit_code: int, source: Source) -> list[str]:

@@ -179,6 +179,12 @@ _OTHERS = {
     ],
 }
 
+_ON_COMMIT = (
+    "transaction.on_commit(partial({}.delay, ref))",
+    "transaction.on_commit(lambda: {}.delay(ref))",
+    "{}.delay_on_commit(ref)",
+)
+
 _IMPORTS = {  # by a word of the code that needs it
     "os.": "import os",
     "smtplib.": "import smtplib",
@@ -186,6 +192,7 @@ _IMPORTS = {  # by a word of the code that needs it
     "subprocess.": "import subprocess",
     "time.": "import time",
     "datetime.": "from datetime import datetime",
+    "partial(": "from functools import partial",
     "Path(": "from pathlib import Path",
     "NamedTemporaryFile(": "from tempfile import NamedTemporaryFile",
     "urlopen(": "from urllib.request import Request, urlopen",
@@ -480,7 +487,7 @@ class Source:
                     self._emit("db.flush()" * (plan.library == "sqlalchemy" and plan.seed % 2))
                     self._write_publication(task)
                 elif handover is Handover.ON_COMMIT:
-                    self._write_publication(task, "transaction.on_commit(lambda: {}.delay(ref))")
+                    self._write_publication(task, _ON_COMMIT[plan.seed % len(_ON_COMMIT)])
         if handover in (Handover.ONLY_PUBLISH, Handover.AFTER_COMMIT):
             self._write_publication(task)
         elif handover is Handover.EAGER_OUTBOX:
