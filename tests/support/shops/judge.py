@@ -1,6 +1,7 @@
 """Compare the report of a proof with the truth about a generated application."""
 
 from collections.abc import Iterator, Sequence
+from itertools import combinations
 
 from experimento.causes.model import Trial
 from experimento.diagnosis.model import DiagnosisReport
@@ -68,7 +69,9 @@ class JudgedRow:
         if labels - {label for label, _item in self._source.expected} and is_missing:
             return bool(self.missing)  # a timestamp or the outbox's row, which no truth counts, may be lost with others
         wrong = labels & (self.missing if is_missing else self.repeated)
-        return effect.count - effect.expected in map(self._count_surplus, wrong)
+        # One flush of SQLAlchemy's may send several effects to one table.
+        groups = (group for size in range(len(wrong)) for group in combinations(wrong, size + 1))
+        return any(effect.count - effect.expected == sum(map(self._count_surplus, group)) for group in groups)
 
     def _count_surplus(self, label: str) -> int:
         done, expected = (

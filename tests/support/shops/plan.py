@@ -114,7 +114,8 @@ class Block(NamedTuple):
         steps = [step for step in self.steps if step.name not in ("touch", "insert_unique")]
         if self.guard.comes_first:
             return {step.label for step in steps}
-        protected = ("sql",) if self.guard in (Guard.FLAG_IN_TRANSACTION, Guard.CLAIM_IN_TRANSACTION) else ()
+        has_key = self.guard is not Guard.TRANSACTION or any(step.name == "insert_unique" for step in self.steps)
+        protected = ("sql",) if self.guard.is_atomic and has_key else ()
         return {step.label for step in steps if not (step.spec.is_idempotent or step.spec.kind in protected)}
 
 
