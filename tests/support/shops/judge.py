@@ -22,7 +22,8 @@ class JudgedRow:
         later = [truth for truth in truths if row.sent_at and truth.time >= row.sent_at]
         self.truth = next(iter([truth for truth in truths if truth.ref == row.request] or later), Truth("", 0))
         effects = self.truth.effects
-        is_void = row.point.trial is Trial.WEB_KILL and not effects  # without a response, none is as good as all
+        # Without a response, no effect is as good as all. A task that finds no order shows that it was published.
+        is_void = row.point.trial is Trial.WEB_KILL and not (effects or self.truth.runs["started"])
         self.missing = set() if is_void else {label for label, _item in source.expected - effects}
         self.repeated = {label for label, _item in effects - source.expected}
 
