@@ -54,7 +54,8 @@ class Effect(NamedTuple):
     stack: tuple[str, ...]  # the application's frames as `file:line`, the innermost first
     action: Action = Action.ADD
     item: str = ""  # digest of what is changed: a row's condition, a key, a path, a mail's recipients and subject
-    values: Mapping[str, Sequence[str]] = {}  # by the digest of a field's name; values that share a digest are equal
+    # By the digest of a field's name. Values that share a digest are equal; one that the database computes has none.
+    values: Mapping[str, Sequence[str]] = {}
     rows: int = 1  # how many items it changed
 
     @property

@@ -351,7 +351,9 @@ def describe(statement: Statement, parameter_sets: Sequence[Any], caller: Caller
     table, digests, action = statement.name, caller.digests, statement.action
 
     def make_effect(item: str, fields: Sequence[tuple[str, object]], action: Action = action) -> Effect:
-        return caller.make_effect(EffectKind.SQL, table, action, item, digests.describe_fields(table, fields))
+        computed = statement.assignments if digests and action is not Action.SET else ()
+        values: dict[str, tuple[str, ...]] = {digests.identify(table, column): () for column, _tokens in computed}
+        return caller.make_effect(EffectKind.SQL, table, action, item, values | digests.describe_fields(table, fields))
 
     if not digests or not parameter_sets:
         return [make_effect("", ())]

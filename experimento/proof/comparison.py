@@ -55,6 +55,7 @@ class _Tally:
     effect: Effect  # the first
     count: int = 0
     changes: int = 0  # those that wrote something that the request had not written yet
+    doubts: int = 0  # those of the changes that may be none
     rows: int = 0
     items: set[str] = field(default_factory=set)
 
@@ -65,6 +66,7 @@ class Reference:
     def __init__(self, recordings: Sequence[Recording], ignored_tasks: Collection[str] = ()) -> None:
         self._recordings, self._ignored_tasks = recordings, ignored_tasks
         self._scratch = set.intersection(*map(_find_scratch, recordings))
+        self._carried = set.intersection(*map(_find_carried_fields, recordings))
         self._last_values = _find_constants(recordings, by_item=False)
         self._item_values = _find_constants(recordings, by_item=True)
         self._tallies = [self._tally(recording) for recording in recordings]
@@ -134,7 +136,9 @@ class Reference:
             surplus = max(surplus, copies if effect.action is Action.ADD and tally.changes == tally.count else 0)
             if surplus > 0 and self._is_undone(site, tallies, new):
                 continue
-            if surplus > 0 or (tally.count > most and site in stale):
+            if 0 < surplus <= tally.doubts:
+                yield _describe(Deviation.UNSEEN, site, effect, tally.count, most)
+            elif surplus > 0 or (tally.count > most and site in stale):
                 yield from self._judge_surplus(site, effect, max(tally.count, most + surplus), most, recording)
 
     def _is_undone(self, site: _Site, tallies: Mapping[_Site, _Tally], new: Mapping[_Site, _Tally]) -> bool:
@@ -195,12 +199,16 @@ class Reference:
         for index, one in enumerate(effects):
             tally = tallies.setdefault(one.site, _Tally(one.effect))
             tally.count, tally.rows = tally.count + 1, tally.rows + one.effect.rows
-            tally.changes += self._is_change(one, effects[:index], effects[index + 1 :])
+            is_change = self._is_change(one, effects[:index], effects[index + 1 :])
+            tally.changes, tally.doubts = tally.changes + (is_change is not False), tally.doubts + (is_change is None)
             tally.items.add(one.effect.item)
         return tallies
 
-    def _is_change(self, own: OwnedEffect, earlier: Sequence[OwnedEffect], later: Sequence[OwnedEffect]) -> bool:
-        """Return whether an effect wrote something lasting that the request had not written before."""
+    def _is_change(self, own: OwnedEffect, earlier: Sequence[OwnedEffect], later: Sequence[OwnedEffect]) -> bool | None:
+        """Return whether an effect wrote something lasting that the request had not written before.
+
+        None if its only new values may be those that the database computed for an earlier write.
+        """
         effect = own.effect
         if effect.action not in (Action.SET, Action.REMOVE) or not effect.item:
             return True
@@ -217,11 +225,15 @@ class Reference:
         # A full save also writes back what another line has stored, perhaps under another condition.
         sources = [*same, *inserts, *(one.effect for one in earlier if one.site != own.site)]
         last = {name: value for one in following for name, value in one.values.items()}
-        return any(
-            all(set(value).isdisjoint(one.values.get(name, ())) for one in sources)
-            and self._item_values.get(name, set()).isdisjoint(last[name])
+        new = [
+            name
             for name, value in effect.values.items()
-        )
+            if all(set(value).isdisjoint(one.values.get(name, ())) for one in sources)
+            and self._item_values.get(name, set()).isdisjoint(last[name])
+            and (own.site, name) not in self._carried
+        ]
+        computed = {name for one in sources for name, value in one.values.items() if not value}
+        return None if new and computed.issuperset(new) else bool(new)
 
     def _get_least(self, site: _Site) -> int:
         return min(tallies[site].count if site in tallies else 0 for tallies in self._tallies)
@@ -234,6 +246,16 @@ class Reference:
 
     def _count_tasks(self, name: str) -> int:
         return min(recording.tasks.get(name, 0) for recording in self._recordings)
+
+
+def _find_carried_fields(recording: Recording) -> set[tuple[_Site, str]]:
+    """Return the fields that a site only writes back as they were, as a save of a whole row does."""
+    latest, verdicts = dict[str, Sequence[str]](), defaultdict(list)
+    for one in recording.effects:
+        for name, value in one.effect.values.items():
+            verdicts[one.site, name].append(not set(value).isdisjoint(latest.get(name, ())))
+            latest[name] = value
+    return {field for field, are_same in verdicts.items() if all(are_same)}
 
 
 def _find_scratch(recording: Recording) -> set[tuple[_Site, Action]]:

@@ -317,7 +317,7 @@ def estimate_seconds(points: Sequence[CrashPoint], rows: Sequence[CrashRow], req
 
 
 def _announce_wait(tasks: Collection[str], seconds: float) -> None:
-    names = clean(", ".join(tasks), 200) or _("los testigos")
+    names = clean(", ".join(tasks), 200) or _("la aplicación")
     click.echo(_("(esperando a {tasks}, hasta {time}) ", tasks=names, time=spoken(seconds)), nl=False)
 
 

@@ -73,6 +73,14 @@ def test_a_temporary_file_that_a_crash_leaves_behind_is_no_harm():
     assert compare(write("a"), write("b")[:1], second=write("d")) == ["missing 2"]
 
 
+def test_a_full_save_may_write_back_a_counter_that_another_task_has_incremented():
+    increment = OwnedEffect("next", effect(2).effect._replace(values={"n": ()}))
+    order, saves = effect(9, owner=WEB, n=0), [update(1, n=0, paid=True), update(1, n=1, paid=True)]
+    assert compare([order, saves[0], increment], [order, saves[0], increment, saves[1]]) == []
+    # Without the insert, nothing shows that the task leaves the counter alone.
+    assert compare([saves[0], increment], [saves[0], increment, saves[1]]) == ["unseen 1"]
+
+
 def test_what_is_not_seen_matters_only_in_a_body_that_was_repeated_or_interrupted():
     child = effect(1, EffectKind.PROCESS)
     assert compare([child], [child], exposed=()) == []
