@@ -41,7 +41,7 @@ class Truth:
     runs: dict[str, set[tuple[str, str]]] = field(default_factory=lambda: defaultdict(set))  # (name, id) by event
 
 
-class _Sinks:
+class Sinks:
     """A mail server, and an HTTP API that honours `Idempotency-Key`. Each mark is a request, a label and an item."""
 
     def __init__(self, stack: ExitStack) -> None:
@@ -82,7 +82,7 @@ class _Sinks:
 class Shop(CrashedApp):
     """One generated application with its worker, web server and relay. Its experiment file has no witness."""
 
-    def __init__(self, folder: Path, plan: Plan, sinks: _Sinks, database: str) -> None:
+    def __init__(self, folder: Path, plan: Plan, sinks: Sinks, database: str) -> None:
         super().__init__(folder)
         self.plan, self.source, self._sinks, self._database = plan, Source(plan), sinks, database
         self._store = self.redis.removesuffix("0") + "1"
@@ -178,7 +178,7 @@ def running_shop(folder: Path, plan: Plan) -> Iterator[Shop]:
     """Yield the application, ready for requests."""
     with ExitStack() as stack:
         database = stack.enter_context(postgres()).create_database() if plan.is_postgres else ""
-        shop = Shop(folder, plan, _Sinks(stack), database)
+        shop = Shop(folder, plan, Sinks(stack), database)
         stack.callback(shop.close)
         shop.start()
         yield shop

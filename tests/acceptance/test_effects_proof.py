@@ -1,0 +1,130 @@
+"""`diagnose --prove` between effects, and the remedies of docs/remedies.md as they are printed."""
+
+from collections import Counter
+
+import psutil
+import pytest
+
+from celery_accounting.settings import PAUSES_VARIABLE
+from experimento.exits import Exit
+from tests.support.manual_shop import manual_shop, read_examples, write_task
+
+pytestmark = pytest.mark.elsewhere
+ON_COMMIT, OUTBOX = read_examples("Publish after the commit"), read_examples("An outbox")
+STEPS = read_examples("A unique key") | read_examples("An idempotency key") | read_examples("A mail")
+CHARGE = ("from shop.payments import charge", "charge(order)")
+AWARD = ("from shop.points import award_points", "award_points(order)")
+
+
+@pytest.fixture
+def shop(tmp_path):
+    with manual_shop(tmp_path) as application:
+        yield application
+
+
+def test_a_flag_after_a_mail_mails_twice_and_a_publication_after_a_commit_is_lost(shop):
+    shop.start(ON_COMMIT | STEPS | write_task("from shop.mails import confirm", "confirm(order)"))
+    before = psutil.Process(int((shop.folder / "web.pid").read_text())).environ()
+    done, report = shop.prove()
+    assert done.returncode == Exit.NOT_MET, done.stdout + done.stderr
+    assert [(row.point.task, row.outcome) for row in report.crashes if row.effects] == [
+        ("web", "lost"),
+        ("shop.tasks.fulfil", "effect_twice"),
+    ]
+    assert "correo enviado dos veces, shop/mails.py:7" in done.stdout
+    assert all(row.is_compared and not row.is_undecided for row in report.crashes)
+    mails = shop.count_marks("Order")
+    (twice,) = (row for row in report.crashes if row.outcome == "effect_twice")
+    assert [f"order-{order}" for order, count in mails.items() if count == 2] == [twice.request]
+    assert Counter(mails.values())[0] == 1
+    after = psutil.Process(int((shop.folder / "web.pid").read_text())).environ()
+    assert PAUSES_VARIABLE not in after
+    assert after | {"SHLVL": ""} == before | {"SHLVL": ""}
+    assert not list(shop.folder.glob("journal/pause*"))
+
+
+def test_the_manuals_outbox_and_keys_pass_without_a_witness(shop):
+    shop.start(OUTBOX | STEPS | write_task(*AWARD, *CHARGE, "order.save()"), relay="shop.relay")
+    done, report = shop.prove()
+    assert done.returncode == Exit.MET, done.stdout + done.stderr
+    assert sum(row.point.step == "effect" and row.outcome == "ran_twice" for row in report.crashes) == 2
+    charges = shop.count_marks("charges")
+    assert set(charges.values()) == {1}
+    assert shop.query("SELECT points FROM shop_customer") == [10 * len(charges)]
+
+
+RELAY_TASK = """
+@shared_task
+def relay():
+    for message in Outbox.objects.all():
+        fulfil.delay(*message.args)
+        message.delete()
+"""
+EAGER_OUTBOX = """
+from django.db import transaction
+from shop.models import Order, Outbox
+from shop.tasks import fulfil
+
+def place_order(email):
+    with transaction.atomic():
+        order = Order.objects.create(email=email)
+        message = Outbox.objects.create(task=fulfil.name, args=[order.pk])
+    fulfil.delay(order.pk)
+    message.delete()
+    return order
+"""
+
+
+def test_a_periodic_task_may_be_the_relay(shop):
+    modules = OUTBOX | STEPS | write_task(*CHARGE, rest=RELAY_TASK)
+    shop.start(modules, relay="celery -A shop beat", unnamed=["relay"])
+    done, report = shop.prove()
+    assert done.returncode == Exit.MET, done.stdout + done.stderr
+    assert {row.point.task for row in report.crashes} == {"", "shop.tasks.fulfil"}
+    assert set(shop.count_marks("charges").values()) == {1}
+
+
+def test_a_relay_that_works_only_after_a_crash_is_waited_for(shop):
+    slow_relay = OUTBOX["relay"].replace("        app.send_task", "        time.sleep(2)\n        app.send_task")
+    slow_relay = slow_relay.replace(
+        "app.send_task(", "Outbox.objects.filter(pk=message.pk).exists() and app.send_task("
+    )
+    shop.start(STEPS | write_task(*CHARGE) | {"orders": EAGER_OUTBOX, "relay": slow_relay}, relay="shop.relay")
+    done, report = shop.prove("--task", "web")
+    assert [row.outcome for row in report.crashes if row.point.task] == ["once", "once"], done.stdout + done.stderr
+    assert set(shop.count_marks("charges").values()) == {1}
+
+
+def test_a_crash_that_breaks_the_later_requests_is_blamed_and_ends_the_proof(shop):
+    body = (
+        "if not Award.objects.filter(order=order).exists():",
+        "    for earlier in Award.objects.all(): open(f'{earlier.order_id}.pdf').close()",
+        "    Award.objects.create(order=order)",
+        "    open(f'{pk}.pdf', 'w').close()",
+    )
+    shop.start(ON_COMMIT | write_task(*body))
+    done, report = shop.prove()
+    (row,) = (row for row in report.crashes if row.breaks_later_requests)
+    assert (done.returncode, row.outcome, row.effects[0].where) == (Exit.NOT_MET, "lost", "shop/tasks.py:11"), (
+        done.stdout
+    )
+    assert [finding.diagnosis.value for finding in row.findings] == ["half_done", "breaks_later_requests"]
+    assert "FileNotFoundError" in done.stdout
+    assert "application_broken" in [note.code for note in report.notes]
+
+
+@pytest.mark.parametrize("has_witness", [False, True])
+def test_a_child_process_leaves_a_repeat_undecided_until_a_witness_counts_it(shop, has_witness):
+    witness = '[[witness]]\nfile = "lines.txt"\nline = "(order-.+)"\n' * has_witness
+    body = "subprocess.run(['sh', '-c', f'echo order-{pk} >> lines.txt'])"
+    shop.start(ON_COMMIT | write_task(body), unnamed=["web"], tables=witness)
+    done, report = shop.prove()
+    rows = [row for row in report.crashes if row.point.step == "finished"]
+    lines = Counter((shop.folder / "lines.txt").read_text().split())
+    assert [lines[row.request] for row in rows] == [2, 2], done.stdout + done.stderr
+    assert "servidor web sin examinar" in done.stdout
+    if has_witness:
+        assert (done.returncode, {row.outcome for row in rows}) == (Exit.NOT_MET, {"effect_twice"})
+    else:
+        assert (done.returncode, {row.is_undecided for row in rows}) == (Exit.INCONCLUSIVE, {True})
+        assert "proceso hijo sh, shop/tasks.py:8" in done.stdout
