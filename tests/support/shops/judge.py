@@ -70,6 +70,8 @@ class JudgedRow:
         if labels - {label for label, _item in self._source.expected} and is_missing:
             return bool(self.missing)  # a timestamp or the outbox's row, which no truth counts, may be lost with others
         wrong = labels & (self.missing if is_missing else self.repeated)
+        if is_missing and not effect.count:  # a pipeline's EXPIRE is expected too, and no truth counts it
+            return bool(wrong - {label for label, _item in self.truth.effects})
         # One flush of SQLAlchemy's may send several effects to one table.
         groups = (group for size in range(len(wrong)) for group in combinations(wrong, size + 1))
         return any(effect.count - effect.expected == sum(map(self._count_surplus, group)) for group in groups)
