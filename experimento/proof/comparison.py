@@ -139,7 +139,8 @@ class Reference:
             if 0 < surplus <= tally.doubts:
                 yield _describe(Deviation.UNSEEN, site, effect, tally.count, most)
             elif surplus > 0 or (tally.count > most and site in stale):
-                yield from self._judge_surplus(site, effect, max(tally.count, most + surplus), most, recording)
+                count = tally.count if tally.count > most else most + surplus  # else some took the place of others
+                yield from self._judge_surplus(site, effect, count, most, recording)
 
     def _is_undone(self, site: _Site, tallies: Mapping[_Site, _Tally], new: Mapping[_Site, _Tally]) -> bool:
         """Return whether a second run deleted as much as it added again. A first run has nothing to delete."""
