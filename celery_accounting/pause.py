@@ -9,6 +9,7 @@ through files in the journal's folder:
   for each token.
 - That process writes `pause-STEP.status`, and waits until the claim is removed.
 - `pause.lease` is touched by the suite. A few seconds after the last touch, pauses end and requests are ignored.
+  Its content is for `celery_accounting.effects.digests`.
 
 The steps follow `celery.worker.strategy` and `celery.app.trace.trace_task`.
 """

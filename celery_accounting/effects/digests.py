@@ -1,7 +1,7 @@
 """Compare values without recording them. Equal values get equal digests, however a library spells them.
 
-A time that is about now differs in every run, and means nothing. Any other time has two digests, one absolute and one
-relative to now, so that `now + 30 days` is equal in two runs and `expires + 30 days` is not.
+A time between the start of the request and now differs in every run, and means nothing. Any other time has two digests,
+one absolute and one relative to now, so that `now + 30 days` is equal in two runs and `expires + 30 days` is not.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from enum import Enum
 from hashlib import blake2b
 from typing import Any
 
-RECENT = 3_600  # seconds before now that count as now: a repeated run saves again the times that the first one wrote
+RECENT = 3_600  # seconds before now that count as now, if the lease does not say when the request began
 _SOON = 5  # seconds after now that do
 _EPOCH_RANGE = 400 * 86_400  # seconds around now in which a number is taken for a time
 _MAX_PARSED = 262_144  # characters; a longer text is compared as it is
@@ -32,7 +32,10 @@ _NOW = "\0now"
 class Digests:
     """The digests of one proof. Without a salt they are all empty."""
 
-    def __init__(self, salt: bytes) -> None:
+    def __init__(self, lease: bytes) -> None:
+        """`lease` has the salt and, on a second line, the epoch seconds at which the current request began."""
+        salt, _newline, began = lease.partition(b"\n")
+        self._since = int(began) - _SOON if began.isdigit() else None
         self._hash = blake2b(blake2b(salt).digest(), digest_size=8) if salt else None
 
     def __bool__(self) -> bool:
@@ -44,15 +47,19 @@ class Digests:
 
     def identify_condition(self, *parts: object) -> str:
         """Digest values in which a time that is about now does not count."""
-        return self._digest("\x1f".join(_read_times(spell(part))[0] for part in parts)) if self._hash else ""
+        return (
+            self._digest("\x1f".join(_read_times(spell(part), self._since)[0] for part in parts)) if self._hash else ""
+        )
 
     def identify_content(self, *parts: object) -> str:
         """Digest values in which no time counts."""
-        return self._digest("\x1f".join(_read_times(spell(part))[2] for part in parts)) if self._hash else ""
+        return (
+            self._digest("\x1f".join(_read_times(spell(part), self._since)[2] for part in parts)) if self._hash else ""
+        )
 
     def describe(self, value: object) -> tuple[str, ...]:
         """Return a value's digests; none if it is about now."""
-        absolute, relative, _timeless = _read_times(spell(value))
+        absolute, relative, _timeless = _read_times(spell(value), self._since)
         if absolute == _NOW:
             return ()
         return (self._digest(absolute),) if absolute == relative else (self._digest(absolute), self._digest(relative))
@@ -139,20 +146,20 @@ def _spell_text(text: str) -> str:
     return text.rstrip("0").rstrip(".") if "." in text and _NUMBER.fullmatch(text) else text
 
 
-def _read_times(text: str) -> tuple[str, str, str]:
+def _read_times(text: str, since: float | None) -> tuple[str, str, str]:
     """Return a text with its times absolute, relative to now, and left out."""
     if not 10 <= len(text) < _MAX_PARSED or not (matches := list(_TIME.finditer(text))):
         return text, text, text
     now, end = time.time(), 0
     pieces = []
     for match in matches:
-        pieces += [(text[end : match.start()],) * 3, _read_time(match, now)]
+        pieces += [(text[end : match.start()],) * 3, _read_time(match, now, now - RECENT if since is None else since)]
         end = match.end()
     absolute, relative, timeless = ("".join(column) + text[end:] for column in zip(*pieces))
     return absolute, relative, timeless
 
 
-def _read_time(match: re.Match[str], now: float) -> tuple[str, str, str]:
+def _read_time(match: re.Match[str], now: float, since: float) -> tuple[str, str, str]:
     unchanged = (match[0],) * 3
     if match[1]:
         try:
@@ -165,7 +172,7 @@ def _read_time(match: re.Match[str], now: float) -> tuple[str, str, str]:
         moments, absolute = [float(match[0]) / 10 ** (digits - 10)], match[0]
         if abs(moments[0] - now) > (_EPOCH_RANGE if digits <= 13 else RECENT):  # longer ones are usually ids
             return unchanged
-    if any(-RECENT <= moment - now <= _SOON for moment in moments):
+    if any(since <= moment <= now + _SOON for moment in moments):
         return _NOW, _NOW, _NOW
     return absolute, f"\0{round((moments[0] - now) / 60):+}", _NOW
 

@@ -55,6 +55,24 @@ _PURE = _words("""
     json_each jsonb_each jsonb_array_elements json_array_elements lateral join version database schema current_schema
     current_database current_setting set_config convert_tz lastval currval last_insert_id to_regtype to_regclass
     hashtext get_lock release_lock sleep txid_current""")
+# What else may precede a parenthesis in a query: keywords, types, and the databases' own functions.
+_BUILT_IN = _words("""
+    from by having union intersect except limit offset within partition group order rollup cube sets grouping some only
+    materialized recursive with escape similar to index key use force tablesample system bernoulli position overlay mod
+    div power pow sqrt exp ln log sign trunc truncate ceiling pi sin cos tan cot asin acos atan atan2 radians degrees
+    left right lpad rpad ltrim rtrim btrim repeat reverse initcap ascii chr strpos instr locate translate format encode
+    decode convert unaccent similarity soundex levenshtein sha1 sha2 sha224 sha256 sha384 sha512 digest crypt age
+    timestamp timestamptz bit character varying binary float double precision if iif isnull nvl rank ntile lag lead
+    every stddev variance corr mode median match against setweight cardinality lower_inc upper_inc isempty daterange
+    tsrange tstzrange numrange int4range int8range quarter dayofweek dayofmonth weekday yearweek datediff timestampdiff
+    curdate field row_number dense_rank percent_rank cume_dist first_value last_value nth_value group_concat concat_ws
+    split_part char_length octet_length width_bucket starts_with any_value find_in_set unix_timestamp from_unixtime
+    word_similarity strict_word_similarity obj_description col_description format_type""")
+_BUILT_IN_PREFIXES = tuple(
+    """pg_ st_ json array_ regexp_ to_ ts_ date_ time_ string_ str_ bool_ bit_ var_ stddev_ covar_ regr_ percentile_
+    make_ generate_ current_ row_to_ plainto_ phraseto_ websearch_ has_ quote_""".split()  # noqa: SIM905 - a long list
+)
+_BOUNDS = _words("greatest least max min coalesce ifnull")  # applying one again to its own result changes nothing
 _PURE_PREFIXES = ("pg_advisory", "pg_try_advisory", "pg_sleep", "pg_get", "pg_is", "pg_backend", "pg_table", "postgis_")
 
 
@@ -99,6 +117,7 @@ class Statement(NamedTuple):
     conflict_key: Sequence[str] = ()
     returns_rows: bool = False
     may_skip: bool = True  # it can succeed and change nothing
+    function: str = ""  # one of the application's own that a query calls, and that may write
 
     @property
     def counts_rows(self) -> bool:
@@ -185,7 +204,8 @@ def _parse_statement(tokens: _Tokens) -> Statement:  # noqa: PLR0911 - one per k
             action = Action.ADD if words[main] == "insert" and statement.action is Action.ADD else Action.UNSURE
             return statement._replace(action=action, first_word="with", rows=(), assignments=(), condition=tokens)
     if first in ("select", "with", "values", "table"):
-        return Statement(Verb.WRITE, "*", first_word="select") if _may_write(tokens) else Statement(Verb.READ)
+        read = Statement(Verb.READ, function=_find_own_function(tokens))
+        return Statement(Verb.WRITE, "*", first_word="select") if _may_write(tokens) else read
     if first in _WRITES:
         return _parse_write(tokens)._replace(first_word=first, returns_rows="returning" in words)
     if first == "truncate":
@@ -215,6 +235,24 @@ def _may_write(query: _Tokens) -> bool:
     if has_table:
         return any(name in ("pg_notify", "setval") for name in calls)
     return any(not _is_pure(name) and name not in _RANDOM for name in calls)
+
+
+def _find_own_function(query: _Tokens) -> str:
+    """Return the first function of a query that is not known to be built in, and is no alias with its columns."""
+    for at, token in enumerate(query):
+        is_alias = at > 0 and query[at - 1].word in ("as", "with", "recursive", ")")
+        is_known = _is_pure(token.text) or token.text in _BUILT_IN or token.text in _RANDOM
+        if _is_call(query, at) and not (is_alias or is_known or token.text.startswith(_BUILT_IN_PREFIXES)):
+            return token.text
+    return ""
+
+
+def _is_bounded(column: str, tokens: _Tokens) -> bool:
+    """Return whether an expression only keeps a column within a bound, as `GREATEST(n, 5)` does."""
+    calls = [token.text for at, token in enumerate(tokens) if _is_call(tokens, at) and token.text != "cast"]
+    is_plain = all(token.kind != "sign" or token.text in "(),." for token in tokens)
+    is_own = all(name == column for name, _is_test in _list_columns(tokens))
+    return bool(calls) and _BOUNDS.issuperset(calls) and is_plain and is_own and _is_call(tokens, 0)
 
 
 def _is_call(tokens: _Tokens, at: int) -> bool:
@@ -305,8 +343,8 @@ def _parse_assignments(tokens: _Tokens) -> _Fields:
 def _judge_assignments(assignments: _Fields) -> Action:
     assigned = {column for column, _expression in assignments}
     action = Action.SET
-    for _column, tokens in assignments:
-        if _get_excluded(tokens):
+    for column, tokens in assignments:
+        if _get_excluded(tokens) or _is_bounded(column, tokens):
             continue
         columns = list(_list_columns(tokens))
         has_query = any(token.word == "select" for token in tokens)

@@ -7,8 +7,18 @@ from contextvars import ContextVar
 from typing import Any
 
 from celery_accounting.effects import sql
-from celery_accounting.effects.record import Effect
-from celery_accounting.effects.recorder import RECORDER, Caller, Intent, doubt, guard, is_driven, perform
+from celery_accounting.effects.record import Effect, EffectKind
+from celery_accounting.effects.recorder import (
+    RECORDER,
+    Caller,
+    Intent,
+    describe_unseen,
+    doubt,
+    guard,
+    is_driven,
+    locate,
+    perform,
+)
 from celery_accounting.effects.sql import Statement, Verb
 
 _FAILED_TRANSACTION = 3  # libpq's PQTRANS_INERROR: a commit then rolls back
@@ -107,6 +117,8 @@ def prepare(
     statement = sql.parse(text.decode(errors="replace") if isinstance(text, bytes) else str(text))
     if statement.first_word == "select" and not queries_write:
         return Statement(Verb.READ), None
+    if statement.function and queries_write:
+        RECORDER.record(describe_unseen(EffectKind.DRIVER, f"SQL {statement.function}()", locate()))
     caller = RECORDER.find_caller() if statement.verb is Verb.WRITE else None
     return statement, caller and Write(statement, parameters, caller, is_many=is_many)
 

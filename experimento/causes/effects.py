@@ -36,7 +36,7 @@ SEND_IDEMPOTENCY_KEY = Advice(
     "send_idempotency_key",
     N_(
         "Envíe con la llamada una cabecera `Idempotency-Key` que sea igual en cada ejecución, como el id del pedido, "
-        "y marque el trabajo como hecho solo después (docs/es/remedies.md)."
+        "y marque el trabajo como hecho solo después. A un `PUT` le basta una URL que no cambie (docs/es/remedies.md)."
     ),
     N_("El otro servicio debe respetar esa clave, y suele recordarla solo un tiempo limitado."),
 )
@@ -45,7 +45,8 @@ UNIQUE_KEY = Advice(
     N_(
         "Dé a la escritura una clave única, como el id del pedido, y use `get_or_create` o "
         "`INSERT … ON CONFLICT DO NOTHING`. Incremente un contador solo si esa inserción añadió su fila, y en su misma "
-        "transacción. En Redis o en un archivo, escriba bajo un nombre fijo en vez de añadir (docs/es/remedies.md)."
+        "transacción. Cambie un estado solo desde el anterior, con `UPDATE … WHERE state = 'new'`. "
+        "En Redis o en un archivo, escriba bajo un nombre fijo en vez de añadir (docs/es/remedies.md)."
     ),
     N_("Un índice único más, y una migración que antes debe quitar los duplicados."),
 )

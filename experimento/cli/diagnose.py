@@ -159,6 +159,8 @@ def _inspect(system: System, workers: Sequence[Worker], *, prove: bool, since: f
     ignored = (
         [Fact.of("ignored_tasks", tasks=render.format_task_names(app.ignore))] if prove and app and app.ignore else []
     )
+    if prove and app and app.ignore_effects:
+        ignored.append(Fact.of("ignored_effects", effects=render.format_task_names(app.ignore_effects)))
     return replace(report, is_proved=prove, unexamined=(*report.unexamined, *ignored))
 
 

@@ -3,11 +3,12 @@
 An accepted finding moves from its row's `diagnoses` to its `accepted`, so no verdict counts it.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
+from celery_accounting.effects.record import EffectKind
 from experimento.account.outcomes import Outcome
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, to_document
@@ -41,6 +42,12 @@ class Harm(NamedTuple):
     finding: Finding
     task: str
     effects: frozenset[tuple[str, str]] = frozenset()  # the kind and target of those that are missing or repeated
+    lines: frozenset[tuple[str, str, str]] = frozenset()  # those with their line, if each line has to be accepted
+
+    @property
+    def subject(self) -> tuple[str, bool]:
+        """Its task, and whether it is a repeat."""
+        return self.task, self.finding.outcome == _TWICE
 
     def concerns(self, table: Acceptance) -> bool:
         is_dropped = self.finding.outcome == _FAILED and self.finding.diagnosis in _DROPPED
@@ -61,8 +68,12 @@ def apply_acceptances(report: DiagnosisReport) -> DiagnosisReport:
     if not (tables := report.acceptances):
         return report
     harms = list(_list_all_harms(report))
+    needed = _count_needed_items(harms)
     is_single = {
-        table: len({effect for harm in harms if harm.concerns(table) for effect in harm.effects}) <= 1
+        table: sum(
+            {one: needed[harm.subject][one] for harm in harms if harm.concerns(table) for one in harm.effects}.values()
+        )
+        < 2
         for table in tables
     }
     covered: dict[Acceptance, list[Finding]] = defaultdict(list)
@@ -71,7 +82,9 @@ def apply_acceptances(report: DiagnosisReport) -> DiagnosisReport:
         findings, documents = [], list[Mapping[str, Any]]()
         for harm in own_harms:
             risk = choose_risk(harm.finding, report.risks)
-            if (risk is None or risk.is_tradeoff) and (cover := _find_cover(harm, tables, is_single)):
+            if (risk is None or risk.is_tradeoff) and (
+                cover := _find_cover(harm, tables, is_single, needed[harm.subject])
+            ):
                 for table in cover:
                     covered[table].append(harm.finding)
                 findings.append(harm.finding)
@@ -103,34 +116,62 @@ def apply_acceptances(report: DiagnosisReport) -> DiagnosisReport:
 
 def list_offers(report: DiagnosisReport) -> list[Offer]:
     """Return a table for each harm that is left, if its cause is in the code or the file has tried to accept it."""
-    effects: dict[tuple[str, str, bool], set[str]] = defaultdict(set)
-    for harm in _list_all_harms(report):
+    effects: dict[tuple[str, str, bool], Counter[str]] = defaultdict(Counter)
+    harms = list(_list_all_harms(report))
+    needed = _count_needed_items([*harms, *(harm for row in report.crashes for harm in _list_accepted_harms(row))])
+    for harm in harms:
         tried = next((table for table in report.acceptances if harm.concerns(table)), None)
         risk = choose_risk(harm.finding, report.risks)
         if harm.task and (risk is None or risk.is_tradeoff) and (tried or harm.finding.diagnosis in _IN_CODE):
             # A mail server's address differs between environments.
-            names = {kind if kind == "mail" else f"{kind} {target}".strip() for kind, target in harm.effects}
+            names = Counter(
+                {
+                    kind if kind == "mail" else f"{kind} {target}".strip(): needed[harm.subject][kind, target]
+                    for kind, target in harm.effects
+                }
+            )
             is_bare = harm.finding.outcome == _TWICE and not names  # a table that lists effects would not cover it
             effects[harm.task, tried.outcome if tried else harm.finding.outcome, is_bare] |= names
     written = {(table.task, table.outcome) for table in report.acceptances}
     return [
-        Offer(task, outcome, tuple(sorted(names)), (task, outcome) in written)
+        Offer(task, outcome, tuple(sorted(names.elements())), (task, outcome) in written)
         for (task, outcome, _is_bare), names in effects.items()
     ]
 
 
-def _find_cover(harm: Harm, tables: Sequence[Acceptance], is_single: Mapping[Acceptance, bool]) -> list[Acceptance]:
+def _count_needed_items(harms: Sequence[Harm]) -> dict[tuple[str, bool], Counter[tuple[str, str]]]:
+    """Return how often the tables of each subject have to list an effect. Otherwise one mail would stand for all."""
+    needed: dict[tuple[str, bool], Counter[tuple[str, str]]] = defaultdict(Counter)
+    for subject, line in {(harm.subject, line) for harm in harms for line in harm.lines}:
+        needed[subject][line[:2]] += 1
+    for harm in harms:
+        needed[harm.subject] |= Counter(harm.effects)
+    return needed
+
+
+def _list_accepted_harms(row: CrashRow) -> list[Harm]:
+    return _list_row_harms(replace(row, diagnoses=row.accepted))
+
+
+def _find_cover(
+    harm: Harm,
+    tables: Sequence[Acceptance],
+    is_single: Mapping[Acceptance, bool],
+    needed: Mapping[tuple[str, str], int],
+) -> list[Acceptance]:
     """Return the tables that together cover a harm; none if any of its effects is left."""
     own = [table for table in tables if harm.concerns(table)]
     bare = [table for table in own if not table.effects]
     if not harm.effects:  # a repeat that only a witness saw may be of any effect
         return bare or ([] if harm.finding.outcome == _TWICE else own)
-    listing = [
-        [table for table in own if kind in table.effects or f"{kind} {' '.join(target.split())}" in table.effects]
+    listing = {
+        (kind, target): [
+            table for table in own for item in table.effects if item in (kind, " ".join([kind, *target.split()]))
+        ]
         for kind, target in sorted(harm.effects)
-    ]
-    if all(listing):
-        return list(dict.fromkeys(table for group in listing for table in group))
+    }
+    if all(len(group) >= needed[effect] for effect, group in listing.items()):
+        return list(dict.fromkeys(table for group in listing.values() for table in group))
     return [table for table in bare if is_single[table]]
 
 
@@ -162,10 +203,15 @@ def _list_row_harms(row: CrashRow) -> list[Harm]:
         owner = next((task for task in (effect.task, row.point.task) if task in losers), harm.task)
         return effect.deviation is Deviation.MISSING and owner == harm.task
 
-    return [
-        harm._replace(effects=frozenset((str(one.kind), one.target) for one in row.effects if is_own(harm, one)))
-        for harm in harms
-    ]
+    def add_effects(harm: Harm) -> Harm:
+        own = [one for one in row.effects if is_own(harm, one)]
+        apart = [one for one in own if one.deviation is Deviation.REPEATED or one.kind is EffectKind.MAIL]
+        return harm._replace(
+            effects=frozenset((str(one.kind), one.target) for one in own),
+            lines=frozenset((str(one.kind), one.target, f"{one.where} {one.caller}") for one in apart),
+        )
+
+    return [*map(add_effects, harms)]
 
 
 def _list_hidden_doubts(row: CrashRow, accepted: Sequence[Finding]) -> list[Finding]:

@@ -12,7 +12,7 @@ from experimento.causes.model import Fact, Trial
 from experimento.output import junit
 from experimento.output.document import Styled, Table, Text, Untrusted
 from experimento.proof.points import BASELINE, CrashOutcome, CrashRow
-from experimento.proof.wording import OUTCOME_TITLES, format_outcome, format_point, list_point_cells
+from experimento.proof.wording import OUTCOME_TITLES, format_difference, format_outcome, format_point, list_point_cells
 
 
 def summarize_crashes(rows: Sequence[CrashRow]) -> str:
@@ -53,6 +53,13 @@ def list_remarks(rows: Sequence[CrashRow], pools: str) -> list[str]:
         remarks.append(
             _("Lo que el agente no ve no se da por bueno: un `[[witness]]` que cuente ese efecto lo decide.")
         )
+    if any(row.point.trial is Trial.WEB_KILL and _is_harmful(row) for row in rows):
+        remarks.append(
+            _(
+                "Si un efecto no importa, como un registro de auditoría, póngalo en "
+                '`[app] ignore_effects`: `["sql audit"]`.'
+            )
+        )
     losses = (row.point.step.spec.loss_remark for row in rows if row.outcome is CrashOutcome.LOST)
     remarks += [_(remark) for remark in dict.fromkeys(losses) if remark]
     if "solo" in pools and any(row.outcome in (CrashOutcome.RAN_TWICE, CrashOutcome.EFFECT_TWICE) for row in rows):
@@ -72,7 +79,7 @@ def tabulate_crashes(rows: Sequence[CrashRow]) -> Table:
         causes = list(dict.fromkeys(finding.diagnosis for finding in row.findings))
         colour = "red" if _is_harmful(row) else "yellow" if _is_undecided(row) else ""
         link = Styled("; ".join(cause.title for cause in causes), link=f"#{causes[0].value}") if causes else ""
-        outcome: list[Text] = [Styled(format_outcome(row, "\n"), colour=colour)]
+        outcome: list[Text] = [Styled(format_outcome(row, is_whole=True), colour=colour)]
         outcome += (Untrusted(f" · {mark}") for mark in _list_accepted(row))
         cells.append([*map(Untrusted, list_point_cells(row.point)), outcome, link])
     return Table((*_list_point_titles(), _("Resultado"), _("Causa")), cells)
@@ -101,7 +108,7 @@ def list_crash_cases(rows: Sequence[CrashRow], names: Mapping[str, str]) -> Iter
             format_point(row.point),
             "failure" if _is_harmful(row) else "skipped" if _is_undecided(row) else None,
             format_outcome(row),
-            "\n".join([*details, clean(row.why, 300)]).strip(),
+            "\n".join([*map(format_difference, row.effects), *details, clean(row.why, 300)]).strip(),
             output="\n".join([clean(row.request), *_list_accepted(row)]),
             seconds=row.seconds,
         )

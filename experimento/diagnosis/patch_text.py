@@ -77,6 +77,7 @@ SENTENCES = {
     ),
     "computed_delays": N_("La mayor demora de los reintentos de {tasks}, que se calcula al ejecutarse."),
     "ignored_tasks": N_("Las caídas de las tareas de `[app] ignore`: {tasks}."),
+    "ignored_effects": N_("Los efectos de `[app] ignore_effects`: {effects}."),
     "task_code": N_("Lo que hacen las tareas: sus errores, y si son idempotentes."),
     "other_paths": N_("Los caminos del código que esta petición no recorre, y las peticiones simultáneas."),
     "no_effects": N_(

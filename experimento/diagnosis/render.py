@@ -75,6 +75,10 @@ NOTES = {
         "Al reiniciarse, un trabajador volvió con otros ajustes ({settings}): su `start` o su código no son aquellos "
         "con los que se arrancó. Los riesgos son de los ajustes anteriores, y las caídas de los nuevos."
     ),
+    "late_web": N_(
+        "El efecto de `{where}` sigue a cada petición más de 1,5 s después de su respuesta, así que no se ha "
+        "comparado. Una caída del servidor web lo perdería: páselo a una tarea, o póngalo en `[app] ignore_effects`."
+    ),
     "application_broken": N_(
         "Tras una caída, las peticiones salen mal por sí solas, así que no se han provocado las demás. Repare los "
         "datos que dejó, y repita la prueba."
@@ -224,7 +228,10 @@ def _describe_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> VerdictT
     risk, cause = verdict.risk, verdict.diagnosis
     rows = [(_("Causa"), explain_risk(risk))] if risk else []
     if risk and risk.tasks:
-        rows.append((_("Tareas expuestas"), format_task_names(risk.tasks)))
+        harmed = {finding.task for _proof, finding in verdict.findings} if risk.is_tradeoff else set()
+        rows.append(
+            (_("Tareas expuestas"), format_task_names([one for one in risk.tasks if one in harmed] or risk.tasks))
+        )
     for proof, finding in verdict.findings:
         outcome = format_count(finding)
         if finding.task and not any(finding.task in fact.values.values() for fact in finding.evidence):

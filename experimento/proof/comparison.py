@@ -76,6 +76,15 @@ class Reference:
         """Return whether every request without a crash had a site equally often."""
         return len({sum(one.site == (owner, site) for one in each.effects) for each in self._recordings}) == 1
 
+    def find_caller(self, effect: Effect) -> str:
+        """Return the innermost line that tells an effect from the others of a shared helper; "" if there are none."""
+        others = [one.stack for one in self._sites.values() if one.where == effect.where and one.stack != effect.stack]
+        depths = range(1, len(effect.stack))
+        return next(
+            (effect.stack[at] for at in depths if any(one[at : at + 1] != effect.stack[at : at + 1] for one in others)),
+            "",
+        )
+
     def compare(self, recording: Recording, *, exposed: Collection[str]) -> list[EffectDifference]:
         """Return the differences.
 
@@ -94,7 +103,8 @@ class Reference:
             for site, effect in (self._sites | {site: tally.effect for site, tally in tallies.items()}).items()
             if site[0] in exposed and (not effect.kind.is_seen or (site[0] != WEB and self._varies(site)))
         }
-        differences += (_describe(Deviation.UNSEEN, site, one) for site, one in (unseen | interrupted).items())
+        unseen |= {site: effect for site, effect in _find_changed_caches(recording).items() if site[0] in exposed}
+        differences += (self._describe(Deviation.UNSEEN, site, one) for site, one in (unseen | interrupted).items())
         return list(dict.fromkeys(differences))
 
     def _list_missing(
@@ -112,7 +122,9 @@ class Reference:
                     taken = min(lack, other.count)
                     lack, other.count, other.changes = lack - taken, other.count - taken, other.changes - taken
                     if taken and owner != RELAY and effect.kind in (EffectKind.MAIL, EffectKind.HTTP):
-                        yield _describe(Deviation.UNEXPECTED, site, other.effect, taken)  # it may say something else
+                        yield self._describe(
+                            Deviation.UNEXPECTED, site, other.effect, taken
+                        )  # it may say something else
             if lack > 0 and effect.kind is EffectKind.PUBLISH:
                 has_run = recording.tasks.get(effect.target, 0) >= (self._count_tasks(effect.target) or least + 1)
                 is_relay_unseen |= has_run
@@ -121,7 +133,7 @@ class Reference:
         for site, effect, count, least in absent:
             # A relay that records nothing may have marked its outbox's row in the place of the crashed process.
             is_unknown = is_relay_unseen and effect.kind in _STORES and effect.action is not Action.ADD
-            yield _describe(Deviation.UNSEEN if is_unknown else Deviation.MISSING, site, effect, count, least)
+            yield self._describe(Deviation.UNSEEN if is_unknown else Deviation.MISSING, site, effect, count, least)
 
     def _list_repeated(
         self, sites: Sequence[_Site], recording: Recording, tallies: Mapping[_Site, _Tally], new: Mapping[_Site, _Tally]
@@ -137,7 +149,7 @@ class Reference:
             if surplus > 0 and self._is_undone(site, tallies, new):
                 continue
             if 0 < surplus <= tally.doubts:
-                yield _describe(Deviation.UNSEEN, site, effect, tally.count, most)
+                yield self._describe(Deviation.UNSEEN, site, effect, tally.count, most)
             elif surplus > 0 or (tally.count > most and site in stale):
                 count = tally.count if tally.count > most else most + surplus  # else some took the place of others
                 yield from self._judge_surplus(site, effect, count, most, recording)
@@ -175,7 +187,7 @@ class Reference:
             if usual and effect.action is Action.ADD:
                 yield from self._judge_surplus(site, effect, usual + tally.changes, usual, recording)
             elif not (effect.kind is EffectKind.PUBLISH and effect.target in self._ignored_tasks):
-                yield _describe(Deviation.UNEXPECTED, site, effect, tally.count)
+                yield self._describe(Deviation.UNEXPECTED, site, effect, tally.count)
 
     def _judge_surplus(
         self, site: _Site, effect: Effect, count: int, expected: int, recording: Recording
@@ -183,9 +195,9 @@ class Reference:
         """A second publication is judged by the effects of its task, if that ran where they are recorded."""
         if effect.kind is not EffectKind.PUBLISH:
             deviation = Deviation.UNSEEN if effect.action is Action.UNSURE else Deviation.REPEATED
-            yield _describe(deviation, site, effect, count, expected)
+            yield self._describe(deviation, site, effect, count, expected)
         elif not (recording.tasks.get(effect.target) or effect.target in self._ignored_tasks):
-            yield _describe(Deviation.UNSEEN, site, effect, count, expected)
+            yield self._describe(Deviation.UNSEEN, site, effect, count, expected)
 
     def _list_stale_sites(self, recording: Recording) -> set[_Site]:
         """Return the sites that left a field with another value than every request without a crash ends with."""
@@ -236,6 +248,12 @@ class Reference:
         computed = {name for one in sources for name, value in one.values.items() if not value}
         return None if new and computed.issuperset(new) else bool(new)
 
+    def _describe(
+        self, deviation: Deviation, site: _Site, effect: Effect, count: int = 0, expected: int = 0
+    ) -> EffectDifference:
+        caller = self.find_caller(effect)
+        return EffectDifference(deviation, site[0], effect.kind, effect.target, effect.where, count, expected, caller)
+
     def _get_least(self, site: _Site) -> int:
         return min(tallies[site].count if site in tallies else 0 for tallies in self._tallies)
 
@@ -247,6 +265,17 @@ class Reference:
 
     def _count_tasks(self, name: str) -> int:
         return min(recording.tasks.get(name, 0) for recording in self._recordings)
+
+
+def _find_changed_caches(recording: Recording) -> dict[_Site, Effect]:
+    """Return the sites of tasks that gave a cache's entry a second value. It may be a counter, or just a newer copy."""
+    firsts, changed = dict[tuple[_Site, str], Effect](), {}
+    for one in recording.effects:
+        if one.effect.action is Action.CACHE and one.effect.kind is EffectKind.REDIS and one.owner != WEB:
+            first = firsts.setdefault((one.site, one.effect.item), one.effect)
+            if any(set(value).isdisjoint(first.values.get(name, ())) for name, value in one.effect.values.items()):
+                changed[one.site] = one.effect
+    return changed
 
 
 def _find_carried_fields(recording: Recording) -> set[tuple[_Site, str]]:
@@ -304,7 +333,3 @@ def _makes_up_for(other: Effect, missing: Effect, *, is_relay: bool) -> bool:
     if other.kind in _STORES:
         return other.action is missing.action and missing.values.keys() <= other.values.keys()
     return other.where == missing.where
-
-
-def _describe(deviation: Deviation, site: _Site, effect: Effect, count: int = 0, expected: int = 0) -> EffectDifference:
-    return EffectDifference(deviation, site[0], effect.kind, effect.target, effect.where, count, expected)

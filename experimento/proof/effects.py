@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from celery_accounting.effects.record import Action, EffectKind, Operation
+from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
 from celery_accounting.event import Kind
 from experimento.causes.model import Trial
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
@@ -28,6 +28,12 @@ class Baseline(NamedTuple):
     @property
     def web_operations(self) -> list[Operation]:
         return [one for one in self.probe.operations if not one.task and one.process in self.web_processes]
+
+    @property
+    def has_late_effects(self) -> bool:
+        """Whether the web server had an effect after its response."""
+        late = self.probe.operations[self.probe.answered_operations :]
+        return any(not one.task and one.process in self.web_processes for one in late)
 
     @property
     def recording(self) -> Recording:
@@ -56,6 +62,10 @@ class EffectJudge:
     def has_early_publication(self) -> bool:
         """Whether a task may run before its data is committed, so that requests may fail without a crash."""
         return any(one.uncommitted for one in self._baseline.probe.operations)
+
+    def is_web_effect(self, effect: Effect) -> bool:
+        """Return whether the web server has this effect equally often in every request."""
+        return effect.site in self._web_sites and self._reference.is_stable(WEB, effect.site)
 
     def list_task_gaps(self, run: Delivery) -> list[NextEffect]:
         """Return the effects before which one run of the request without a crash is to be crashed."""
@@ -95,8 +105,9 @@ class EffectJudge:
             if end is None or not self._reference.is_stable(owner, end.effects[0].site):
                 continue
             is_late = any(one.uncommitted and one.uncommitted.site == effect.site for one in done)
+            caller = self._reference.find_caller(effect)
             numbers = (occurrences[effect.site], len(done) + 1)
-            gap = NextEffect(effect.kind, effect.target, effect.where, effect.site, *numbers, is_late)
+            gap = NextEffect(effect.kind, effect.target, effect.where, effect.site, *numbers, is_late, caller)
             by_site.setdefault(effect.site, []).append(gap if is_gap(start, done) else None)
             done.append(end)
         gaps = {gap for own in by_site.values() for gap in (own[0], own[-1]) if gap}

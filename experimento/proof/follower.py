@@ -2,11 +2,12 @@
 
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 
+from celery_accounting.effects.record import Action
 from celery_accounting.event import CHORD_UNLOCK, Kind
 from comun.config.settings import Settings
 from comun.i18n.language import _
@@ -42,6 +43,8 @@ class Follower:
         self._serving: set[str] = set()  # the names of the `[[process]]` tables that ran a task of the request
         self._names = {hop.task for hop in system.tables.hop}
         self._watch, self._requests = Probe(self._evidence, self._journals, Siblings(set(), set()), on_wait), 0
+        self._lingers = False  # the web server may have effects after its response
+        self._on_request: Callable[[], object] = lambda: None
         self.queues: set[str] = set()
         self.request_seconds = 0.0  # of the request without a crash
         self.judge: EffectJudge | None = None  # None unless the workers record effects
@@ -70,12 +73,29 @@ class Follower:
     @contextmanager
     def make_probe(self) -> Iterator[Probe]:
         probe = Probe(self._evidence, self._journals, self._siblings, self._on_wait)
+        self._on_request()
         try:
             yield probe
+            if self._lingers:  # or a late effect would be taken for the next request's
+                probe.linger()
         finally:
             probe.close()
             self._names |= probe.names
             self._requests += bool(probe.id)
+
+    def list_trailing_effects(self) -> list[str]:
+        """Return the lines outside tasks that had an effect about once per request, too late to be compared."""
+        self._watch.read()
+        ended = (one for one in self._watch.operations if one.has_ended and not one.task)
+        effects = [
+            effect for one in ended for effect in one.effects if effect.stack and effect.action is not Action.CACHE
+        ]
+        counts = Counter(effect.site for effect in effects)
+        if not (self.judge and self.web) or self.has_relay or self._requests < _MIN_REQUESTS:
+            return []
+        judge = self.judge
+        frequent = (one for one in effects if self._requests / 2 < counts[one.site] < self._requests * 2)
+        return list(dict.fromkeys(one.where for one in frequent if not judge.is_web_effect(one)))
 
     def list_instances(self) -> list[Instance]:
         """Return the instances that may get one of the request's tasks."""
@@ -106,13 +126,15 @@ class Follower:
         self._siblings.late, self.request_seconds = probe.late_tasks, row.seconds
         return row, self._plan(probe)
 
-    def record_effects(self) -> tuple[CrashRow, list[CrashPoint]]:
+    def record_effects(self, on_request: Callable[[], object]) -> tuple[CrashRow, list[CrashPoint]]:
         """Follow requests while the agent records, until two have the same effects. Return as `follow_request` does.
 
         A process's first request is not used: it fills caches, and the agent may load in the middle of it.
+        `on_request` is called before each request from now on.
         """
         baselines: list[Baseline] = []
         warm, failures, services = set[str](), 0, find_services(self.system)
+        self._on_request, self._lingers = on_request, bool(services)
         for _request in range(_MAX_BASELINES):
             row, probe = self._follow_once(starts=READY)
             if row.outcome is CrashOutcome.ONCE and self._suspects_relay(probe, services):
@@ -133,6 +155,7 @@ class Follower:
         baselines = baselines or [baseline]
         followed = {point.task for point in self._plan(baselines[-1].probe) if point.process}
         self.judge = EffectJudge(self.system, baselines, web=self.web, followed=followed)
+        self._lingers = any(one.has_late_effects for one in baselines)
         gaps = self.judge.list_web_gaps()
         web_points = [CrashPoint(self.web, CrashStep.EFFECT, Trial.WEB_KILL, 1, self.web, 1, gap) for gap in gaps]
         return replace(good_row, is_compared=True), [*web_points, *self._plan(baselines[-1].probe)]

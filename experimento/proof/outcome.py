@@ -235,8 +235,8 @@ def explain_crash(crash: Crash, aftermath: Aftermath, outcome: CrashOutcome, *, 
     findings = list(_find_causes(crash, aftermath, outcome))
     is_explained = not has_ended_well(crash, aftermath)
     if effect_findings := explain_effects(crash.point, aftermath, is_loss_explained=is_explained):
-        named = {finding.outcome for finding in effect_findings}  # these have the line, unlike a witness's
-        findings = [one for one in findings if one.outcome not in named or one.outcome == Outcome.LOST.value]
+        named = {finding.outcome for finding in effect_findings} - {Outcome.LOST.value}  # these have the line
+        findings = [one for one in findings if one.outcome not in named]
         findings += effect_findings
     for other in aftermath.others:
         if fate := _FINDING_OUTCOMES.get(other.harm or CrashOutcome.ONCE):
@@ -271,14 +271,18 @@ def explain_effects(point: CrashPoint, aftermath: Aftermath, *, is_loss_explaine
         own = [one for one in repeats if one.task == task]
         case = NOT_IDEMPOTENT.blame(*_describe_differences(own), remedy=effects.advise_on_repeat(own[0].kind))
         add(case, Outcome.EFFECT_TWICE, task)
-    if aftermath.doubts and not findings:
+    if aftermath.doubts:
         add(UNCOUNTED_REPEAT.blame(*_describe_differences(aftermath.doubts)), Outcome.INCOMPLETE, point.task)
     return findings
 
 
 def _describe_differences(differences: Sequence[EffectDifference]) -> Iterator[Fact]:
     for one in differences[:_MAX_FACTS]:
-        values = {"where": one.where or one.task, "kind": one.kind.value, "target": one.target}
+        values = {
+            "where": " ← ".join(filter(None, (one.where, one.caller))) or one.task,
+            "kind": one.kind.value,
+            "target": one.target,
+        }
         yield Fact.of(f"effect_{one.deviation}", **values, n=one.count, expected=one.expected)
 
 

@@ -4,6 +4,7 @@ import json
 import os
 import secrets
 import threading
+import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -50,6 +51,7 @@ class PauseControl:
             for record in find_record_files(journals, suffix):
                 if os.access(record.parent, os.W_OK):  # not a copy of another host's journal
                     self._folders.setdefault(record.parent, record)
+        self._salt = secrets.token_hex(16)
         self._earlier_tasks: set[str] = set()
         self._is_over = threading.Event()
         self._renewer = threading.Thread(target=self._renew_lease, daemon=True)
@@ -57,9 +59,7 @@ class PauseControl:
     def __enter__(self) -> Self:
         """Raises OSError."""
         self._remove("pause-*")
-        salt = secrets.token_hex(16)
-        for folder in self._folders:
-            self._write(folder / pause.LEASE, salt)
+        self.mark_request()
         self._renewer.start()
         return self
 
@@ -68,6 +68,11 @@ class PauseControl:
         self._renewer.join()
         self._remove(pause.LEASE)
         self._remove("pause-*")
+
+    def mark_request(self) -> None:
+        """Tell the agents that a request begins. The times from now on are its own, and are not compared."""
+        for folder in self._folders:
+            self._write(folder / pause.LEASE, f"{self._salt}\n{time.time():.0f}")
 
     def request(self, step: str, **task: Any) -> None:
         """Ask for one pause at a step, of a task with these properties. Raises OSError."""

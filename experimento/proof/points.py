@@ -52,6 +52,7 @@ class EffectDifference:
     where: str  # the application's `file:line`
     count: int = 0  # how often it happened
     expected: int = 0  # and how often without a crash
+    caller: str = ""  # if that line is in a helper that has several callers, the line of this one
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +66,7 @@ class NextEffect:
     occurrence: int = 1  # among the operations of that site in one run
     number: int = 0  # among all those of the run that changed something
     follows_early_publication: bool = False  # it is the commit of a transaction that has published a task
+    caller: str = ""  # as in `EffectDifference`
 
 
 @dataclass(frozen=True, slots=True)

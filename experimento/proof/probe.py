@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from celery_accounting.effects.record import Operation
+from celery_accounting.effects.record import Action, Operation
 from celery_accounting.event import CHORD_UNLOCK, Event, Kind
 from comun.brokers.address import BrokerAddress
 from comun.brokers.connection import connect, get_redis_channel, make_redis_client
@@ -37,6 +37,7 @@ CONFIRMATION = 3.0  # seconds of silence after which a missing step is not merel
 _LATE_SIBLING = 1.5  # seconds after its response in which a request may still publish, as from a thread
 _LONG_WAIT = 10.0  # seconds of silence after which the user is told what the proof waits for
 _POLL = 0.02
+_SESSIONS = "sql django_session"  # written after the view, outside its transaction
 _GATEWAY_ERRORS = (502, 503, 504)  # a proxy's answers while its server starts
 _REREAD = 0.25  # seconds between two accounts, or two queries of `known_as`
 
@@ -66,7 +67,7 @@ class Probe:
         self._answered = self._closed = 0  # as in `Siblings.select`
         self._created_at = self._changed_at = time.monotonic()
         self._late: Counter[str] = Counter()  # as in `Siblings`
-        self._has_announced_wait = False
+        self._answered_at, self._has_announced_wait = 0.0, False
         self.id = ""  # as the client knows it
         self.trace = Trace(())
         self.events: list[Event] = []  # its own and its siblings', by time
@@ -87,9 +88,10 @@ class Probe:
             error = Unreachable if record.code is None or record.code in _GATEWAY_ERRORS else Missed
             raise error(_("la aplicación no aceptó la petición: {why}", why=why))
         self._entries += self._clocks.align(self._tail.read())
-        self.operations += (entry.operation for entry in self._effects.read())
+        self._read_operations()
         self.answered_operations = len(self.operations)
         self.id, self._changed_at, self._answered = record.id, time.monotonic(), len(self._entries)
+        self._answered_at = self._changed_at
         self._find_name()
         self._select_events()
 
@@ -315,10 +317,27 @@ class Probe:
         """Read the journals' new lines."""
         entries = self._clocks.align(self._tail.read())
         self._entries += entries
-        self.operations += (entry.operation for entry in self._effects.read())  # later, so an ended task's are whole
+        self._read_operations()  # later, so an ended task's are whole
         is_named = not self._name and self._find_name()
         if entries or is_named:
             self._select_events()
+
+    def _read_operations(self) -> None:
+        """An ignored effect is treated like a cache's: it is not compared, but it may guard another."""
+        app = self._system.tables.app
+        ignored = {_SESSIONS, *(app.ignore_effects if app else ())}
+        for _folder, _host, operation in self._effects.read():
+            effects = [
+                effect._replace(action=Action.CACHE, values={})
+                if ignored & {effect.kind.value, f"{effect.kind} {effect.target}"}
+                else effect
+                for effect in operation.effects
+            ]
+            self.operations.append(operation._replace(effects=effects))
+
+    def linger(self) -> None:
+        """Wait for what the web server does shortly after its response, as in a thread."""
+        self.wait(lambda: False, self._answered_at + _LATE_SIBLING - time.monotonic())
 
     def _select_events(self) -> None:
         if not (self._name or (self.id and self._siblings.may_lack_id)):

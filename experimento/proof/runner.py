@@ -164,7 +164,7 @@ class _CrashTable:
             with PauseControl(self._system.journals, workers) as control:
                 if workers and all(worker.records_effects for worker in workers):
                     click.echo(_("Registrando los efectos de unas peticiones sin ninguna caída…"))
-                    row, recorded = self._follower.record_effects()
+                    row, recorded = self._follower.record_effects(control.mark_request)
                     if points or not recorded:  # otherwise the request fails only now and then
                         baseline, points = row, recorded
                     self._request.on_request()
@@ -176,6 +176,7 @@ class _CrashTable:
             return False
         finally:
             results.task_names = self._follower.task_names | self._follower.list_trailing_tasks()
+            results.notes += (Fact.of("late_web", where=where) for where in self._follower.list_trailing_effects())
             self._restore()
         return True
 
@@ -236,6 +237,13 @@ class _CrashTable:
         tasks = TaskCrasher(follower, self._restarter, control, points, self._request.tolerated_hold)
         web_points, web_rows = [point for point in points if point.trial is Trial.WEB_KILL], list[CrashRow]()
         for number, point in enumerate(points, 1):
+            if len(web_points) > 1 and point == web_points[0]:
+                click.echo(
+                    _(
+                        "Provocando las {n} caídas del servidor web; sus resultados salen juntos.",
+                        n=count(len(web_points)),
+                    )
+                )
             click.echo(f"[{number}/{len(points)}] {format_point(point)}: ", nl=False)
             if point in web_points and follower.judge:
                 web = WebCrasher(follower, follower.judge, self._restarter, control)

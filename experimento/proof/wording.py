@@ -16,7 +16,7 @@ _VICTIMS = {
     Trial.BROKER_KILL: N_("broker"),
     Trial.WEB_KILL: N_("servidor web"),
 }
-_MAX_DIFFERENCES = 3  # that a row names
+_MAX_DIFFERENCES = 3  # that a line of progress names
 _EFFECTS = {
     EffectKind.SQL: N_("escritura en {target}"),
     EffectKind.MAIL: N_("correo"),
@@ -44,8 +44,11 @@ def format_point(point: CrashPoint) -> str:
     return " · ".join(clean(cell, 200) for cell in list_point_cells(point) if cell != ABSENT)
 
 
-def format_outcome(row: CrashRow, space: str = " ") -> str:
-    """Return a row's outcome, with its message's hold, the other tasks hit, and its effects, each after a `space`."""
+def format_outcome(row: CrashRow, *, is_whole: bool = False) -> str:
+    """Return a row's outcome, with its message's hold, the other tasks hit, and its first effects.
+
+    With `is_whole`, every effect follows on a line of its own.
+    """
     if row.is_void and row.outcome is CrashOutcome.ONCE:
         return _("sin respuesta ni efectos")
     parts = [] if row.outcome is CrashOutcome.HELD else [_(OUTCOME_TITLES[row.outcome])]
@@ -58,18 +61,20 @@ def format_outcome(row: CrashRow, space: str = " ") -> str:
     if row.breaks_later_requests:
         parts.append(_("y fallan las peticiones siguientes"))
     others = "; ".join(f"{clean(name, 200)}: {_(OUTCOME_TITLES[outcome])}" for name, outcome in row.others.items())
-    effects = ";".join(space + text for text in _list_telling_differences(row))
+    texts = _list_telling_differences(row)
+    if not is_whole and (rest := len(texts) - _MAX_DIFFERENCES) > 0:
+        texts = [*texts[:_MAX_DIFFERENCES], _("y {n} más", n=count(rest))]
+    effects = ";".join(("\n" if is_whole else " ") + text for text in texts)
     return ", ".join(parts) + (f" ({others})" if others else "") + (f":{effects}" if effects else "")
 
 
 def _list_telling_differences(row: CrashRow) -> list[str]:
-    """Name the first harms, or else the doubts. A missing publication stands for the effects of its task."""
+    """Name the harms, and then the doubts. A missing publication stands for the effects of its task."""
     unpublished = {one.target for one in row.effects if one.kind is EffectKind.PUBLISH and not one.count}
     harms = [one for one in row.effects if one.deviation.is_harm]
-    differences = [one for one in harms if one.task not in unpublished] or harms or row.effects
-    texts = list(dict.fromkeys(map(format_difference, differences)))
-    rest = len(texts) - _MAX_DIFFERENCES
-    return texts[:_MAX_DIFFERENCES] + ([_("y {n} más", n=count(rest))] if rest > 0 else [])
+    doubts = [one for one in row.effects if not one.deviation.is_harm]
+    differences = [*([one for one in harms if one.task not in unpublished] or harms), *doubts]
+    return list(dict.fromkeys(map(format_difference, differences)))
 
 
 def format_difference(difference: EffectDifference) -> str:
@@ -87,7 +92,11 @@ def format_difference(difference: EffectDifference) -> str:
     else:
         is_mail = difference.kind is EffectKind.MAIL
         text = _("correo enviado dos veces") if is_mail else _("{effect} dos veces", effect=effect)
-    return f"{text}, {clean(difference.where or difference.task, 200)}"
+    return f"{text}, {_name_line(difference.where, difference.caller) or clean(difference.task, 200)}"
+
+
+def _name_line(where: str, caller: str) -> str:
+    return clean(_("{where} desde {caller}", where=where, caller=caller) if caller else where, 300)
 
 
 def _name_effect(kind: EffectKind, target: str) -> str:
@@ -100,6 +109,8 @@ def list_point_cells(point: CrashPoint) -> tuple[str, str, str]:
     task = _("{task} (llamada {n})", task=task, n=point.call) if point.call > 1 else task
     step = _(point.step.spec.title)
     if effect := point.effect:
-        name = ", ".join(filter(None, (_name_effect(effect.kind, effect.target), effect.where)))
+        name = ", ".join(
+            filter(None, (_name_effect(effect.kind, effect.target), _name_line(effect.where, effect.caller)))
+        )
         step = _("antes del efecto {n}: {effect}", n=effect.number, effect=name)
     return task or ABSENT, step, _(_VICTIMS[point.trial]) if point.trial in _VICTIMS else ABSENT

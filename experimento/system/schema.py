@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Annotated, Any, Literal, get_args
 
-from pydantic import Field, field_validator, model_validator
+from pydantic import AfterValidator, Field, field_validator, model_validator
 
 from celery_accounting.effects.record import EffectKind
 from comun.errors import ConfigurationError
@@ -60,6 +60,21 @@ _Sigterm = Literal["top", "all"]
 _Harm = Literal["lost", "failed", "effect_twice"]
 
 
+def _spell_effects(effects: tuple[str, ...]) -> tuple[str, ...]:
+    kinds, spelled = [kind.value for kind in EffectKind if kind.is_seen], []
+    for effect in effects:
+        kind, *target = effect.split() or [""]
+        if kind.lower() not in kinds or _LINE.search(effect.strip()):
+            raise ValueError(_("«{effect}» debe ser una clase de efecto ({kinds}), sola o con su destino, como "
+                               "«sql shop_order»; nunca una línea, que cambia de sitio",
+                               effect=effect, kinds=", ".join(kinds)))  # fmt: skip
+        spelled.append(" ".join([kind.lower(), *target]))
+    return tuple(spelled)
+
+
+Effects = Annotated[tuple[str, ...], AfterValidator(_spell_effects)]
+
+
 class Application(Table):
     """A Celery application that writes celery_accounting journals. Without it, witnesses are the only evidence."""
 
@@ -75,6 +90,8 @@ class Application(Table):
     """Directory of the application's journals, or a list of directories."""
     ignore: tuple[str, ...] = ()
     """Tasks that belong to no request, such as Celery beat tasks."""
+    ignore_effects: Effects = ()
+    """Effects that the proof does not compare, each as a kind and a target (`sql audit`), or a whole kind."""
     longest: Time = 600.0
     """Maximum duration of a task."""
     consumer_timeout: Time = 1800.0
@@ -337,7 +354,7 @@ class Accept(Table):
     """`lost`, `failed` or `effect_twice`."""
     reason: str
     """Why it is acceptable. It must not be empty."""
-    effects: tuple[str, ...] = ()
+    effects: Effects = ()
     """The effects that it covers, each as a kind (`mail`) or a kind and a target (`sql shop_order`). Default: one."""
 
     @field_validator("task", "reason")
@@ -346,19 +363,6 @@ class Accept(Table):
         if not text.strip():
             raise ValueError(_("no puede quedar en blanco"))
         return text.strip()
-
-    @field_validator("effects")
-    @classmethod
-    def _are_effects(cls, effects: tuple[str, ...]) -> tuple[str, ...]:
-        kinds, spelled = [kind.value for kind in EffectKind if kind.is_seen], []
-        for effect in effects:
-            kind, *target = effect.split() or [""]
-            if kind.lower() not in kinds or _LINE.search(effect.strip()):
-                raise ValueError(_("«{effect}» debe ser una clase de efecto ({kinds}), sola o con su destino, como "
-                                   "«sql shop_order»; nunca una línea, que cambia de sitio",
-                                   effect=effect, kinds=", ".join(kinds)))  # fmt: skip
-            spelled.append(" ".join([kind.lower(), *target]))
-        return tuple(spelled)
 
 
 class Require(Table):

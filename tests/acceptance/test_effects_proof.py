@@ -128,3 +128,28 @@ def test_a_child_process_leaves_a_repeat_undecided_until_a_witness_counts_it(sho
     else:
         assert (done.returncode, {row.is_undecided for row in rows}) == (Exit.INCONCLUSIVE, {True})
         assert "proceso hijo sh, shop/tasks.py:8" in done.stdout
+
+
+LATE_MAIL = """
+import threading
+from django.core.mail import send_mail
+from shop.models import Customer, Order
+from shop.tasks import fulfil
+
+def place_order(email):
+    Customer.objects.create(email="audit")
+    order = Order.objects.create(email=email)
+    fulfil.delay(order.pk)
+    threading.Timer(0.7, send_mail, [f"Order {order.pk}", "", "shop@example.test", [email]]).start()
+    return order
+"""
+
+
+def test_a_mail_after_the_response_is_crashed_too_and_an_ignored_effect_is_not(shop):
+    shop.start(write_task() | {"orders": LATE_MAIL})
+    file = shop.folder / "experiment.toml"
+    file.write_text(file.read_text().replace("[require]", 'ignore_effects = ["sql shop_customer"]\n[require]'))
+    done, report = shop.prove("--task", "web")
+    rows = [(row.point.effect.kind, row.outcome, len(row.effects)) for row in report.crashes if row.point.effect]
+    assert rows == [("publish", "lost", 2), ("mail", "lost", 1)], done.stdout + done.stderr
+    assert Counter(shop.count_marks("Order").values())[0] == 2

@@ -239,6 +239,20 @@ def test_a_failed_statement_keeps_no_lock_while_its_exception_lives(django):
     assert summarise(django.run(body)) == "sql add"
 
 
+def test_a_query_that_calls_the_applications_own_function_is_unseen(django):
+    body = """
+    from django.db.models import Count, Window, functions as f
+    from django.db.models.functions import Greatest
+    list(items.annotate(r=Window(f.RowNumber()), d=f.TruncDay("at"), u=f.Upper("name"), c=Count("n")).filter(n__in=[1]))
+    items.update(n=Greatest(F("n"), 5))
+    if ALIAS == "postgres":
+        with contextlib.suppress(Exception): sql("SELECT reserve_stock(id) FROM item")
+    """
+    bounded, *unseen = django.run(body)
+    assert bounded.action == "set"
+    assert [effect.target for effect in unseen] == ["SQL reserve_stock()"] * (django.server != "sqlite")
+
+
 def test_a_commit_ends_before_its_callbacks_run(django):
     effects = django.run("with atomic():\n items.create(name='a')\n transaction.on_commit(follow.delay, ALIAS)")
     assert summarise(effects) == "sql add, publish add"

@@ -11,7 +11,7 @@ from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, to_document
 from experimento.causes.model import Fact, Trial
 from experimento.diagnosis import history, render
-from experimento.diagnosis.acceptance import apply_acceptances
+from experimento.diagnosis.acceptance import apply_acceptances, list_offers
 from experimento.diagnosis.acceptance_text import describe_acceptances
 from experimento.diagnosis.model import Acceptance, Risk, choose_exit_code
 from experimento.diagnosis.planning import plan_patch
@@ -194,3 +194,12 @@ def test_the_patch_for_other_tasks_keeps_that_choice(settings, option):
     assert {risk.tasks for risk in list_risks(deployment) if not risk.is_tradeoff} == {("next",)}
     assert f"task_{option} = True" in lines(deployment)
     assert f'task_annotations = {{"work": {{"{option}": False}}}}' in lines(deployment)
+
+
+@pytest.mark.parametrize(("effects", "code"), [((), 1), (("mail",), 1), (("mail", "mail"), 0)])
+def test_an_accepted_mail_does_not_cover_a_second_line_that_mails_twice(effects, code):
+    rows = (row(effect(MAIL)), row(replace(effect(MAIL), where="tasks.py:50")))
+    table = Acceptance("work", "effect_twice", "Better twice", effects)
+    judged = apply_acceptances(replace(report(), risks=(), is_proved=True, crashes=rows, acceptances=(table,)))
+    assert choose_exit_code(judged) == code
+    assert [offer.effects for offer in list_offers(judged)] == [("mail", "mail")] * code

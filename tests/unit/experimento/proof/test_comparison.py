@@ -81,6 +81,17 @@ def test_a_full_save_may_write_back_a_counter_that_another_task_has_incremented(
     assert compare([saves[0], increment], [saves[0], increment, saves[1]]) == ["unseen 1"]
 
 
+def test_a_cache_entry_that_a_second_run_changes_may_be_a_counter():
+    one, two = (effect(1, EffectKind.REDIS, Action.CACHE, "quota", n=n) for n in (1, 2))
+    assert (compare([one], [one, one]), compare([one], [one, two])) == ([], ["unseen 1"])
+
+
+def test_an_effect_of_a_shared_helper_names_its_caller():
+    usual = [OwnedEffect("task", mail.effect._replace(stack=("util.py:3", f"tasks.py:{line}"))) for line in (7, 8)]
+    (difference,) = Reference([Recording(usual)]).compare(Recording(usual[:1]), exposed=())
+    assert (difference.where, difference.caller) == ("util.py:3", "tasks.py:8")
+
+
 def test_what_is_not_seen_matters_only_in_a_body_that_was_repeated_or_interrupted():
     child = effect(1, EffectKind.PROCESS)
     assert compare([child], [child], exposed=()) == []
