@@ -138,7 +138,7 @@ def command(
         on_request=inspect_again,
         on_row=lambda: _save(add_results(Fact("interrupted")), earlier, folder),  # in case this process is killed
     )  # fmt: skip
-    initial_processes = set(under_load.list_restartable_processes(described))
+    initial_processes = set(under_load.list_restarted_processes(described))
     initially_running = under_load.list_running_processes(described)
     try:
         run_proof(described, request, folder, results)
@@ -148,7 +148,7 @@ def command(
     click.echo()
     _save_and_print(report, earlier, folder)
     _report_processes(
-        set(under_load.list_restartable_processes(described)) - initial_processes,
+        set(under_load.list_restarted_processes(described)) - initial_processes,
         initially_running - under_load.list_running_processes(described),
     )
     return Exit.INTERRUPTED if report.is_interrupted else choose_exit_code(report)

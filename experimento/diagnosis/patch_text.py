@@ -79,7 +79,10 @@ SENTENCES = {
     "ignored_tasks": N_("Las caídas de las tareas de `[app] ignore`: {tasks}."),
     "ignored_effects": N_("Los efectos de `[app] ignore_effects`: {effects}."),
     "task_code": N_("Lo que hacen las tareas: sus errores, y si son idempotentes."),
-    "other_paths": N_("Los caminos del código que esta petición no recorre, y las peticiones simultáneas."),
+    "other_paths": N_(
+        "Los caminos del código que esta petición no recorre, las peticiones simultáneas, y si un efecto que ocurre "
+        "una sola vez lleva el contenido correcto."
+    ),
     "no_effects": N_(
         "Las caídas entre dos efectos, y las del servidor web: algún trabajador no registra sus efectos. Hace falta "
         "celery_accounting 1.7 o posterior, sin `CELERY_ACCOUNTING_EFFECTS=0`."

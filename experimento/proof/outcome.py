@@ -27,7 +27,7 @@ from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, Deviati
 from experimento.proof.steps import CrashStep
 from experimento.reports.account import describe_ending
 
-_MAX_FACTS = 3  # effects that a finding names
+_MAX_FACTS = 5  # effects that a finding names
 _FINDING_OUTCOMES = {
     CrashOutcome.LOST: Outcome.LOST,
     CrashOutcome.FAILED: Outcome.FAILED,
@@ -254,7 +254,7 @@ def explain_crash(crash: Crash, aftermath: Aftermath, outcome: CrashOutcome, *, 
 
 
 def explain_effects(point: CrashPoint, aftermath: Aftermath, *, is_loss_explained: bool) -> list[Finding]:
-    """Return the findings of the effects that differ: one for a loss, and one for each task with a repeat."""
+    """Return the findings of the effects that differ: one for a loss, and one for each task and remedy of a repeat."""
     findings, is_web = [], point.trial is Trial.WEB_KILL
 
     def add(case: Case, outcome: Outcome, task: str) -> None:
@@ -267,10 +267,9 @@ def explain_effects(point: CrashPoint, aftermath: Aftermath, *, is_loss_explaine
         cause = effects.SPLIT_REQUEST if is_web else effects.HALF_DONE
         add(cause.blame(*_describe_differences(missing), remedy=remedy), Outcome.LOST, point.task)
     repeats = aftermath.list_differences(Deviation.REPEATED)
-    for task in dict.fromkeys(one.task for one in repeats):
-        own = [one for one in repeats if one.task == task]
-        case = NOT_IDEMPOTENT.blame(*_describe_differences(own), remedy=effects.advise_on_repeat(own[0].kind))
-        add(case, Outcome.EFFECT_TWICE, task)
+    for task, remedy in dict.fromkeys((one.task, effects.advise_on_repeat(one.kind)) for one in repeats):
+        own = [one for one in repeats if (one.task, effects.advise_on_repeat(one.kind)) == (task, remedy)]
+        add(NOT_IDEMPOTENT.blame(*_describe_differences(own), remedy=remedy), Outcome.EFFECT_TWICE, task)
     if aftermath.doubts:
         add(UNCOUNTED_REPEAT.blame(*_describe_differences(aftermath.doubts)), Outcome.INCOMPLETE, point.task)
     return findings

@@ -112,10 +112,12 @@ def choose_load_duration(rate: float) -> float:
     return float(min(max(_DURATION_LIMITS[0], round(_REQUESTS / rate)), _DURATION_LIMITS[1]))
 
 
-def list_restartable_processes(system: System) -> Iterator[tuple[str, int]]:
-    """Yield the name and PID of each running process that has a `start` command."""
+def list_restarted_processes(system: System, steps: Sequence[ProofStep] | None = None) -> Iterator[tuple[str, int]]:
+    """Yield the name and PID of each running process that has a `start` command; with `steps`, of those they kill."""
+    kills = (step for step in steps or () if step.trial in (Trial.WORKER_KILL, Trial.BROKER_KILL))
+    killed = {step.fault.arguments["process"] for step in kills}
     for process in system.tables.process:
-        if process.start and process.part != "child":
+        if process.start and process.part != "child" and (steps is None or process.name in killed):
             with suppress(SuiteError):  # also for a container, which runs as it did
                 yield process.name, list_process_tree(system, process.name)[0]
 
