@@ -132,10 +132,13 @@ def list_offers(report: DiagnosisReport) -> list[Offer]:
             )
             is_bare = harm.finding.outcome == _TWICE and not names  # a table that lists effects would not cover it
             effects[harm.task, tried.outcome if tried else harm.finding.outcome, is_bare] |= names
-    written = {(table.task, table.outcome) for table in report.acceptances}
+    written: dict[tuple[str, str], Counter[str]] = {}
+    for table in report.acceptances:  # tables add up, so a new one has only what they lack
+        written.setdefault((table.task, table.outcome), Counter()).update(table.effects)
     return [
-        Offer(task, outcome, tuple(sorted(names.elements())), (task, outcome) in written)
+        Offer(task, outcome, tuple(sorted(lacking.elements())), (task, outcome) in written)
         for (task, outcome, _is_bare), names in effects.items()
+        for lacking in [names - written.get((task, outcome), Counter()) or names]
     ]
 
 

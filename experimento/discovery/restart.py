@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import psutil
 
+from celery_accounting.settings import PAUSES_VARIABLE
 from comun.i18n.language import _
 from comun.inputs.variables import escape_literal
 from comun.secrets import is_secret
@@ -234,8 +235,10 @@ def _build_start_command(worker: LocalProcess, folder: Path, vault: Vault, ours:
 
 def _iter_env_arguments(worker: LocalProcess, vault: Vault, ours: Mapping[str, str]) -> Iterator[str]:
     """Yield the arguments of `env`. A value stays in the file only if it is plainly no secret."""
-    environment = worker.environment or {}
-    yield from (f"-u {name}" for name in sorted(ours) if _OVERRIDING.fullmatch(name) and name not in environment)
+    environment = dict(worker.environment or {})
+    environment.pop(PAUSES_VARIABLE, None)  # a proof sets it, and has to be able to leave it out again
+    unset = (name for name in sorted(ours) if _OVERRIDING.fullmatch(name) and name != PAUSES_VARIABLE)
+    yield from (f"-u {name}" for name in unset if name not in environment)
     for name, value in sorted(environment.items()):
         is_needed = (
             ours.get(name) != value or _APPLICATION.fullmatch(name) or (name == "PATH" and "/" not in worker.words[0])

@@ -29,6 +29,14 @@ class Baseline(NamedTuple):
     def web_operations(self) -> list[Operation]:
         return [one for one in self.probe.operations if not one.task and one.process in self.web_processes]
 
+    def count_siblings(self) -> Counter[str]:
+        """Return the names of the tasks without the request's id that the web server has published, however late."""
+        ended = (effect for one in self.web_operations if one.has_ended for effect in one.effects)
+        published = Counter(effect.target for effect in ended if effect.kind is EffectKind.PUBLISH)
+        firsts = {event.task: event.name for event in self.probe.events if not event.parent}
+        with_id = Counter(firsts.values()) - Counter(event.name for event in self.probe.siblings)
+        return Counter({name: n for name, n in (published - with_id).items() if name in firsts.values()})
+
     @property
     def has_late_effects(self) -> bool:
         """Whether the web server had an effect after its response."""

@@ -132,7 +132,7 @@ class Follower:
         A process's first request is not used: it fills caches, and the agent may load in the middle of it.
         `on_request` is called before each request from now on.
         """
-        baselines: list[Baseline] = []
+        baselines, siblings = list[Baseline](), Counter[str]()
         warm, failures, services = set[str](), 0, find_services(self.system)
         self._on_request, self._lingers = on_request, bool(services)
         for _request in range(_MAX_BASELINES):
@@ -146,6 +146,12 @@ class Follower:
                     return row, []
                 continue
             baseline, good_row = self._make_baseline(probe, services), row
+            # A second call of one task just after the response was taken for another client's.
+            previous, siblings = siblings, baseline.count_siblings()
+            if (previous & siblings) - self._siblings.expected:
+                self._siblings.expected |= previous & siblings
+                baselines = []
+                continue
             baselines = [*baselines, baseline] if warm and warm.issuperset(baseline.web_processes) else baselines
             warm.update(baseline.web_processes, [""])
             counts = [one.recording.count_sites() for one in baselines[-2:]]

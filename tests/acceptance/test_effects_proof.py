@@ -153,3 +153,24 @@ def test_a_mail_after_the_response_is_crashed_too_and_an_ignored_effect_is_not(s
     rows = [(row.point.effect.kind, row.outcome, len(row.effects)) for row in report.crashes if row.point.effect]
     assert rows == [("publish", "lost", 2), ("mail", "lost", 1)], done.stdout + done.stderr
     assert Counter(shop.count_marks("Order").values())[0] == 2
+
+
+SECOND_CALL = """
+import threading
+from shop.models import Order
+from shop.tasks import fulfil
+
+def place_order(email):
+    first, second = Order.objects.bulk_create([Order(email=email), Order(email=email)])
+    fulfil.delay(first.pk)
+    threading.Timer(0.3, fulfil.delay, [second.pk]).start()
+    return first
+"""
+
+
+def test_a_second_call_of_a_task_just_after_the_response_is_crashed_too(shop):
+    shop.start(STEPS | write_task(*CHARGE) | {"orders": SECOND_CALL})
+    done, report = shop.prove("--task", "fulfil")
+    assert {row.point.call for row in report.crashes if row.was_made} == {1, 2}, done.stdout + done.stderr
+    assert [row for row in report.crashes if row.effects or row.is_undecided] == []
+    assert set(shop.count_marks("charges").values()) == {1}

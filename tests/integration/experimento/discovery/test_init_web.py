@@ -125,3 +125,11 @@ def test_an_outbox_has_its_server_and_its_relay_and_check_waits_for_the_task(app
             output, system, _pids = discover(app, f"{front}/later", "--journals", "journal")
         assert {"web", "relay"}.isdisjoint(process.name for process in system.tables.process)
         assert "Añada un [[process]] llamado «web»" in system.file.read_text()
+
+
+def test_start_does_not_keep_the_variable_that_allows_pauses(app):
+    port, server = free_port(), next(iter(SERVERS.values()))
+    with started(app, f"CELERY_ACCOUNTING_PAUSES=1 exec {server}", port):
+        _output, system, _pids = discover(app, f"http://127.0.0.1:{port}/")
+        start = find_top(system, "web")[0].start
+    assert ("CELERY_LOADER" in start, "PAUSES" in start) == (True, False)
