@@ -56,7 +56,8 @@ def stop_workers(app):
 
 
 def deploy(app, settle):
-    (app.folder / "worker.pid").write_text(str(app.start_worker().pid))
+    """Start a worker that records no effects, so that only a witness could count them."""
+    (app.folder / "worker.pid").write_text(str(app.start_worker(CELERY_ACCOUNTING_EFFECTS="0").pid))
     worker = shlex.join([sys.executable, "-m", "celery", "-A", APP, "worker", "-c", "2", "--without-mingle"])
     start = json.dumps(f"echo $$ > worker.pid; exec {worker}")
     (app.folder / "experiment.toml").write_text(FILE.format(url=app.url, settle=settle, start=start))
