@@ -73,6 +73,9 @@ def folder(tmp_path):
 def test_the_wheel_has_every_file_of_the_packages_and_no_other(tool):
     tracked = run("git", "ls-files", "--cached", "--others", "--exclude-standard", *PACKAGES.split(), cwd=ROOT).split()
     shipped = {name for name in zipfile.ZipFile(tool.wheel).namelist() if ".dist-info/" not in name}
+    wheel, start = zipfile.ZipFile(tool.wheel), "start_celery_accounting.pth"
+    assert wheel.read(start) == wheel.read(f"celery_accounting/{start}")
+    shipped = shipped - {start} | {f"comun/{start}"}  # the build moves it beside the packages
     assert shipped == {name for name in tracked if not name.endswith(".po") and (ROOT / name).exists()}
 
 
