@@ -158,7 +158,8 @@ def render_page(report: DiagnosisReport, before: DiagnosisReport | None) -> str:
     """Return the self-contained HTML page."""
     values: dict[str, Any] = {
         "name": report.name,
-        "headline": format_headline(report),
+        "headline": _format_verdict(report),
+        "coverage": crash_table.describe_coverage(report.crashes, report.effects, report.unexamined),
         "state": _PAGE_STATES[choose_exit_code(report)],
         "made": _format_time(report),
         "versions": format_versions(report.versions),
