@@ -31,14 +31,21 @@ def find_services(system: System) -> list[Instance]:
     ]
 
 
-def is_serving(system: System) -> bool:
-    """Return whether the address of the file's request takes connections, or the request has none."""
+def is_serving(system: System, *, timeout: float = 5.0) -> bool:
+    """Return whether the server of the file's request answers within `timeout` seconds, or there is none.
+
+    gunicorn and uvicorn take connections before they have loaded the application. `OPTIONS *` is HTTP's ping, and
+    reaches no view. Any reaction counts, also that of a TLS port to plain text.
+    """
     url = urlsplit(system.tables.put.url)
     try:
         if url.hostname:
-            socket.create_connection(
-                (url.hostname, url.port or (443 if url.scheme == "https" else 80)), _CONNECTION
-            ).close()
+            address = (url.hostname, url.port or (443 if url.scheme == "https" else 80))
+            with socket.create_connection(address, _CONNECTION) as connection, suppress(ConnectionResetError):
+                host = url.netloc.rpartition("@")[2]
+                connection.settimeout(timeout)
+                connection.sendall(f"OPTIONS * HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
+                connection.recv(65_536)
     except (OSError, ValueError):
         return False
     return True
