@@ -26,6 +26,7 @@ _WATCHERS = {
     "concurrent.futures.thread": "threads.watch_executor",
     "flask.app": "web.watch_flask",
     "fastapi.applications": "web.watch_fastapi",
+    "starlette.background": "web.watch_background_tasks",
     "django.conf": "django.watch_settings",
     "django.db.backends.utils": "django.watch_cursors",
     "django.db.backends.base.base": "django.watch_connections",

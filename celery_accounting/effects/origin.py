@@ -89,6 +89,9 @@ class Origin(NamedTuple):
 carried_origin: ContextVar[Origin | None] = ContextVar("carried_origin", default=None)
 """Set by a library that makes the application's calls in a thread of its own."""
 
+scheduling_origin: ContextVar[Origin | None] = ContextVar("scheduling_origin", default=None)
+"""Where the running function was scheduled, for one that has no line of its own, as in `add_task(task.delay)`."""
+
 _modules: dict[object, _Module] = {}
 _packages: set[str] = set()
 _registrations: dict[int, Origin] = {}  # by the id of a callback, which its connection keeps alive until it runs
@@ -161,6 +164,8 @@ def find_origin(task_package: str = "") -> Origin:  # noqa: PLR0912 - one for ea
             is_watched |= role is _Role.WATCHED or role is _Role.COMMIT_HOOKS
             cache_method = frame.f_code.co_name if role is _Role.CACHE and _is_public(frame) else cache_method
         callee, frame = frame, frame.f_back or _find_awaiting_frame(names)
+    if not stack and (scheduled := scheduling_origin.get()):
+        stack, files = list(scheduled.stack), list(scheduled.files)
     skipped = overrides if overrides < len(stack) else 0
     return Origin(
         tuple(stack[skipped:][:MAX_FRAMES]), tuple(files), is_private, is_background, is_watched, _is_callback(inner),

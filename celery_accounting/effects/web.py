@@ -1,13 +1,14 @@
-"""Recognise an installed application by the module that creates its Flask, FastAPI or Celery object."""
+"""Find the application's code under a web framework: the package that creates its object, and its background tasks."""
 
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
-from celery_accounting.effects.origin import add_package, get_package
-from celery_accounting.effects.recorder import watch_before
+from celery_accounting.effects.origin import add_package, get_package, scheduling_origin
+from celery_accounting.effects.recorder import locate, replace, watch_before
 
 
 def watch_flask(module: Any) -> None:
@@ -16,6 +17,23 @@ def watch_flask(module: Any) -> None:
 
 def watch_fastapi(module: Any) -> None:
     watch_constructor(module.FastAPI)
+
+
+def watch_background_tasks(module: Any) -> None:
+    watch_before(module.BackgroundTask, "__init__", _note_origin)
+    replace(module.BackgroundTask, "__call__", _run_background_task)
+
+
+def _note_origin(task: Any, /, *_args: Any, **_kwargs: Any) -> None:
+    task._accounting_origin = locate()
+
+
+async def _run_background_task(run: Callable[..., Any], task: Any) -> Any:
+    token = scheduling_origin.set(getattr(task, "_accounting_origin", None))
+    try:
+        return await run(task)
+    finally:
+        scheduling_origin.reset(token)
 
 
 def watch_constructor(application_class: type) -> None:

@@ -265,6 +265,16 @@ def test_a_web_server_has_only_its_requests_effects_and_the_same_in_each(bench, 
     assert [effect.where for effect in effects[:2]] == ["shop.py:5", "shop.py:7"]
 
 
+def test_a_background_task_without_lines_of_its_own_has_the_line_that_added_it(bench):
+    body = """
+    tasks = fastapi.BackgroundTasks()
+    tasks.add_task(follow.delay)
+    asyncio.new_event_loop().run_until_complete(tasks())
+    """
+    (operation,) = bench.run_web(body, "import asyncio, fastapi\nfrom tests.support.effects_app import follow")
+    assert operation.effects[0].where.endswith(".py:3")
+
+
 def test_telemetry_that_a_request_exports_is_no_effect(bench):
     body = """
     import prometheus_client
