@@ -43,8 +43,11 @@ def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]
     yield f"`{clean(table.task, 200)}` · `{table.outcome}`{effects}: {clean(table.reason, 500).rstrip('.')}."
     if table.count:
         yield ngettext("Cubre {n} caso.", "Cubre {n} casos.", table.count, n=count(table.count))
-    if table.risks:
-        yield _("Para esta tarea no cuentan: {risks}.", risks="; ".join(risk.title for risk in table.risks))
+    left = {
+        finding.diagnosis for proof in report.all_proofs for finding in proof.findings if finding.task == table.task
+    }
+    if risks := [risk for risk in table.risks if risk not in left]:
+        yield _("Para esta tarea no cuentan: {risks}.", risks="; ".join(risk.title for risk in risks))
     if table.has_occurred or table.risks:
         return
     if not table.is_known:
