@@ -17,6 +17,7 @@ from enum import Enum
 from hashlib import blake2b
 from typing import Any
 
+MAX_WORDS = 512  # of one message
 RECENT = 3_600  # seconds before now that count as now, if the lease does not say when the request began
 _SOON = 5  # seconds after now that do
 _EPOCH_RANGE = 400 * 86_400  # seconds around now in which a number is taken for a time
@@ -27,6 +28,11 @@ _TIME = re.compile(rf"{_ISO}|(?<![\w.])[12]\d{{9}}(?:\d{{3}}){{0,3}}(?:\.\d+)?(?
 _NUMBER = re.compile(r"-?(?:0|[1-9]\d*)\.\d+")
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _NOW = "\0now"
+
+_WORD = re.compile(r"[^\s\x1d\x1e\"'<>=&?/{}\[\]();]+")
+_AMOUNT = re.compile(r"\W?\d[\d.,]*\W?")
+_NAME = re.compile(r"[^\W\d][^\W\dA-Z]+(?:[A-Z][a-z]+)?")  # no random code, such as `QXZHT`
+_CLOCK = re.compile(r"\d\d?:\d\d|^[ap]\.?m\b", re.IGNORECASE)  # a time of day in a form that `_TIME` does not read
 
 
 class Digests:
@@ -71,6 +77,21 @@ class Digests:
             if digests := self.describe(value):
                 values.setdefault(self.identify(scope, name), {}).update(dict.fromkeys(digests))
         return {field: tuple(digests) for field, digests in values.items()}
+
+    def describe_words(self, *parts: object) -> tuple[str, ...]:
+        """Return `Effect.content`: a digest for each word of a message, other than times.
+
+        A number is taken with the word that precedes it. Otherwise "order 5, invoice 6" and "order 6, invoice 7" would
+        seem to have a constant.
+        """
+        words: dict[str, None] = {}
+        for part in parts if self._hash else ():
+            name = ""
+            for match in _WORD.finditer(_read_times(spell(part)[: _MAX_PARSED - 1], self._since)[2]):
+                if len(words) < MAX_WORDS and not _CLOCK.search(word := match[0].rstrip(".,:")):
+                    words[f"{name} {word}" if _AMOUNT.fullmatch(word) else word] = None
+                    name = word if _NAME.fullmatch(word) else name
+        return tuple(self._digest(word)[:8] for word in words)
 
     def _digest(self, text: str) -> str:
         if not self._hash:

@@ -73,14 +73,16 @@ class _Call:
 
     def _describe(self) -> Effect:
         digests, url, values = self._caller.digests, self._host + _SIGNATURE.sub("", self._path), {}
+        body = self._read_body()
         if self._key:
             item = digests.identify(self._host, self._key)
         elif self._action in (Action.SET, Action.REMOVE):
             item = digests.identify(url)
-            values = digests.describe_fields(url, [("body", self._read_body())] if self._method == "PUT" else [])
+            values = digests.describe_fields(url, [("body", body)] if self._method == "PUT" else [])
         else:
-            item = digests.identify_content(self._method, url, self._read_body())
-        return self._caller.make_effect(EffectKind.HTTP, self._target, self._action, item, values)
+            item = digests.identify_content(self._method, url, body)
+        effect = self._caller.make_effect(EffectKind.HTTP, self._target, self._action, item, values)
+        return effect._replace(content=digests.describe_words(url, body[0]))
 
     def _read_body(self) -> list[str]:
         text = self._body.decode("utf-8", "surrogateescape")

@@ -57,6 +57,7 @@ class Effect(NamedTuple):
     # By the digest of a field's name. Values that share a digest are equal; one that the database computes has none.
     values: Mapping[str, Sequence[str]] = {}
     rows: int = 1  # how many items it changed
+    content: Sequence[str] = ()  # digests of the words of a mail or an HTTP call
 
     @property
     def where(self) -> str:
@@ -104,7 +105,9 @@ def parse(line: bytes) -> Operation:
 
 
 def _parse_effect(  # noqa: PLR0917 - the columns of a line
-    kind: str, target: str, stack: Sequence[str], action: str, item: str, values: Mapping[str, Sequence[str]], rows: int
-) -> Effect:
+    kind: str, target: str, stack: Sequence[str], action: str, item: str, values: Mapping[str, Sequence[str]],
+    rows: int, content: Sequence[str] = (),
+) -> Effect:  # fmt: skip
     digests = {field: tuple(map(str, value)) for field, value in values.items()}
-    return Effect(EffectKind(kind), str(target), tuple(map(str, stack)), Action(action), str(item), digests, int(rows))
+    effect = Effect(EffectKind(kind), str(target), tuple(map(str, stack)), Action(action), str(item), digests)
+    return effect._replace(rows=int(rows), content=tuple(map(str, content)))

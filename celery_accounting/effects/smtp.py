@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import email
 import re
 from typing import Any
 
@@ -11,6 +12,8 @@ from celery_accounting.effects.targets import mask
 
 _SUBJECT = re.compile(rb"^subject:(.*(?:\n[ \t].*)*)", re.IGNORECASE | re.MULTILINE)
 _END_OF_HEADERS = re.compile(rb"\r?\n\r?\n")
+_ENCODED = re.compile(rb"multipart/|base64|quoted-printable", re.IGNORECASE)
+_MARKUP = re.compile(r"<style\b.*?</style>|<(?!a\b)/?\w[^<>]*>", re.IGNORECASE | re.DOTALL)  # links are kept
 
 
 def watch(module: Any) -> None:
@@ -31,8 +34,10 @@ def _describe_mail(client: Any, msg: Any) -> Intent | None:
         return None
     message = msg.encode(errors="replace") if isinstance(msg, str) else bytes(msg)
     subject = _SUBJECT.search(_END_OF_HEADERS.split(message, 1)[0])
-    item = caller.digests.identify_content(sorted(map(str, _get_recipients(client))), subject and subject[1].strip())
-    effect = caller.make_effect(EffectKind.MAIL, _name_server(client), Action.ADD, item)
+    heading = (sorted(map(str, _get_recipients(client))), subject and subject[1].strip())
+    content = caller.digests.describe_words(*heading, *_read_texts(message)) if caller.digests else ()
+    item = caller.digests.identify_content(*heading)
+    effect = caller.make_effect(EffectKind.MAIL, _name_server(client), Action.ADD, item)._replace(content=content)
 
     def conclude(reply: Any, error: BaseException | None) -> list[Effect]:
         if error is None:
@@ -40,6 +45,18 @@ def _describe_mail(client: Any, msg: Any) -> Intent | None:
         return [] if hasattr(error, "smtp_code") or isinstance(error, UnicodeError) else doubt([effect])
 
     return Intent(effect, conclude)
+
+
+def _read_texts(message: bytes) -> list[str]:
+    """Return a mail's texts without their markup, and the type of each attachment."""
+    headers, *bodies = _END_OF_HEADERS.split(message, 1)
+    if _ENCODED.search(headers):
+        parts: Any = email.message_from_bytes(message).walk()
+        bodies = [
+            part.get_payload(decode=True) if part.get_content_maintype() == "text" else part.get_content_type().encode()
+            for part in parts
+        ]
+    return [_MARKUP.sub(" ", body.decode("utf-8", "surrogateescape")) for body in bodies]
 
 
 def _describe_command(client: Any, cmd: str, *_args: Any, **_kwargs: Any) -> Intent | None:

@@ -80,8 +80,8 @@ SENTENCES = {
     "ignored_effects": N_("Los efectos de `[app] ignore_effects`: {effects}."),
     "task_code": N_("Lo que hacen las tareas: sus errores, y si son idempotentes."),
     "other_paths": N_(
-        "Los caminos del código que esta petición no recorre, las peticiones simultáneas, y si un efecto que ocurre "
-        "una sola vez lleva el contenido correcto."
+        "Los caminos del código que esta petición no recorre, las peticiones simultáneas, el contenido de los "
+        "archivos, y los valores que cambian en cada petición."
     ),
     "no_effects": N_(
         "Las caídas entre dos efectos, y las del servidor web: algún trabajador no registra sus efectos. Hace falta "

@@ -9,12 +9,14 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from celery_accounting.effects.digests import MAX_WORDS
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from experimento.proof.points import Deviation, EffectDifference
 
 WEB = ""  # the owner of the web server's effects
 RELAY = "\0"  # the owner of what another process does after a crash. Its effects can only make up for missing ones
 _STORES = (EffectKind.SQL, EffectKind.REDIS, EffectKind.FILE)
+_COMPARED_WORDS = MAX_WORDS * 3 // 4  # a few more words may push the last ones out of the record
 
 _Site = tuple[str, str]  # the owner, and `Effect.site`
 
@@ -98,6 +100,7 @@ class Reference:
         differences = list(self._list_missing([site for site in sites if site not in interrupted], recording, new))
         differences += self._list_repeated(sites, recording, tallies, new)
         differences += self._list_unexpected(new, recording)
+        differences += self._list_altered(sites, recording, differences) if exposed else ()
         unseen = {
             site: effect
             for site, effect in (self._sites | {site: tally.effect for site, tally in tallies.items()}).items()
@@ -153,6 +156,23 @@ class Reference:
             elif surplus > 0 or (tally.count > most and site in stale):
                 count = tally.count if tally.count > most else most + surplus  # else some took the place of others
                 yield from self._judge_surplus(site, effect, count, most, recording)
+
+    def _list_altered(
+        self, sites: Sequence[_Site], recording: Recording, known: Sequence[EffectDifference]
+    ) -> list[EffectDifference]:
+        """Return the effects that happened as often as usual, but without a value that is the same in every request.
+
+        After a loss, other effects naturally differ. After a repeat, so do the stored values.
+        """
+        if len(self._tallies) < 2 or any(one.deviation is Deviation.MISSING for one in known):
+            return []
+        tallies, altered = self._tally(recording), []
+        stale = set() if known or recording.interrupted else self._list_stale_sites(recording)
+        for site in (site for site in sites if site in tallies and self._get_least(site)):
+            constant = set.intersection(*(_collect_words(each, site, _COMPARED_WORDS) for each in self._recordings))
+            if site in stale or not constant <= _collect_words(recording, site, MAX_WORDS):
+                altered.append(self._describe(Deviation.ALTERED, site, tallies[site].effect))
+        return altered
 
     def _is_undone(self, site: _Site, tallies: Mapping[_Site, _Tally], new: Mapping[_Site, _Tally]) -> bool:
         """Return whether a second run deleted as much as it added again. A first run has nothing to delete."""
@@ -265,6 +285,10 @@ class Reference:
 
     def _count_tasks(self, name: str) -> int:
         return min(recording.tasks.get(name, 0) for recording in self._recordings)
+
+
+def _collect_words(recording: Recording, site: _Site, limit: int) -> set[str]:
+    return {word for one in recording.effects if one.site == site for word in one.effect.content[:limit]}
 
 
 def _find_changed_caches(recording: Recording) -> dict[_Site, Effect]:

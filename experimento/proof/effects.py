@@ -143,6 +143,10 @@ class EffectJudge:
         differences = self._reference.compare(self.record(probe, adopts=adopts), exposed=exposed)
         return [replace(one, task=self._web) if one.task == WEB else one for one in differences]
 
+    def has_repeated_run(self, probe: Probe) -> bool:
+        """Return whether a task, perhaps published by a relay, ran more often than without a crash."""
+        return bool(_count_runs(probe, self._select_tasks(probe, adopts=True)) - self._runs)
+
     def record(self, probe: Probe, *, adopts: bool) -> Recording:
         """Return what a request has done so far."""
         tasks = self._select_tasks(probe, adopts=adopts)

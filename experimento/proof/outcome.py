@@ -101,7 +101,7 @@ class Aftermath:
     @property
     def doubts(self) -> list[EffectDifference]:
         """What the agent cannot judge, unless a witness counts the effects."""
-        return [] if self.is_counted else self.list_differences(Deviation.UNSEEN, Deviation.UNEXPECTED)
+        return [] if self.is_counted else [one for one in self.differences or () if not one.deviation.is_harm]
 
     @property
     def is_whole(self) -> bool:

@@ -34,6 +34,7 @@ class Deviation(StrEnum):
     MISSING = "missing"
     REPEATED = "repeated"
     UNEXPECTED = "unexpected"  # only the crashed request has it, so the row is undecided
+    ALTERED = "altered"  # it lacks a value that every request without a crash has, so the row is undecided
     UNSEEN = "unseen"  # the agent cannot tell what it did, so the row is undecided
 
     @property

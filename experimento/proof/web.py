@@ -116,9 +116,10 @@ class WebCrasher:
             begun = {effect.where for one in probe.operations[: probe.crashed_operations] for effect in one.effects}
             differences = [one for one in differences if one.deviation is Deviation.UNSEEN and one.where in begun]
         aftermath = Aftermath((), Ending(Outcome.DONE), differences=differences)
+        own = CrashOutcome.RAN_TWICE if self._judge.has_repeated_run(probe) else CrashOutcome.ONCE
         return CrashRow(
             point,
-            judge_request(CrashOutcome.ONCE, aftermath),
+            judge_request(own, aftermath),
             is_counted=aftermath.is_decided,
             diagnoses=tuple(map(to_document, explain_effects(point, aftermath, is_loss_explained=False))),
             effects=tuple(differences),

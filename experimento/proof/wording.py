@@ -85,6 +85,8 @@ def format_difference(difference: EffectDifference) -> str:
         text = _("no se ve: {effect}", effect=effect)
     elif deviation is Deviation.UNEXPECTED:
         text = _("solo tras la caída: {effect}", effect=effect)
+    elif deviation is Deviation.ALTERED:
+        text = _("con otro contenido: {effect}", effect=effect)
     elif not difference.count:
         text = _("falta {effect}", effect=effect)
     elif (difference.count, difference.expected) != (2, 1):

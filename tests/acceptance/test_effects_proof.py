@@ -91,8 +91,23 @@ def test_a_relay_that_works_only_after_a_crash_is_waited_for(shop):
     )
     shop.start(STEPS | write_task(*CHARGE) | {"orders": EAGER_OUTBOX, "relay": slow_relay}, relay="shop.relay")
     done, report = shop.prove("--task", "web")
-    assert [row.outcome for row in report.crashes if row.point.task] == ["once", "once"], done.stdout + done.stderr
+    assert [row.outcome for row in report.crashes if row.point.task] == ["once", "ran_twice"], done.stdout + done.stderr
     assert set(shop.count_marks("charges").values()) == {1}
+
+
+def test_a_second_run_that_sends_another_amount_once_is_not_called_safe(shop):
+    body = (
+        "import requests; from django.conf import settings",
+        "amount = 50 if Award.objects.get_or_create(order=order)[1] else 0",
+        'url = f\'{settings.PAYMENTS}/{"charges" if amount else "nothing"}/{pk}\'',
+        "requests.post(url, json={'eur': amount}, headers={'Idempotency-Key': str(pk)}, timeout=10)",
+    )
+    shop.start(ON_COMMIT | write_task(*body), unnamed=["web"])
+    done, report = shop.prove()
+    unpaid = [f"order-{order}" for order, count in shop.count_marks("charges").items() if not count]
+    assert [row.request for row in report.crashes if row.is_undecided] == unpaid, done.stdout + done.stderr
+    assert (done.returncode, len(unpaid)) == (Exit.INCONCLUSIVE, 1)
+    assert "con otro contenido: llamada POST" in done.stdout
 
 
 def test_a_crash_that_breaks_the_later_requests_is_blamed_and_ends_the_proof(shop):

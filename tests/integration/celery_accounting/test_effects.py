@@ -89,6 +89,34 @@ def test_each_accepted_mail_is_one_effect(bench):
     assert effects[2].stack[1].endswith(".py:3")
 
 
+MESSAGES = """
+from email.message import EmailMessage
+def send(text, **options):
+    message = EmailMessage()
+    message["From"], message["To"], message["Subject"] = "shop@example.com", "a@example.com", "Paid"
+    message.set_content(text, **options)
+    with smtplib.SMTP(*SMTP) as client: client.send_message(message)
+"""
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "send(f'Order {n}, invoice {n + 1}: {eur} euros at 9:0{n} p.m.')",
+        "send(f'Número {n}: {eur} €.', cte='base64')",
+        "send(f'<style>p {{top: 0}}</style><p>Order {n}</p><p>Total <b>{eur}</b></p>', subtype='html')",
+        "requests.post(URL, json={'order': n, 'lines': [{'eur': eur}], 'at': time.time() + n})",
+        "requests.post(URL, data={'order': n, 'eur': eur}, headers={'Idempotency-Key': str(n)})",
+        "httpx.put(f'{URL}/orders/{n}?eur={eur}', verify=False)",
+    ],
+)
+def test_a_messages_constant_words_are_kept_until_its_amount_changes(bench, statement):
+    effects = bench.run(f"for n, eur in ((1, 50), (2, 50), (3, 50), (4, 0)): {statement}", SETUP + MESSAGES)
+    first, second, third, wrong = (set(effect.content) for effect in effects)
+    assert first & second <= third
+    assert not first & second <= wrong
+
+
 @pytest.mark.parametrize(
     ("body", "expected"),
     [

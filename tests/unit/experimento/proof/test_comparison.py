@@ -162,3 +162,22 @@ def test_a_crash_has_a_difference_exactly_if_the_world_ends_differently(seed):
         is_same = (world["row"], sorted(world["log"])) == (expected["row"], sorted(expected["log"]))
         has_touched = all(one.site in {other.site for other in recorded} for one in usual)  # a timestamp counts too
         assert (compare(usual, recorded) == []) == (is_same and has_touched), (body, crash_before)
+
+
+def say(*words):
+    return mail._replace(effect=mail.effect._replace(content=words))
+
+
+@pytest.mark.parametrize(
+    ("crashed", "differences"),
+    [
+        ([insert, say("order 3", "eur 50")], []),  # its id differs in every request
+        ([insert, say("order 3", "eur 0")], ["altered 1"]),
+        ([insert, say("order 3", "eur 50"), say("order 3", "eur 0")], ["repeated 1"]),
+        ([effect(3, item="order", total=0), say("order 3", "eur 50")], ["altered 3"]),
+        ([say("order 3", "eur 0")], ["missing 3"]),
+    ],
+)
+def test_an_effect_that_lacks_a_constant_value_is_undecided(crashed, differences):
+    first, second = ([insert, say(f"order {n}", "eur 50")] for n in (1, 2))
+    assert compare(first, crashed, second=second) == differences
