@@ -3,7 +3,7 @@
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import partial
 
@@ -44,6 +44,7 @@ class Follower:
         self._names = {hop.task for hop in system.tables.hop}
         self._watch, self._requests = Probe(self._evidence, self._journals, Siblings(set(), set()), on_wait), 0
         self._lingers = False  # the web server may have effects after its response
+        self._lateness = 0.0  # seconds, if those outlast the usual wait
         self._on_request: Callable[[], object] = lambda: None
         self.queues: set[str] = set()
         self.request_seconds = 0.0  # of the request without a crash
@@ -77,7 +78,7 @@ class Follower:
         try:
             yield probe
             if self._lingers:  # or a late effect would be taken for the next request's
-                probe.linger()
+                probe.linger(self._lateness)
         finally:
             probe.close()
             self._names |= probe.names
@@ -162,6 +163,8 @@ class Follower:
         followed = {point.task for point in self._plan(baselines[-1].probe) if point.process}
         self.judge = EffectJudge(self.system, baselines, web=self.web, followed=followed)
         self._lingers = any(one.has_late_effects for one in baselines)
+        if self._lingers:
+            self._lateness = self._measure_lateness(self.judge, baselines)
         gaps = self.judge.list_web_gaps()
         web_points = [CrashPoint(self.web, CrashStep.EFFECT, Trial.WEB_KILL, 1, self.web, 1, gap) for gap in gaps]
         return replace(good_row, is_compared=True), [*web_points, *self._plan(baselines[-1].probe)]
@@ -200,6 +203,25 @@ class Follower:
         if row.outcome is CrashOutcome.ONCE and not probe.events:  # such as an answer from a cache
             row = CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=_("la petición no publicó ninguna tarea nueva"))
         return replace(row, seconds=seconds + time.monotonic() - began, sent_at=probe.sent_at)
+
+    def _measure_lateness(self, judge: EffectJudge, baselines: Sequence[Baseline]) -> float:
+        """Return how long after the last request the web server still had effects; 0 if it has none now.
+
+        A late effect that seemed to be a request's own may have been that of the one before it.
+        """
+        sent_at, lateness = baselines[-1].probe.sent_at, 0.0
+        pace = sent_at - baselines[0].probe.sent_at + _RETRY
+        with closing(Probe(self._evidence, self._journals, self._siblings, self._on_wait)) as idle:
+
+            def count() -> int:
+                return sum(any(map(judge.is_web_effect, one.effects)) for one in idle.operations if not one.task)
+
+            def has_more(seen: int) -> bool:
+                return count() > seen
+
+            while lateness < self.system.tables.require.deadline and idle.wait(partial(has_more, count()), pace):
+                lateness = time.time() - sent_at
+        return lateness
 
     def _suspects_relay(self, probe: Probe, services: Sequence[Instance]) -> bool:
         """Return whether the request may have a task that comes too late to have been seen."""

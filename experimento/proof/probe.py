@@ -335,9 +335,9 @@ class Probe:
             ]
             self.operations.append(operation._replace(effects=effects))
 
-    def linger(self) -> None:
-        """Wait for what the web server does shortly after its response, as in a thread."""
-        self.wait(lambda: False, self._answered_at + _LATE_SIBLING - time.monotonic())
+    def linger(self, lateness: float) -> None:
+        """Wait for what the web server does after its response, as in a thread. `lateness` is the longest known."""
+        self.wait(lambda: False, self._answered_at + lateness + _LATE_SIBLING - time.monotonic())
 
     def _select_events(self) -> None:
         if not (self._name or (self.id and self._siblings.may_lack_id)):
