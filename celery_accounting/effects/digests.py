@@ -29,7 +29,13 @@ _NUMBER = re.compile(r"-?(?:0|[1-9]\d*)\.\d+")
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _NOW = "\0now"
 
-_WORD = re.compile(r"[^\s\x1d\x1e\"'<>=&?/{}\[\]();]+")
+_MAX_STAMP = 100  # characters
+_TIME_OF_DAY = re.compile(r"\d\d:\d\d(?::\d\d(?:\.\d+)?)?")
+_CLOCKS = [(read, age) for read in (time.gmtime, time.localtime) for age in (0, _SOON)]
+_PROCESS = re.compile(r"([\w.@-]*[a-z][\w.-]*:)?(\d{1,9})")
+_MIN_PID = 1_000  # in a container, a lower one on its own may well equal a count or an id
+
+_WORD = re.compile(r"[^\s\x1d\x1e\"'<>=&?{}\[\]();]+")
 _AMOUNT = re.compile(r"\W?\d[\d.,]*\W?")
 _NAME = re.compile(r"[^\W\d][^\W\dA-Z]+(?:[A-Z][a-z]+)?")  # no random code, such as `QXZHT`
 _CLOCK = re.compile(r"\d\d?:\d\d|^[ap]\.?m\b", re.IGNORECASE)  # a time of day in a form that `_TIME` does not read
@@ -64,18 +70,25 @@ class Digests:
         )
 
     def describe(self, value: object) -> tuple[str, ...]:
-        """Return a value's digests; none if it is about now."""
+        """Return a value's digests; none if it is about now, or names this process."""
         absolute, relative, _timeless = _read_times(spell(value), self._since)
-        if absolute == _NOW:
+        if absolute == _NOW or (len(absolute) < _MAX_STAMP and _is_stamp(absolute)):
             return ()
         return (self._digest(absolute),) if absolute == relative else (self._digest(absolute), self._digest(relative))
 
-    def describe_fields(self, scope: object, fields: Iterable[tuple[object, object]]) -> dict[str, tuple[str, ...]]:
+    def identify_column(self, table: object, column: object) -> str:
+        """Digest a column, and append its name for the reports: it is code, not data."""
+        return f"{self.identify(table, column)} {column}"
+
+    def describe_fields(
+        self, scope: object, fields: Iterable[tuple[object, object]], *, are_columns: bool = False
+    ) -> dict[str, tuple[str, ...]]:
         """Return `Effect.values`. A field that is given several times has the digests of all its values."""
+        key = self.identify_column if are_columns else self.identify
         values: dict[str, dict[str, None]] = {}
         for name, value in fields if self._hash else ():
             if digests := self.describe(value):
-                values.setdefault(self.identify(scope, name), {}).update(dict.fromkeys(digests))
+                values.setdefault(key(scope, name), {}).update(dict.fromkeys(digests))
         return {field: tuple(digests) for field, digests in values.items()}
 
     def describe_words(self, *parts: object) -> tuple[str, ...]:
@@ -99,6 +112,14 @@ class Digests:
         state = self._hash.copy()
         state.update(text.encode("utf-8", "surrogatepass"))
         return state.hexdigest()
+
+
+def _is_stamp(text: str) -> bool:
+    """Return whether a text is the present time of day, or ends with this process's id, as `web1:4312` does."""
+    if _TIME_OF_DAY.fullmatch(text):
+        return any(text.startswith(time.strftime("%H:%M", read(time.time() - age))) for read, age in _CLOCKS)
+    match = _PROCESS.fullmatch(text)
+    return bool(match and int(match[2]) == os.getpid() and (match[1] or os.getpid() > _MIN_PID))
 
 
 def make_unknown() -> str:

@@ -82,7 +82,7 @@ class _Call:
         else:
             item = digests.identify_content(self._method, url, body)
         effect = self._caller.make_effect(EffectKind.HTTP, self._target, self._action, item, values)
-        return effect._replace(content=digests.describe_words(url, body[0]))
+        return effect._replace(content=digests.describe_words(url.replace("/", " "), body[0]))
 
     def _read_body(self) -> list[str]:
         text = self._body.decode("utf-8", "surrogateescape")

@@ -390,8 +390,9 @@ def describe(statement: Statement, parameter_sets: Sequence[Any], caller: Caller
 
     def make_effect(item: str, fields: Sequence[tuple[str, object]], action: Action = action) -> Effect:
         computed = statement.assignments if digests and action is not Action.SET else ()
-        values: dict[str, tuple[str, ...]] = {digests.identify(table, column): () for column, _tokens in computed}
-        return caller.make_effect(EffectKind.SQL, table, action, item, values | digests.describe_fields(table, fields))
+        values: dict[str, tuple[str, ...]] = {digests.identify_column(table, name): () for name, _tokens in computed}
+        values |= digests.describe_fields(table, fields, are_columns=True)
+        return caller.make_effect(EffectKind.SQL, table, action, item, values)
 
     if not digests or not parameter_sets:
         return [make_effect("", ())]

@@ -12,12 +12,21 @@ ADD_WITNESS = Advice(
     ),
     N_("Cada efecto debe guardar el id de la petición o el de su tarea."),
 )
+CHECK_CONTENT = Advice(
+    "check_content",
+    N_(
+        "Mire qué envió o guardó esa línea tras la caída. Si lo calcula con datos que la primera ejecución ya cambió, "
+        "guarde el resultado en esa misma transacción y úselo en la segunda. Si la diferencia no importa, ponga el "
+        "efecto en `[app] ignore_effects`."
+    ),
+    N_("Un efecto ignorado tampoco cuenta cuando falta o se repite."),
+)
 
 UNCOUNTED_REPEAT = Cause(
     "uncounted_repeat",
     N_("ningún testigo cuenta los efectos"),
     "faq.html#faq-acks-late-vs-retry",
-    [ADD_WITNESS],
+    [ADD_WITNESS, CHECK_CONTENT],
     Trial.WORKER_KILL,
     evidence={
         "uncounted": N_(

@@ -70,10 +70,7 @@ HALF_DONE = Cause(
         "effect_repeated": N_("El efecto de `{where}` ({kind} `{target}`) ocurrió {n} veces; sin caída, {expected}."),
         "effect_unseen": N_("No se sabe qué hizo `{where}` ({kind} `{target}`) en un cuerpo repetido o interrumpido."),
         "effect_unexpected": N_("El efecto de `{where}` ({kind} `{target}`) solo ocurre después de una caída."),
-        "effect_altered": N_(
-            "Al efecto de `{where}` ({kind} `{target}`) le falta un valor que tienen las peticiones sin caída. "
-            "Compruebe si la segunda ejecución lo calcula con datos que la primera ya cambió."
-        ),
+        "effect_altered": N_("El efecto de `{where}` ({kind} `{target}`) tiene otro contenido que sin caída."),
     },
 )
 SPLIT_REQUEST = Cause(

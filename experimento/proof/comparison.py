@@ -46,6 +46,14 @@ class Recording(NamedTuple):
             for one in effects
         )
 
+    def list_effects(self, site: _Site) -> list[Effect]:
+        """Return a site's effects. A service ignores the later calls with the same idempotency key."""
+        effects: dict[object, Effect] = {}
+        for index, effect in enumerate(one.effect for one in self.effects if one.site == site):
+            has_key = (effect.kind, effect.action, effect.values) == (EffectKind.HTTP, Action.SET, {})
+            effects.setdefault(effect.item if has_key else index, effect)
+        return list(effects.values())
+
     def count_sites(self) -> Counter[_Site]:
         return Counter(one.site for one in self.effects if one.effect.action is not Action.CACHE)
 
@@ -100,7 +108,7 @@ class Reference:
         differences = list(self._list_missing([site for site in sites if site not in interrupted], recording, new))
         differences += self._list_repeated(sites, recording, tallies, new)
         differences += self._list_unexpected(new, recording)
-        differences += self._list_altered(sites, recording, differences) if exposed else ()
+        differences += self._list_altered(sites, recording, tuple(differences)) if exposed else ()
         unseen = {
             site: effect
             for site, effect in (self._sites | {site: tally.effect for site, tally in tallies.items()}).items()
@@ -159,20 +167,20 @@ class Reference:
 
     def _list_altered(
         self, sites: Sequence[_Site], recording: Recording, known: Sequence[EffectDifference]
-    ) -> list[EffectDifference]:
-        """Return the effects that happened as often as usual, but without a value that is the same in every request.
+    ) -> Iterator[EffectDifference]:
+        """Yield the effects whose content differs where the requests without a crash agree.
 
         After a loss, other effects naturally differ. After a repeat, so do the stored values.
         """
-        if len(self._tallies) < 2 or any(one.deviation is Deviation.MISSING for one in known):
-            return []
-        tallies, altered = self._tally(recording), []
-        stale = set() if known or recording.interrupted else self._list_stale_sites(recording)
-        for site in (site for site in sites if site in tallies and self._get_least(site)):
-            constant = set.intersection(*(_collect_words(each, site, _COMPARED_WORDS) for each in self._recordings))
-            if site in stale or not constant <= _collect_words(recording, site, MAX_WORDS):
-                altered.append(self._describe(Deviation.ALTERED, site, tallies[site].effect))
-        return altered
+        if len(self._recordings) < 2 or any(one.deviation is Deviation.MISSING for one in known):
+            return
+        for site in (site for site in sites if self._get_least(site)):
+            *usual, own = (each.list_effects(site) for each in (*self._recordings, recording))
+            fields = _list_changed_fields(usual, own) if not (known or recording.interrupted) else []
+            if own and (fields or _has_other_words(usual, own)):
+                columns = ", ".join(filter(None, (name.partition(" ")[2] for name in fields)))
+                effect = own[0]._replace(target=f"{own[0].target} ({columns})") if columns else own[0]
+                yield self._describe(Deviation.ALTERED, site, effect)
 
     def _is_undone(self, site: _Site, tallies: Mapping[_Site, _Tally], new: Mapping[_Site, _Tally]) -> bool:
         """Return whether a second run deleted as much as it added again. A first run has nothing to delete."""
@@ -287,8 +295,32 @@ class Reference:
         return min(recording.tasks.get(name, 0) for recording in self._recordings)
 
 
-def _collect_words(recording: Recording, site: _Site, limit: int) -> set[str]:
-    return {word for one in recording.effects if one.site == site for word in one.effect.content[:limit]}
+def _has_other_words(usual: Sequence[Sequence[Effect]], own: Sequence[Effect]) -> bool:
+    """Return whether messages lack a word that every request has, or have more words besides those than any has."""
+
+    def collect(effects: Sequence[Effect], limit: int = MAX_WORDS) -> set[str]:
+        return {word for effect in effects for word in effect.content[:limit]}
+
+    if not set.intersection(*(collect(effects, _COMPARED_WORDS) for effects in usual)) <= collect(own):
+        return True
+    constant = set.intersection(*map(collect, usual))
+    most = max(len(set(effect.content) - constant) for effects in usual for effect in effects)
+    is_whole = all(len(effect.content) < MAX_WORDS for effects in usual for effect in effects)
+    return is_whole and any(len(set(effect.content) - constant) > most for effect in own)
+
+
+def _list_changed_fields(usual: Sequence[Sequence[Effect]], own: Sequence[Effect]) -> list[str]:
+    """Return the fields that a site gives the same value in every request, and now only others."""
+
+    def collect(effects: Sequence[Effect], name: str) -> set[str]:
+        return {digest for effect in effects for digest in effect.values.get(name, ())}
+
+    return [
+        name
+        for name in dict.fromkeys(name for effect in own for name in effect.values)
+        if (constant := set.intersection(*(collect(effects, name) for effects in usual)))
+        and constant.isdisjoint(collect(own, name))
+    ]
 
 
 def _find_changed_caches(recording: Recording) -> dict[_Site, Effect]:

@@ -13,7 +13,7 @@ from experimento.account.evidence import TaskState
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes import effects
 from experimento.causes.catalogue import DIAGNOSES, Remedy, find_crash_cause
-from experimento.causes.crashed import UNCOUNTED_REPEAT
+from experimento.causes.crashed import ADD_WITNESS, CHECK_CONTENT, UNCOUNTED_REPEAT
 from experimento.causes.deploy import Deploy
 from experimento.causes.duplicates import NOT_IDEMPOTENT
 from experimento.causes.findings import Finding, to_document
@@ -101,7 +101,8 @@ class Aftermath:
     @property
     def doubts(self) -> list[EffectDifference]:
         """What the agent cannot judge, unless a witness counts the effects."""
-        return [] if self.is_counted else [one for one in self.differences or () if not one.deviation.is_harm]
+        doubts = [one for one in self.differences or () if not one.deviation.is_harm]
+        return [one for one in doubts if one.is_uncountable or not self.is_counted]
 
     @property
     def is_whole(self) -> bool:
@@ -111,7 +112,7 @@ class Aftermath:
     @property
     def is_decided(self) -> bool:
         """Whether a second effect would have been seen, by the agent or by a witness."""
-        return self.is_counted or (self.differences is not None and not self.doubts)
+        return (self.is_counted or self.differences is not None) and not self.doubts
 
     def add_branches(self, crash: Crash, branches: Sequence[Branch]) -> "Aftermath":
         """Return the evidence about all branches. This is that of the first, which carries the request's id."""
@@ -271,7 +272,10 @@ def explain_effects(point: CrashPoint, aftermath: Aftermath, *, is_loss_explaine
         own = [one for one in repeats if (one.task, effects.advise_on_repeat(one.kind)) == (task, remedy)]
         add(NOT_IDEMPOTENT.blame(*_describe_differences(own), remedy=remedy), Outcome.EFFECT_TWICE, task)
     if aftermath.doubts:
-        add(UNCOUNTED_REPEAT.blame(*_describe_differences(aftermath.doubts)), Outcome.INCOMPLETE, point.task)
+        is_altered = all(one.deviation is Deviation.ALTERED for one in aftermath.doubts)
+        facts = _describe_differences(aftermath.doubts)
+        case = UNCOUNTED_REPEAT.blame(*facts, remedy=CHECK_CONTENT if is_altered else ADD_WITNESS)
+        add(case, Outcome.INCOMPLETE, point.task)
     return findings
 
 

@@ -34,7 +34,7 @@ class Deviation(StrEnum):
     MISSING = "missing"
     REPEATED = "repeated"
     UNEXPECTED = "unexpected"  # only the crashed request has it, so the row is undecided
-    ALTERED = "altered"  # it lacks a value that every request without a crash has, so the row is undecided
+    ALTERED = "altered"  # its content differs where the requests without a crash agree, so the row is undecided
     UNSEEN = "unseen"  # the agent cannot tell what it did, so the row is undecided
 
     @property
@@ -54,6 +54,11 @@ class EffectDifference:
     count: int = 0  # how often it happened
     expected: int = 0  # and how often without a crash
     caller: str = ""  # if that line is in a helper that has several callers, the line of this one
+
+    @property
+    def is_uncountable(self) -> bool:
+        """Whether no witness can settle it: counting messages says nothing about their words."""
+        return self.deviation is Deviation.ALTERED and self.kind in (EffectKind.MAIL, EffectKind.HTTP)
 
 
 @dataclass(frozen=True, slots=True)

@@ -89,6 +89,20 @@ def test_each_accepted_mail_is_one_effect(bench):
     assert effects[2].stack[1].endswith(".py:3")
 
 
+@pytest.mark.parametrize(
+    ("value", "is_compared"),
+    [
+        ("f'web1:{os.getpid()}'", False),
+        ("time.strftime('%H:%M')", False),
+        ("f'web1:{os.getpid() + 1}'", True),
+        ("time.strftime('%H:%M', time.gmtime(time.time() + 420))", True),
+    ],
+)
+def test_a_stamp_of_the_process_or_the_clock_is_not_compared(bench, value, is_compared):
+    (effect,) = bench.run(f"store.set('a', {value})", SETUP)
+    assert bool(effect.values) is is_compared
+
+
 MESSAGES = """
 from email.message import EmailMessage
 def send(text, **options):
@@ -114,6 +128,7 @@ def test_a_messages_constant_words_are_kept_until_its_amount_changes(bench, stat
     effects = bench.run(f"for n, eur in ((1, 50), (2, 50), (3, 50), (4, 0)): {statement}", SETUP + MESSAGES)
     first, second, third, wrong = (set(effect.content) for effect in effects)
     assert first & second <= third
+    assert len(third) == len(first)
     assert not first & second <= wrong
 
 

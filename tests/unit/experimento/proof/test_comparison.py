@@ -173,11 +173,18 @@ def say(*words):
     [
         ([insert, say("order 3", "eur 50")], []),  # its id differs in every request
         ([insert, say("order 3", "eur 0")], ["altered 1"]),
-        ([insert, say("order 3", "eur 50"), say("order 3", "eur 0")], ["repeated 1"]),
+        ([insert, say("order 3", "eur 50"), say("order 3", "eur 0")], ["repeated 1", "altered 1"]),
+        ([insert, say("order 3", "eur 50"), say("order 3", "eur 50")], ["repeated 1"]),
+        ([insert, say("order 3", "not", "eur 50")], ["altered 1"]),
         ([effect(3, item="order", total=0), say("order 3", "eur 50")], ["altered 3"]),
         ([say("order 3", "eur 0")], ["missing 3"]),
     ],
 )
-def test_an_effect_that_lacks_a_constant_value_is_undecided(crashed, differences):
+def test_an_effect_with_other_content_is_undecided(crashed, differences):
     first, second = ([insert, say(f"order {n}", "eur 50")] for n in (1, 2))
     assert compare(first, crashed, second=second) == differences
+
+
+def test_the_order_in_which_two_lines_write_one_column_is_no_other_content():
+    first, second = effect(1, item="a", name="a"), effect(2, item="b", name="b")
+    assert compare([first, second], [second, first]) == []
