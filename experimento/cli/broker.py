@@ -49,6 +49,7 @@ def command(port: int | None, targets_file: Path | None = None) -> Exit:
         welcome=lambda _: text,
         verbose=True,
         keeper=keeper,
+        arguments=localized.list_arguments("broker", without="--targets"),
     )
 
 

@@ -5,9 +5,11 @@ Mark each text with `N_`. A text with placeholders takes them from the option's 
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from comun.i18n.language import N_, _
 
@@ -83,6 +85,21 @@ argument = partial(click.argument, cls=Argument)
 
 def command(name: str | None = None, cls: type[Command] = Command, **options: Any) -> Callable[[Any], Command]:
     return click.command(name, cls=cls, **options)
+
+
+def list_arguments(name: str, *, without: str = "") -> list[str]:
+    """Return the words that repeat the running command from any folder. `without` is an option to leave out."""
+    ctx, words = click.get_current_context(), [name]
+    for param in ctx.command.params:
+        if without in param.opts or ctx.get_parameter_source(param.name or "") is not ParameterSource.COMMANDLINE:
+            continue
+        value = ctx.params[param.name or ""]
+        if isinstance(param, click.Option):
+            words.append(max(param.opts, key=len))
+        if not isinstance(value, bool):
+            values = value if isinstance(value, tuple) else (value,)
+            words += [str(item.absolute() if isinstance(item, Path) else item) for item in values]
+    return words
 
 
 def group(name: str | None = None, cls: type[Group] = Group, **options: Any) -> Callable[[Any], Group]:

@@ -1,41 +1,52 @@
 """`python -m experimento test-alert`: send a test alert to every configured channel."""
 
-import time
+from collections.abc import Iterable
 
 import click
 
-from comun.alerts.channels import FAILURES, channels, describe
-from comun.alerts.wording import build_message
+from comun.alerts.channels import channels
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from comun.i18n.language import N_, _
+from comun.messages import Role
 from experimento.cli import localized
 from experimento.exits import Exit
+from experimento.supervision.alert_trial import Delivery, ask_suite, send_test_alert
+from experimento.supervision.running import read_supervised
 
 
 @localized.command(
     help=N_("""Envía una alerta de prueba a cada canal de ALERT_URLS, ALERT_WEBHOOK y ALERT_COMMAND.
 
-    Lee esas variables de esta terminal y no necesita que la suite esté en marcha. Hace un solo intento por canal, y
-    termina con el código 69 si alguno falla.
+    Lee esas variables de esta terminal; si no define ninguna, la suite que está en marcha prueba sus propios canales.
+    Hace un solo intento por canal, y termina con el código 69 si alguno falla.
     """)
 )
 def command() -> Exit:
-    alert_channels = channels(Settings.load())
-    if not alert_channels:
+    code = Exit.MET
+    for name, failure in _try_channels(Settings.load()):
+        if failure is None:
+            click.echo(_("{channel}: entregada", channel=name))
+        else:
+            click.echo(_("{channel}: no se entregó ({why})", channel=name, why=failure))
+            code = Exit.UNAVAILABLE
+    return code
+
+
+def _try_channels(settings: Settings) -> Iterable[Delivery]:
+    if alert_channels := channels(settings):
+        return send_test_alert(alert_channels)
+    suite = read_supervised(settings.var_dir)
+    if suite is None or suite.pid is None or Role.MONITOR.id not in suite.processes:
         raise ConfigurationError(
             _("no hay ningún canal de alertas en esta terminal: defina ALERT_URLS, ALERT_WEBHOOK o ALERT_COMMAND")
         )
-    text = _("Alerta de prueba del monitor: este canal funciona.")
-    alert = {"kind": "test", "status": "available", "since": time.time(), "text": text, "target": "default"}
-    alert |= {"address": None, "duration": None, "resolved": False, "message": build_message(alert)}
-    code = Exit.MET
-    for name, deliver in alert_channels.items():
-        try:
-            deliver(alert)
-        except FAILURES as exc:
-            click.echo(_("{channel}: no se entregó ({why})", channel=name, why=describe(exc)))
-            code = Exit.UNAVAILABLE
-        else:
-            click.echo(_("{channel}: entregada", channel=name))
-    return code
+    if not (deliveries := ask_suite(settings.var_dir, suite.pid)):
+        raise ConfigurationError(
+            _(
+                "ni esta terminal ni la suite en marcha tienen canales de alertas: arránquela con ALERT_URLS, "
+                "ALERT_WEBHOOK o ALERT_COMMAND"
+            )
+        )
+    click.echo(_("Canales de la suite que está en marcha:"))
+    return deliveries

@@ -12,6 +12,7 @@ from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
+from experimento.supervision.last_run import describe_restart
 from experimento.supervision.restart import send_signal
 from experimento.supervision.running import is_alive, read_supervised
 
@@ -41,5 +42,5 @@ def command(wait: float) -> Exit:
                 _("La suite (PID {pid}) sigue deteniéndose. Otro «stop» la corta en el acto.", pid=suite.pid)
             )
         time.sleep(0.1)
-    click.echo(_("La suite se ha detenido. Se arranca de nuevo con: python -m experimento up"))
+    click.echo(describe_restart(settings.var_dir, suite))
     return Exit.MET

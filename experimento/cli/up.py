@@ -154,6 +154,7 @@ def command(
         watcher=_make_watcher(settings, user_services) if reload else None,
         draining=probes.pause_schedule if keeper and Role.MONITOR in roles else None,
         keeper=keeper,
+        arguments=localized.list_arguments("up", without="--targets"),
         watchdog=_make_watchdog(settings, deliveries) if is_watched else None,
     )
 

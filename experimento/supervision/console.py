@@ -51,9 +51,13 @@ class Console:
         *,
         verbose: bool = False,
         as_json: bool = False,
+        has_targets: bool = False,
         besides: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
-        """`as_json` writes every line as a JSON object. `besides` returns the rows below the table, by label."""
+        """`as_json` writes every line as a JSON object. `besides` returns the rows below the table, by label.
+
+        With `has_targets`, the call center's rate is shown only once it has had checks.
+        """
         detected = rich.console.Console(force_terminal=True)
         is_terminal = os.isatty(descriptor) and not as_json and not detected.is_dumb_terminal
         self.verbose = verbose
@@ -61,7 +65,7 @@ class Console:
         self._coloured = is_terminal and not detected.no_color
         self._as_json = as_json
         self._directory = directory
-        self._picture = SuiteSnapshot()
+        self._picture = SuiteSnapshot(shows_flow=not has_targets)
         self._besides = besides
         self._has_live_table = is_terminal and not verbose
         self._terminal = Terminal(descriptor, self._draw if self._has_live_table else None)
@@ -105,7 +109,8 @@ class Console:
         if self._last_sample and ended is not None and ended >= self._last_sample[1]:
             rate = (ended - self._last_sample[1]) / (now - self._last_sample[0])
         self._last_sample = None if ended is None else (now, ended)
-        self._picture = replace(self._picture, rate=rate, in_flight=work.in_flight if work else None)
+        in_flight, shows_flow = work.in_flight if work else None, self._picture.shows_flow or bool(rate)
+        self._picture = replace(self._picture, rate=rate, in_flight=in_flight, shows_flow=shows_flow)
 
     def resume(self) -> None:
         """Redraw the table at the cursor, after another program has used the terminal."""

@@ -1,6 +1,7 @@
 """Run a supervisor in the foreground, with its console and its welcome message."""
 
 import asyncio
+import os
 import shutil
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -13,9 +14,11 @@ from comun.i18n.figures import decimal
 from comun.i18n.language import _
 from comun.installation import IS_INSTALLED, ROOT, shell_join
 from comun.ledger_format import ANSWERS, LOGS
+from comun.messages import Role
 from experimento.exits import Exit
 from experimento.output.terminal import shorten_path
-from experimento.supervision import storage
+from experimento.supervision import last_run, storage
+from experimento.supervision.alert_trial import AlertTrials
 from experimento.supervision.console import Console
 from experimento.supervision.plan import API, ChildSpec
 from experimento.supervision.probes import Probes
@@ -39,8 +42,12 @@ def supervise(
     draining: Callable[[], object] | None = None,
     keeper: TargetsKeeper | None = None,
     watchdog: Companion | None = None,
+    arguments: Sequence[str] = ("up",),
 ) -> Exit:
-    """Keep the processes running until Ctrl-C, and return the command's exit code."""
+    """Keep the processes running until Ctrl-C, and return the command's exit code.
+
+    `arguments` are the words that repeat the command, without `--targets`.
+    """
     logs = settings.var_dir / LOG_DIRECTORY
     if keeper:
         keeper.store_url = settings.store
@@ -49,6 +56,7 @@ def supervise(
         logs,
         verbose=verbose,
         as_json=settings.log_format == "json",
+        has_targets=keeper is not None,
         besides=lambda: {
             **({_("Destinos"): keeper.summary} if keeper else {}),
             **_build_footer(settings, logs, has_panel=any(spec.stage == API for spec in specs)),
@@ -59,6 +67,18 @@ def supervise(
         console.say(storage.describe_size(settings.var_dir, size))
     if warning := _check_replicas(settings, probes):
         console.say(warning)
+
+    def record_run() -> last_run.LastRun:
+        names = [target.name for target in keeper.targets] if keeper else []
+        variables = last_run.list_configured_variables()
+        run = last_run.LastRun(os.getpid(), list(arguments), settings.targets, names, variables)
+        last_run.write(settings.var_dir, run)
+        return run
+
+    previous = last_run.read(settings.var_dir)
+    if warning := last_run.describe_unwatched(previous, settings.targets, set(record_run().targets)):
+        console.say(warning)
+    trials = AlertTrials(settings) if any(spec.name == Role.MONITOR.id for spec in specs) else None
     supervisor = Supervisor(
         specs,
         console=console,
@@ -77,11 +97,12 @@ def supervise(
         welcome=welcome,
         watcher=watcher,
         draining=draining,
-        companions=[companion for companion in (keeper, watchdog) if companion],
+        companions=[companion for companion in (keeper, watchdog, trials) if companion],
     )
     try:
         return asyncio.run(supervisor.run())
     finally:
+        record_run()  # the file may have been edited
         console.flush()
 
 
@@ -135,8 +156,14 @@ def build_welcome(settings: Settings, seconds: float) -> str:
         url=url,
         lines=logs / LOGS,
         answers=logs / ANSWERS,
-        test=_suggest_load_command(url),
+        test=_suggest_target_commands(settings) if settings.targets else _suggest_load_command(url),
     )
+
+
+def _suggest_target_commands(settings: Settings) -> str:
+    has_channels = settings.alert_urls or settings.alert_webhook or settings.alert_command
+    names = ("status", "test-alert") if has_channels else ("status",)
+    return "\n  ".join(f"{language.command()} {name}" for name in names)
 
 
 def _suggest_load_command(url: str) -> str:

@@ -32,6 +32,7 @@ class SuiteSnapshot:
     rate: float | None = None  # finished checks per second
     in_flight: int | None = None  # checks; None: the broker does not answer
     besides: Mapping[str, str] = field(default_factory=dict)  # extra rows below the table, by label
+    shows_flow: bool = True  # False: the row of checks appears only if the broker does not answer
 
 
 def build_process_table(processes: Mapping[str, Process], now: float) -> Table:
@@ -63,7 +64,8 @@ def render_frame(picture: SuiteSnapshot, now: float, columns: int, rows: int) ->
     """Render the live table and its footer as terminal lines, cropped to `columns` and `rows`."""
     console = make_literal_console(file=io.StringIO(), force_terminal=True, width=columns, legacy_windows=False)
     footer = Table.grid(padding=(0, 2))
-    for name, text in {_("Consultas"): _describe_flow(picture), **picture.besides}.items():
+    flow = {_("Consultas"): _describe_flow(picture)} if picture.shows_flow or picture.in_flight is None else {}
+    for name, text in {**flow, **picture.besides}.items():
         footer.add_row(Text(name, "bold"), Text(text, no_wrap=True, overflow="ellipsis"))
     with console.capture() as drawn:
         console.print(Group("", _build_live_table(picture.processes, now, columns), "", footer))

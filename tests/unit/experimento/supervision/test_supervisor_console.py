@@ -308,6 +308,18 @@ def test_checks_a_second_are_told_from_how_many_had_ended(
     wait_until(lambda: window.shows("el broker no responde"), 5)
 
 
+def test_with_targets_the_rate_is_shown_only_once_the_call_center_has_checks(window: Window, tmp_path: Path) -> None:
+    console = window.console(tmp_path, has_targets=True)
+    for _poll in range(2):
+        console.count(WorkSnapshot({}, {}, in_flight=1, ended=7))
+    console.show({"logs": Process(1, "ready", 0.0, 0)})
+    wait_until(lambda: window.shows("listo"), 5)
+    assert not window.shows("por segundo")
+    console.count(WorkSnapshot({}, {}, in_flight=1, ended=8))
+    console.show({})
+    wait_until(lambda: window.shows("por segundo"), 5)
+
+
 def test_a_terminal_that_wants_no_colour_gets_none(
     window: Window, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,0 +1,82 @@
+"""How the latest suite in VAR_DIR was started, and what it watched. The record outlasts it, and holds no secret."""
+
+import json
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import fields
+from pathlib import Path
+from typing import NamedTuple
+
+from comun import files
+from comun.config.settings import Settings, is_configured
+from comun.i18n import language
+from comun.i18n.figures import count
+from comun.i18n.language import _, ngettext
+from comun.installation import shell_join
+from experimento.supervision.running import Running
+from experimento.supervision.target_status import list_names
+
+FILE = "last-run.json"  # in VAR_DIR
+
+
+class LastRun(NamedTuple):
+    """One run of `up` or `broker`."""
+
+    pid: int  # the supervisor's
+    arguments: list[str]  # the command and its options, with absolute paths and without `--targets`
+    targets_file: str  # empty if it had none
+    targets: list[str]  # their names
+    variables: list[str]  # the names of the settings that its environment gave
+
+    def format_command(self) -> str:
+        """Return the command that repeats this run."""
+        targets = ("--targets", self.targets_file) if self.targets_file else ()
+        return f"{language.command()} {shell_join(*self.arguments, *targets)}"
+
+
+def list_configured_variables() -> list[str]:
+    """Return the names of the settings that this environment gives. `--targets` stands for TARGETS."""
+    names = (item.metadata["variable"] for item in fields(Settings))
+    return [name for name in names if name != "TARGETS" and is_configured(name)]
+
+
+def write(var_dir: Path, run: LastRun) -> None:
+    """Replace the record. A full disk is no reason to stop."""
+    with suppress(OSError):
+        files.replace(var_dir / FILE, json.dumps(run._asdict()))
+
+
+def read(var_dir: Path) -> LastRun | None:
+    """Return the record; None if it is missing or damaged."""
+    with suppress(OSError, ValueError, LookupError, TypeError, RecursionError):
+        values = json.loads(files.read_text(var_dir / FILE))
+        arguments, targets, variables = (list(map(str, values[key])) for key in ("arguments", "targets", "variables"))
+        return LastRun(int(values["pid"]), arguments, str(values["targets_file"]), targets, variables)
+    return None
+
+
+def describe_restart(var_dir: Path, suite: Running) -> str:
+    """Return the message for a suite that has been stopped: how to start it again as it was."""
+    run = read(var_dir)
+    if run is None or run.pid != suite.pid:  # an earlier release started it
+        run = LastRun(0, ["up"], suite.receptor.get("TARGETS", ""), [], [])
+    text = _("La suite se ha detenido. Se arranca de nuevo con: {command}", command=run.format_command())
+    if unset := [name for name in run.variables if not is_configured(name)]:
+        text += "\n" + _("Tenía además estas variables, que esta terminal no define: {names}", names=", ".join(unset))
+    return text
+
+
+def describe_unwatched(run: LastRun | None, targets_file: str, watched: Collection[str]) -> str:
+    """Return a warning if the last run had targets that are not among the `watched` names, else ""."""
+    if run is None or not (names := [name for name in run.targets if name not in watched]):
+        return ""
+    text = ngettext(
+        "Aviso: queda sin vigilar {n} destino de la ejecución anterior: {names}.",
+        "Aviso: quedan sin vigilar {n} destinos de la ejecución anterior: {names}.",
+        len(names),
+        n=count(len(names)),
+        names=list_names(names, len(names)),
+    )
+    if targets_file == run.targets_file:
+        return text
+    return text + "\n" + _("Aquella se arrancó con: {command}", command=run.format_command())
