@@ -1,6 +1,5 @@
 """Wiring of the monitor's Celery worker. `up` starts the worker from here, which avoids importing Flask."""
 
-from comun.alerts.channels import channels as alert_channels
 from comun.config import targets_file
 from comun.config.settings import Settings
 from comun.messages import Role
@@ -39,7 +38,7 @@ bus.when_ready(TargetScheduler(targets, intake.accept_for, watcher.lease, bus.st
 for name, deliver in channels.items():
     bus.when_ready(notify.Notifier(name, deliver, journal, watcher.lease).start)
 if (channels or settings.alert_ping_url) and not notify.is_supervised(settings):
-    from comun.alerts.watchdog import Watchdog
+    from comun.alerts.watchdog import make_worker_watchdog
 
-    bus.when_ready(Watchdog(settings, alert_channels(settings), bus.queues.is_busy).start)
+    bus.when_ready(make_worker_watchdog(settings, bus.queues.is_busy).start)
 celery = bus.celery

@@ -9,6 +9,7 @@ from urllib.parse import unquote
 
 import apprise
 
+from comun.alerts.pagers import KEY_ATTRIBUTES, Pager, list_steps
 from comun.alerts.wording import describe_alert
 from comun.config.addresses import add_login_hint
 from comun.errors import ConfigurationError
@@ -49,14 +50,28 @@ class Service:
             raise ConfigurationError(add_login_hint(message, url))
         self.name = f"{scheme.lower()}-{hashlib.sha256(url.encode()).hexdigest()[:8]}"
         self._secrets = {part for text in (rest, unquote(rest)) for part in re.split(r"[/:@?&=,#]", text)}
+        self._pager = Pager(service, url) if type(service).__name__ in KEY_ATTRIBUTES else None
 
     def send(self, alert: Mapping[str, Any], timeout: float) -> str | None:
-        """Send an alert once. Return None on success, otherwise the reason. `timeout` is in seconds."""
+        """Send an alert once. Return None on success, otherwise the reason, or raise requests' error.
+
+        `timeout` is in seconds.
+        """
         title, body = describe_alert(alert)
+        if self._pager is None:
+            return self._notify(title, body, _choose_type(alert), timeout)
+        self._pager.select_incident(alert)
+        for step in list_steps(alert):
+            is_sent = self._pager.update_by_alias(step, f"{title}\n{body}", timeout)
+            if not is_sent and (failure := self._notify(title, body, step, timeout)):
+                return failure
+        return None
+
+    def _notify(self, title: str, body: str, notify_type: apprise.NotifyType, timeout: float) -> str | None:
         with self._apprise.notify(
             body=body,
             title=title,
-            notify_type=_choose_type(alert),
+            notify_type=notify_type,
             body_format=apprise.NotifyFormat.TEXT,
             timeout=timeout,
             log_level=logging.WARNING,

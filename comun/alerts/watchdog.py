@@ -3,6 +3,7 @@
 The watchdog runs in the supervisor of the monitor worker or, if there is none, in that worker.
 """
 
+import hashlib
 import http.client
 import json
 import logging
@@ -48,13 +49,20 @@ class Watchdog:
         deliveries: Mapping[str, channels.Deliver],
         check_broker: Callable[[], object],
         state_file: Path | None = None,
+        *,
+        is_supervisor: bool = True,
     ) -> None:
-        """`check_broker` raises StoreUnavailable. `state_file` carries an open alert, or a crash, to the next start."""
+        """`check_broker` raises StoreUnavailable. `state_file` carries an open alert, or a crash, to the next start.
+
+        Workers may share that file, and their end is no crash of the suite: they pass `is_supervisor=False`.
+        """
         self._settings = settings
         self._client = store.connect(settings.store)
         self._check_broker = check_broker
         self._state_file = state_file
-        self._name = f"{socket.gethostname()}:{state_file}" if state_file else uuid.uuid4().hex
+        self._is_supervisor = is_supervisor
+        self._saved: Stoppage | None = None  # in the state file, until every channel has had its recovery
+        self._name = f"{socket.gethostname()}:{state_file}" if state_file and is_supervisor else uuid.uuid4().hex
         self._say: Callable[[str], object] = partial(log.warning, "%s")
         self._outlets = [_Outlet(name, deliver) for name, deliver in deliveries.items()]
         self._judge = StoppageJudge(settings.alert_stopped_after, settings.alert_reminder, time.monotonic())
@@ -75,7 +83,8 @@ class Watchdog:
         """Stop before a graceful shutdown, which is no cause for an alert."""
         self._is_stopped = True
         self._loop.stop()
-        if self._state_file and self._judge.stoppage is None:
+        self._forget_delivered()
+        if self._state_file and self._is_supervisor and self._saved is None:
             with suppress(OSError):
                 self._state_file.unlink()
 
@@ -87,6 +96,7 @@ class Watchdog:
             self._is_sender = self._holds_lease
         if alert := self._judge.observe(facts, now, time.time()):
             self._send(alert)
+        self._forget_delivered()
         is_ping_due = now - self._pinged_at >= self._settings.alert_ping_interval - TICK / 2
         has_checks = self._settings.monitor_interval or (facts.report and facts.report.total)
         if self._settings.alert_ping_url and has_checks and self._judge.is_working and is_ping_due:
@@ -119,12 +129,20 @@ class Watchdog:
         if self._is_sender:
             for outlet in self._outlets:
                 outlet.put(alert, self._say)
+            if self._judge.stoppage:
+                self._save()
+
+    def _forget_delivered(self) -> None:
+        """Forget an interruption once its recovery is out. Until then, the next start would send it again."""
+        if self._saved and self._judge.stoppage is None and all(outlet.is_idle for outlet in self._outlets):
             self._save()
 
     def _save(self) -> None:
+        self._saved = self._judge.stoppage
         if self._state_file:
             with suppress(OSError):
-                files.replace(self._state_file, json.dumps(self._judge.stoppage))
+                self._state_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+                files.replace(self._state_file, json.dumps(self._saved))
 
     def _restore(self) -> None:
         """Take over an open alert. A file without one means that the last run crashed, at the file's time."""
@@ -134,10 +152,11 @@ class Watchdog:
             stored, last_seen = json.loads(files.read_text(self._state_file)), self._state_file.stat().st_mtime
             if stored and stored[0] in STOPPAGES:
                 self._judge.stoppage = Stoppage(stored[0], str(stored[1]), *map(entries.parse_time, stored[2:]))
-            elif time.time() - last_seen >= self._settings.alert_stopped_after + TOUCH:
+            elif self._is_supervisor and time.time() - last_seen >= self._settings.alert_stopped_after + TOUCH:
                 self._judge.stoppage = Stoppage("suite", "", last_seen, time.time())
                 self._send(build_alert(self._judge.stoppage))
-        self._save()
+        if self._is_supervisor or self._judge.stoppage:
+            self._save()
 
     def _ping(self) -> None:
         failure = ping(self._settings.alert_ping_url)
@@ -148,6 +167,12 @@ class Watchdog:
             self._pinged_at -= max(0.0, self._settings.alert_ping_interval - channels.TIMEOUT)
 
 
+def make_worker_watchdog(settings: Settings, check_broker: Callable[[], object]) -> Watchdog:
+    """Return the watchdog of a monitor worker without a supervisor. Its state file is named after the broker."""
+    name = f"watchdog-{hashlib.sha256(settings.broker_url.encode()).hexdigest()[:8]}.json"
+    return Watchdog(settings, channels.channels(settings), check_broker, settings.var_dir / name, is_supervisor=False)
+
+
 class _Outlet:
     """Delivers one channel's alerts in order, from memory."""
 
@@ -156,14 +181,21 @@ class _Outlet:
         self._alerts: deque[tuple[Mapping[str, Any], Callable[[str], object]]] = deque()
         self._loop = Loop(f"watchdog-{name}", self._drain, lambda: None)
 
+    @property
+    def is_idle(self) -> bool:
+        return not self._alerts
+
     def put(self, alert: Mapping[str, Any], report: Callable[[str], object]) -> None:
         self._alerts.append((alert, report))
         self._loop.wake()
 
     def _drain(self) -> None:
         while self._alerts:
-            alert, report = self._alerts.popleft()
-            channels.deliver_with_retries(self._name, self._deliver, alert, report=report)
+            alert, report = self._alerts[0]
+            try:
+                channels.deliver_with_retries(self._name, self._deliver, alert, report=report)
+            finally:
+                self._alerts.popleft()
 
 
 def ping(url: str) -> str:

@@ -148,7 +148,7 @@ def build_reminder(receptor: TargetState, target: str = DEFAULT) -> Alert:
         "text": _append_cause(text, receptor.cause),
         "target": target,
         "cause": receptor.cause.as_json() if receptor.cause else None,
-        "first_failure": receptor.since / 1e6,
+        "first_failure": incident.first_failure if incident and incident.is_open else receptor.since / 1e6,
         "detected": incident.detected if incident else None,
     }
 

@@ -1,6 +1,7 @@
 """The watchdog over a real store: who sends, what outlasts a restart, and the ping."""
 
 import os
+import threading
 import time
 
 from comun import store
@@ -52,6 +53,35 @@ def test_a_crash_of_the_whole_suite_is_alerted_at_the_next_start_and_a_graceful_
         ("available", crashed_at),
     ]
     assert not file.exists()
+
+
+def test_a_recovery_that_a_restart_interrupts_is_sent_by_the_next_worker(broker_url, tmp_path):
+    alerts, attempts, client, released = [], [], store.connect(broker_url), threading.Event()
+
+    def hang_on_recovery(alert):
+        attempts.append(alert)
+        if alert["resolved"]:
+            released.wait(60)
+
+    file = tmp_path / "var" / "watchdog.json"
+    file.parent.mkdir()
+    file.write_text('["broker", "", 1790000000.25, 1790000060.0]')
+    first, second = (
+        Watchdog(Settings(broker_url=broker_url), {"test": deliver}, bool, file, is_supervisor=False)
+        for deliver in (hang_on_recovery, alerts.append)
+    )
+    try:
+        first.start()
+        keep_reporting(client, attempts, 1)
+        first.stop()
+        second.start()
+        keep_reporting(client, alerts, 1)
+        wait_until(lambda: file.read_text() == "null", 10)
+    finally:
+        released.set()
+        first.stop()
+        second.stop()
+    assert [(alert["status"], alert["first_failure"]) for alert in alerts] == [("available", 1_790_000_000.25)]
 
 
 def test_a_failed_ping_is_described_without_its_url(monkeypatch):
