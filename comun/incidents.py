@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from statistics import fmean
-from typing import Annotated
+from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
@@ -25,6 +25,7 @@ class IncidentJson(TypedDict):
     duration: Amount | None
     unobserved: Amount | None
     uptime_before: Amount | None
+    removed: NotRequired[bool]
 
 
 class Reliability(TypedDict):
@@ -54,6 +55,7 @@ class Incident:
     unobserved: float | None = None  # seconds of the incident without answers
     uptime_before: float | None = None  # observed seconds from the previous recovery to `first_failure`
     was_up: bool = True  # False if the target was down from its first answer
+    removed: bool = False  # it ended because the target was no longer watched: `recovered` is only that moment
 
     @property
     def is_open(self) -> bool:
@@ -79,6 +81,7 @@ class Incident:
             "duration": self.duration,
             "unobserved": self.unobserved,
             "uptime_before": self.uptime_before,
+            "removed": self.removed,
         }
 
 

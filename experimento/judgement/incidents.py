@@ -72,6 +72,8 @@ def _convert_monitor_incident(incident: MonitorIncident) -> IncidentEntry:
     }
     if "uptime_before" in incident or incident["detected"] is None:
         entry["uptime_before"] = incident.get("uptime_before")
+    if incident.get("removed"):
+        entry["removed"] = True
     return entry
 
 

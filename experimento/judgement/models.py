@@ -335,6 +335,7 @@ class IncidentEntry(TypedDict):
     source: Literal["monitor", "answers", "fault"]  # the monitor's record, the run's answers or a repeated fault
     unobserved: NotRequired[int | None]  # time of the incident without answers; None if unknown
     uptime_before: NotRequired[int | None]  # observed time since the previous recovery
+    removed: NotRequired[bool]  # the target did not recover: it stopped being watched at `recovered`
 
 
 class Reliability(TypedDict):

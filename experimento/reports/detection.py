@@ -143,6 +143,8 @@ def _describe_incident(entry: IncidentEntry, incidents: Incidents) -> str:
         else _("detectado {time}", time=format_with_delay(detected)),
         recovered=_("sin recuperar al final")
         if recovered is None
+        else _("dejó de vigilarse {time}", time=format_with_delay(recovered))
+        if entry.get("removed")
         else _("recuperado {time}", time=format_with_delay(recovered)),
     )
     return "; ".join(filter(None, (line, explain_unobserved_time(entry))))
@@ -184,6 +186,8 @@ def iter_csv_sections(summary: Summary) -> Iterator[tuple[str, str, Mapping[str,
             yield "repetition", str(number), {**repetition, "cause": None}
     if incidents := summary.get("incidents"):
         for entry in incidents["list"]:
-            yield "incident", entry["target"], {key: entry[key] for key in ("first_failure", "detected", "recovered")}
+            times = {"first_failure": entry["first_failure"], "detected": entry["detected"]}
+            end = "removed" if entry.get("removed") else "recovered"
+            yield "incident", entry["target"], {**times, end: entry["recovered"]}
         for means in incidents["reliability"]:
             yield "reliability", means["target"], {**means, "target": None}

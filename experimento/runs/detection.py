@@ -122,6 +122,7 @@ class MonitorIncident(TypedDict):
     # Durations as in `comun.incidents.Incident`; older runs lack them.
     unobserved: NotRequired[Integer | None]
     uptime_before: NotRequired[Integer | None]
+    removed: NotRequired[bool]  # the target stopped being watched at `recovered`
 
 
 class _IncidentsFile(TypedDict):

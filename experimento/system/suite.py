@@ -323,7 +323,7 @@ def _parse_incident(entry: dict[str, Any]) -> MonitorIncident:
         return None if entry[key] is None else round(float(entry[key]) * 1e6)
 
     cause = entry["cause"]
-    return {
+    incident: MonitorIncident = {
         "target": str(entry["target"]),
         "status": str(entry["status"]),
         "cause": cause and f"{cause['code']}:{cause['detail']}".removesuffix(":"),
@@ -333,3 +333,4 @@ def _parse_incident(entry: dict[str, Any]) -> MonitorIncident:
         "unobserved": read_time("unobserved"),
         "uptime_before": read_time("uptime_before"),
     }
+    return {**incident, "removed": True} if entry.get("removed") else incident

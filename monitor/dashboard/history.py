@@ -131,7 +131,7 @@ def _list_incident_flips(incidents: Sequence[Incident]) -> list[responses.Flip]:
     flips: list[responses.Flip] = []
     for incident in incidents:
         up, down = Status.AVAILABLE.name.lower(), incident.status.name.lower()
-        if incident.recovered is not None:
+        if incident.recovered is not None and not incident.removed:
             flips.append({"at": incident.recovered, "before": down, "after": up})
         if incident.was_up:  # as for the call center, the first state is no change
             flips.append({"at": incident.first_failure, "before": up, "after": down})

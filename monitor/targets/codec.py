@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Callable
-from dataclasses import fields
+from dataclasses import fields, replace
 from typing import Any
 
 from comun import causes
@@ -40,7 +40,10 @@ def _parse_fields(values: dict[str, Any], checks: dict[str, Callable[[Any], obje
 
 
 def _parse_incident(values: dict[str, Any]) -> Incident:
-    return Incident(**_parse_fields(values, _INCIDENT))
+    incident = Incident(**_parse_fields(values, _INCIDENT))
+    # Earlier releases stored a removal without the flag. A real recovery is measured, and precedes its decision.
+    is_removal = incident.closed is not None and incident.recovered == incident.closed and incident.unobserved is None
+    return replace(incident, removed=True) if is_removal else incident
 
 
 def _parse_count(value: object) -> int:
@@ -92,6 +95,6 @@ _INCIDENT: dict[str, Callable[[Any], object]] = {
     ),
     "target": entries.parse_text,
     "status": _parse_failure,
-    "was_up": _parse_flag,
+    **dict.fromkeys(("was_up", "removed"), _parse_flag),
     "cause": causes.unpack,
 }

@@ -192,7 +192,8 @@ class TargetWatcher:
             state = states.of(key)
             if state.incident and state.incident.is_open:
                 # Without `unobserved`, it does not count as a repair.
-                changes.closed.append((key, replace(state.incident, recovered=now, closed=now, unobserved=None)))
+                ended = replace(state.incident, recovered=now, closed=now, unobserved=None, removed=True)
+                changes.closed.append((key, ended))
                 changes.add_alert(alerts.build_removal_alert(state.incident, now), self._removed.get(key))
                 changes.states[key] = TargetState(checked=state.checked, incidents=state.incidents)
                 keys.add(key)

@@ -335,6 +335,27 @@ def test_a_removed_targets_data_is_hidden_and_then_deleted(broker_url, suite):
     assert all(0 < suite.store.ttl(name) <= 30 * DAY for name in suite.store.keys(f"*{key}*"))
 
 
+@pytest.mark.parametrize("names", [["api"], []], ids=["edited", "without the file"])
+def test_a_removed_target_did_not_recover(broker_url, suite, names):
+    suite.answer("db", "AuuuAAuuu")
+    suite.look()
+    Suite(broker_url, names).look()
+    *_earlier, down, removed = suite.alerts()
+    assert (removed["status"], removed["resolved"]) == ("removed", True)
+    assert removed["first_failure"] == down["first_failure"]
+    assert "ecuperado" not in removed["message"]
+
+    def read_removals():
+        return [each["removed"] for each in suite.get("/api/incidents?target=db", "Incidents")["incidents"]]
+
+    assert read_removals() == [True, False]
+    flips = suite.get("/api/history?target=db&window=1h", "History")["flips"]
+    assert [flip["after"] for flip in flips] == ["unavailable", "available", "unavailable"]
+    for key in suite.store.keys("*incidents"):  # as earlier releases stored it
+        suite.store.lset(key, 0, suite.store.lindex(key, 0).replace(',"removed":true', ""))
+    assert read_removals() == [True, False]
+
+
 def test_malformed_entries_stop_neither_the_watcher_nor_the_api(suite):
     key = target_key("api")
     for bad in hostile_store.BAD:

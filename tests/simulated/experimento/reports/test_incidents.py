@@ -48,6 +48,16 @@ def test_an_outage_of_the_receptor_is_reported_with_its_cause_and_three_times(tm
     assert f"incident,default,detected,{START + 10_700_000}\n" in formats.render(summary, "csv")
 
 
+def test_an_incident_of_a_removed_target_is_not_reported_as_recovered(tmp_path):
+    folder = write_run(with_outages(), tmp_path / "run")
+    detection.write_incidents(folder, [{**recorded(10, 10.7, 18, "db"), "unobserved": None, "removed": True}])
+    summary = judged(run_folder.read_run(folder))
+    for form in ("text", "markdown", "html"):
+        page = unescape(formats.render(summary, form)).lower()
+        assert ("dejó de vigilarse" in page, "recuperado" in page) == (True, False)
+    assert "incident,db,recovered" not in formats.render(summary, "csv")
+
+
 @pytest.mark.parametrize(("asked", "words"), [([], "el monitor no lo detectó"), (None, "no consta si el monitor")])
 def test_an_outage_without_a_record_of_the_monitor_is_found_in_the_answers(asked, words):
     summary = judged(replace(with_outages((10, 18)), incidents=asked))
