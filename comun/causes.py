@@ -54,6 +54,13 @@ class Code(StrEnum):
         return member
 
 
+JOB_TEXTS = {  # a job's causes share their codes with others, and are told apart by the first word of the detail
+    "reported:exit": N_("el trabajo falló"),
+    "reported:/fail": N_("el trabajo falló"),
+    "heartbeat:/start:": N_("el trabajo empezó y no terminó a tiempo"),
+}
+
+
 class CauseJson(TypedDict):
     """A cause as the HTTP API and the alerts show it."""
 
@@ -79,7 +86,13 @@ class Cause:
 
     def describe(self) -> str:
         """Return the cause in the current language, such as `unexpected status code (HTTP 500)`."""
-        return f"{_(self.code.text)} ({self.detail})" if self.detail else _(self.code.text)
+        text = _(JOB_TEXTS.get(self.variant, self.code.text))
+        return f"{text} ({self.detail})" if self.detail else text
+
+    @property
+    def variant(self) -> str:
+        """The code and the first word of the detail, which select one of JOB_TEXTS."""
+        return self.packed.partition(" ")[0]
 
     def as_json(self) -> CauseJson:
         """Return the cause as the HTTP API shows it."""

@@ -32,12 +32,13 @@ def make_heartbeats(targets: Targets, record: Callable[..., object]) -> Blueprin
         if (target := _find_heartbeat(targets, name)) is None:
             raise NotFound(_("No hay ningún destino de latido llamado «{name}».", name=clean(name, 64)))
         report = report or split_query_token(request.args.get("token", ""), _Tokens(targets)[name])[1]
+        run = {"run_id": run_id} if (run_id := request.args.get("rid")) else {}
         if not report:
-            record(target)
+            record(target, **run)
         elif (outcome := parse_report(report)) is None:
             raise NotFound(_("Tras el nombre del destino solo puede ir start, fail, log o un código de salida."))
         elif outcome != "log":
-            record(target, outcome)
+            record(target, outcome, **run)
         return jsonify(status="ok", target=target.name)
 
     for rule in ("<heartbeat:name>", "<name>/<path:report>"):  # Flask adds HEAD

@@ -1,9 +1,9 @@
 """The calls of heartbeat targets. All times come from the store's clock, so the hosts' clocks need not agree."""
 
+import hashlib
 import math
-from collections.abc import Iterator, Sequence
-from itertools import cycle
-from typing import NamedTuple
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NamedTuple
 
 import redis
 
@@ -20,16 +20,32 @@ PAUSE = 5.0  # seconds beyond a target's interval after which a gap between visi
 JITTER = 0.25  # seconds by which a punctual call may be late, at least
 CLOCK_SKEW = 2.0  # seconds by which a cron job's clock may be ahead
 START, FAIL = "start", "fail"  # what a job can report besides its exit status
+MAX_RUNS = 100  # unfinished runs of one target that are timed; the oldest are kept, since they fall due first
+NO_RUN_ID = "-"
 UNRECORDED = Listening()
 
-# Arguments: TARGET_CALLS, the prefix of the target's fields, and what the job reports.
+# Arguments: TARGET_CALLS, the prefix of the target's fields, what the job reports, and its run's id.
+# `runs` holds `id=start` for each unfinished run. An end without an id ends them all, as in Healthchecks.
 _RECORD = f"""
 local time = redis.call('TIME')
-local now, hash, key, report = string.format('%d.%06d', time[1], time[2]), unpack(ARGV)
-if report == '{START}' then return redis.call('HSET', hash, key .. 'started', now) end
-local previous = redis.call('HGET', hash, key .. 'called') or 0
-redis.call('HSET', hash, key .. 'called', now, key .. 'previous', previous)
-if report ~= '0' then redis.call('HSET', hash, key .. 'failed', now, key .. 'exit', tonumber(report) or 0) end
+local now, hash, key, report, run = string.format('%d.%06d', time[1], time[2]), unpack(ARGV)
+local stored = redis.call('HMGET', hash, key .. 'runs', key .. 'dismissed', key .. 'renewed', key .. 'called')
+local runs, began = {{}}, now
+for id, start in string.gmatch(stored[1] or '', '(%S+)=(%d+%.%d+)') do
+  if id == run then began = start
+  elseif tonumber(start) > (tonumber(stored[2]) or 0) then runs[#runs + 1] = id .. '=' .. start end
+end
+if report == '{START}' then
+  if #runs < {MAX_RUNS} then runs[#runs + 1] = run .. '=' .. now end
+  return redis.call('HSET', hash, key .. 'started', now, key .. 'runs', table.concat(runs, ' '))
+end
+local left = run == '{NO_RUN_ID}' and '' or table.concat(runs, ' ')
+redis.call('HSET', hash, key .. 'called', now, key .. 'previous', stored[4] or 0, key .. 'runs', left)
+if report ~= '0' then
+  redis.call('HSET', hash, key .. 'failed', now, key .. 'exit', tonumber(report) or 0)
+elseif tonumber(began) > (tonumber(stored[3]) or 0) then
+  redis.call('HSET', hash, key .. 'renewed', began)
+end
 """
 
 
@@ -44,6 +60,10 @@ class CallRecord(NamedTuple):
     failed: float = 0.0  # its last report of a failure
     exit: float = 0.0  # the exit status in that report, if any
     answered: float = 0.0  # the value of `failed` that a check has carried
+    runs: tuple[float, ...] | None = None  # the starts of its unfinished runs; None in a record of an earlier release
+    renewed: float = 0.0  # the latest start of a run that succeeded
+    dismissed: float = 0.0  # runs that started up to this time are given up for dead
+    hung_checks: float = 0.0  # the number of consecutive checks that found a run overdue
 
     @property
     def has_failed(self) -> bool:
@@ -57,16 +77,31 @@ class CallRecord(NamedTuple):
         """
         gaps = [(start, min(end, now)) for start, end in heard.gaps]
         deadline = self._find_deadline(heartbeat, max(self.called, self.since) or now, gaps)
-        run_limit = self.started + heartbeat.grace
-        if self.started > self.called and not any(start < run_limit and self.started < end for start, end in gaps):
-            deadline = min(deadline, run_limit)
-        return min(now, heard.until) - deadline
+        return min(now, heard.until) - min(deadline, self._find_oldest_run(heartbeat, now, heard) + heartbeat.grace)
+
+    def has_hung_run(self, heartbeat: Heartbeat, now: float, heard: Listening = UNRECORDED) -> bool:
+        """Return whether a run has started and not ended within the grace."""
+        return min(now, heard.until) > self._find_oldest_run(heartbeat, now, heard) + heartbeat.grace
+
+    def checked(self, heartbeat: Heartbeat, now: float, heard: Listening, failures: int) -> "CallRecord":
+        """Return the record after a check. `failures` is the number of failed checks that opens an incident.
+
+        A killed run never ends. It is therefore given up once a run that began after its deadline has succeeded, but
+        not before it has opened an incident.
+        """
+        record = self._replace(answered=self.failed)
+        if self.hung_checks >= failures or not self.has_hung_run(heartbeat, now, heard):
+            superseded = (start for start in self.runs or () if start + heartbeat.grace < self.renewed)
+            record = record._replace(dismissed=max([self.dismissed, *superseded]))
+        return record._replace(hung_checks=self.hung_checks + 1 if record.has_hung_run(heartbeat, now, heard) else 0.0)
 
     def is_pending(self, heartbeat: Heartbeat, now: float, heard: Listening = UNRECORDED) -> bool:
         """Return whether the target is neither up nor down: it has not called yet, or its call may have been lost."""
         if self.has_failed or self.lateness(heartbeat, now, heard) > 0:
             return False
-        return not self.called or self.called < self.since or self.lateness(heartbeat, now) > 0
+        # A run whose end may have been lost leaves the target in doubt only until the next call.
+        latest = self._replace(dismissed=max(self.dismissed, self.called))
+        return not self.called or self.called < self.since or latest.lateness(heartbeat, now) > 0
 
     def cause(self, heartbeat: Heartbeat, now: float, heard: Listening = UNRECORDED) -> Cause | None:
         """Return the cause if the target is unavailable at `now`."""
@@ -74,8 +109,9 @@ class CallRecord(NamedTuple):
             return Cause(Code.REPORTED, f"exit {self.exit:.0f}" if self.exit else f"/{FAIL}")
         if self.lateness(heartbeat, now, heard) <= 0:
             return None
-        if self.started > self.called:
-            return Cause(Code.HEARTBEAT, f"/{START}: {_compare_seconds(now - self.started, heartbeat.grace)}")
+        if self.has_hung_run(heartbeat, now, heard):
+            lasted = now - self._find_oldest_run(heartbeat, now, heard)
+            return Cause(Code.HEARTBEAT, f"/{START}: {_compare_seconds(lasted, heartbeat.grace)}")
         if not self.called:
             return Cause(Code.NO_HEARTBEAT)
         allowed = _find_due(heartbeat, self.called) + heartbeat.grace - self.called
@@ -93,6 +129,15 @@ class CallRecord(NamedTuple):
             and self.lateness(heartbeat, self.seen) <= 0
         )
         return self._replace(since=now if is_new or is_excused else self.since, seen=now)
+
+    def _find_oldest_run(self, heartbeat: Heartbeat, now: float, heard: Listening) -> float:
+        """Return the start of the oldest unfinished run whose end the monitor cannot have missed, or infinity."""
+        last_run = (self.started,) if self.started > self.called else ()
+        for run in sorted(last_run if self.runs is None else self.runs):
+            is_interrupted = any(start < run + heartbeat.grace and run < min(end, now) for start, end in heard.gaps)
+            if run > self.dismissed and not is_interrupted:
+                return run
+        return math.inf
 
     def _find_deadline(self, heartbeat: Heartbeat, base: float, gaps: Sequence[tuple[float, float]]) -> float:
         """Return the time by which the call after `base` must arrive, given the monitor's interruptions.
@@ -142,11 +187,12 @@ class TargetCalls:
         self._record = Script(client, _RECORD)
         self._visited: set[str] = set()  # keys, since this process started
 
-    def record(self, target: Target, report: str = "0") -> None:
-        """Note a call from the target, for the API. `report` is START, FAIL or an exit status."""
+    def record(self, target: Target, report: str = "0", run_id: str = "") -> None:
+        """Note a call from the target, for the API. `report` is START, FAIL or an exit status; `run_id` is any text."""
+        run = hashlib.sha256(run_id.lower().encode(errors="replace")).hexdigest()[:16] if run_id else NO_RUN_ID
         try:
             with store.translate_errors():
-                self._record(TARGET_CALLS, f"{target.key}:", report)
+                self._record(TARGET_CALLS, f"{target.key}:", report, run)
         except StoreUnavailable:
             listening.lost_calls.set()
             raise
@@ -154,9 +200,15 @@ class TargetCalls:
     def causes(self, targets: Sequence[Target]) -> list[Cause | None]:
         """Return the cause of each heartbeat target that is unavailable now, and None for the others."""
         now, heard, records = self._read(targets)
-        pairs = list(zip(targets, records, strict=True))
-        self._write({f"{target.key}:answered": record.failed for target, record in pairs if record.has_failed})
-        return [record.cause(_get_heartbeat(target), now, heard) for target, record in pairs]
+        causes, fields = [], {}
+        for target, stored in zip(targets, records, strict=True):
+            record = stored.checked(_get_heartbeat(target), now, heard, target.failures)
+            for name in ("answered", "dismissed", "hung_checks"):
+                if getattr(record, name) != getattr(stored, name):
+                    fields[f"{target.key}:{name}"] = getattr(record, name)
+            causes.append(record._replace(answered=stored.answered).cause(_get_heartbeat(target), now, heard))
+        self._write(fields)
+        return causes
 
     def is_pending(self, target: Target) -> bool:
         """Return whether this is a heartbeat target that a check could call neither available nor unavailable."""
@@ -205,13 +257,8 @@ class TargetCalls:
         pipe.time()
         with store.translate_errors():
             texts, until, gaps, (seconds, microseconds) = pipe.execute()
-        parsers = cycle(_parse_exit_status if name == "exit" else _parse_time for name in CallRecord._fields)
-        times = [
-            (text and entries.decode_single(TARGET_CALLS, text, parse)) or 0.0
-            for text, parse in zip(texts, parsers, strict=False)
-        ]
         size = len(CallRecord._fields)
-        records = [CallRecord(*times[at : at + size]) for at in range(0, len(times), size)]
+        records = [_decode_record(texts[at : at + size]) for at in range(0, len(texts), size)]
         return seconds + microseconds / 1e6, listening.decode(until, gaps), records
 
 
@@ -227,14 +274,35 @@ def _find_due(heartbeat: Heartbeat, called: float) -> float:
     return heartbeat.cron.find_next(called + min(CLOCK_SKEW, heartbeat.period / 30))
 
 
+def _decode_record(texts: Sequence[str | None]) -> CallRecord:
+    """Decode the fields of a record, in their order. A missing or unreadable one gets its default."""
+    values: dict[str, Any] = {}
+    for name, text in zip(CallRecord._fields, texts, strict=True):
+        if text or (text == "" and name == "runs"):
+            value = entries.decode_single(TARGET_CALLS, text, _PARSERS.get(name, _parse_time)) if text else ()
+            values |= {} if value is None else {name: value}
+    return CallRecord(**values)
+
+
+def _parse_runs(text: str) -> tuple[float, ...]:
+    return tuple(_parse_time(run.partition("=")[2]) for run in text.split())
+
+
 def _parse_time(text: str) -> float:
     return float(text) and entries.parse_time(float(text))
 
 
-def _parse_exit_status(text: str) -> float:
-    if not math.isfinite(status := float(text)):
-        raise ValueError("not an exit status")
-    return status
+def _parse_number(text: str) -> float:
+    if not math.isfinite(number := float(text)):
+        raise ValueError("not a number")
+    return number
+
+
+_PARSERS: dict[str, Callable[[str], object]] = {
+    "exit": _parse_number,
+    "hung_checks": _parse_number,
+    "runs": _parse_runs,
+}
 
 
 def _get_heartbeat(target: Target) -> Heartbeat:
@@ -244,5 +312,6 @@ def _get_heartbeat(target: Target) -> Heartbeat:
 
 
 def _compare_seconds(elapsed: float, allowed: float) -> str:
-    first, second = (f"{round(seconds, 1):g} s" if seconds < 120 else spoken(seconds) for seconds in (elapsed, allowed))
+    rounded = round(elapsed, 1), round(allowed, 1)
+    first, second = (f"{seconds:g} s" if seconds < 120 else spoken(seconds) for seconds in rounded)
     return f"> {second}" if first == second else f"{first} > {second}"

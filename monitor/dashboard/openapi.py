@@ -202,15 +202,17 @@ def _describe_target_paths(second: Json) -> Json:
     name = _describe_parameter("name", _build_target_schema(), _("El destino."), "path")
     token_text = _("El token del destino, si lo tiene y no va en la cabecera Authorization.")
     token = _describe_parameter("token", {**STRING, "description": _("un texto")}, token_text)
+    run_text = _("Identifica una ejecución, para emparejar su comienzo y su final cuando varias se solapan.")
+    run = _describe_parameter("rid", {**STRING, "description": _("un texto")}, run_text)
     beat = _describe_get(
-        _("Anota un latido de un destino"), {200: _describe_success(responses.Beat)}, [name, token], 404, 503
+        _("Anota un latido de un destino"), {200: _describe_success(responses.Beat)}, [name, token, run], 404, 503
     )["get"]
     forms = {"type": "string", "pattern": "^(start|fail|log|-?[0-9]{1,10})$", "description": "start, fail, log, 0, 1…"}
     report = _describe_parameter("report", forms, _("Lo que informa el trabajo, o su código de salida."), "path")
     reported = _describe_get(
         _("Anota el comienzo o el resultado de un trabajo"),
         {200: _describe_success(responses.Beat)},
-        [name, report, token],
+        [name, report, token, run],
         404,
         503,
     )["get"]

@@ -4,7 +4,7 @@ from typing import Any
 
 from flask import Response, after_this_request, render_template
 
-from comun.causes import Code
+from comun.causes import JOB_TEXTS, Code
 from comun.i18n.figures import percent
 from comun.i18n.language import LANGUAGES, _, command, current, load_page_translations
 from monitor.dashboard.openapi import describe_allowed_values, get_document, name_response_type
@@ -15,7 +15,8 @@ NAMES = {"es": "Español", "en": "English"}  # each language's name in that lang
 
 
 def render_panel() -> str:
-    texts = {"catalogue": load_page_translations(current()), "causes": {code.value: _(code.text) for code in Code}}
+    causes = {code.value: code.text for code in Code} | JOB_TEXTS
+    texts = {"catalogue": load_page_translations(current()), "causes": {key: _(text) for key, text in causes.items()}}
     return _render_page("panel.html", stations=STATIONS, percent=percent, command=command(), **texts)
 
 

@@ -49,7 +49,8 @@ export async function sendCheck(target) {
 
 function translated(cause) {
   if (!cause || !(cause.code in CAUSES)) return cause;
-  return { ...cause, text: cause.detail ? `${CAUSES[cause.code]} (${cause.detail})` : CAUSES[cause.code] };
+  const text = CAUSES[`${cause.code}:${cause.detail.split(' ')[0]}`] ?? CAUSES[cause.code]; // as `Cause.variant`
+  return { ...cause, text: cause.detail ? `${text} (${cause.detail})` : text };
 }
 
 function whyRefused(response, { detail, title }) {

@@ -16,7 +16,7 @@ from comun.ids import get_key, requested_at
 from comun.messages import Check, Role, Status
 from comun.messaging.bus import Bus
 from comun.store.outbox import Outbox
-from comun.store.target_calls import TargetCalls
+from comun.store.target_calls import MAX_RUNS, TargetCalls
 from monitor.counters.buffer import Tally
 from monitor.counters.call_center import CounterStore
 from monitor.intake import Intake
@@ -117,6 +117,67 @@ def test_the_exit_status_of_a_signal_or_of_windows_is_kept(broker_url, status):
     job, calls = Target("job", Heartbeat(3_600, 0)), TargetCalls(store.connect(broker_url))
     calls.record(job, status)
     assert calls.causes([job]) == [Cause(Code.REPORTED, f"exit {status}")]
+
+
+@pytest.mark.parametrize(
+    ("history", "is_hung"),
+    [
+        ("start:a start:b 0:b", True),  # the older run hangs
+        ("start:a start:b 0:a", True),  # the newer one does
+        ("start: start:b 0:b", True),
+        ("start:a start:b 1:b 0:c", True),  # another run's failure does not end it
+        ("start:a start:b 0:b 0:a", False),
+        ("start:a start:A 0:a", False),  # a repeated call, and a UUID in another case
+        ("start:a start:b 0:", False),  # an end without an id ends every run
+        ("start: start: 0:", False),
+    ],
+)
+def test_a_run_ends_only_by_its_own_id(broker_url, history, is_hung):
+    job, calls = Target("job", Heartbeat(3_600, 0)), TargetCalls(store.connect(broker_url))
+    for call in history.split():
+        calls.record(job, *call.split(":"))
+    calls.causes([job])  # carries a failure, if there was one
+    (cause,) = calls.causes([job])
+    assert (cause and cause.variant) == ("heartbeat:/start:" if is_hung else None)
+
+
+def test_a_killed_run_opens_an_incident_and_a_later_run_closes_it(broker_url):
+    job, calls = Target("job", Heartbeat(3_600, 0), failures=2), TargetCalls(store.connect(broker_url))
+    for _round in range(2):
+        for call in (("start", "killed"), ("start", "next"), ("0", "next")):
+            calls.record(job, *call)
+        assert [bool(calls.causes([job])[0]) for _check in range(4)] == [True, True, False, False]
+
+
+def test_a_run_that_began_before_the_deadline_of_a_hung_one_does_not_close_its_incident(broker_url):
+    job, calls = Target("job", Heartbeat(3_600, 1), failures=1), TargetCalls(store.connect(broker_url))
+    calls.record(job, "start", "hung")
+    calls.record(job, "start", "other")
+    wait_until(lambda: calls.causes([job])[0], 10)
+    calls.record(job, "0", "other")
+    assert all(calls.causes([job])[0] for _check in range(3))
+    calls.record(job, "0", "hung")
+    assert calls.causes([job]) == [None]
+
+
+def test_runs_that_never_end_take_bounded_space(broker_url):
+    job, client = Target("job", Heartbeat(3_600, 0)), store.connect(broker_url)
+    calls = TargetCalls(client)
+    for number in range(3 * MAX_RUNS):
+        calls.record(job, "start", f"{number} = {'x' * 1_000}")
+    assert sum(map(len, client.hvals(store.TARGET_CALLS))) < 40 * MAX_RUNS
+    assert calls.causes([job])[0].variant == "heartbeat:/start:"
+
+
+@pytest.mark.parametrize("runs", [{}, {"runs": "unreadable"}])
+def test_a_run_that_an_earlier_release_stored_is_still_timed(broker_url, runs):
+    job, client = Target("job", Heartbeat(3_600, 0)), store.connect(broker_url)
+    fields = {"started": client.time()[0] - 5, **runs}
+    client.hset(store.TARGET_CALLS, mapping={f"{job.key}:{name}": value for name, value in fields.items()})
+    calls = TargetCalls(client)
+    assert calls.causes([job])[0].variant == "heartbeat:/start:"
+    calls.record(job, "0", "any")
+    assert calls.causes([job]) == [None]
 
 
 def test_an_edit_changes_the_schedule_of_the_edited_targets_only(broker_url):

@@ -2,12 +2,13 @@
 
 import math
 import random
+import re
 from datetime import datetime
 from zoneinfo import ZoneInfo
 
 import pytest
 
-from comun.causes import Cause, Code
+from comun.causes import Cause, Code, unpack
 from comun.config.schedules import Cron
 from comun.config.targets import Heartbeat
 from comun.store.listening import Listening
@@ -130,3 +131,44 @@ def test_a_run_that_has_started_must_end_within_the_grace():
         None,
         Cause(Code.HEARTBEAT, "/start: 11 s > 10 s"),
     ]
+
+
+def test_a_call_that_is_late_during_a_young_run_is_not_blamed_on_the_run():
+    assert CallRecord(called=T, started=T + 66).cause(MINUTE, T + 71.5) == Cause(Code.HEARTBEAT, "71.5 s > 70 s")
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_every_comparison_in_a_cause_is_true(seed):
+    rng, compared = random.Random(seed), 0
+    for _case in range(500):
+        heartbeat, now = Heartbeat(rng.uniform(1, 20), rng.uniform(0, 15)), T + rng.uniform(30, 60)
+        called, since, started, other, gap = (T + rng.uniform(0, 30) for _time in range(5))
+        runs = rng.choice([None, (), (started,), (started, other)])
+        record = CallRecord(called, rng.choice([0, since]), started=started, runs=runs)
+        cause = record.cause(heartbeat, now, Listening(now, rng.choice([(), ((gap, gap + 2),)])))
+        if cause and len(numbers := re.findall(r"([\d.]+) s", cause.detail)) == 2:
+            assert float(numbers[0]) > float(numbers[1])
+            compared += 1
+    assert compared > 100
+
+
+@pytest.mark.parametrize(
+    ("packed", "text"),
+    [
+        ("reported:exit 1", "el trabajo falló (exit 1)"),
+        ("reported:/fail", "el trabajo falló (/fail)"),
+        ("reported", "el componente se declara no disponible"),
+        ("heartbeat:/start: 11 s > 10 s", "el trabajo empezó y no terminó a tiempo (/start: 11 s > 10 s)"),
+        ("heartbeat:71 s > 70 s", "el latido no llegó a tiempo (71 s > 70 s)"),
+    ],
+)
+def test_a_stored_cause_of_a_job_speaks_of_the_job(packed, text):
+    assert unpack(packed).describe() == text
+
+
+def test_a_run_whose_end_may_have_been_lost_is_forgotten_after_the_next_run():
+    heard, now = Listening(T + 65, ((T + 2, T + 8),)), T + 65
+    assert CallRecord(called=T - 1, runs=(T,)).is_pending(MINUTE, now, heard)
+    record = CallRecord(called=T + 64, runs=(T,), renewed=T + 60)
+    assert (record.is_pending(MINUTE, now, heard), record.cause(MINUTE, now, heard)) == (False, None)
+    assert record.checked(MINUTE, now, heard, 1).dismissed == T

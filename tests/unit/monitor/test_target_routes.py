@@ -184,3 +184,10 @@ def test_an_unknown_report_is_not_blamed_on_the_token_or_the_name():
 def test_names_that_differ_only_in_case_stay_apart():
     tokens = map_heartbeat_tokens(Targets([JOB, Target("Job", Heartbeat(60, 6, OWN))]))
     assert [tokens.get(name) for name in ("job", "Job", "JOB")] == ["", OWN, None]
+
+
+@pytest.mark.parametrize("report", ["", "/start", "/1"])
+def test_the_run_id_of_a_heartbeat_is_recorded(report):
+    api = Api()
+    api.client.get(f"/heartbeat/job{report}?rid=5b1c")
+    assert api.record.call_args.kwargs == {"run_id": "5b1c"}
