@@ -39,6 +39,12 @@ if report == '{START}' then
   if #runs < {MAX_RUNS} then runs[#runs + 1] = run .. '=' .. now end
   return redis.call('HSET', hash, key .. 'started', now, key .. 'runs', table.concat(runs, ' '))
 end
+-- An end whose id matches no run belongs to a start that had none.
+if began == now then
+  for index = #runs, 1, -1 do
+    if string.sub(runs[index], 1, 2) == '{NO_RUN_ID}=' then table.remove(runs, index) end
+  end
+end
 local left = run == '{NO_RUN_ID}' and '' or table.concat(runs, ' ')
 redis.call('HSET', hash, key .. 'called', now, key .. 'previous', stored[4] or 0, key .. 'runs', left)
 if report ~= '0' then

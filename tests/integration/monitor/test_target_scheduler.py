@@ -130,6 +130,7 @@ def test_the_exit_status_of_a_signal_or_of_windows_is_kept(broker_url, status):
         ("start:a start:A 0:a", False),  # a repeated call, and a UUID in another case
         ("start:a start:b 0:", False),  # an end without an id ends every run
         ("start: start: 0:", False),
+        ("start: 0:a", False),  # only the end has an id
     ],
 )
 def test_a_run_ends_only_by_its_own_id(broker_url, history, is_hung):
