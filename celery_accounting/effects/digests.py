@@ -17,6 +17,7 @@ from enum import Enum
 from hashlib import blake2b
 from typing import Any
 
+NULL = "null"  # takes the place of the digest of a missing value
 MAX_WORDS = 512  # of one message
 RECENT = 3_600  # seconds before now that count as now, if the lease does not say when the request began
 _SOON = 5  # seconds after now that do
@@ -71,6 +72,8 @@ class Digests:
 
     def describe(self, value: object) -> tuple[str, ...]:
         """Return a value's digests; none if it is about now, or names this process."""
+        if value is None:
+            return (NULL,)
         absolute, relative, _timeless = _read_times(spell(value), self._since)
         if absolute == _NOW or (len(absolute) < _MAX_STAMP and _is_stamp(absolute)):
             return ()

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from celery_accounting.effects.digests import MAX_WORDS
+from celery_accounting.effects.digests import MAX_WORDS, NULL
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from experimento.proof.points import Deviation, EffectDifference
 
@@ -310,17 +310,19 @@ def _has_other_words(usual: Sequence[Sequence[Effect]], own: Sequence[Effect]) -
 
 
 def _list_changed_fields(usual: Sequence[Sequence[Effect]], own: Sequence[Effect]) -> list[str]:
-    """Return the fields that a site gives the same value in every request, and now only others."""
+    """Return the fields that a site gives the same value in every request and now others, or newly leaves empty."""
 
     def collect(effects: Sequence[Effect], name: str) -> set[str]:
         return {digest for effect in effects for digest in effect.values.get(name, ())}
 
-    return [
-        name
-        for name in dict.fromkeys(name for effect in own for name in effect.values)
-        if (constant := set.intersection(*(collect(effects, name) for effects in usual)))
-        and constant.isdisjoint(collect(own, name))
-    ]
+    def has_changed(name: str) -> bool:
+        before, now = [collect(effects, name) for effects in usual], collect(own, name)
+        if now == {NULL} and not any(NULL in digests for digests in before):
+            return True
+        constant = set.intersection(*before)
+        return bool(constant) and constant.isdisjoint(now)
+
+    return list(filter(has_changed, dict.fromkeys(name for effect in own for name in effect.values)))
 
 
 def _find_changed_caches(recording: Recording) -> dict[_Site, Effect]:

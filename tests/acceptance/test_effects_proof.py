@@ -1,6 +1,8 @@
 """`diagnose --prove` between effects, and the remedies of docs/remedies.md as they are printed."""
 
+import sqlite3
 from collections import Counter
+from contextlib import closing
 
 import psutil
 import pytest
@@ -108,6 +110,21 @@ def test_a_second_run_that_sends_another_amount_once_is_not_called_safe(shop):
     assert [row.request for row in report.crashes if row.is_undecided] == unpaid, done.stdout + done.stderr
     assert (done.returncode, len(unpaid)) == (Exit.INCONCLUSIVE, 1)
     assert "con otro contenido: llamada POST" in done.stdout
+
+
+def test_a_random_code_that_a_second_run_leaves_empty_is_not_called_safe(shop):
+    body = (
+        "from django.db import connection",
+        "code = os.urandom(8).hex() if Award.objects.get_or_create(order=order)[1] else None",
+        "connection.cursor().execute('INSERT OR IGNORE INTO voucher (id, code) VALUES (%s, %s)', [pk, code])",
+    )
+    with closing(sqlite3.connect(shop.folder / "shop.db")) as database:
+        database.execute("CREATE TABLE voucher (id INTEGER PRIMARY KEY, code TEXT)")
+    shop.start(ON_COMMIT | write_task(*body), unnamed=["web"])
+    done, report = shop.prove()
+    (empty,) = shop.query("SELECT id FROM voucher WHERE code IS NULL")
+    assert [row.request for row in report.crashes if row.is_undecided] == [f"order-{empty}"], done.stdout + done.stderr
+    assert "con otro contenido: escritura en voucher (code)" in done.stdout
 
 
 def test_a_crash_that_breaks_the_later_requests_is_blamed_and_ends_the_proof(shop):
