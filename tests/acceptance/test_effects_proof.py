@@ -178,13 +178,12 @@ def place_order(email):
 
 
 def test_the_late_mail_of_one_request_does_not_make_up_for_that_of_the_next(shop):
-    shop.start(write_task() | {"orders": LATE_MAIL.replace("0.7", "2.4")})
+    shop.start(write_task() | {"orders": LATE_MAIL.replace("0.7", "3")})
     done, report = shop.prove("--task", "web")
-    assert done.returncode != Exit.MET, done.stdout + done.stderr
     rows = [row for row in report.crashes if row.point.task]
-    is_compared = any(row.point.effect.kind == "mail" for row in rows)
-    missing = [any(one.kind == "mail" for one in row.effects) for row in rows]
-    assert all(missing) if is_compared else "shop/orders.py" in done.stdout, done.stdout
+    assert [any(one.kind == "mail" for one in row.effects) for row in rows] == [True] * 3, done.stdout + done.stderr
+    # The first crash precedes its order. No crash may hit the pending mail of an earlier request.
+    assert Counter(shop.count_marks("Order").values())[0] == 2
 
 
 def test_a_mail_after_the_response_is_crashed_too_and_an_ignored_effect_is_not(shop):
