@@ -50,6 +50,7 @@ def _send_prerun(send: Callable[..., Any], /, **signal: Any) -> Any:
 
 
 def _send_postrun(send: Callable[..., Any], /, **signal: Any) -> Any:
+    guard(_end_body, signal["task"])
     try:
         return send(**signal)
     finally:
@@ -66,13 +67,25 @@ def _start_run(task: Any, task_id: str) -> None:
     files.watch_held_files(run)
 
 
+def _end_body(task: Any) -> None:
+    """Record the body's last effects before a receiver writes to the journal that the task has finished."""
+    if not task.request.is_eager and (run := current_run.get()):
+        _record_pending(run)
+        files.watch_held_files(run)
+
+
 def _end_run(task: Any) -> None:
     if task.request.is_eager or not (run := current_run.get()):
         return
-    for finish in list(run.at_end.values()):
-        guard(finish)
+    _record_pending(run)
     RUNS.running.pop(run, None)
     current_run.set(None)
+
+
+def _record_pending(run: Run) -> None:
+    pending, run.at_end = run.at_end, {}
+    for finish in list(pending.values()):
+        guard(finish)
 
 
 def _describe_publication(_producer: Any, body: Any = None, *_args: Any, **options: Any) -> Intent | None:

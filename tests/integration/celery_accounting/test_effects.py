@@ -205,6 +205,23 @@ def test_a_file_that_was_opened_before_the_run_counts_in_the_runs_that_change_it
     assert (bench.run("pass"), (bench.folder / "ledger.txt").read_text()) == ([], "x\n" * 3)
 
 
+def test_a_change_to_an_open_file_is_recorded_before_the_task_counts_as_finished(bench):
+    setup = """
+    import time
+    from celery.signals import task_postrun
+    held = open("held.txt", "a")
+    def linger(**_):
+        task_postrun.disconnect(linger)
+        while not __import__("os").path.exists("read"):
+            time.sleep(0.01)
+    """
+    try:
+        effects = bench.run("task_postrun.connect(linger)\nprint('x', file=held, flush=True)", setup)
+    finally:
+        (bench.folder / "read").touch()
+    assert summarise(effects) == "file unsure"
+
+
 def test_logging_imports_and_celery_itself_have_no_effects(bench):
     body = """
     class Stored(logging.Handler):
