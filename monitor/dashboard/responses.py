@@ -274,11 +274,19 @@ class TargetCounts(TypedDict):
     stale: Count
 
 
+@_described(N_("Los destinos de cada estado, sin los que no tienen datos recientes."))
+class FreshCounts(TypedDict):
+    up: Count
+    down: Count
+    unknown: Count
+
+
 @_described(N_("Los primeros destinos de /api/targets."))
 class FirstTargets(TargetCounts):
     items: list[TargetRow]
     idle_default: NotRequired[bool]  # in /api/state: the call center is a simulation that nobody has asked
     notices: NotRequired[list[str]]  # likewise: problems with the targets file
+    fresh: NotRequired[FreshCounts]  # likewise
 
 
 @_described(N_("Los primeros incidentes de /api/incidents."))

@@ -91,9 +91,11 @@ def _is_idle_simulation(entry: Entry) -> bool:
 def build_summary(overview: Overview, now: float) -> responses.TargetSummary:
     """Return the `targets` and `incidents` of the panel's state."""
     has_idle_default = len(overview.entries) > 1 and _is_idle_simulation(overview.entries[-1])
+    fresh = Counter(state.label for target, state in overview.entries if not target.is_stale(state, now))
     return {
         "targets": {
             **count_states(overview.entries, now),
+            "fresh": {"up": fresh["up"], "down": fresh["down"], "unknown": fresh["unknown"]},
             "items": build_rows(overview.shown, overview.shares, now),
             "idle_default": has_idle_default,
             "notices": list_notices(overview.refusal, overview.versions),

@@ -30,6 +30,7 @@ export const WORDS = {
   up: _('En marcha'),
   down: _('Detenido'),
   silent: _('Sin noticias'), // state unknown because the broker is unreachable
+  outdated: _('Sin datos recientes'), // shown with the status `silent`
 };
 
 // ---- formatting ---------------------------------------------------------------------------------------------------

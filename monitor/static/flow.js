@@ -1,12 +1,12 @@
 // The path of a check: each station's workers, queue and latency, and the state of the broker.
 
 import { $, WORDS, _, ago, at, count, lasting, make, mark, ngettext, serverNow, write } from './common.js';
-import { DEFAULT, offerTargets } from './target_labels.js';
+import { DEFAULT, isLive, offerTargets } from './target_labels.js';
 
 const STUCK_MS = 2000; // age at which a queued message counts as stuck
 
 export function showPath(state) {
-  state.stations.forEach((station) => showStation(state.broker.ok || station.id === 'api'
+  state.stations.forEach((station) => showStation(isLive(state) || (station.id === 'api' && !state.isLost)
     ? station
     : { ...station, state: 'silent', depth: null, oldest_ms: null }));
   offerTargets($('ask-target'), state, $('ask-target').value || (state.targets.idle_default && state.targets.items[0]?.name) || DEFAULT);
@@ -36,7 +36,7 @@ function showStation(station) {
 
 const isStuck = ({ depth, oldest_ms: age }) => depth > 0 && age >= STUCK_MS;
 
-function showFlow({ broker, stations }) {
+function showFlow({ isLost, broker, stations }) {
   $('flow').dataset.broker = broker.ok ? 'up' : 'down';
   const down = stations.filter(({ state }) => state === 'down').map(({ title }) => title);
   const queues = new Map(stations.filter(isStuck).map((station) => [station.queue, station]));
@@ -50,18 +50,20 @@ function showFlow({ broker, stations }) {
   const isHidden = stations.some(({ depth, oldest_ms: age }) => depth > 0 && age == null);
   if (!parts.length && isHidden) parts.push(_('Todo está en marcha; el broker no dice cuánto esperan los mensajes.'));
   else if (!parts.length) parts.push(_('Todo está en marcha y ningún mensaje espera más de {time}.', { time }));
-  if (!broker.ok) mark($('flow-note'), 'down', _('El broker no responde: no se sabe qué sigue en marcha ni cuánto espera.'));
+  if (isLost) mark($('flow-note'), 'silent', WORDS.outdated);
+  else if (!broker.ok) mark($('flow-note'), 'down', _('El broker no responde: no se sabe qué sigue en marcha ni cuánto espera.'));
   else mark($('flow-note'), down.length ? 'down' : waiting.length ? 'waiting' : 'up', parts.join(' '));
 }
 
-function showPending({ broker, outbox, deadline }) {
+function showPending({ isLost, broker, outbox, deadline }) {
   const { size, oldest_ms: age } = outbox;
   const limit = lasting(deadline * 1000, 0);
   const now = serverNow();
   const since = now - age / 1000;
   const values = { n: count(size), limit, time: at(since), ago: ago(since, now) };
   let text = _('Ninguna consulta en curso; las que lo están no cuentan hasta que terminan o pasan {limit}.', values);
-  if (!broker.ok) text = _('Consultas en curso: no se sabe, el broker no responde.');
+  if (isLost) text = '';
+  else if (!broker.ok) text = _('Consultas en curso: no se sabe, el broker no responde.');
   else if (size && age == null) text = ngettext('{n} consulta en curso; no cuenta hasta que termina o pasan {limit}.',
     '{n} consultas en curso; ninguna cuenta hasta que termina o pasan {limit}.', size, values);
   else if (size) text = ngettext('{n} consulta en curso, desde las {time} ({ago}); no cuenta hasta que termina o pasan {limit}.',
@@ -70,8 +72,8 @@ function showPending({ broker, outbox, deadline }) {
   write($('pending'), text);
 }
 
-function showFacts({ broker, resent, dead_letters: dead, failing, refused, unreadable }) {
-  const facts = [
+function showFacts({ isLost, broker, resent, dead_letters: dead, failing, refused, unreadable }) {
+  const facts = isLost ? [] : [
     [_('Broker'), broker.ok ? _('en línea') : _('no responde'), !broker.ok],
     [_('Reenviadas'), broker.ok ? count(resent) : '—', false],
     [_('Mensajes inválidos'), broker.ok ? count(dead) : '—', broker.ok && dead > 0],

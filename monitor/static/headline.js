@@ -1,8 +1,9 @@
 // The headline: the last run's verdict, and the evidence that continuous monitoring has collected.
 
 import { SPANS } from './chart.js';
-import { $, _, ago, count, lasting, mark, ngettext, percent, serverNow, share, write } from './common.js';
+import { $, WORDS, _, ago, count, lasting, mark, ngettext, percent, serverNow, share, write } from './common.js';
 import { VERDICTS, describeFaults, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
+import { isLive } from './target_labels.js';
 import { drawInterval, windowRow } from './windows.js';
 
 const RULES = { // explanation of each verdict, which must stay valid under continuous monitoring
@@ -30,20 +31,24 @@ export function showLastRun(runs) {
   $('last-run-report').replaceChildren(...(run.report ? ['· ', reportLink(run)] : []));
 }
 
-export function showEvidence({ broker, requirement: { metric, target, verdict, window, least }, windows }) {
+export function showEvidence(state) {
+  const { broker, requirement: { metric, target, verdict, window, least }, windows } = state;
   const got = windows.find((each) => each.window === window)?.[metric];
   const asked = { target: share(target), window: SPANS[window].words };
   const figures = { ...asked, got: percent(got?.ratio), n: count(got?.total) };
-  if (verdict === 'inconclusive') mark($('verdict'), 'in_flight', _('Reuniendo evidencia'));
+  if (!isLive(state)) mark($('verdict'), 'silent', WORDS.outdated);
+  else if (verdict === 'inconclusive') mark($('verdict'), 'in_flight', _('Reuniendo evidencia'));
   else mark($('verdict'), verdict);
   let note = ngettext(
     'El Monitor respondió a tiempo el {got} de {n} consulta al call center en {window}; se exige el {target}.',
     'El Monitor respondió a tiempo el {got} de {n} consultas al call center en {window}; se exige el {target}.',
     got?.total, figures);
   if (got?.ratio == null) note = _('Se exige servicio ≥ {target} en {window}: aún no hay consultas al call center.', asked);
+  else if (!isLive(state)) note = _('Lo último que se supo: {note}', { note });
   write($('verdict-note'), !broker.ok && !broker.seen ? _('Todavía no hay datos.') : note);
-  $('missed').hidden = verdict !== 'not_met';
-  write($('missed'), verdict === 'not_met' ? _('El Monitor no cumple el requisito del {target} en {window}.', asked) : '');
+  const isMissed = verdict === 'not_met' && isLive(state);
+  $('missed').hidden = !isMissed;
+  write($('missed'), isMissed ? _('El Monitor no cumple el requisito del {target} en {window}.', asked) : '');
   const rule = got?.ratio == null ? [] : [RULES[verdict]];
   if (verdict === 'inconclusive' && target < 1) { // nothing proves 100 %
     rule.push(_('Para demostrarlo hacen falta al menos {time} seguidos sin ningún fallo.', { time: lasting(least * 1000, 0) }));

@@ -8,8 +8,8 @@ const SHOWN = 5; // incidents listed until the user expands the list
 export const keyOf = ({ target, first_failure: first }) => `${first} ${target}`;
 const seconds = (amount) => lasting(amount * 1000);
 
-/** Fill the incident table whose ids start with `prefix`. */
-export function showIncidents(prefix, incidents) {
+/** Fill the incident table whose ids start with `prefix`. `isOutdated` takes a target's name. */
+export function showIncidents(prefix, incidents, isOutdated) {
   const [body, more] = [$(`${prefix}incidents`), $(`${prefix}all-incidents`)];
   body.parentElement.hidden = !incidents.length;
   $(`${prefix}no-incidents`).hidden = incidents.length > 0;
@@ -18,9 +18,10 @@ export function showIncidents(prefix, incidents) {
   write(more, isExpanded ? _('Mostrar menos') : _('Mostrar más'));
   more.onclick = () => {
     more.setAttribute('aria-expanded', !isExpanded);
-    showIncidents(prefix, incidents);
+    showIncidents(prefix, incidents, isOutdated);
   };
-  reconcile(body, isExpanded ? incidents : incidents.slice(0, SHOWN), keyOf, makeRow, updateRow);
+  const shown = isExpanded ? incidents : incidents.slice(0, SHOWN);
+  reconcile(body, shown, keyOf, makeRow, (row, incident) => updateRow(row, incident, isOutdated(incident.target)));
 }
 
 function makeRow({ target }) {
@@ -31,19 +32,25 @@ function makeRow({ target }) {
   return row;
 }
 
-function updateRow(row, { status, cause, first_failure: first, detected, recovered, unobserved }) {
+function updateRow(row, { status, cause, first_failure: first, detected, recovered, removed, unobserved }, isOutdated) {
   const part = (name) => row.querySelector(`[data-fill="${name}"]`);
   const now = serverNow();
   mark(part('cause'), status, cause?.text ?? (status === 'unanswered' ? WORDS.unanswered : _('causa no registrada')));
   write(part('first'), precisely(first, now));
   write(part('detected'), detected == null ? _('no consta') : precisely(detected, now));
   write(part('delay'), detected == null ? '' : _('tras {time}', { time: seconds(detected - first) }));
-  write(part('recovered'), recovered == null ? _('Sigue abierto') : precisely(recovered, now));
-  const duration = { time: seconds((recovered ?? now) - first) };
-  const notes = [recovered == null ? _('lleva {time}', duration) : _('duró {time}', duration)];
-  if (unobserved) notes.push(_('{time} sin vigilar', { time: seconds(unobserved) }));
-  write(part('duration'), notes.join(' · '));
-  row.classList.toggle('is-open', recovered == null);
+  const [end, note] = describeEnd({ first, recovered, removed }, isOutdated, now);
+  write(part('recovered'), end);
+  write(part('duration'), unobserved ? `${note} · ${_('{time} sin vigilar', { time: seconds(unobserved) })}` : note);
+  row.classList.toggle('is-open', recovered == null && !isOutdated);
+}
+
+/** Return the text of the column "Recovered", and its note. */
+function describeEnd({ first, recovered, removed }, isOutdated, now) {
+  if (removed) return [_('No: dejó de vigilarse'), precisely(recovered, now)];
+  if (recovered != null) return [precisely(recovered, now), _('duró {time}', { time: seconds(recovered - first) })];
+  if (isOutdated) return [_('No se sabe'), _('sin datos recientes')];
+  return [_('Sigue abierto'), _('lleva {time}', { time: seconds(now - first) })];
 }
 
 /** Show a target's number of incidents and its mean times; nothing if it has had none. */

@@ -10,7 +10,7 @@ import { refreshHistory, showHistory } from './history.js';
 import { showIncidents } from './incidents.js';
 import { refreshRuns } from './runs.js';
 import { refreshTarget, showTarget } from './target.js';
-import { hasNamedTargets, statusOf } from './target_labels.js';
+import { countTargets, hasNamedTargets, isLive, isOutdated, isWatching, statusOf } from './target_labels.js';
 import { failingTargets, refreshTargets, showTargets } from './targets.js';
 
 const POLL_MS = 1000;
@@ -21,9 +21,10 @@ const live = { state: null, etag: null, seen: 0, resumed: Date.now() };
 
 /** Leave out the simulated call center while it has not been used. The API lists it all the same. */
 function withoutIdleDefault(state) {
-  const { idle_default: isIdle, total, unknown, items } = state.targets;
+  const { idle_default: isIdle, total, fresh, items } = state.targets;
   if (!isIdle) return state;
-  return { ...state, targets: { ...state.targets, total: total - 1, unknown: unknown - 1, items: items.filter((row) => !row.default) } };
+  const named = { total: total - 1, fresh: { ...fresh, unknown: fresh.unknown - 1 }, items: items.filter((row) => !row.default) };
+  return { ...state, targets: { ...state.targets, ...named } };
 }
 
 /** Put the targets and their incidents first if there are named targets, and the experiment otherwise. */
@@ -37,14 +38,16 @@ function arrange({ targets }) {
 
 function show(state) {
   arrange(state);
-  $('broker-away').hidden = state.broker.ok;
+  $('broker-away').hidden = state.broker.ok || state.isLost;
   showEvidence(state);
   showTargets(state);
   showPath(state);
-  showIncidents('', state.incidents.items);
-  write($('open-incidents'), state.incidents.open
-    ? ngettext('{n} abierto', '{n} abiertos', state.incidents.open, { n: count(state.incidents.open) })
-    : '');
+  showIncidents('', state.incidents.items, (name) => {
+    const target = state.targets.items.find((row) => row.name === name);
+    return target ? isOutdated(target, state) : !isWatching(state);
+  });
+  const open = Math.min(state.incidents.open, countTargets(state).down); // those known to be open still
+  write($('open-incidents'), open ? ngettext('{n} abierto', '{n} abiertos', open, { n: count(open) }) : '');
   showHistory(state);
   showChecks('', state.checks);
   showLogs(state.logs);
@@ -61,13 +64,15 @@ async function poll() {
     live.state = withoutIdleDefault(state);
     server.offset = state.now - Date.now() / 1000;
   }
+  live.state.isLost = false;
   show(live.state); // also when unchanged: ages advance, and a paused list may be free to update
 }
 
 /** Return the targets' state in a few words, for the browser's tab. */
 function summary(state) {
-  const { total, up, stale, items } = state.targets;
-  if (!state.broker.ok) return WORDS.silent;
+  const { total, items } = state.targets;
+  const { up, stale } = countTargets(state);
+  if (!isLive(state)) return WORDS.silent;
   if (total === 1) return statusOf(items[0], state)[1];
   const [n] = failingTargets(state);
   if (!n && stale) return _('{n} sin datos recientes', { n: count(stale) });
@@ -82,9 +87,14 @@ function tick() {
   $('stale').hidden = !stale;
   document.body.classList.toggle('is-stale', stale);
   write($('stale-age'), live.seen ? _('Datos de {ago}.', { ago: ago(live.seen / 1000, now / 1000) }) : _('Todavía no hay datos.'));
-  $('link').dataset.link = stale ? 'lost' : live.seen ? 'live' : 'waiting';
-  write($('link'), { lost: _('Sin conexión'), live: _('En directo'), waiting: _('Conectando…') }[$('link').dataset.link]);
-  const known = live.state && !stale ? [summary(live.state)] : []; // visible in a background tab
+  $('link').dataset.link = stale ? 'lost' : live.state?.broker.ok ? 'live' : 'waiting';
+  const waiting = live.state ? WORDS.outdated : _('Conectando…');
+  write($('link'), { lost: _('Sin conexión'), live: _('En directo'), waiting }[$('link').dataset.link]);
+  if (live.state && now - live.seen > STALE_MS) { // also in a tab that was hidden, until its first poll
+    live.state.isLost = true;
+    if (!document.hidden) show(live.state);
+  }
+  const known = live.state && !(document.hidden && live.state.isLost) ? [summary(live.state)] : [];
   document.title = [...known, _('Experimento de disponibilidad')].join(' · ');
   const { seen } = live.state?.broker ?? {};
   write($('broker-age'), seen ? _('Datos de {ago}.', { ago: ago(seen, serverNow()) }) : _('Todavía no hay datos.'));

@@ -6,7 +6,7 @@ import { Chart } from './chart.js';
 import { showChecks } from './checks.js';
 import { $, _, get, mark, write } from './common.js';
 import { showIncidents } from './incidents.js';
-import { addressOf, explain, nameOf, statusOf } from './target_labels.js';
+import { addressOf, explain, isOutdated, nameOf, statusOf } from './target_labels.js';
 import { openTrail } from './trail.js';
 import { windowRow } from './windows.js';
 
@@ -19,7 +19,7 @@ let detail = null; // the open target
 
 export function openTarget(name) {
   const query = new URLSearchParams({ target: name });
-  detail = { name, due: 0, isAsking: false, budget: new Budget('target-', `api/budget?${query}`) };
+  detail = { name, target: null, due: 0, isAsking: false, budget: new Budget('target-', `api/budget?${query}`) };
   write($('target-title'), nameOf(name));
   mark($('target-status'), 'unknown', _('Cargando…'));
   for (const id of ['target-address', 'target-cause', 'target-note', 'target-answer']) write($(id), '');
@@ -44,16 +44,23 @@ export async function refreshTarget() {
   const [response, body] = await get(`api/targets/${encodeURIComponent(mine.name)}`, { signal: AbortSignal.timeout(5000) });
   mine.due = performance.now() + EVERY_MS;
   if (mine !== detail) return;
-  if (response.ok) show(body);
-  else mark($('target-status'), 'silent', body.detail ?? body.title);
+  if (response.ok) return show(body);
+  mark($('target-status'), 'silent', body.detail ?? body.title);
+  if (mine.target) showCauses(mine.target, { ...state, isLost: true });
+}
+
+function showCauses(target, known) {
+  const [cause, note] = explain(target, known);
+  write($('target-cause'), cause);
+  write($('target-note'), note);
+  showIncidents('target-', target.incidents, () => isOutdated(target, known));
 }
 
 function show(target) {
-  const [cause, note] = explain(target, state);
+  detail.target = target;
   mark($('target-status'), ...statusOf(target, state));
   write($('target-address'), addressOf(target, state));
-  write($('target-cause'), cause);
-  write($('target-note'), note);
+  showCauses(target, state);
   if ($('target-body').hidden) {
     $('target-body').hidden = $('target-ask').hidden = false;
     showBadge(target.name);
@@ -62,7 +69,6 @@ function show(target) {
   chart.show(state);
   chart.refresh();
   detail.budget.refresh();
-  showIncidents('target-', target.incidents);
   $('target-windows').replaceChildren(...target.windows.map(windowRow));
   showChecks('target-', target.checks);
 }

@@ -9,10 +9,24 @@ export const nameOf = (name) => (name === DEFAULT ? _('Receptor de call center')
 export const titleOf = ({ name }) => nameOf(name);
 export const hasNamedTargets = ({ total, idle_default: isIdle }) => Boolean(isIdle) || total > 1;
 
+/** Return whether the state was read just now: the page reaches the API, and the API the broker. */
+export const isLive = ({ isLost, broker }) => !isLost && broker.ok;
+/** Return whether the targets' states can change, which also takes a monitor worker. */
+export const isWatching = (state) => isLive(state) && state.stations.some(({ id, state: its }) => id === 'monitor' && its === 'up');
+/** Return whether a target's last known state may no longer hold. */
+export const isOutdated = (target, state) => target.stale || (target.state !== 'unknown' && !isWatching(state));
+
+/** Count the targets by their current state. An outdated target counts only as `stale`. */
+export function countTargets(state) {
+  const { total, fresh } = state.targets;
+  const { up, down } = isWatching(state) ? fresh : { up: 0, down: 0 };
+  return { up, down, unknown: fresh.unknown, stale: total - up - down - fresh.unknown };
+}
+
 /** Return the status that sets a target's colour and icon, and its label. */
-export function statusOf(target, { receptor }) {
-  if (target.default && receptor.status === 'unanswered') return ['unanswered', WORDS.unanswered];
-  if (target.stale && target.state !== 'down') return ['silent', _('Sin datos recientes')];
+export function statusOf(target, state) {
+  if (target.default && state.receptor.status === 'unanswered' && isLive(state)) return ['unanswered', WORDS.unanswered];
+  if (isOutdated(target, state)) return ['silent', WORDS.outdated];
   if (target.maintenance_until && target.state === 'unknown') return ['waiting', _('En mantenimiento')];
   const status = { up: 'available', down: 'unavailable' }[target.state] ?? 'unknown';
   return [status, WORDS[status]];
@@ -33,27 +47,35 @@ const every = (seconds) => lasting(seconds * 1000, Number.isInteger(seconds) && 
 
 /** Return the cause of a current failure, or '', and a note on how long the state has lasted. */
 export function explain(target, state) {
-  const { broker, deadline, outbox, receptor } = state;
+  const { deadline, outbox, receptor } = state;
   const [status] = statusOf(target, state);
   const now = serverNow();
+  if (status === 'silent') return ['', describeLastState(target, now)];
   const since = status === 'unanswered' ? receptor.since : target.since;
   const isFailing = target.state !== 'down' && target.failing > 0 && status !== 'unanswered';
-  const isOld = target.default && broker.ok && status !== 'unanswered' && target.checked && now - target.checked > deadline;
+  const isOld = target.default && isLive(state) && status !== 'unanswered' && target.checked && now - target.checked > deadline;
   const parts = [];
   const until = target.maintenance_until;
   if (isFailing && !until) parts.push(_('fallo {n} de {threshold}', { n: count(target.failing), threshold: count(target.threshold) }));
-  else if (since && status !== 'silent') parts.push(_('desde {time} ({ago})', { time: moment(since, now), ago: ago(since, now) }));
-  if (target.queue && !target.stale) {
+  else if (since) parts.push(_('desde {time} ({ago})', { time: moment(since, now), ago: ago(since, now) }));
+  if (target.queue) {
     parts.push(_('{n} en cola, espera de {time}', { n: count(target.queue.length), time: lasting(target.queue.wait_ms) }));
   }
   if (until) parts.push(_('sin alertas hasta {time}', { time: moment(until, now) }));
   if (isOld && !outbox.size) parts.push(_('última respuesta {ago}: nadie ha preguntado después', { ago: ago(target.checked, now) }));
-  else if (isOld || (target.stale && target.checked)) parts.push(_('última respuesta {ago}', { ago: ago(target.checked, now) }));
-  if (status === 'unknown' && !isFailing && broker.ok) {
+  else if (isOld) parts.push(_('última respuesta {ago}', { ago: ago(target.checked, now) }));
+  if (status === 'unknown' && !isFailing && isLive(state)) {
     if (target.default) parts.push(_('pulse «Consultar estado»'));
     else parts.push(target.period ? _('esperando su primera llamada') : _('esperando la primera respuesta'));
   }
   return [(status === 'unavailable' || isFailing ? target.cause?.text : '') ?? '', parts.join(' · ')];
+}
+
+function describeLastState({ checked, state, cause }, now) {
+  const parts = [checked && _('última respuesta {ago}', { ago: ago(checked, now) })];
+  if (state === 'up') parts.push(_('entonces estaba disponible'));
+  if (state === 'down') parts.push(_('entonces no estaba disponible'));
+  return [...parts, cause && state !== 'up' && cause.text].filter(Boolean).join(' · ');
 }
 
 /** Draw one bar per recent answer, the newest on the right. A failure is a shorter bar of another colour. */

@@ -2,12 +2,12 @@
 
 import { $, _, count, get, lasting, make, mark, ngettext, percent, reconcile, write } from './common.js';
 import { openTarget } from './target.js';
-import { addressOf, explain, hasNamedTargets, showStrip, statusOf, titleOf } from './target_labels.js';
+import { addressOf, countTargets, explain, hasNamedTargets, isLive, isWatching, showStrip, statusOf, titleOf } from './target_labels.js';
 
-const PAGE = 8; // rows
+const PAGE = 12; // rows
 const NAMED = 3; // unavailable targets that the banner names
 
-const list = { state: null, offset: 0, request: null };
+const list = { state: null, offset: 0, request: null, page: null };
 const filters = () => Object.entries({ q: $('target-search').value.trim(), state: $('target-filter').value }).filter(([, value]) => value);
 const isFirstPage = () => !list.offset && !filters().length; // which /api/state already includes
 
@@ -19,9 +19,10 @@ export function showTargets(state) {
   const { notices = [] } = state.targets;
   $('notices').hidden = !notices.length;
   write($('notices'), notices.join('\n'));
-  showTotals(state.targets);
+  showTotals(state);
   showBanner(state);
   if (isFirstPage()) showPage(items.slice(0, PAGE), total);
+  else if (list.page && !isLive(state)) showPage(...list.page); // it cannot be fetched again, and has to read as old
 }
 
 /** Fetch the page that is shown, if the state does not include it. */
@@ -44,37 +45,39 @@ function turnTo(offset) {
   refreshTargets();
 }
 
-/** Count the targets by state. `up` includes stale targets, so it is left out while there are any. */
-function showTotals({ total, up, down, unknown, stale }) {
+function showTotals(state) {
+  const { up, down, unknown, stale } = countTargets(state);
   const totals = [
     ['unavailable', down, ngettext('{n} no disponible', '{n} no disponibles', down, { n: count(down) })],
-    ['available', stale ? 0 : up, ngettext('{n} disponible', '{n} disponibles', up, { n: count(up) })],
+    ['available', up, ngettext('{n} disponible', '{n} disponibles', up, { n: count(up) })],
     ['silent', unknown, _('{n} sin datos', { n: count(unknown) })],
     ['waiting', stale, _('{n} sin datos recientes', { n: count(stale) })],
-  ].filter(([, n]) => n && total > 1);
+  ].filter(([, n]) => n && state.targets.total > 1);
   $('target-totals').replaceChildren(...totals.map(([status, , text]) => make('li', { class: 'mark', 'data-status': status }, text)));
 }
 
 /** Return the number of targets that are unavailable or unanswered now, and those of them that the state lists. */
 export function failingTargets(state) {
-  const failing = state.targets.items.filter((row) => row.state === 'down' || statusOf(row, state)[0] === 'unanswered');
-  return [Math.max(state.targets.down, failing.length), failing];
+  const failing = state.targets.items.filter((row) => ['unavailable', 'unanswered'].includes(statusOf(row, state)[0]));
+  return [Math.max(countTargets(state).down, failing.length), failing];
 }
 
 function showBanner(state) {
   const [n, failing] = failingTargets(state);
-  const names = failing.slice(0, NAMED).map(titleOf).join(', ') + (n > NAMED ? '…' : '');
+  const names = failing.slice(0, NAMED).map(titleOf).join(', ') + (n > Math.min(NAMED, failing.length) ? '…' : '');
   const text = ngettext('{names} no está disponible ahora', '{n} destinos no están disponibles ahora: {names}', n, { n: count(n), names });
   $('down').hidden = !n;
   write($('down'), n ? text : '');
-  const stale = state.broker.ok ? state.targets.stale : 0; // an unavailable broker has its own banner
-  $('unwatched').hidden = !stale;
-  write($('unwatched'), stale
+  const stale = isLive(state) ? countTargets(state).stale : 0; // an unreachable API or broker has its own banner
+  const why = isWatching(state)
     ? ngettext('No llegan las respuestas de {n} destino', 'No llegan las respuestas de {n} destinos', stale, { n: count(stale) })
-    : '');
+    : _('El trabajador del Monitor está detenido: el estado de los destinos no se actualiza');
+  $('unwatched').hidden = !stale;
+  write($('unwatched'), stale ? why : '');
 }
 
 function showPage(rows, matched) {
+  list.page = [rows, matched];
   reconcile($('targets'), rows, ({ name }) => name, makeRow, updateRow);
   $('targets').parentElement.hidden = !rows.length;
   $('no-targets').hidden = rows.length > 0 || !filters().length;

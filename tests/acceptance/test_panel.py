@@ -547,7 +547,7 @@ def test_stale_figures_are_marked_until_the_monitor_is_back(stub: PanelStub, vis
     expect(page.locator("#stale")).to_be_visible()
     expect(page.locator("#stale")).to_contain_text("Sin conexión con el monitor. Datos de hace")
     expect(page.locator("#link")).to_have_text("Sin conexión")
-    expect(page).to_have_title("Experimento de disponibilidad")
+    expect(page).to_have_title("Sin noticias · Experimento de disponibilidad")
     page.get_by_role("button", name="7 días").click()
     expect(page.locator("#latency")).to_contain_text("se vuelve a intentar")
     expect(page.locator("#timeline-note")).to_have_text("")  # nobody knows that it is 0

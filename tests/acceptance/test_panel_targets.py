@@ -67,6 +67,85 @@ def test_failing_stale_and_new_targets_are_not_shown_as_healthy(stub: PanelStub,
     expect(row(page, "new")).to_contain_text("Sin datos todavía esperando la primera respuesta")
 
 
+def watch_nine(stub: PanelStub, **changes: Any) -> None:
+    """Watch seven unavailable targets and two available ones."""
+    now = time.time()
+    rows = [(make_down if n < 7 else make_target)(f"t{n}", now) | changes for n in range(9)]
+    stub.about_targets = {"idle_default": True}
+    stub.change_receptor(None)
+    stub.watch(*rows)
+
+
+def stop_worker(stub: PanelStub) -> None:
+    stopped = {"state": "down", "workers": 0}
+    stub.change(stations=[each | stopped if each["id"] == "monitor" else each for each in stub.state["stations"]])
+
+
+@pytest.mark.parametrize(
+    ("interrupt", "banner", "title"),
+    [
+        (lambda stub: stub.change(broker={"ok": False, "seen": time.time()}), "El broker no responde", "Sin noticias"),
+        (PanelStub.stop, "Sin conexión con el monitor", "Sin noticias"),
+        (stop_worker, "El trabajador del Monitor está detenido", "9 sin datos recientes"),
+        (lambda stub: watch_nine(stub, stale=True), "No llegan las respuestas de 9", "9 sin datos recientes"),
+    ],
+    ids=["broker", "API", "monitor worker", "receptor"],
+)
+def test_old_data_reads_as_old(stub: PanelStub, visit: Visit, interrupt: Any, banner: str, title: str) -> None:
+    watch_nine(stub)
+    healthy = {key: stub.state[key] for key in ("broker", "stations")}
+    page = visit.open(f"{stub.url}#target=t0", wait_for="#target-incidents tr")
+    expect(page.locator("#down")).to_contain_text("7 destinos no están disponibles ahora")
+
+    interrupt(stub)
+
+    expect(page.locator("#target-note")).to_contain_text("entonces no estaba disponible")
+    expect(page.locator("#target-status")).to_have_attribute("data-status", "silent")
+    expect(page.locator("#target-incidents")).to_contain_text("No se sabe")
+    page.keyboard.press("Escape")
+    expect(page.locator(".banner:visible")).to_have_text([re.compile(banner)])
+    expect(page).to_have_title(f"{title} · Experimento de disponibilidad")
+    expect(page.locator("#targets .word")).to_have_text(["Sin datos recientes"] * 9)
+    expect(row(page, "t8")).to_contain_text(re.compile("última respuesta hace .* entonces estaba disponible"))
+    expect(page.locator("#target-totals")).to_have_text("9 sin datos recientes")
+    expect(page.locator("#incidents-card")).not_to_contain_text("abierto")
+    if title == "Sin noticias":
+        expect(page.locator("#verdict")).to_have_text("Sin datos recientes")
+        expect(page.locator("#link")).not_to_have_text("En directo")
+        expect(page.locator("#station-monitor .alive")).to_have_text("Sin noticias")
+    assert serious_faults(page) == []
+
+    stub.stop()
+    stub.change(**healthy)
+    watch_nine(stub)
+    stub.start()
+    expect(page).to_have_title("7 no disponibles · Experimento de disponibilidad")
+    expect(page.locator("#open-incidents")).to_have_text("7 abiertos")
+
+
+def test_a_filtered_list_reads_as_old_without_the_api(stub: PanelStub, visit: Visit) -> None:
+    stub.watch(*(make_down(f"t{n}", time.time()) for n in range(20)))
+    page = visit.open(stub.url)
+    page.get_by_role("searchbox").fill("t19")
+    expect(page.locator("#targets .word")).to_have_text(["No disponible :("])
+    stub.stop()
+    expect(page.locator("#targets .word")).to_have_text(["Sin datos recientes"])
+
+
+def test_nine_targets_fit_on_one_page(stub: PanelStub, visit: Visit) -> None:
+    watch_nine(stub)
+    page = visit.open(stub.url, wait_for=NAMES)
+    expect(page.locator(NAMES)).to_have_count(9)
+    expect(page.locator("#target-pages")).to_be_hidden()
+
+
+def test_a_removed_target_did_not_recover(stub: PanelStub, visit: Visit) -> None:
+    stub.incidents = [make_incident("db", time.time() - 200, 20) | {"removed": True}]
+    stub.watch(make_target("db", time.time()))
+    page = visit.open(stub.url, locale="en-GB")
+    expect(page.locator('#incidents [data-label="Recovered"]')).to_contain_text("No, no longer watched")
+
+
 def test_named_targets_come_first_and_an_unused_simulation_is_left_out(stub: PanelStub, visit: Visit) -> None:
     page, now = visit.open(stub.url), time.time()
     expect(page.locator("main > .card").first).to_have_id("headline")
@@ -85,12 +164,14 @@ def test_a_thousand_targets_are_paged_searched_and_filtered(stub: PanelStub, vis
     stub.watch(*((make_target if n % 10 else make_down)(f"t{n:03d}", now) for n in range(1_000)))
     page = visit.open(stub.url, width=375)
     expect(page.locator("#down")).to_have_text("100 destinos no están disponibles ahora: t000, t010, t020…")
-    expect(page.locator("#target-range")).to_have_text("1 a 8 de 1\u202f001")
+    expect(page.locator("#target-range")).to_have_text("1 a 12 de 1\u202f001")
 
     page.get_by_role("button", name="Siguientes").click()
-    expect(page.locator(NAMES).first).to_have_text("t080")
+    expect(page.locator(NAMES).first).to_have_text("t120")
+    page.get_by_role("searchbox").fill("t9")
+    expect(page.locator("#target-range")).to_have_text("1 a 12 de 100")
     page.get_by_role("searchbox").fill("t99")
-    expect(page.locator("#target-range")).to_have_text("1 a 8 de 10")
+    expect(page.locator(NAMES)).to_have_count(10)
     assert fits(page, "html")
     assert serious_faults(page) == []
     page.get_by_label("Filtrar por estado").select_option("down")

@@ -332,6 +332,8 @@ class PanelStub:
         incidents = self._incidents()
         state = {**self.state, "stations": stations, "events": events}
         state["targets"] = {**self._totals(), "items": self._ordered()[:50], **self.about_targets}
+        fresh = [row["state"] for row in self.targets if not row["stale"]]
+        state["targets"]["fresh"] = {name: fresh.count(name) for name in ("up", "down", "unknown")}
         state["incidents"] = {"open": sum(each["recovered"] is None for each in incidents), "items": incidents[:20]}
         response = as_json(state)
         response.set_etag(f"{version}{current()}")

@@ -248,6 +248,7 @@ def test_a_thousand_targets_that_fail_at_once_lose_no_answer_and_no_alert(broker
     assert {row["recent"] for row in suite.client.get("/api/targets?state=down").json["items"]} == {"1000"}
     state = suite.client.get("/api/state").json
     assert (state["targets"]["down"], len(state["targets"]["items"]), state["incidents"]["open"]) == (1_100, 50, 1_100)
+    assert sum(state["targets"]["fresh"].values()) == state["targets"]["total"] - state["targets"]["stale"]
     page = suite.get("/api/targets?q=VICE-109&offset=1&limit=2", "Targets")
     assert (page["matched"], [row["name"] for row in page["items"]]) == (11, ["service-1090", "service-1091"])
 
