@@ -3,13 +3,15 @@
 # `docker compose run --rm load` runs a load test and accounts for every request; its report is on the panel.
 # `docker compose --profile metrics up` adds Prometheus, and Grafana at http://127.0.0.1:3000/.
 # `export MESSAGES_URL=amqp://suite:suite@rabbitmq:5672//` and `docker compose --profile rabbitmq up` switch the broker to RabbitMQ.
-# deploy/compose.targets.yaml adds named targets.
+# Settings and alert channels go in suite.env, and deploy/compose.targets.yaml adds named targets (docs/service.md).
 name: experimento
 
 x-part: &part
   image: experimento-de-disponibilidad
   pull_policy: never # `api` builds it: parallel builds of one tag can collide
-  environment: &environment
+  env_file: [{path: suite.env, required: false}]
+  environment: &environment # these take precedence over suite.env
+    MONITOR_PORT: "5000" # inside the container; PORT chooses the published one
     BROKER_URL: ${MESSAGES_URL:-redis://broker:6379/0}
     STORE_URL: redis://broker:6379/0
   depends_on:

@@ -1,4 +1,4 @@
-# Adds named targets to compose.yaml (docs/targets.md). From the project's root:
+# Adds named targets to compose.yaml (docs/service.md). From the project's root:
 #   TARGETS=targets.toml docker compose -f compose.yaml -f deploy/compose.targets.yaml up
 # The file must be readable by user 10001. Its ${VARIABLES} go in targets.env, next to compose.yaml.
 x-targets: &targets
@@ -10,7 +10,7 @@ services:
   api: *targets
   monitor: *targets
   callcenter: *targets
-  logs: # reads only the names, so it gets no secrets
+  logs: # reads only the names, so it does not get targets.env
     environment: {TARGETS: /targets.toml}
     configs: [{source: targets, target: /targets.toml}]
 

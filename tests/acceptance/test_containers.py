@@ -28,9 +28,9 @@ BIN = Path(sys.executable).parent
 IMAGE = "localhost/experimento-prueba"
 
 
-def composed(*words: str, **variables: str) -> dict[str, Any]:
+def composed(*words: str, folder: Path = ROOT, **variables: str) -> dict[str, Any]:
     argv = [BIN / "docker-compose", *words, "config", "--format", "json"]
-    done = subprocess.run(argv, cwd=ROOT, env=os.environ | variables, capture_output=True, check=True)
+    done = subprocess.run(argv, cwd=folder, env=os.environ | variables, capture_output=True, check=True)
     return dict(json.loads(done.stdout)["services"])
 
 
@@ -69,6 +69,24 @@ def test_compose_gives_the_targets_file_to_the_parts_that_read_it():
     for service in readers.values():
         assert [config["target"] for config in service["configs"]] == [service["environment"]["TARGETS"]]
         assert "BROKER_URL" in service["environment"]
+
+
+def test_compose_passes_the_variables_of_its_files_to_the_containers(tmp_path):
+    shutil.copy(ROOT / "compose.yaml", tmp_path)
+    shutil.copytree(ROOT / "deploy", tmp_path / "deploy")
+    example = (ROOT / "deploy" / "suite.env.example").read_text().replace("#ALERT", "ALERT")
+    (tmp_path / "suite.env").write_text(example.replace("PASSWORD", "pa$word") + "MONITOR_PORT=8080\n")
+    (tmp_path / "targets.env").write_text("API_TOKEN=secret\n")
+    (dot_env,) = re.findall(r"(?m)^COMPOSE_FILE=.*\n.*\n", (ROOT / "docs" / "service.md").read_text())
+    (tmp_path / ".env").write_text(dot_env)
+
+    services = composed(folder=tmp_path)
+
+    parts = {role.id: services[role.id]["environment"] for role in Role}
+    urls = re.findall(r"ALERT_URLS='(.*)'", example)[0].replace("PASSWORD", "pa$$word")  # `config` doubles a literal $
+    assert parts["monitor"]["ALERT_URLS"] == urls
+    assert {(part["LOGS_MAX_SIZE"], part["MONITOR_PORT"]) for part in parts.values()} == {("100MB", "5000")}
+    assert {name for name, part in parts.items() if "API_TOKEN" in part} == {"api", "monitor", "callcenter"}
 
 
 def test_compose_has_rabbitmq_carry_the_messages_of_each_part() -> None:

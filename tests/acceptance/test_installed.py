@@ -1,23 +1,30 @@
 """The wheel, installed as a tool and used from a folder that is no checkout."""
 
 import json
+import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
 import zipfile
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 import requests
 
 from comun.installation import ROOT
+from experimento.exits import Exit
+from tests.support.compose import as_user, mount_volumes
 from tests.support.packaging import UV, git_repository, locked_versions, run, user_environment
-from tests.support.waiting import free_port, running_for, wait_until
+from tests.support.waiting import free_port, missing, running_for, wait_until
+from tests.support.watched import serving_world
 
 pytestmark = pytest.mark.elsewhere
 PACKAGES = "celery_accounting comun experimento log_manager monitor plataforma_de_mensajes receptor_de_callcenter"
+NOBODY = 65_534
 
 
 class Tool:
@@ -142,3 +149,60 @@ def test_a_missing_dependency_is_named_with_a_command_that_restores_it(tool, fol
     run(UV, *shlex.split(command))
     assert complaint == "Packages are missing or too old: orjson"
     assert "No hay ninguna suite" in tool.run(folder, "status").stderr
+
+
+def read_unit(tool, folder):
+    """Return the systemd unit, with the tool as its program and its other paths inside `folder`."""
+    text = (ROOT / "deploy" / "experimento.service").read_text().replace("/opt/experimento", str(tool.prefix))
+    return re.sub(r"/(etc|var/lib)/experimento", lambda path: str(folder / Path(path[1]).name), text)
+
+
+def test_systemd_accepts_the_unit(tool, tmp_path):
+    if not shutil.which("systemd-analyze"):
+        missing("systemd-analyze is not installed: apt-get install systemd")
+    (unit := tmp_path / "experimento.service").write_text(read_unit(tool, tmp_path))
+    done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert unit.name not in done.stdout + done.stderr  # an unknown key or value is only a warning
+
+
+def test_the_units_command_runs_unprivileged_with_the_example_variables(tool, tmp_path):
+    if sys.platform != "linux" or (os.getuid() == 0 and subprocess.call(["unshare", "--mount", "true"])):
+        missing("the unit needs Linux and, to leave root, mount namespaces")
+    unit = dict(re.findall(r"(?m)^(\w+)=(.*)", read_unit(tool, tmp_path)))
+    state, console = Path(unit["WorkingDirectory"]), tmp_path / "journal.txt"
+    variables = shlex.split((ROOT / "deploy" / "suite.env.example").read_text(), comments=True)
+    terminal = {"PATH": tool.env["PATH"], "LANGUAGE": "en"}
+    env = terminal | dict(line.split("=", 1) for line in (unit["Environment"], *variables))
+    targets = Path(env["TARGETS"])
+    state.mkdir(int(unit["StateDirectoryMode"], 8))
+    targets.parent.mkdir()
+
+    def as_service_user(*argv):
+        if os.getuid():
+            return ["env", "-C", state, *argv]
+        os.chown(state, NOBODY, NOBODY)
+        command = shlex.join(["env", "-C", str(state), *as_user({"user": NOBODY}), *argv])
+        script = [*mount_volumes([state, targets.parent, tool.prefix, sys.base_prefix]), f"exec {command}"]
+        return ["unshare", "--mount", "sh", "-ec", "\n".join(script)]
+
+    program, *arguments = shlex.split(unit["ExecStart"])
+    start = as_service_user(program, *arguments)
+    targets.write_text("not TOML")
+    refused = subprocess.run(start, env=env, capture_output=True, text=True, check=False)
+    assert refused.returncode == int(unit["RestartPreventExitStatus"]), refused.stderr
+
+    with serving_world() as world, console.open("w") as file:
+        targets.write_text(world.describe("site"))
+        env |= {"MONITOR_PORT": str(free_port()), "ALERT_WEBHOOK": f"{world.url}/alerts"}
+        with subprocess.Popen(start, env=env, stdout=file, stderr=file) as process:
+            try:
+                wait_until(lambda: "Ready after" in console.read_text() or process.poll() is not None, 40)
+                assert process.poll() is None, console.read_text()
+                wait_until(lambda: "1 of 1 available" in run(*as_service_user(program, "status"), env=terminal), 30)
+                assert "webhook: delivered" in run(*as_service_user(program, "test-alert"), env=terminal)
+            finally:
+                process.terminate()  # as KillMode=mixed does
+    assert process.returncode == Exit.MET
+    assert running_for(state) == []
+    assert (state / "logs.txt").stat().st_uid != 0
