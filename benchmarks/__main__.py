@@ -74,7 +74,8 @@ INTERVAL, QUICK_INTERVAL = 10.0, 2.0  # seconds between the checks of each targe
 @click.option(
     "--beside",
     type=click.Path(path_type=Path, exists=True, file_okay=False),
-    help="En su lugar, mide la suite junto a la de otra copia del proyecto; con --generators, su generador.",
+    help="En su lugar, mide la suite junto a la de otra copia del proyecto; con --targets, el coste de vigilarlos; "
+    "con --generators, su generador.",
 )
 @click.option("--output", default=RESULTS, type=click.Path(path_type=Path), help="Carpeta de los resultados.")
 def main(
@@ -122,7 +123,10 @@ def main(
     if queues:
         facts["queues"] = watched_queues = many_queues.measure(queues, interval, plan.rounds, _say)
         tables.append(report.queues_rows(watched_queues))
-    if targets:
+    if targets and beside:
+        facts["costs"] = costs = many_targets.compare_checkouts(beside, targets, interval, plan.rounds, _say)
+        tables.append(report.cost_rows(costs))
+    elif targets:
         watched = many_targets.measure(targets, interval, plan.rounds, _say)
         facts["targets"] = watched
         tables.append(report.targets_rows(watched))

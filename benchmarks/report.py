@@ -3,6 +3,7 @@
 import json
 import os
 import platform
+import statistics
 import subprocess
 from collections.abc import Sequence
 from dataclasses import asdict
@@ -90,12 +91,17 @@ def targets_rows(watched: Watched) -> Rows:
 
 
 def cost_rows(costs: Sequence[Cost]) -> Rows:
-    """Tabulate the cost of each monitor, and the ratio of the first to the second."""
-    figures = [(cost.checks_per_second, cost.peak_memory, sum(cost.cores.values())) for cost in costs]
+    """Tabulate the median cost of each monitor, and the ratio of the first to the second."""
+    runs: dict[str, list[tuple[float, ...]]] = {}
+    for cost in costs:
+        runs.setdefault(cost.contestant, []).append(
+            (cost.checks_per_second, cost.peak_memory, sum(cost.cores.values()))
+        )
+    figures = [tuple(map(statistics.median, zip(*rows, strict=True))) for rows in runs.values()]
     figures.append(
         (figures[0][0] / figures[1][0], figures[0][1] / figures[1][1], figures[0][2] / max(figures[1][2], 1e-3))
     )
-    names = [*(cost.contestant for cost in costs), "razón"]
+    names = [*runs, "razón"]
     rows = [
         [name, *(_number(value, 3 if value < 10 else 0) for value in row)]
         for name, row in zip(names, figures, strict=True)

@@ -1,5 +1,6 @@
 """Benchmark scenarios: side-by-side rounds, growth, receptor scaling, startup time and `verify` time."""
 
+import compileall
 import json
 import statistics
 import subprocess
@@ -15,7 +16,7 @@ from benchmarks import contestants, wrk
 from benchmarks.contestants import suite
 from benchmarks.figures import Figures, percentile
 from benchmarks.measure import Loaded, Measured
-from benchmarks.stand import BenchmarkFailed, Stand, prepare_interpreter
+from benchmarks.stand import BenchmarkFailed, Stand
 from benchmarks.status_file import StatusFile
 from comun.installation import ROOT
 
@@ -73,15 +74,27 @@ def side_by_side(names: Sequence[str], connections: int, plan: Plan, say: Say) -
 def paired(other: Path, connections: int, plan: Plan, say: Say) -> Iterator[Figures]:
     """Run the same load on this suite and on another checkout's, named `beside`. They take turns to go first."""
     wrk.require(connections)
+    for number, name, root in alternate_checkouts(other, plan.rounds):
+        say(f"Ronda {number} de {plan.rounds}, conexiones: {connections}, {root}…")
+        with Stand(name) as stand:
+            measured = Measured(suite.start(stand, PYTHONPATH=str(root)))
+            measured.warm_up(stand)
+            idle = measured.idle(plan.samples)
+            yield _figures(number, name, connections, measured.load(connections, plan.seconds), idle)
+
+
+def alternate_checkouts(other: Path, rounds: int) -> Iterator[tuple[int, str, Path]]:
+    """Yield the round, name and folder of this checkout and another, with their bytecode cached.
+
+    Both run on this interpreter: libraries import the optional packages that they find, which changes their cost.
+    """
     checkouts = [("suite", ROOT), ("beside", other.resolve())]
-    for number in range(1, plan.rounds + 1):
+    for _name, root in checkouts:
+        for package in root.glob("*/__init__.py"):
+            compileall.compile_dir(package.parent, quiet=2)
+    for number in range(1, rounds + 1):
         for name, root in checkouts if number % 2 else checkouts[::-1]:
-            say(f"Ronda {number} de {plan.rounds}, conexiones: {connections}, {root}…")
-            with Stand(name, prepare_interpreter(root)) as stand:
-                measured = Measured(suite.start(stand, PYTHONPATH=str(root)))
-                measured.warm_up(stand)
-                idle = measured.idle(plan.samples)
-                yield _figures(number, name, connections, measured.load(connections, plan.seconds), idle)
+            yield number, name, root
 
 
 def grow(measured: Measured, checks: int, connections: int, seconds: int, say: Say) -> Iterator[Slice]:

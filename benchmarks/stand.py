@@ -30,8 +30,7 @@ class BenchmarkFailed(SuiteError):
 class Stand:
     """Runs processes in a temporary directory and kills them all when the context exits, including on Ctrl-C."""
 
-    def __init__(self, contestant: str, interpreter: str = sys.executable) -> None:
-        self.interpreter = interpreter
+    def __init__(self, contestant: str) -> None:
         self.contestant = contestant
         self._temporary = tempfile.TemporaryDirectory(prefix=f"bench-{contestant}-")
         self.directory = Path(self._temporary.name)
@@ -72,8 +71,8 @@ class Stand:
         return {**mine, "PYTHONPATH": str(ROOT), "TMPDIR": str(self.directory), **more}
 
     def python(self, name: str, *args: str, env: Mapping[str, str] | None = None) -> None:
-        """Start a Python module (`args` as after `python -m`) with the stand's interpreter."""
-        self.spawn(name, self.interpreter, "-m", *args, env=env)
+        """Start a Python module (`args` as after `python -m`) with this interpreter."""
+        self.spawn(name, sys.executable, "-m", *args, env=env)
 
     def broker(self) -> str:
         """Start a Valkey server and return its URL.

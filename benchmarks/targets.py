@@ -6,9 +6,10 @@ import statistics
 import threading
 import time
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
@@ -16,17 +17,20 @@ from urllib.request import urlopen
 from benchmarks.contestants import blackbox, suite
 from benchmarks.figures import percentile
 from benchmarks.meter import Meter
-from benchmarks.scenarios import Say
+from benchmarks.scenarios import Say, alternate_checkouts
 from benchmarks.stand import BenchmarkFailed, Stand, free_port
 from comun.config import targets_file
 from comun.config.targets import Targets
 from comun.descriptors import raise_socket_limit
+from comun.installation import ROOT
 from monitor.targets.timetable import Timetable
 
 HANGING = 10  # one target in this many hangs
 PUNCTUAL = 1.0  # seconds after its scheduled time within which a check must reach the server
 _OK = b'HTTP/1.1 200 OK\r\nContent-Length: 15\r\nConnection: close\r\n\r\n{"status":"UP"}'
 Arrivals = dict[str, list[float]]  # target name → monotonic seconds of its requests
+Processes = Callable[[], Mapping[str, int]]  # returns the PIDs by name
+Launch = Callable[[Stand, Path, Targets], Processes]  # starts a monitor of a targets file
 
 
 @dataclass(frozen=True)
@@ -102,28 +106,46 @@ def compare_cost(count: int, interval: float, rounds: int, say: Say) -> list[Cos
     if not (programs := blackbox.find_programs()):
         say("Sin Prometheus, blackbox_exporter y Alertmanager no se compara el coste.")
         return []
+
+    def start_prometheus(stand: Stand, _path: Path, targets: Targets) -> Processes:
+        blackbox.start(stand, programs, [target.shown for target in targets], interval)
+        return stand.processes
+
+    starts: dict[str, Launch] = {"suite": partial(_start_suite, ROOT), "prometheus": start_prometheus}
     costs = []
-    for name in ("suite", "prometheus"):
+    for name, launch in starts.items():
         say(f"Destinos sanos: {count}, {name}…")
-        with _serving() as (port, arrivals), Stand(name) as stand:
-            path = stand.directory / "targets.toml"
-            targets = _write_targets(path, count, port, interval, hanging=False)
-            if name == "suite":
-                processes = suite.start(stand, "--targets", str(path)).processes
-            else:
-                blackbox.start(stand, programs, [target.shown for target in targets], interval)
-                processes = stand.processes
-            stand.wait_for(
-                lambda: sum(len(times) > 1 for times in [*arrivals.values()]) == count, "algún destino", limit=120
-            )
-            start = time.monotonic()
-            with Meter(processes) as meter:
-                time.sleep(rounds * interval)
-            elapsed = time.monotonic() - start
-            checks = sum(at >= start for times in [*arrivals.values()] for at in times)
-        cores = {process: spent / elapsed for process, spent in meter.cpu_seconds.items()}
-        costs.append(Cost(name, checks / elapsed, meter.peak_memory / 1e6, meter.memory, cores))
+        costs.append(_measure_cost(name, launch, count, interval, rounds))
     return costs
+
+
+def compare_checkouts(other: Path, count: int, interval: float, rounds: int, say: Say) -> list[Cost]:
+    """Watch `count` healthy targets with this suite and another checkout's, in turns, for one interval a round."""
+    costs = []
+    for number, name, root in alternate_checkouts(other, rounds):
+        say(f"Ronda {number} de {rounds}, destinos sanos: {count}, {root}…")
+        costs.append(_measure_cost(name, partial(_start_suite, root), count, interval, 1))
+    return costs
+
+
+def _start_suite(root: Path, stand: Stand, path: Path, _targets: Targets) -> Processes:
+    return suite.start(stand, "--targets", str(path), PYTHONPATH=str(root)).processes
+
+
+def _measure_cost(name: str, launch: Launch, count: int, interval: float, rounds: int) -> Cost:
+    with _serving() as (port, arrivals), Stand(name) as stand:
+        path = stand.directory / "targets.toml"
+        processes = launch(stand, path, _write_targets(path, count, port, interval, hanging=False))
+        stand.wait_for(
+            lambda: sum(len(times) > 1 for times in [*arrivals.values()]) == count, "algún destino", limit=120
+        )
+        start = time.monotonic()
+        with Meter(processes) as meter:
+            time.sleep(rounds * interval)
+        elapsed = time.monotonic() - start
+        checks = sum(at >= start for times in [*arrivals.values()] for at in times)
+    cores = {process: spent / elapsed for process, spent in meter.cpu_seconds.items()}
+    return Cost(name, checks / elapsed, meter.peak_memory / 1e6, meter.memory, cores)
 
 
 def delays(

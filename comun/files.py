@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, TextIO, cast
+from typing import BinaryIO, NamedTuple, TextIO, cast
 
 from comun.i18n.language import _
 from comun.reasons import WORDS, reason
@@ -150,3 +150,21 @@ open_text = cast("Callable[..., TextIO]", partial(open, encoding="utf-8", opener
 def get_identity(found: os.stat_result) -> tuple[int, int]:
     """Return a file's device and inode, masked to 63 bits for SQLite's signed integers (Windows uses 64)."""
     return found.st_dev & LARGEST, found.st_ino & LARGEST
+
+
+class FileSignature(NamedTuple):
+    """Values that change whenever a file is written or replaced. Times are epoch nanoseconds."""
+
+    inode: int
+    size: int
+    modified: int
+    changed: int
+
+
+def read_signature(path: Path) -> FileSignature | None:
+    """Return a file's signature; None if it is missing."""
+    try:
+        info = path.stat()
+    except OSError:
+        return None
+    return FileSignature(info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns)

@@ -6,6 +6,7 @@ from functools import partial
 
 from comun.config import addresses
 from comun.config.receptor_model import parse as parse_model
+from comun.i18n.figures import figure
 from comun.i18n.language import N_, _
 from comun.inputs import quantities
 
@@ -35,8 +36,6 @@ def _make_range_parser(read: Callable[[str], float], low: float, high: float, al
     def parse(text: str) -> float:
         value = quantities.or_none(read, text)
         if value is None or not low <= value <= high:
-            from comun.i18n.figures import figure  # noqa: PLC0415 only on error: workers do not otherwise load Babel
-
             raise ValueError(_(allowed, low=figure(low), high=figure(high)))
         return value
 

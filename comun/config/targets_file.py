@@ -19,6 +19,7 @@ from comun.config import discovery
 from comun.config.settings import Settings, variable
 from comun.config.targets import NO_TARGETS, Targets, compose_name
 from comun.errors import ConfigurationError, exit_if_misconfigured
+from comun.files import read_signature
 from comun.i18n.language import _
 from comun.ids import target_key
 from comun.inputs import toml_reader, variables
@@ -134,15 +135,6 @@ def _parse(text: str, path: Path, lookup: Callable[[str], str | None]) -> "Targe
 def locate_accepted(settings: Settings) -> Path:
     """Return the path at which a supervisor keeps the last valid version of these settings' file."""
     return settings.var_dir / ACCEPTED.format(target_key(ascii(os.path.abspath(settings.targets))))  # noqa: PTH100
-
-
-def read_signature(path: Path) -> tuple[int, ...] | None:
-    """Return values that change whenever a file is written or replaced; None if it is missing."""
-    try:
-        info = path.stat()
-    except OSError:
-        return None
-    return info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns
 
 
 def _read_names(path: Path) -> dict[str, str]:

@@ -1,19 +1,17 @@
-"""Format numbers in the current language with Babel. Spanish groups thousands with a narrow space."""
+"""Format numbers in the current language. Babel gives the same texts, but its data cost each process 5 MB."""
 
-from functools import cache
+from decimal import Decimal
 from math import floor
-
-from babel import Locale, numbers
 
 from comun.i18n.language import current, message
 
 THIN = "\u202f"  # narrow no-break space: between thousands, and before a unit
+_SPANISH_SIGNS = str.maketrans({",": THIN, ".": ","})  # follows the Ortografía and the SI; CLDR groups with a point
 
 
 def decimal(value: float, places: int) -> str:
     """Format a number with `places` decimals and grouped thousands."""
-    text = _format_number(value, "#,##0." + "0" * places if places else "#,##0")
-    return message(text, decimal, value=_to_builtin(value), places=places)
+    return message(_format_number(value, places), decimal, value=_to_builtin(value), places=places)
 
 
 def count(value: float | None) -> str:
@@ -23,7 +21,7 @@ def count(value: float | None) -> str:
 
 def figure(value: float) -> str:
     """Format a number with up to three decimals."""
-    return message(_format_number(value, "#,##0.###"), figure, value=_to_builtin(value))
+    return message(_format_number(value, 3, trim=True), figure, value=_to_builtin(value))
 
 
 def percent(share: float | None, digits: int = 2) -> str:
@@ -34,7 +32,7 @@ def percent(share: float | None, digits: int = 2) -> str:
     cut = floor(round(share * 100 * scale, 6)) / scale  # in floating point, 0.29 × 100 < 29
     cut = min(cut, 100 - 1 / scale) if share < 1 else cut
     return message(
-        _format_number(cut, "#,##0." + "#" * digits) + _get_decimal_sign(current()),
+        _format_number(cut, digits, trim=True) + (f"{THIN}%" if current() == "es" else "%"),
         percent,
         share=float(share),
         digits=digits,
@@ -46,19 +44,9 @@ def _to_builtin(value: float) -> float:
     return value if isinstance(value, int) else float(value)
 
 
-def _format_number(value: float, pattern: str) -> str:
-    return numbers.format_decimal(value, pattern, _get_locale(current()))
-
-
-@cache
-def _get_locale(language: str) -> Locale:
-    locale = Locale.parse(language)
-    if language == "es":  # follows the Ortografía and the SI; CLDR uses a point
-        locale.number_symbols["latn"]["group"] = THIN
-    return locale
-
-
-@cache
-def _get_decimal_sign(language: str) -> str:
-    pattern = _get_locale(language).percent_formats[None].pattern
-    return f"{THIN}%" if pattern[-2] == "\xa0" else "%"
+def _format_number(value: float, places: int, *, trim: bool = False) -> str:
+    """Round the number as it is written, half to even. `trim` drops the zeros that end its decimals."""
+    text = format(Decimal(str(value)), f",.{places}f").replace("Infinity", "∞")
+    if trim and "." in text:
+        text = text.rstrip("0").removesuffix(".")
+    return text.translate(_SPANISH_SIGNS) if current() == "es" else text

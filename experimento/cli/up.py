@@ -98,6 +98,8 @@ def command(
     if receptors > 1 and Role.CALLCENTER not in roles:
         raise click.UsageError(_("--callcenter requiere la parte callcenter."))
     settings = target_checks.apply_targets_option(Settings.load(), targets_file)
+    if settings.targets and not is_configured("MONITOR_WORKERS"):
+        settings = replace(settings, monitor_workers=1)  # scheduled checks do not pass through the API (decision 0027)
     has_targets = settings.targets and {Role.API, Role.MONITOR, Role.CALLCENTER}.intersection(roles)
     keeper = TargetsKeeper(settings, functions=Role.CALLCENTER in roles) if has_targets else None
     deliveries = channels(settings) if Role.MONITOR in roles else {}  # refuses an invalid ALERT_URLS

@@ -10,8 +10,6 @@ from functools import cache, lru_cache
 from string import Formatter
 from typing import NamedTuple
 
-from babel.messages import mofile
-
 from comun.i18n.figures import decimal, percent
 from comun.i18n.language import LANGUAGES, LOCALE, OURS, Message, current
 
@@ -107,6 +105,8 @@ def _load_templates() -> tuple[_Template, ...]:
 
 def _iter_translations() -> Iterator[dict[str, str]]:
     """Yield each message, and each of its plural forms, as a mapping from language to template."""
+    from babel.messages import mofile  # noqa: PLC0415 `up` seldom needs it
+
     source_language, *others = LANGUAGES
     for language in others:
         with (LOCALE / language / "LC_MESSAGES" / f"{OURS}.mo").open("rb") as source:

@@ -1,4 +1,4 @@
-"""The fork server: preloads third-party libraries and forks the suite's processes (decision 0032). Linux only.
+"""The fork server: preloads the shared modules and forks the suite's processes (decision 0032). Linux only.
 
 It runs as `python -m experimento.supervision.forkserver DESCRIPTOR MODULES…`. Each request carries two descriptors: one
 for the new process's output and one for it to inherit. The server replies with the PID, and later with the exit code.
@@ -13,21 +13,28 @@ import runpy
 import signal
 import socket
 import sys
+import threading
+import time
 from asyncio.subprocess import DEVNULL, Process
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from importlib import import_module, invalidate_caches
 from pathlib import Path
 
-from comun.installation import WORK_DIR, python_command
+import psutil
+
+from comun import dependencies
+from comun.files import read_signature
+from comun.installation import ROOT, WORK_DIR, python_command
 from comun.signals import make_parent_death_hook
 
 _MAX_MESSAGE = 65_536  # maximum bytes of a request
-_FORK_FAILED = -1  # sent in place of a PID when the fork fails
+_NOT_FORKED = -1  # sent in place of a PID; the supervisor then starts an ordinary subprocess
 _FORK_TIMEOUT = 10.0  # seconds allowed for a fork, including the preload; a little below the supervisor's GRACE
 _REPORT_TIMEOUT = 3.0  # seconds allowed for the server to report an exit code
-_PROJECT = ("comun", "experimento")  # the packages that the fork server imports for itself
+_DATA = (ROOT / "comun" / "aliases.txt", ROOT / "pyproject.toml")  # what the fork server reads besides modules
+_LAUNCHER = "monitor.worker"  # a user's edit may import it; it would start the monitor's threads in every worker
 
 
 class ForkedProcess:
@@ -157,7 +164,7 @@ class ForkServer:
             self._disconnect()
             return
         pid, code = json.loads(message)
-        if pid == _FORK_FAILED:
+        if pid == _NOT_FORKED:
             self._pending.popleft().set_result(None)
         elif code is None:
             self._processes[pid] = ForkedProcess(pid)
@@ -197,9 +204,7 @@ class ForkServer:
 
 def main(channel: socket.socket, modules: Iterable[str]) -> None:
     """Fork a process for each request until the supervisor closes the channel."""
-    for module in modules:
-        with suppress(ImportError):  # the process that needs the module reports the error in its own log
-            import_module(module)
+    can_fork = _preload(modules)
     gc.freeze()  # keep the garbage collector from writing to shared pages
 
     def tell(pid: int, code: int | None) -> None:
@@ -219,9 +224,9 @@ def main(channel: socket.socket, modules: Iterable[str]) -> None:
             return
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})  # report the PID before the exit code
         try:
-            pid = os.fork()
-        except OSError:  # out of processes or memory; the supervisor falls back to a subprocess
-            pid = _FORK_FAILED
+            pid = os.fork() if can_fork() else _NOT_FORKED
+        except OSError:  # out of processes or memory
+            pid = _NOT_FORKED
         if not pid:
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
@@ -231,6 +236,29 @@ def main(channel: socket.socket, modules: Iterable[str]) -> None:
         for descriptor in descriptors:
             os.close(descriptor)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
+
+
+def _preload(modules: Iterable[str]) -> Callable[[], bool]:
+    """Import the modules. Return a function that tells whether a fork still equals a new process.
+
+    It does not once a loaded file is edited, nor if a module has started a thread or opened a connection or a file.
+    """
+    started, resources = time.time_ns(), _count_resources()
+    for module in modules:
+        with suppress(Exception):  # the process that needs the module reports the error in its own log
+            import_module(module)
+    dependencies.find_stale_packages()  # cached; it would cost each process 4 MB
+    loaded = (getattr(module, "__dict__", {}).get("__file__") for module in tuple(sys.modules.values()))
+    signatures = {path: read_signature(path) for path in (*_DATA, *map(Path, filter(None, loaded)))}
+    finished = time.time_ns()
+    was_edited = any(signature and started <= signature.changed <= finished for signature in signatures.values())
+    if was_edited or _LAUNCHER in sys.modules or _count_resources() != resources:
+        return lambda: False
+    return lambda: all(read_signature(path) == signature for path, signature in signatures.items())
+
+
+def _count_resources() -> tuple[int, int]:
+    return threading.active_count(), psutil.Process().num_fds()
 
 
 def _run_in_child(order: Sequence[str | int], output: int, nursery: int) -> None:
@@ -243,10 +271,7 @@ def _run_in_child(order: Sequence[str | int], output: int, nursery: int) -> None
         os.dup2(output, descriptor)
     os.close(output)
     atexit.register(gc.freeze)  # skips the garbage collection at exit, which takes 0.2 s
-    # The program imports the project from disk, as it is now.
-    for name in [name for name in sys.modules if name.partition(".")[0] in _PROJECT]:
-        del sys.modules[name]
-    invalidate_caches()
+    invalidate_caches()  # the program's own package may have new files
     module, *sys.argv[1:] = map(str, argv)
     runpy.run_module(module, run_name="__main__", alter_sys=True)
     sys.exit()

@@ -16,12 +16,23 @@ BROKER, LOGS, WORKERS, API = range(4)  # stages: the broker starts first, then t
 RESERVED_DESCRIPTORS = 80  # non-client descriptors of an API process: 64 threads' store connections, and a few more
 MIN_KEEP_ALIVE_DESCRIPTORS = 1024  # with fewer descriptors than this, HTTP keep-alive is disabled
 BACKLOG = 4096  # listen backlog; Linux caps it at its own limit
-# Libraries for the fork server to preload. Never a project module: a restart has to load the edited code.
-_STORE = ("redis", "hiredis", "orjson", "kombu.transport.redis", "sqlite3", "cronsim")
+# Modules for the fork server to preload. Never a role's launcher, which reads the settings and builds its application.
+_STORE = ("redis", "hiredis", "orjson", "kombu.transport.redis", "sqlite3", "cronsim", "encodings.idna")
 _POOLS = ("celery.concurrency.solo", "celery.concurrency.prefork")
-_WORKER = ("celery.apps.worker", *_POOLS, "celery.worker.consumer", "celery.worker.loops", *_STORE)
-_TARGETS = ("pydantic.main", "pydantic.fields", "pydantic.functional_validators", "tomllib")  # of its reader
-_API = ("granian.cli", "flask", "babel", "prometheus_client", "prometheus_client.core", *_WORKER)
+_CELERY = (  # a worker imports most of these only as it starts
+    *("celery.apps.worker", "celery.app.control", "celery.app.events", "celery.app.log", "celery.backends.base"),
+    *("celery.events.dispatcher", "celery.events.receiver", "celery.fixups.django", "celery.worker.autoscale"),
+    *("celery.worker.components", "celery.worker.consumer.delayed_delivery", "celery.worker.loops"),
+    "celery.worker.strategy",
+)
+_BUS = ("comun.messaging.bus", "comun.messaging.redis_transport", "comun.store.receptor_choice")
+_MONITOR = (
+    *("monitor.dashboard.api", "monitor.dashboard.runs_api", "monitor.heartbeats", "monitor.serving.asgi"),
+    *("monitor.observability.watcher", "monitor.resend", "monitor.targets.notify", "monitor.targets.schedule"),
+)
+_WORKER = (*_CELERY, *_POOLS, *_STORE, *_BUS)
+_TARGETS = ("comun.config.target_table",)  # the reader of the targets file, with pydantic
+_API = (*_WORKER, "granian.cli", *_MONITOR)
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +44,7 @@ class ChildSpec:
     stage: int
     ready: Callable[[int], bool]  # polled with the PID until it returns True
     queue: str | None = None  # the queue it consumes; enables hang detection
-    # Libraries that a Python program needs: the fork server preloads them, and forks the program.
+    # Modules that a Python program needs: the fork server preloads them, and forks the program.
     loads: tuple[str, ...] = ()
     # The signal that the kernel sends if the supervisor is killed (Linux). Workers tolerate SIGKILL, and on SIGTERM
     # could wait forever for the broker. granian could likewise wait for its workers, which exit by themselves without

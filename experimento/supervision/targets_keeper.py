@@ -34,7 +34,7 @@ class TargetsKeeper:
         """
         self._settings, self._functions = settings, functions
         self._path, self._accepted = Path(settings.targets), targets_file.locate_accepted(settings)
-        self._seen = self._examined = targets_file.read_signature(self._path)
+        self._seen = self._examined = files.read_signature(self._path)
         self._examined_at = time.monotonic()
         self.store_url = ""  # set before `start`: the embedded broker has no address yet
         self._errors = ""
@@ -76,7 +76,7 @@ class TargetsKeeper:
             self._remove_copies()
 
     def poll(self, client: redis.Redis) -> None:
-        previous, self._seen = self._seen, targets_file.read_signature(self._path)
+        previous, self._seen = self._seen, files.read_signature(self._path)
         is_due = self._seen != self._examined or (self._errors and time.monotonic() - self._examined_at >= RETRY)
         had_errors = bool(self._errors)
         if is_due and self._seen == previous:
@@ -93,7 +93,7 @@ class TargetsKeeper:
         self._examined, self._examined_at = self._seen, time.monotonic()
         try:
             text, targets = self._validate(self._path)
-            if targets_file.read_signature(self._path) != self._examined:
+            if files.read_signature(self._path) != self._examined:
                 return  # it is being written again
             if targets.version != self.targets.version:
                 files.replace(self._accepted, text)

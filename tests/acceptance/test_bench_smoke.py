@@ -52,6 +52,14 @@ def test_a_short_run_with_targets_gives_their_punctuality_and_memory(tmp_path: P
 
 
 @pytest.mark.slow
+def test_the_cost_of_targets_is_measured_beside_another_checkout(tmp_path: Path) -> None:
+    done = bench("--quick", "--targets", "10", "--beside", str(ROOT), "--output", str(tmp_path))
+    costs = reported(done, tmp_path)["costs"]
+    assert [cost["contestant"] for cost in costs] == ["suite", "beside"]
+    assert all(cost["peak_memory"] > 0 for cost in costs)
+
+
+@pytest.mark.slow
 def test_a_short_run_with_queues_gives_the_cost_of_a_probe(tmp_path: Path) -> None:
     watched = reported(bench("--quick", "--queues", "5", "--output", str(tmp_path)), tmp_path)["queues"]
     assert (watched["queues"], watched["scheduled"]) == (5, 5)

@@ -24,13 +24,12 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Project]:
 @pytest.mark.parametrize(
     ("name", "files"),
     [
+        ("monitor", ["monitor/app.py"]),  # first, while the fork server is in use
         ("api", ["monitor/web.py", "monitor/dashboard/api.py", "comun/config/settings.py", "comun/signals.py"]),
-        # The fork server itself imports signals.py and the last three.
         (
             "platform",
             ["comun/messaging/bus.py", "comun/installation.py", "comun/__init__.py", "experimento/__init__.py"],
         ),
-        ("monitor", ["monitor/app.py"]),
     ],
 )
 def test_restart_loads_edited_code(project: Project, name: str, files: list[str]) -> None:

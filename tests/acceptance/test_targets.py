@@ -8,6 +8,7 @@ import sys
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+import psutil
 import pytest
 import requests
 
@@ -160,6 +161,12 @@ def test_a_bad_file_is_refused_before_anything_starts(launch_suite, targets, tex
 
 
 @pytest.mark.elsewhere
+@pytest.mark.parametrize(("variables", "count"), [({}, 1), ({"MONITOR_WORKERS": "2"}, 2)])
+def test_targets_get_one_api_process_unless_more_are_asked_for(launch_suite, targets, variables, count):
+    suite = launch_suite(options=("--targets", str(targets)), **variables).wait_ready()
+    assert len(psutil.Process(suite.pid("api")).children()) == count
+
+
 def test_a_bad_alert_url_is_refused_before_anything_starts(launch_suite):
     suite = launch_suite(ALERT_URLS="nothing://secret@127.0.0.1:1")
     assert suite.process.wait(60) != 0

@@ -3,8 +3,10 @@ import math
 import ssl
 
 import pytest
+from babel.numbers import format_decimal
 
-from comun.i18n.figures import THIN, percent
+from comun.i18n.figures import THIN, decimal, figure, percent
+from comun.i18n.language import use_language
 from comun.reasons import reason
 
 
@@ -21,6 +23,15 @@ from comun.reasons import reason
 )
 def test_a_share_is_cut_and_never_rounded_up(share: float, digits: int, text: str) -> None:
     assert percent(share, digits) == f"{text}{THIN}%"
+
+
+@pytest.mark.parametrize("value", [0, -0.0004, 0.125, 2.5, 2.675, 999.9995, 1000, -1234567.891, 1e-9, 1e20, math.inf])
+def test_numbers_are_written_as_babel_writes_them(value: float) -> None:
+    english = [format_decimal(value, pattern, "en") for pattern in ("#,##0", "#,##0.00", "#,##0.###")]
+    spanish = [text.replace(",", THIN).replace(".", ",") for text in english]
+    for language, texts in (("en", english), ("es", spanish)):
+        with use_language(language):
+            assert [decimal(value, 0), decimal(value, 2), figure(value)] == texts
 
 
 @pytest.mark.parametrize(

@@ -123,6 +123,53 @@ def test_a_nursery_that_stands_still_keeps_nobody_waiting_for_a_fork(
     stage.play(scene())
 
 
+def test_a_program_is_forked_until_a_preloaded_module_is_edited(stage: Stage, tmp_path: Path) -> None:
+    (tmp_path / "shared.py").write_text("WORD = 'old'")
+    (tmp_path / "program.py").write_text("import shared; print(shared.WORD)")
+
+    async def scene() -> None:
+        before = await stage.start()
+        await before.wait()
+        (tmp_path / "shared.py").write_text("WORD = 'edited'")
+        after = await stage.start()
+        await after.wait()
+        assert [isinstance(process, ForkedProcess) for process in (before, after)] == [True, False]
+        assert stage.said() == ["old", "edited"]
+
+    stage.play(scene(), "shared")
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "import threading, time; threading.Thread(target=time.sleep, args=(600,)).start()",  # a fork would lose it
+        "import socket; connection = socket.socket()",  # all forks would share it
+        "import sys; sys.modules['monitor.worker'] = sys",
+        "import time; time.sleep(0.05); open(__file__, 'a').write('#')",  # an edit during the preload
+    ],
+)
+def test_nothing_is_forked_after_a_module_did_what_forks_cannot_share(
+    stage: Stage, tmp_path: Path, source: str
+) -> None:
+    (tmp_path / "shared.py").write_text(source)
+
+    async def scene() -> None:
+        process = await stage.start("0")
+        assert not isinstance(process, ForkedProcess)
+        assert await process.wait() == 0
+
+    stage.play(scene(), "shared")
+
+
+def test_the_suites_own_modules_can_be_shared(stage: Stage) -> None:
+    specs = plan_processes(Settings(targets="t.toml"), Probes("redis://127.0.0.1:1/0", ""), sockets=99, broker=None)
+
+    async def scene() -> None:
+        assert isinstance(await stage.start("0"), ForkedProcess)
+
+    stage.play(scene(), *(module for spec in specs for module in spec.loads))
+
+
 NO_FORK = """
 import os
 fork = os.fork

@@ -7,7 +7,6 @@ import pytest
 from comun.config.settings import Settings, is_configured
 from comun.descriptors import raise_socket_limit
 from comun.errors import SuiteError
-from comun.installation import ROOT
 from comun.messages import QUEUES, Role
 from experimento.supervision import startup_checks
 from experimento.supervision.broker import Broker
@@ -159,7 +158,3 @@ def test_a_refused_descriptor_limit_falls_back_to_a_lower_one(monkeypatch: pytes
     monkeypatch.setattr("resource.getrlimit", lambda _resource: (256, 1_000_000))
     monkeypatch.setattr("resource.setrlimit", set_limit)
     assert raise_socket_limit() == 2_000
-
-
-def test_the_fork_server_preloads_no_project_module() -> None:
-    assert [module for spec in make_plan() for module in spec.loads if (ROOT / module.partition(".")[0]).exists()] == []
