@@ -63,7 +63,10 @@ class NamedTargets:
         Blocks while the store, which has the heartbeats, is down.
         """
         with self._lock:  # a pool of threads runs several tasks at once
-            if (current := self._source.current()) is not self._targets:
+            current = self._source.current()
+            if not all(current.with_key(get_key(check.id)) for check in checks):
+                current = self._source.wait_for_edit()  # the monitor may have read an edit sooner
+            if current is not self._targets:
                 importlib.invalidate_caches()  # the module of a new `python:` target may be new too
                 self._adopt(current)
             return self._route(checks)

@@ -5,6 +5,7 @@ import unicodedata
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, tzinfo
+from functools import lru_cache
 from itertools import islice, pairwise
 from math import inf
 from typing import NamedTuple
@@ -23,6 +24,7 @@ _MACROS = {
     **dict.fromkeys(("@yearly", "@annually"), "0 0 1 1 *"),
 }
 _SAMPLE_START = datetime(2024, 1, 1, tzinfo=UTC)  # fixed, so that all processes compute the same period
+_CACHE_SIZE = 16_384  # more than the targets of a file, all of which are read again after each edit
 
 
 class _Field(NamedTuple):
@@ -75,8 +77,18 @@ class Cron:
 
     def measure_period(self) -> float:
         """Return the shortest time between the first few runs of a year."""
-        times = islice(CronSim(self.expression, _SAMPLE_START), 8)
-        return min((later - earlier).total_seconds() for earlier, later in pairwise(times))
+        return _measure_period(self.expression)
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _measure_period(expression: str) -> float:
+    times = islice(CronSim(expression, _SAMPLE_START), 8)  # raises CronSimError
+    # Jobs that run once on the same days share one measurement. The sample of a midnight job starts a run later.
+    words = expression.split()
+    time_of_day, shared = "".join(words[:-3]), " ".join(["1", "0", *words[-3:]])
+    if time_of_day.isdecimal() and int(time_of_day) and expression != shared:
+        return _measure_period(shared)
+    return min((later - earlier).total_seconds() for earlier, later in pairwise(times))
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,6 +157,7 @@ def _find_extra_star(words: list[str], *, is_window: bool) -> Doubt | None:
     return Doubt(reason, refuses=is_window or bool(re.fullmatch(r"[0-9,]*[1-9][0-9,]*", words[0])))
 
 
+@lru_cache(maxsize=_CACHE_SIZE)
 def _respell_field(word: str, field: _Field) -> str:
     def abbreviate(match: re.Match[str]) -> str:
         typed = re.sub("[\u0300-\u036f]", "", unicodedata.normalize("NFD", match[0].upper()))

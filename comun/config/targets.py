@@ -102,6 +102,10 @@ class Targets:
         """Return the version in force, which never changes. It is the same object until an edit is applied."""
         return self
 
+    def wait_for_edit(self) -> "Targets":
+        """Return the version in force once any edit that is being read is applied."""
+        return self.current()
+
     def __iter__(self) -> Iterator[Target]:
         return iter(self.current()._by_name.values())
 

@@ -12,12 +12,13 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache
+from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from comun.config import discovery
 from comun.config.settings import Settings, variable
-from comun.config.targets import NO_TARGETS, Targets, compose_name
+from comun.config.targets import NO_TARGETS, Target, Targets, compose_name
 from comun.errors import ConfigurationError, exit_if_misconfigured
 from comun.files import read_signature
 from comun.i18n.language import _
@@ -30,41 +31,64 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 ACCEPTED = "targets-{}.toml"  # in VAR_DIR, named after a hash of the original's path
+SHORT_READ = 0.25  # seconds for which a process waits for an edit to be parsed, before it goes on without it
 
 _loaded: list[Targets] = []  # by the launcher of this process
 
 
 class _FollowedFile(Generic[T]):
-    """The parsed content of a file, parsed again on the first use after the file is replaced.
+    """The parsed content of a file. The first use after the file is replaced starts a thread that parses it again.
 
-    It needs no thread, so it also works in the children of a prefork pool.
+    No thread runs otherwise, so it also works in the children of a prefork pool.
     """
+
+    _finished: threading.Condition
+    _reading_since: float | None  # monotonic seconds
 
     def __init__(self, path: Path, parse_file: Callable[[Path], T]) -> None:
         self._path, self._parse_file = path, parse_file
-        self._lock = threading.Lock()
         self._signature = read_signature(path)
         self._value = parse_file(path)
+        self._forget_reader()
         if hasattr(os, "register_at_fork"):
-            os.register_at_fork(after_in_child=self._renew_lock)
+            os.register_at_fork(after_in_child=self._forget_reader)
 
-    def get(self) -> T:
-        if read_signature(self._path) not in (None, self._signature):
-            with self._lock:
-                if (signature := read_signature(self._path)) not in (None, self._signature):
-                    try:
-                        self._value = self._parse_file(self._path)
-                    except ConfigurationError as exc:  # a process started by hand may lack a new variable
-                        log.warning(_("Este proceso sigue con los destinos anteriores: {why}", why=exc))
-                    self._signature = signature
+    def get(self, timeout: float = inf) -> T:
+        """Return the new content, or the previous one once its parsing has lasted `timeout` seconds."""
+        if self._is_outdated():
+            with self._finished:
+                if self._reading_since is None and self._is_outdated():
+                    threading.Thread(target=self._read_edits, name="targets-reader", daemon=True).start()
+                    self._reading_since = time.monotonic()
+                if (since := self._reading_since) is not None:
+                    remaining = None if timeout == inf else since + timeout - time.monotonic()
+                    self._finished.wait_for(lambda: self._reading_since != since, remaining)
         return self._value
 
-    def _renew_lock(self) -> None:
-        self._lock = threading.Lock()
+    def _is_outdated(self) -> bool:
+        return read_signature(self._path) not in (None, self._signature)
+
+    def _read_edits(self) -> None:
+        try:
+            while (signature := read_signature(self._path)) not in (None, self._signature):
+                try:
+                    self._value = self._parse_file(self._path)
+                except ConfigurationError as exc:  # a process started by hand may lack a new variable
+                    log.warning(_("Este proceso sigue con los destinos anteriores: {why}", why=exc))
+                finally:
+                    self._signature = signature
+        finally:
+            with self._finished:
+                self._reading_since = None
+                self._finished.notify_all()
+
+    def _forget_reader(self) -> None:
+        self._finished = threading.Condition()
+        self._reading_since = None
 
 
 class FollowedTargets(Targets):
-    """The targets that the supervisor has accepted last."""
+    """The targets that the supervisor has accepted last. While a long file is parsed, the previous ones stay in use."""
 
     def __init__(self, path: Path, settings: Settings) -> None:
         """Raises ConfigurationError."""
@@ -72,7 +96,14 @@ class FollowedTargets(Targets):
         self._file = _FollowedFile(path, lambda path: load(settings, toml_reader.read(path), is_accepted=True))
 
     def current(self) -> Targets:
+        return self._file.get(SHORT_READ)
+
+    def wait_for_edit(self) -> Targets:
         return self._file.get()
+
+    def named(self, name: str) -> Target | None:
+        """Wait for an edit that is being read before refusing a name: the edit may add it."""
+        return self.current().named(name) or self.wait_for_edit().named(name)
 
 
 def load(settings: Settings, text: str | None = None, *, is_accepted: bool = False) -> Targets:

@@ -25,7 +25,7 @@ from pathlib import Path
 import psutil
 
 from comun import dependencies
-from comun.files import read_signature
+from comun.files import FileSignature, read_signature
 from comun.installation import ROOT, WORK_DIR, python_command
 from comun.signals import make_parent_death_hook
 
@@ -249,12 +249,18 @@ def _preload(modules: Iterable[str]) -> Callable[[], bool]:
             import_module(module)
     dependencies.find_stale_packages()  # cached; it would cost each process 4 MB
     loaded = (getattr(module, "__dict__", {}).get("__file__") for module in tuple(sys.modules.values()))
-    signatures = {path: read_signature(path) for path in (*_DATA, *map(Path, filter(None, loaded)))}
+    signatures = {path: _read_version(path) for path in (*_DATA, *map(Path, filter(None, loaded)))}
     finished = time.time_ns()
-    was_edited = any(signature and started <= signature.changed <= finished for signature in signatures.values())
+    was_edited = any(signature and started <= signature.modified <= finished for signature in signatures.values())
     if was_edited or _LAUNCHER in sys.modules or _count_resources() != resources:
         return lambda: False
-    return lambda: all(read_signature(path) == signature for path, signature in signatures.items())
+    return lambda: all(_read_version(path) == signature for path, signature in signatures.items())
+
+
+def _read_version(path: Path) -> FileSignature | None:
+    """Leave out the time of the inode's last change: uv links a library's files into every new environment."""
+    signature = read_signature(path)
+    return signature._replace(changed=0) if signature else None
 
 
 def _count_resources() -> tuple[int, int]:

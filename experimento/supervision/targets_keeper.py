@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import redis
 
@@ -22,22 +23,34 @@ from experimento.supervision import target_checks, target_status
 
 TICK = 0.5  # seconds between polls; a file is read once it has not changed for that long
 RETRY = 30.0  # seconds after which a refused file is validated again: a module or a secret's file may have appeared
+LOSS_DELAY = 10.0  # seconds for which a file that may be cut short must stay unchanged: its editor may still be saving
+
+
+class _HeldEdit(NamedTuple):
+    """A valid version that is not believed yet."""
+
+    text: str
+    targets: Targets
+    since: float  # monotonic seconds
 
 
 class TargetsKeeper:
     """Follows the file from a thread, and reports edits and unavailable targets in the terminal."""
 
-    def __init__(self, settings: Settings, *, functions: bool = True) -> None:
+    def __init__(
+        self, settings: Settings, *, functions: bool = True, clock: Callable[[], float] = time.monotonic
+    ) -> None:
         """Validate the file, with `functions` also its Python functions. Raises ConfigurationError.
 
         After a crash of the whole suite, an invalid file gives way to the version that was in force.
         """
-        self._settings, self._functions = settings, functions
+        self._settings, self._functions, self._clock = settings, functions, clock
         self._path, self._accepted = Path(settings.targets), targets_file.locate_accepted(settings)
         self._seen = self._examined = files.read_signature(self._path)
-        self._examined_at = time.monotonic()
+        self._examined_at = self._clock()
         self.store_url = ""  # set before `start`: the embedded broker has no address yet
         self._errors = ""
+        self._held: _HeldEdit | None = None
         self._say: Callable[[str], object] = bool
         self._loop: Loop | None = None
         self._notices = target_status.TargetNotices()
@@ -77,9 +90,8 @@ class TargetsKeeper:
 
     def poll(self, client: redis.Redis) -> None:
         previous, self._seen = self._seen, files.read_signature(self._path)
-        is_due = self._seen != self._examined or (self._errors and time.monotonic() - self._examined_at >= RETRY)
         had_errors = bool(self._errors)
-        if is_due and self._seen == previous:
+        if self._seen == previous and self._is_due():
             self._examine()
         with suppress(StoreUnavailable, redis.ResponseError):
             if self._errors:
@@ -89,12 +101,28 @@ class TargetsKeeper:
         for notice in self._notices.poll(client):
             self._say(notice)
 
+    def _is_due(self) -> bool:
+        if self._seen != self._examined:
+            return True
+        if self._held:
+            return self._clock() - self._held.since >= LOSS_DELAY
+        return bool(self._errors) and self._clock() - self._examined_at >= RETRY
+
     def _examine(self) -> None:
-        self._examined, self._examined_at = self._seen, time.monotonic()
+        held, self._held = self._held if self._seen == self._examined else None, None
+        self._examined, self._examined_at = self._seen, self._clock()
         try:
-            text, targets = self._validate(self._path)
+            text, targets = (held.text, held.targets) if held else self._validate(self._path)
             if files.read_signature(self._path) != self._examined:
                 return  # it is being written again
+            if not held and _may_be_cut_short(self.targets, targets, is_shorter=len(text) < len(self._text)):
+                self._held = _HeldEdit(text, targets, self._examined_at)
+                notice = _(
+                    "El archivo de destinos ha perdido una parte; se aplicará si no cambia en {seconds:.0f} s.",
+                    seconds=LOSS_DELAY,
+                )
+                self._say(notice)
+                return
             if targets.version != self.targets.version:
                 files.replace(self._accepted, text)
         except (ConfigurationError, OSError) as exc:
@@ -125,6 +153,14 @@ class TargetsKeeper:
     def _remove_copies(self) -> None:
         for path in self._accepted.parent.glob(targets_file.ACCEPTED.format("[0-9a-f]" * 8)):
             path.unlink()
+
+
+def _may_be_cut_short(before: Targets, after: Targets, *, is_shorter: bool) -> bool:
+    """Return whether an edit may be half of a save: it lacks a target, a window, or keys of its last table."""
+    if any(after.named(target.name) is None for target in before):
+        return True
+    *_others, last = after
+    return is_shorter and (before.named(last.name) not in (None, last) or before.windows != after.windows)
 
 
 def _describe_url_options(before: Targets, after: Targets) -> Iterator[str]:

@@ -72,8 +72,8 @@ class TargetScheduler:
 
     def ask(self) -> None:
         """Accept one check of each target that is due, in one write. Raises SuiteError if that fails."""
+        self._adopt_edit()
         now = self._clock()
-        self._adopt_edit(now)
         if self._timetable and now < self._timetable.next:
             return
         self._polled_at = now
@@ -87,12 +87,12 @@ class TargetScheduler:
         for key, check_id in zip(keys, self._accept(keys), strict=True):
             self._sent[key].append(check_id)
 
-    def _adopt_edit(self, now: float) -> None:
+    def _adopt_edit(self) -> None:
         if (current := self._source.current()) is not self._targets:
             self._targets, self._tick = current, _compute_tick(current)
             self._sent = {target.key: self._sent.get(target.key, []) for target in current}
             if self._timetable:
-                self._timetable.update(current, now)
+                self._timetable.update(current, self._clock())
 
     def _compute_pause(self) -> float:
         next_due = self._timetable.next if self._timetable else 0.0

@@ -128,13 +128,15 @@ def test_a_program_is_forked_until_a_preloaded_module_is_edited(stage: Stage, tm
     (tmp_path / "program.py").write_text("import shared; print(shared.WORD)")
 
     async def scene() -> None:
+        await (await stage.start()).wait()
+        (tmp_path / "link").hardlink_to(tmp_path / "shared.py")  # no edit
         before = await stage.start()
         await before.wait()
         (tmp_path / "shared.py").write_text("WORD = 'edited'")
         after = await stage.start()
         await after.wait()
         assert [isinstance(process, ForkedProcess) for process in (before, after)] == [True, False]
-        assert stage.said() == ["old", "edited"]
+        assert stage.said() == ["old", "old", "edited"]
 
     stage.play(scene(), "shared")
 

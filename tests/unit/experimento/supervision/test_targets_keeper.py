@@ -1,5 +1,6 @@
 """What the supervisor reports about the targets file, and the copy that it keeps."""
 
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -8,7 +9,7 @@ from comun.config import targets_file
 from comun.config.settings import Settings
 from comun.i18n.language import use_language
 from experimento.supervision import targets_keeper
-from experimento.supervision.targets_keeper import TargetsKeeper
+from experimento.supervision.targets_keeper import LOSS_DELAY, TargetsKeeper
 
 
 def web(name, query):
@@ -54,3 +55,49 @@ def test_after_a_crash_the_copy_of_an_earlier_release_stays_in_force(settings, t
         path.write_text('[[target]]\nname = "a"\ncron = "30 3 * * * *"\n')
     for targets in (TargetsKeeper(settings).targets, targets_file.FollowedTargets(accepted, settings)):
         assert targets.named("a").probe.period == 3_600
+
+
+FIRST, LAST = web("a", "x=1"), web("b", "x=1")
+KEY, WINDOW = 'body_contains = "ok"\n', '[[maintenance]]\ncron = "0 3 * * *"\nduration = "1h"\n'
+WHOLE = FIRST + LAST + KEY + WINDOW
+
+
+class Editor:
+    """Edits a file that a keeper follows, on a clock of its own."""
+
+    def __init__(self, settings):
+        self.now, self._settings = 0.0, settings
+        Path(settings.targets).write_text(WHOLE)
+        self._keeper = TargetsKeeper(settings, clock=lambda: self.now)
+        self._keeper.start(Mock())
+
+    def save(self, text):
+        Path(self._settings.targets).write_text(text)
+        return self.wait(0)
+
+    def wait(self, seconds):
+        """Return the text in force after this time."""
+        self.now += seconds
+        for _poll in range(2):
+            self._keeper.poll(Mock())
+        return targets_file.locate_accepted(self._settings).read_text()
+
+
+@pytest.mark.parametrize("part", ["", FIRST, FIRST + LAST, FIRST + LAST + KEY])
+def test_half_of_a_save_is_never_in_force(settings, part):
+    editor = Editor(settings)
+    assert [editor.save(part), editor.wait(LOSS_DELAY - 1)] == [WHOLE, WHOLE]
+    edited = WHOLE + web("c", "x=1")
+    assert [editor.save(edited), editor.wait(LOSS_DELAY)] == [edited, edited]
+
+
+def test_a_removal_is_applied_once_the_file_has_stayed_unchanged(settings):
+    editor = Editor(settings)
+    editor.save(FIRST)
+    editor.wait(LOSS_DELAY - 1)
+    assert [editor.save(LAST), editor.wait(LOSS_DELAY - 1), editor.wait(1)] == [WHOLE, WHOLE, LAST]
+
+
+def test_a_shorter_value_in_another_target_is_applied_at_once(settings):
+    edited = WHOLE.replace("x=1", "x", 1)
+    assert Editor(settings).save(edited) == edited
