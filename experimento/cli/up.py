@@ -25,9 +25,9 @@ from experimento.cli.options.quantities import Choice, Count
 from experimento.exits import Exit
 from experimento.output.terminal import shorten_path
 from experimento.supervision import broker as embedded
-from experimento.supervision import provenance, rollback, services, target_checks
+from experimento.supervision import provenance, rollback, target_checks
 from experimento.supervision.foreground import LOG_DIRECTORY, build_welcome, supervise
-from experimento.supervision.plan import plan_processes
+from experimento.supervision.plan import ChildSpec, plan_processes
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import build_monitor_url
 from experimento.supervision.startup_checks import apply_overrides, claim_port, claim_var_dir, require_posix
@@ -105,7 +105,7 @@ def command(
     deliveries = channels(settings) if Role.MONITOR in roles else {}  # refuses an invalid ALERT_URLS
     if Role.MONITOR in roles and settings.alert_ping_url and not (keeper or settings.monitor_interval):
         raise ConfigurationError(_("ALERT_PING_URL necesita consultas periódicas: defina TARGETS o MONITOR_INTERVAL"))
-    _read_services(services_file, settings)  # refuses an invalid file before anything starts
+    _plan_services(services_file, settings)  # refuses an invalid file before anything starts
     settings = apply_overrides(settings, port, host, logs=Role.LOGS in roles)
     for message in rollback.replay(settings.var_dir):
         click.echo(message)
@@ -133,8 +133,8 @@ def command(
     specs = plan_processes(
         settings, probes, sockets=raise_socket_limit(), broker=broker, roles=roles, receptors=receptors
     )
-    user_services = _read_services(services_file, settings)  # `${BROKER_URL}` and the port are known only now
-    specs += [services.build_spec(service, services.build_environment(settings)) for service in user_services]
+    user_services = _plan_services(services_file, settings)  # `${BROKER_URL}` and the port are known only now
+    specs += user_services
 
     def build_ready_message(seconds: float) -> str:
         messages = rollback.replay(settings.var_dir, last=True)  # undo steps that need the broker, which is up only now
@@ -161,8 +161,13 @@ def command(
     )
 
 
-def _read_services(file: Path | None, settings: Settings) -> list[services.Service]:
-    return services.read(file, services.build_environment(settings)) if file else []
+def _plan_services(file: Path | None, settings: Settings) -> list[ChildSpec]:
+    if file is None:
+        return []
+    from experimento.supervision import services  # noqa: PLC0415 import pydantic only for --services
+
+    environment = services.build_environment(settings)
+    return [services.build_spec(service, environment) for service in services.read(file, environment)]
 
 
 def _make_watchdog(settings: Settings, deliveries: Mapping[str, Deliver]) -> Watchdog:
@@ -170,10 +175,10 @@ def _make_watchdog(settings: Settings, deliveries: Mapping[str, Deliver]) -> Wat
     return Watchdog(settings, deliveries, own_queues.is_busy, settings.var_dir / WATCHDOG_FILE)
 
 
-def _make_watcher(settings: Settings, user_services: Sequence[services.Service]) -> Watcher:
+def _make_watcher(settings: Settings, user_services: Sequence[ChildSpec]) -> Watcher:
     from experimento.supervision.reloader import Reloader  # noqa: PLC0415 import watchfiles only for --reload
 
-    roots = [WORK_DIR, *(service.directory for service in user_services if service.reload)]
+    roots = [WORK_DIR, *(service.directory for service in user_services if service.reloads and service.directory)]
     return Reloader(roots, ignored=(settings.var_dir, settings.runs_dir)).run
 
 
