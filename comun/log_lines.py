@@ -13,6 +13,12 @@ NEXT_LINE = "\n    "  # indent continuation lines, so that they cannot pass for 
 LONGEST_TRACE = 16_384  # characters kept from the end of a traceback, where the error is
 
 
+class CleanMessage(str):
+    """A log message without arguments, whose outside text has been through `clean_lines` already."""
+
+    __slots__ = ()
+
+
 class CleanRecord(logging.LogRecord):
     """A log record that escapes and truncates its arguments. The format string is trusted."""
 
@@ -32,7 +38,8 @@ class CleanRecord(logging.LogRecord):
         message = str(self.msg)
         if self.args:
             message %= _escape_args(self.args)
-        return clean_lines(message).replace("\n", NEXT_LINE)
+        is_clean = isinstance(self.msg, CleanMessage) and not self.args
+        return (message if is_clean else clean_lines(message)).replace("\n", NEXT_LINE)
 
 
 class JsonLines(logging.Formatter):

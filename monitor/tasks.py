@@ -8,9 +8,11 @@ from comun.causes import Cause
 from comun.config.targets import DEFAULT, NO_TARGETS, Targets
 from comun.i18n.language import use_language
 from comun.ids import get_key
+from comun.log_lines import CleanMessage
 from comun.messages import Check, Hop, Route, Status
 from comun.messaging.bus import Bus
 from comun.store.retry import retry_with_backoff
+from comun.text import clean_lines
 from monitor.results import Results
 
 STATUS_MESSAGES: dict[Status | None, str] = {
@@ -30,19 +32,20 @@ def register(
         trace(list(compress(ends, new)))
         answered = [check for check in ends if check.status in STATUS_MESSAGES]
         current = targets.current()
-        return answered, "\n".join(_format_line(check, current) for check in answered)
+        return answered, CleanMessage("\n".join(_format_line(check, current) for check in answered))
 
 
 def _format_line(check: Check, targets: Targets) -> str:
     """Return an answer's text in the worker's log, with its named target and its cause if it has them.
 
     The call center's line ends with the status, which scripts match, so its cause gets a line of its own.
+    Only names and causes are searched for secrets: searching every line took a quarter of this worker's CPU.
     """
     check_id, status, _trail = check
     line = f"{check_id} {STATUS_MESSAGES[status]}"
     if key := get_key(check_id):
-        return f"{line} - destino: {targets.name_of(key)}{_format_cause(check.cause)}"
-    return line if status else f"{line}\n{check_id} destino: {DEFAULT}{_format_cause(check.cause)}"
+        return f"{line} - destino: {clean_lines(targets.name_of(key) + _format_cause(check.cause))}"
+    return line if status else f"{line}\n{check_id} destino: {DEFAULT}{clean_lines(_format_cause(check.cause))}"
 
 
 @lru_cache(maxsize=256)
