@@ -1,7 +1,7 @@
 """The cause of an "unavailable": a code, translated for display, and a short detail that needs no translation."""
 
 from dataclasses import dataclass, field
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 from functools import lru_cache
 from typing import Annotated
 
@@ -36,7 +36,7 @@ class Code(StrEnum):
     NO_HEARTBEAT = "no_heartbeat", N_("nunca ha llegado un latido")
     BROKER = "broker", N_("no se puede usar el broker de la aplicación")  # refused
     QUEUE_MISSING = "queue_missing", N_("la cola no existe en esa dirección")  # db 0 → 2
-    PROBE_REFUSED = "probe_refused", N_("los trabajadores descartan la sonda; accept_content debe incluir json")
+    PROBE_REFUSED = "probe_refused", N_("los trabajadores descartan la sonda, o falla en ellos; vea su registro")
     NO_CONSUMER = "no_consumer", N_("ningún trabajador consume la cola")
     BACKLOG = "backlog", N_("la cola avanza, pero con retraso")  # 1200 msg, ≈ 4 min
     STALLED = "stalled", N_("el trabajador ha dejado de consumir")  # celery@web1
@@ -52,6 +52,31 @@ class Code(StrEnum):
         member = str.__new__(cls, value)
         member._value_, member.text = value, text
         return member
+
+
+class Obstacle(IntEnum):
+    """Why a queue is watched without a probe task. The values are stored and sent, so they never change."""
+
+    text: str
+
+    TURNED_OFF = 1, N_("el archivo dice probe = false")
+    UNREADABLE = 2, N_("los trabajadores no dicen su configuración: no tienen control remoto, o no aceptan JSON")
+    HOOKS = 3, N_("la clase base o las anotaciones de la aplicación ejecutarían su código con cada sonda")
+    ROUTER = 4, N_("una función de task_routes recibiría cada respuesta de la sonda")
+    UNDECLARED_QUEUE = 5, N_("task_queues no incluye la cola por omisión, o la de una ruta general")
+    RATE_LIMIT = 6, N_("un rate_limit general se aplicaría también a la sonda")
+    BOUNDED_QUEUE = 7, N_("la cola tiene una longitud máxima, y la sonda desplazaría un mensaje")
+    DISCARDED = 8, N_("los trabajadores descartaron dos sondas seguidas, o fallaron con ellas; vea su registro")
+    TRACK_STARTED = 9, N_("con task_track_started, esta versión de Celery guardaría un resultado de cada sonda")
+
+    def __new__(cls, value: int, text: str = "") -> "Obstacle":
+        member = int.__new__(cls, value)
+        member._value_, member.text = value, text
+        return member
+
+    def describe(self) -> str:
+        """Return the reason in the current language."""
+        return _("sin sonda: {why}", why=_(self.text))
 
 
 JOB_TEXTS = {  # a job's causes share their codes with others, and are told apart by the first word of the detail

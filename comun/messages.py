@@ -123,6 +123,7 @@ class Reading(NamedTuple):
     latency: int  # microseconds
     length: int | None = None  # messages
     wait: int | None = None  # microseconds for which the latest probe task waited, or has been waiting
+    obstacle: int | None = None  # an `Obstacle`, if the queue is watched without a probe task
 
     def encode(self) -> list[int]:
         return [value for value in self if value is not None]
@@ -131,7 +132,7 @@ class Reading(NamedTuple):
     def decode(cls, values: Sequence[object]) -> "Reading":
         """Raises ValueError unless `values` is the output of `encode`."""
         counts = [value for value in values if type(value) is int and 0 <= value < 2**53]
-        if len(counts) != len(values) or len(counts) not in (1, 3):
+        if len(counts) != len(values) or len(counts) not in (1, 3, 4):
             raise ValueError("not a reading")
         return cls(*counts)
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from comun.causes import Cause, Code
+from comun.causes import Cause, Code, Obstacle
 from comun.config.durations import spoken
 
 PROBE_ID_PREFIX = "a7a11ab1-e000-4000-8000-"  # of the ids of probe tasks and of their replies
@@ -22,6 +22,15 @@ class RunningTask(NamedTuple):
     age: float
 
 
+class WorkerTraits(NamedTuple):
+    """What a worker's settings imply. They are read once for each process."""
+
+    pid: int
+    started: float  # monotonic; in a container, every process may have the same PID
+    obstacle: Obstacle | None = None
+    has_eta_limit: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class WorkerStatus:
     """A worker that answered remote control or sent a heartbeat. A heartbeat gives only the first three fields."""
@@ -34,6 +43,10 @@ class WorkerStatus:
     running: tuple[RunningTask, ...] = ()
     reserved: frozenset[str] = frozenset()  # ids of the prefetched tasks that have not started
     is_solo: bool = False  # such a worker answers nothing while a task runs
+    traits: WorkerTraits | None = None
+    bounded: frozenset[str] = frozenset()  # its queues that have a maximum length
+    idle_for: float = 0.0  # since a survey last saw that it had started a task
+    throttle: str = ""  # the rate limit or the countdowns that may be filling its prefetch window
 
     @property
     def has_answered(self) -> bool:
@@ -46,10 +59,16 @@ class WorkerStatus:
     @property
     def has_room(self) -> bool:
         """Whether it should take a message at once."""
-        return not self.reserved and self.active < max(self.slots, 1)
+        return not self.reserved and not self.throttle and self.active < max(self.slots, 1)
 
     def may_consume(self, queue: str) -> bool:
         return self.queues is None or queue in self.queues
+
+    def find_obstacle(self, queue: str) -> Obstacle | None:
+        """Return why a probe must not reach this worker through a queue."""
+        if queue in self.bounded:
+            return Obstacle.BOUNDED_QUEUE
+        return self.traits.obstacle if self.traits else Obstacle.UNREADABLE
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +86,25 @@ class Survey:
     def list_consumers(self, queue: str) -> list[WorkerStatus]:
         return [worker for worker in self.workers if worker.may_consume(queue)]
 
+    def count_prefetched(self, queue: str) -> int:
+        """Return the application's tasks that wait inside the workers of a queue."""
+        return sum(not is_probe(task) for worker in self.list_consumers(queue) for task in worker.reserved)
+
+    def count_unnamed(self) -> tuple[int, int]:
+        """Return the Redis connections that belong to no answering worker, and how many of them are paused."""
+        answering = [worker for worker in self.workers if worker.has_answered]
+        paused = (self.paused or 0) - sum(not (worker.queues and worker.has_room) for worker in answering)
+        return (self.connections or 0) - len(answering), max(0, paused)
+
+    def has_free_consumer(self, queue: str) -> bool | None:
+        """Return whether a worker could start a task of this queue, or None if the survey cannot show it."""
+        if answering := [worker for worker in self.list_consumers(queue) if worker.has_answered]:
+            return not all(worker.is_full for worker in answering)
+        if self.connections is None:
+            return True if self.list_consumers(queue) else None
+        unnamed, paused = self.count_unnamed()
+        return unnamed > paused
+
 
 @dataclass(frozen=True, slots=True)
 class QueueEvidence:
@@ -80,12 +118,13 @@ class QueueEvidence:
     was_never_empty: bool = True  # since before the first survey
     is_still: bool = True  # whether no message was seen to leave it since then
     moved_ago: float | None = None  # since one last left it during this wait
-    expected_wait: float | None = None
+    expected_wait: float | None = None  # until the queue and the prefetched tasks are done, at the present rate
     waiting_id: str = ""  # of the task that waits, if it is one
     missing: Sequence[WorkerStatus] = ()  # earlier consumers that the last survey lacks
     is_missing_connected: bool = False  # whether the broker still has a connection that may be theirs
     was_named: bool = False  # whether a consumer of the queue has ever answered remote control
     served_ago: float | None = None  # since the queue was last seen to work
+    is_passive: bool = False  # no probe was sent, so the queue may be empty, and only its workers are in question
 
 
 class Verdict(NamedTuple):
@@ -116,6 +155,11 @@ def classify_queue(evidence: QueueEvidence, limit: float) -> Verdict:
     return _describe_backlog(evidence) if _has_moved(evidence, limit) else verdict or Verdict(Cause(Code.UNKNOWN))
 
 
+def choose_obstacle(workers: Iterable[WorkerStatus], queue: str) -> Obstacle | None:
+    """Return why a queue with these workers must get no probe. Any of them could take it."""
+    return next(filter(None, (worker.find_obstacle(queue) for worker in workers)), None)
+
+
 def list_resting(before: Survey, workers: Iterable[WorkerStatus]) -> list[WorkerStatus]:
     """Return the workers that had room in an earlier survey too, and have started nothing since."""
     processed = {worker.name: worker.processed for worker in before.workers if worker.has_room}
@@ -136,23 +180,24 @@ def _classify_answering(evidence: QueueEvidence, workers: list[WorkerStatus], li
     if tasks and all(worker.is_full for worker in blocking) and tasks[-1].age >= limit:
         running = _join_some([f"{task.name} {spoken(task.age)}" for task in tasks])
         return Verdict(Cause(Code.POOL_STUCK, f"{name_workers(blocking)}: {running}"))
-    if _has_moved(evidence, limit) or any(worker.is_full for worker in blocking):
-        return _describe_backlog(evidence)
-    return Verdict(Cause(Code.UNKNOWN, name_workers(workers)))  # a rate limit, for example
+    throttle = next((worker.throttle for worker in workers if worker.throttle and not worker.is_full), "")
+    if throttle or _has_moved(evidence, limit) or any(worker.is_full for worker in blocking):
+        return _describe_backlog(evidence, throttle)
+    return Verdict(Cause(Code.UNKNOWN, name_workers(workers)))
 
 
 def _classify_connections(evidence: QueueEvidence, beating: Sequence[WorkerStatus]) -> Verdict | None:
     """Judge by the connections of a Redis whose workers say too little, or return None."""
     survey = evidence.after
-    if survey.connections is None or not evidence.length:
+    if survey.connections is None or not (evidence.length or evidence.is_passive):
         return None
     answering = [worker for worker in survey.workers if worker.has_answered]
-    unnamed = survey.connections - len(answering)
-    is_paused = unnamed > 0 and (survey.paused or 0) > sum(not (w.queues and w.has_room) for w in answering)
+    unnamed, paused = survey.count_unnamed()
+    is_paused = unnamed > 0 and paused > 0
     # A client that once waited for a reply keeps such a connection too, so there must be another sign of a worker.
     is_worker = evidence.served_ago is not None or (survey.subscribers and not answering)
     if is_paused and not evidence.was_named and (beating or survey.held or is_worker):
-        return None if beating or survey.held else Verdict(Cause(Code.STALLED), is_certain=True)
+        return None if beating or survey.held else Verdict(Cause(Code.STALLED), is_certain=bool(evidence.length))
     # kombu can miss a restart of the broker while its prefetch window is full. It then never reconnects.
     uptime, served = survey.orphaned_since, evidence.served_ago
     if uptime is not None and served is not None and served > uptime:
@@ -167,9 +212,10 @@ def _has_moved(evidence: QueueEvidence, limit: float) -> bool:
     return not evidence.is_still or (evidence.moved_ago is not None and evidence.moved_ago < limit)
 
 
-def _describe_backlog(evidence: QueueEvidence) -> Verdict:
-    wait = "" if evidence.expected_wait is None else f", ≈ {spoken(evidence.expected_wait)}"
-    return Verdict(Cause(Code.BACKLOG, f"{evidence.length} msg{wait}"))
+def _describe_backlog(evidence: QueueEvidence, throttle: str = "") -> Verdict:
+    waiting = evidence.length + evidence.after.count_prefetched(evidence.queue)
+    parts = [f"{waiting} msg", evidence.expected_wait and f"≈ {spoken(evidence.expected_wait)}", throttle]
+    return Verdict(Cause(Code.BACKLOG, ", ".join(part for part in parts if part)))
 
 
 def _join_some(names: Sequence[str]) -> str:

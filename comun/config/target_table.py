@@ -59,7 +59,7 @@ _OF_PROBES = ("url", "timeout", "max_latency")
 _OF_HTTP = ("method", "body", "headers", "status", "body_contains", "body_matches", "json", "external_redirects")
 _OF_HTTPS = ("certificate_valid_for",)
 _OF_HEARTBEATS = ("heartbeat", "cron", "timezone", "grace", "token")
-_OF_QUEUES = ("broker", "queue", "max_wait", "prefix", "transport_options", "ssl")
+_OF_QUEUES = ("broker", "queue", "max_wait", "probe", "prefix", "transport_options", "ssl")
 KEYS = (*_COMMON, *_OF_QUEUES, *_OF_PROBES, *_OF_HTTP, *_OF_HTTPS, *_OF_HEARTBEATS)
 # The names that other monitors give to these keys.
 _SYNONYMS = {
@@ -127,6 +127,7 @@ class TargetTable(_CheckedTable):
     broker: Annotated[str, parsed_by(parse_broker)] = ""
     queue: Annotated[str, parsed_by(parse_text)] = "celery"
     max_wait: Annotated[float, parsed_by(make_time_parser(1, 7 * DAY))] = 600.0
+    probe: Annotated[bool | None, parsed_by(quantities.boolean)] = None
     prefix: Annotated[str, parsed_by(parse_text)] = ""
     transport_options: Annotated[dict[str, Any] | None, parsed_by(make_table_parser('{ sep = ":" }'))] = None
     ssl: Annotated[dict[str, Any] | bool, parsed_by(parse_tls)] = False
@@ -218,7 +219,14 @@ class TargetTable(_CheckedTable):
     def _build_queue(self) -> Target:
         options = (self.transport_options or {}) | ({"global_keyprefix": self.prefix} if self.prefix else {})
         queue = CeleryQueue(
-            self.broker, QUEUE, self.broker, name=self.queue, max_wait=self.max_wait, options=options, tls=self.ssl
+            self.broker,
+            QUEUE,
+            self.broker,
+            name=self.queue,
+            max_wait=self.max_wait,
+            options=options,
+            tls=self.ssl,
+            probe=self.probe,
         )
         return Target(self.name, queue, INTERVAL, self.timeout or QUEUE_TIMEOUT)
 

@@ -46,6 +46,7 @@ class CeleryQueue(Component):
     max_wait: float = 600.0  # seconds
     options: Mapping[str, Any] = field(default_factory=dict, hash=False, repr=False)  # `broker_transport_options`
     tls: Mapping[str, Any] | bool = field(default=False, hash=False, repr=False)  # `broker_use_ssl`
+    probe: bool | None = None  # whether to send a probe task; None: only where it is known to be harmless
 
     @property
     def shown(self) -> str:

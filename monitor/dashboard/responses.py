@@ -237,9 +237,15 @@ class Incidents(TypedDict):
 
 
 @_described(N_("El estado de un destino, su último fallo y su disponibilidad en 24 horas."))
+class NoProbe(TypedDict):
+    code: str
+    text: str
+
+
 class QueueFigures(TypedDict):
     length: Count
     wait_ms: Amount
+    no_probe: NotRequired[NoProbe]
 
 
 class TargetRow(TypedDict):

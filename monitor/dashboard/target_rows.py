@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from comun.causes import Obstacle
 from comun.incidents import Incident
 from comun.store.monitoring import list_notices
 from monitor.dashboard import responses
@@ -77,6 +78,8 @@ def build_row(entry: Entry, share: Share, now: float) -> responses.TargetRow:
     }
     if state.queue_length is not None and state.queue_wait is not None:
         row["queue"] = {"length": state.queue_length, "wait_ms": state.queue_wait / 1e3}
+        if obstacle := next((known for known in Obstacle if known == state.queue_obstacle), None):
+            row["queue"]["no_probe"] = {"code": obstacle.name.lower(), "text": obstacle.describe()}
     return row
 
 

@@ -60,6 +60,7 @@ export function explain(target, state) {
   else if (since) parts.push(_('desde {time} ({ago})', { time: moment(since, now), ago: ago(since, now) }));
   if (target.queue) {
     parts.push(_('{n} en cola, espera de {time}', { n: count(target.queue.length), time: lasting(target.queue.wait_ms) }));
+    if (target.queue.no_probe) parts.push(target.queue.no_probe.text);
   }
   if (until) parts.push(_('sin alertas hasta {time}', { time: moment(until, now) }));
   if (isOld && !outbox.size) parts.push(_('última respuesta {ago}: nadie ha preguntado después', { ago: ago(target.checked, now) }));

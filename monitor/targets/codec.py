@@ -82,7 +82,7 @@ def _parse_failure(value: int) -> Status:
 _STATE: dict[str, Callable[[Any], object]] = {
     **dict.fromkeys(("since", "against_since", "checked", "failed"), _parse_microseconds),
     **dict.fromkeys(("against", "failing", "incidents", "latency", "unobserved", "against_unobserved"), _parse_count),
-    **dict.fromkeys(("queue_length", "queue_wait"), _parse_count),
+    **dict.fromkeys(("queue_length", "queue_wait", "queue_obstacle"), _parse_count),
     **dict.fromkeys(("last", "overdue"), _parse_id),
     "said": entries.parse_time,
     "outcomes": _parse_outcomes,

@@ -68,6 +68,7 @@ class TargetState:
     incidents: int = 0  # all that were ever opened
     queue_length: int | None = None  # of a queue target, at the last answer
     queue_wait: int | None = None
+    queue_obstacle: int | None = None  # an `Obstacle`
 
     @property
     def is_down(self) -> bool:
@@ -205,6 +206,7 @@ def _record_answer(state: TargetState, check: Check, at: int) -> TargetState:
         latency=reading.latency if reading else max(0, at - check.trail[0]) if is_answer else None,
         queue_length=reading.length if reading else None,
         queue_wait=reading.wait if reading else None,
+        queue_obstacle=reading.obstacle if reading else None,
         outcomes=f"{state.outcomes}{is_success:d}"[-OUTCOMES_KEPT:],
         failing=0 if is_success else state.failing + 1,
         failed=state.failed if is_success else at,

@@ -2,60 +2,51 @@
 
 One probe task at a time travels through the queue, and may outlast many checks. Its state is in the suite's store,
 so every receptor continues where another, or an earlier one, left off.
+
+Where a probe task could do harm, none is sent. The wait is then that of a message that had been sent instead: it ends
+once the messages before it have left, or nothing waits and a worker is free.
 """
 
-import json
+import logging
 import time
+import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, dataclass, field
 from functools import cached_property, partial
 
-import redis
 from kombu.connection import Connection
 
 from comun import store
 from comun.brokers.address import BrokerAddress
 from comun.brokers.connection import close, open_connections, translate_errors
-from comun.brokers.health import QueueEvidence, Survey, Verdict, classify_queue, name_workers
+from comun.brokers.health import QueueEvidence, Survey, Verdict, choose_obstacle, classify_queue, name_workers
 from comun.brokers.survey import count_processed
-from comun.causes import Cause, Code, unpack
+from comun.causes import Cause, Code, Obstacle, unpack
 from comun.config.receptor_model import Component
 from comun.config.targets import CeleryQueue, Target
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.ids import target_key
 from comun.installation import WORK_DIR
 from comun.messages import Reading
-from receptor_de_callcenter.failures import Failure, classify_network_error
+from receptor_de_callcenter.failures import Failure
 from receptor_de_callcenter.probes.base import BlockingProbe, Probe, get_stuck_limit
-from receptor_de_callcenter.probes.queue_task import QueueView, RabbitProbeTask, RedisProbeTask
+from receptor_de_callcenter.probes.queue_state import QueueHistory, StoredHistory
+from receptor_de_callcenter.probes.queue_task import (
+    ProbeTask,
+    QueueView,
+    RedisProbeTask,
+    describe_broker_error,
+    make_probe_task,
+)
 from receptor_de_callcenter.probes.queue_workers import Surveyor, WorkerRoster, get_surveyor
 
 SURVEY_INTERVALS = 6  # checks between two surveys of a healthy queue's workers
 SUSPICION = 5.0  # seconds of waiting after which the workers are surveyed at every check
 EVIDENCE_WAIT = 30.0  # seconds beyond `max_wait` for which a verdict waits for the surveys that give its cause
-REFUSALS = 3  # probes in a row that must vanish
+REFUSALS = 3  # probes in a row that must vanish with `probe = true`; otherwise the sending stops one earlier
 _SEARCH_PAUSE = 6  # checks between two searches for a queue that is missing
-_RETENTION = 30 * 86_400  # seconds
 
-
-@dataclass(slots=True)
-class _State:
-    """Times are epoch seconds of the store's clock; 0 means never."""
-
-    since: float = 0.0  # the start of the current wait, which a resend does not interrupt
-    sent: float = 0.0  # of the outstanding probe
-    seen: float = 0.0  # the last check
-    served: float = 0.0  # the last reply
-    moved: float = 0.0  # the last time that a message was seen to leave the queue
-    last_wait: float = 0.0  # of the last probe that was executed
-    resends: int = 0
-    vanished: int = 0  # consecutive probes that left the queue and were not executed
-    ahead: int = 0  # messages before the outstanding probe when it was sent
-    drained: int = 0  # messages known to have left since
-    length: int = 0
-    heads: list[int] = field(default_factory=list)
-    late: str = ""  # the packed cause, from a late probe until one is executed in time
+log = logging.getLogger(__name__)
 
 
 class QueueProbe(BlockingProbe):
@@ -69,19 +60,19 @@ class QueueProbe(BlockingProbe):
         self._target, self._queue = target, queue
         self._address = BrokerAddress(queue.target, queue.options, queue.tls).within(WORK_DIR)
         self.host = self._address.connections(target.timeout)[0].hostname or ""
-        kind = RedisProbeTask if self._address.is_redis else RabbitProbeTask
-        self._task = kind(queue.name, target.key, target.interval)
         location = target_key(repr((queue.shown, queue.options.get("global_keyprefix"))))
         self._key = f"{store.TARGET_DATA}{target.key}:probe:{location}"
         self._reply_wait = min(1.0, target.timeout / 4, target.interval / 2, queue.max_wait)
         self._connection: Connection | None = None
         self._roster = WorkerRoster(queue.name)
-        self._state = _State()
+        self._state = QueueHistory()
+        self._task = self._make_task()
         self._clock_offset = 0.0  # the store's clock minus the monotonic one
         self._nonempty_since: float | None = None  # monotonic seconds
+        self._is_obstacle_in_doubt = False
         self._counted: Survey | None = None  # the last survey that was searched for progress
         self._missing: tuple[Cause, int] | None = None  # and the checks until the next search
-        self._reading: tuple[int, int] | None = None
+        self._reading: tuple[int, int, Obstacle | None] | None = None
 
     @cached_property
     def _surveyor(self) -> Surveyor:
@@ -97,14 +88,16 @@ class QueueProbe(BlockingProbe):
         return failure
 
     def make_reading(self, seconds: float) -> Reading:
-        return Reading(int(seconds * 1e6), *(self._reading or ()))
+        length, wait, obstacle = self._reading or (None, None, None)
+        return Reading(int(seconds * 1e6), length, wait, obstacle and obstacle.value)
 
     def close(self) -> None:
         if self._connection is None:  # never used here, or the broker is away and would delay the shutdown
             return
         with suppress(StoreUnavailable, ConfigurationError), self._hold_state(), self._connect() as connection:
             state = self._state
-            if (self._address.is_redis or not state.sent) and self._task.withdraw(connection):
+            is_ours = state.has_sent or state.sent
+            if is_ours and (self._address.is_redis or not state.sent) and self._task.withdraw(connection):
                 state.since, state.sent = max(state.since, state.moved), 0.0
         self._disconnect()
 
@@ -118,7 +111,7 @@ class QueueProbe(BlockingProbe):
             except (StoreUnavailable, ConfigurationError) as exc:
                 self._disconnect()
                 if not was_connected:
-                    return Failure(self._describe_broker_error(exc))
+                    return Failure(describe_broker_error(exc, self.host))
             else:
                 return Failure(cause) if cause else None
 
@@ -129,19 +122,27 @@ class QueueProbe(BlockingProbe):
         view = task.look(connection, is_sent=bool(state.sent))
         if missing := self._find_missing(connection, view):
             return missing
+        if self._queue.probe is None and not self._surveyor.latest:  # it decides whether a probe may be sent
+            self._surveyor.await_first(self._target.timeout / 2)
+            view = task.look(connection, is_sent=bool(state.sent))
         now = self._now()
         if state.since and now - state.seen > self._target.interval + EVIDENCE_WAIT and view.ahead is None:
             state.since += now - state.seen  # the probe may have run while nobody listened
+        was_empty = not state.length
         self._note_progress(view, now)
-        if task.take_reply(connection) and state.sent:
-            self._note_reply(now - state.since, known_wait=state.seen - state.since)
-        if view.ahead is not None and not state.since and not state.served:  # sent before the store was emptied
-            state.since = state.sent = now
-        if not state.sent or self._is_probe_gone(view, now):
+        if self._surveyor.latest:
+            self._roster.update(self._surveyor.latest[-1], view.consumers)
+        self._follow_probe(connection, view, now)
+        obstacle = self._update_obstacle()
+        if obstacle and view.ahead is not None and task.withdraw(connection):
+            state.sent = 0.0
+        if not state.sent and self._may_send():
             self._send(connection, view)
+        elif not state.sent:
+            self._wait_without_probe(view, is_idle=was_empty or not view.length)
         state.seen = now = self._now()
-        self._reading = view.length, int((now - state.since if state.since else state.last_wait) * 1e6)
-        self._follow_workers(connection, view, now)
+        self._reading = view.length, int((now - state.since if state.since else state.last_wait) * 1e6), obstacle
+        self._follow_workers(connection, now)
         if cause := self._judge_wait(view, now) if state.since else None:
             return cause
         stalled = self._roster.list_stalled(self._queue.max_wait)
@@ -166,16 +167,17 @@ class QueueProbe(BlockingProbe):
 
     def _note_progress(self, view: QueueView, now: float) -> None:
         state = self._state
-        left = max(0, state.length - view.length)
-        if not left and any(old and old != new for old, new in zip(state.heads, view.heads, strict=False)):
-            left = 1
+        left = view.count_gone(state.length, state.heads)
+        is_starved = bool(self._address.is_redis and state.length and not left)
         if view.ahead is not None:
             left = max(left, state.ahead - view.ahead - state.drained)
         state.length, state.heads = view.length, list(view.heads)
         surveys = self._list_surveys_since(state.since)
         if len(surveys) == 2 and surveys[1] is not self._counted and view.ahead is None:
             self._counted = surveys[1]
-            left = max(left, count_processed(surveys[0], surveys[1], self._queue.name))
+            # Without a probe, counting too little would make a busy queue of steady length look late.
+            include_shared = not state.sent and not is_starved
+            left = max(left, count_processed(surveys[0], surveys[1], self._queue.name, include_shared=include_shared))
         if left and state.since:
             state.drained, state.moved = state.drained + left, now
         if not view.length:
@@ -183,11 +185,77 @@ class QueueProbe(BlockingProbe):
         elif self._nonempty_since is None:
             self._nonempty_since = time.monotonic()
 
-    def _note_reply(self, wait: float, known_wait: float) -> None:
-        """Note that the probe was executed, after waiting between `known_wait` and `wait` seconds."""
+    def _follow_probe(self, connection: Connection, view: QueueView, now: float) -> None:
+        """Note whether the outstanding probe has been answered, or is gone."""
+        state, task = self._state, self._task
+        if (state.has_sent or state.sent) and task.take_reply(connection):
+            state.vanished = 0  # also if it comes after the probe was given up
+            if state.sent:
+                self._end_wait(now - state.since, known_wait=state.seen - state.since)
+        if view.ahead is not None and not state.since and not state.served:  # sent before the store was emptied
+            state.since = state.sent = now
+        if state.sent and self._is_probe_gone(view, now):
+            state.sent = 0.0
+
+    def _update_obstacle(self) -> Obstacle | None:
+        """Return why no probe is sent. While the queue has no worker, the last ones decide."""
+        state, queue = self._state, self._queue
+        own = [worker for survey in self._surveyor.latest[-1:] for worker in survey.list_consumers(queue.name)]
+        obstacle, self._is_obstacle_in_doubt = Obstacle.__members__.get(state.obstacle), False
+        if queue.probe is not None:
+            obstacle, state.is_examined = None if queue.probe else Obstacle.TURNED_OFF, False
+        elif own:
+            obstacle = None if obstacle is Obstacle.TURNED_OFF else obstacle
+            workers = zlib.crc32(repr(sorted((w.name, w.traits and w.traits.pid) for w in own)).encode())
+            are_new, state.workers = workers != state.workers, workers
+            if are_new:  # they may have new code
+                state.vanished = 0
+            found = choose_obstacle([*own, *self._roster.missing], queue.name)
+            # A worker that is starting or shutting down is unreadable too, so that takes two surveys.
+            self._is_obstacle_in_doubt = found is Obstacle.UNREADABLE and not self._is_unreadable_twice()
+            if not self._is_obstacle_in_doubt:
+                state.is_examined = True
+                obstacle = found or (Obstacle.DISCARDED if state.vanished >= REFUSALS - 1 else None)
+        elif not state.is_examined:  # a queue that works although no worker shows itself
+            obstacle = Obstacle.UNREADABLE if state.served and len(self._surveyor.latest) == 2 else None
+        if obstacle and obstacle.name != state.obstacle and queue.probe is None:
+            log.warning("%s: %s", self._target.name, obstacle.describe())
+        state.obstacle = obstacle.name if obstacle else ""
+        return obstacle
+
+    def _is_unreadable_twice(self) -> bool:
+        name, surveys = self._queue.name, self._surveyor.latest
+        return [choose_obstacle(survey.list_consumers(name), name) for survey in surveys] == [Obstacle.UNREADABLE] * 2
+
+    def _may_send(self) -> bool:
+        if self._queue.probe is not None:
+            return self._queue.probe
+        return self._state.is_examined and not self._state.obstacle and bool(self._surveyor.latest)
+
+    def _wait_without_probe(self, view: QueueView, *, is_idle: bool) -> None:
+        """End the wait if a message that was sent at its start would have been started by now, and begin the next."""
+        state, name, now = self._state, self._queue.name, self._now()
+        surveys = self._list_surveys_since(state.since)
+        if is_idle and view.consumers != 0 and any(map(self._has_free_consumer, surveys)):
+            self._end_wait(0.0, known_wait=0.0)
+        elif state.since and state.drained:
+            has_counters = any(w.processed for survey in self._surveyor.latest for w in survey.list_consumers(name))
+            if state.drained >= state.ahead or not has_counters:
+                self._end_wait(now - state.since, known_wait=state.seen - state.since)
+        if not state.since:
+            prefetched = sum(survey.count_prefetched(name) for survey in self._surveyor.latest[-1:])
+            state.since, state.ahead, state.drained = self._now(), view.length + prefetched, 0
+
+    def _has_free_consumer(self, survey: Survey) -> bool:
+        is_free = survey.has_free_consumer(self._queue.name)
+        return not self._roster.missing if is_free is None else is_free
+
+    def _end_wait(self, wait: float, known_wait: float) -> None:
+        """Note that the queue was served, after between `known_wait` and `wait` seconds."""
         state = self._state
+        if state.sent:
+            state.resends = state.vanished = 0
         state.since = state.sent = 0.0
-        state.resends = state.vanished = 0
         state.served = state.moved = self._now()
         state.last_wait = min(wait, max(0.0, known_wait) + self._target.interval)
         if known_wait <= self._queue.max_wait:
@@ -203,7 +271,8 @@ class QueueProbe(BlockingProbe):
             return False
         surveys = self._list_surveys_since(state.sent)
         own = surveys[-1].list_consumers(self._queue.name) if surveys else []
-        if any(self._task.id in worker.reserved for worker in own) or (view.is_probe_held and not surveys):
+        is_taken = any(map(self._task.has_id, (one for w in own for one in (*w.reserved, *(t.id for t in w.running)))))
+        if is_taken or (view.is_probe_held and not surveys):
             return False
         if is_redis:
             has_vanished = not view.is_probe_held
@@ -214,34 +283,27 @@ class QueueProbe(BlockingProbe):
                 return False  # a consumer may hold it, and would return it to the queue beside the new one
         state.resends = min(state.resends + 1, 20)
         state.vanished = state.vanished + 1 if has_vanished and view.consumers != 0 else 0
+        if state.vanished:
+            state.generation += 1
+            self._task = self._make_task()
         return True
 
     def _send(self, connection: Connection, view: QueueView) -> None:
         state = self._state
         state.sent, state.ahead, state.drained = self._now(), view.length, 0
+        if not state.has_sent:
+            self._task.take_reply(connection)  # on RabbitMQ, this creates the queue for the reply
+        state.has_sent = True
         state.since, state.seen = state.since or state.sent, state.sent
         self._save_state()  # first, so that a crash cannot make the next check send a second probe
-        if self._run_probe(connection, time.monotonic() + self._reply_wait):
-            self._note_reply(wait := self._now() - state.since, known_wait=wait)
+        if self._task.run(connection, time.monotonic() + self._reply_wait):
+            self._end_wait(wait := self._now() - (state.since if state.resends else state.sent), known_wait=wait)
 
-    def _run_probe(self, connection: Connection, deadline: float) -> bool:
-        """Send the probe, and return whether its reply arrives before `deadline`, in monotonic seconds."""
-        self._task.send(connection)
-        pause = 0.002
-        while (remaining := deadline - time.monotonic()) > 0:
-            time.sleep(min(pause, remaining))
-            if self._task.take_reply(connection):
-                return True
-            pause = min(0.1, pause * 1.5)
-        return False
-
-    def _follow_workers(self, connection: Connection, view: QueueView, now: float) -> None:
+    def _follow_workers(self, connection: Connection, now: float) -> None:
         state, interval = self._state, self._target.interval
-        if self._surveyor.latest:
-            self._roster.update(self._surveyor.latest[-1], view.consumers)
         self._roster.offer_work(partial(self._offer_work, connection))
         is_waiting = state.since and now - state.since >= min(SUSPICION, self._queue.max_wait / 4)
-        if is_waiting or self._roster.is_in_doubt:
+        if is_waiting or self._roster.is_in_doubt or self._is_obstacle_in_doubt or not self._may_send():
             count = 2 if is_waiting and not self._list_surveys_since(state.since) else 1
             self._surveyor.request(time.monotonic() - interval / 2, count)
         else:
@@ -249,12 +311,12 @@ class QueueProbe(BlockingProbe):
 
     def _offer_work(self, connection: Connection, count: int) -> bool:
         """Run `count` probes, one after another, unless the application's own messages have been waiting."""
-        if self._state.since:
+        if self._state.since or not self._may_send():
             return self._nonempty_since is not None and time.monotonic() - self._nonempty_since > self._reply_wait * 1.5
         deadline, state = time.monotonic() + self._reply_wait, self._state
         state.since = state.sent = self._now()
         self._save_state()
-        if is_done := all(self._run_probe(connection, deadline) for _number in range(count)):
+        if is_done := all(self._task.run(connection, deadline) for _number in range(count)):
             state.since = state.sent = 0.0
         return is_done
 
@@ -280,9 +342,10 @@ class QueueProbe(BlockingProbe):
         if len(surveys := self._list_surveys_since(state.since)) < 2:
             return None
         before, after = surveys
-        if state.vanished >= REFUSALS - 1 and not view.length and not view.is_probe_held:
+        if state.sent and state.vanished >= REFUSALS - 1 and not view.length and not view.is_probe_held:
             return Verdict(Cause(Code.PROBE_REFUSED), is_certain=state.vanished >= REFUSALS)
-        rate = state.drained / (now - state.sent) if now > state.sent else 0.0
+        elapsed = now - (state.sent or state.since)
+        rate = state.drained / elapsed if elapsed > 0 else 0.0
         evidence = QueueEvidence(
             self._queue.name,
             before,
@@ -292,14 +355,18 @@ class QueueProbe(BlockingProbe):
             was_never_empty=self._nonempty_since is not None and self._nonempty_since <= after.started,
             is_still=state.moved - self._clock_offset < before.started,
             moved_ago=now - state.moved if state.moved > state.since else None,
-            expected_wait=view.length / rate if rate else None,
+            expected_wait=(view.length + after.count_prefetched(self._queue.name)) / rate if rate else None,
             waiting_id=self._task.id,
             missing=self._roster.missing,
             is_missing_connected=self._roster.is_missing_connected,
             was_named=self._roster.was_named,
             served_ago=now - state.served if state.served else None,
+            is_passive=not state.sent,
         )
-        return classify_queue(evidence, self._queue.max_wait)
+        verdict = classify_queue(evidence, self._queue.max_wait)
+        is_empty = not view.length and not after.count_prefetched(self._queue.name)
+        # With nothing else waiting, a running task is in the way, and a later survey will show it as stuck.
+        return None if is_empty and verdict.cause.code is Code.BACKLOG else verdict
 
     def _list_surveys_since(self, moment: float) -> list[Survey]:
         return [survey for survey in self._surveyor.latest if moment and survey.started + self._clock_offset >= moment]
@@ -307,11 +374,9 @@ class QueueProbe(BlockingProbe):
     def _now(self) -> float:
         return time.monotonic() + self._clock_offset
 
-    def _describe_broker_error(self, exc: Exception) -> Cause:
-        """Name the error without its message, which may quote the address."""
-        if network := classify_network_error(exc, self.host):
-            return Cause(Code.BROKER, f"{network.code.value} {network.detail}".strip())
-        return Cause(Code.BROKER, type(exc.__cause__ or exc).__name__)
+    def _make_task(self) -> ProbeTask:
+        target = self._target
+        return make_probe_task(self._address, self._queue.name, target.key, target.interval, self._state.generation)
 
     @contextmanager
     def _connect(self) -> Iterator[Connection]:
@@ -326,36 +391,18 @@ class QueueProbe(BlockingProbe):
 
     @contextmanager
     def _hold_state(self) -> Iterator[None]:
-        """Load the state under a lock that excludes other receptors, and save it. Raises StoreUnavailable."""
-        client, lock, timeout = self._get_store(), f"{self._key}:lock", self._target.timeout
-        deadline = time.monotonic() + timeout / 2
-        with store.translate_errors():
-            while not client.set(lock, 1, nx=True, px=int(timeout * 1_000)):
-                if time.monotonic() > deadline:
-                    raise StoreUnavailable("another receptor is checking this queue")
-                time.sleep(0.05)
-            pipe = client.pipeline(transaction=False)
-            pipe.get(self._key)
-            pipe.time()
-            text, (seconds, microseconds) = pipe.execute()
-        self._clock_offset, self._state = seconds + microseconds / 1e6 - time.monotonic(), _State()
-        with suppress(TypeError, ValueError):
-            self._state = _State(**json.loads(text))
-        try:
+        """Raises StoreUnavailable."""
+        with self._get_history().hold(self._target.timeout) as (self._state, self._clock_offset):
+            self._task = self._make_task()
             yield
-        finally:
-            self._save_state()
-            with store.translate_errors():
-                client.delete(lock)
 
     def _save_state(self) -> None:
-        with suppress(redis.RedisError):  # a store that is away is reported when the lock is released
-            self._get_store().set(self._key, json.dumps(asdict(self._state)), ex=_RETENTION)
+        self._get_history().save(self._state)
 
-    def _get_store(self) -> redis.Redis:
+    def _get_history(self) -> StoredHistory:
         if self.store is None:
             raise TypeError("the probe of a queue needs the suite's store")
-        return self.store
+        return StoredHistory(self.store, self._key)
 
 
 def build_probe(target: Target, component: Component) -> Probe:

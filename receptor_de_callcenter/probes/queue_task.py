@@ -7,16 +7,23 @@ and deleted, never decoded. The application's queue is only measured and appende
 import base64
 import difflib
 import json
+import re
+import time
 import zlib
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from kombu.connection import Connection
 from kombu.messaging import Producer
 
+from comun.brokers.address import BrokerAddress
 from comun.brokers.bindings import find_other_locations, pick_nearest_location, read_own_location
 from comun.brokers.connection import get_redis_channel, make_redis_client
 from comun.brokers.health import PROBE_ID_PREFIX
+from comun.brokers.obstacles import PROBE_TASK, REPLY_TASK
 from comun.brokers.queues import list_queue_keys, read_queue_state
+from comun.causes import Cause, Code
+from receptor_de_callcenter.failures import classify_network_error
 
 _HEAD = 1_000  # messages at the head of a Redis list that are searched for a probe that a worker has returned
 _SHORTEST_EXPIRY = 60  # seconds without a check after which RabbitMQ deletes the reply queue
@@ -32,24 +39,40 @@ class QueueView(NamedTuple):
     ahead: int | None = None  # Redis: messages before the probe; None if it is not in the queue
     is_probe_held: bool = False  # Redis: a worker has taken the probe and has not acknowledged it
 
+    def count_gone(self, length: int, heads: Sequence[int]) -> int:
+        """Return how many messages are known to have left since the queue had this length and these heads."""
+        has_new_head = any(old and old != new for old, new in zip(heads, self.heads, strict=False))
+        return max(length - self.length, int(has_new_head))
+
 
 class ProbeTask:
-    """One target's probe. Its id never changes, so a result backend that records every start keeps one row."""
+    """One target's probe. Its id stays the same, so a result backend that records every start keeps one row.
 
-    def __init__(self, queue: str, key: str, interval: float) -> None:
-        self.id = f"{PROBE_ID_PREFIX}0000{key}"
+    Each `generation` has another id, because workers discard an id that was revoked.
+    """
+
+    def __init__(self, queue: str, key: str, interval: float, generation: int = 0) -> None:
+        number = 2 * generation % 0x10000
+        self.id = f"{PROBE_ID_PREFIX}{number:04x}{key}"
+        self._ids = re.compile(f"{PROBE_ID_PREFIX}[0-9a-f]{{4}}{key}".encode())
+        self._tag = f"{PROBE_ID_PREFIX}0000{key}"  # under which Redis keeps it while it is unacknowledged
         self._queue = queue
         self._expiry = max(_SHORTEST_EXPIRY, int(5 * interval))
         self._reply_queue = f"availability-probe.{key}.{self._expiry}"
         self._headers = {
-            **{"lang": "py", "task": "celery.accumulate", "shadow": "availability.probe", "ignore_result": True},
+            **{"lang": "py", "task": PROBE_TASK, "shadow": "availability.probe", "ignore_result": True},
             **{"id": self.id, "root_id": self.id, "argsrepr": "()", "kwargsrepr": "{}"},
         }
         # Without a type other than `direct`, Celery would replace the empty exchange's key with its default queue.
         route = {"exchange": "", "exchange_type": "topic", "routing_key": self._reply_queue, "declare": []}
-        options = {**route, "task_id": f"{PROBE_ID_PREFIX}0001{key}", "ignore_result": True, "serializer": "json"}
-        reply = {"task": "availability.probe_reply", "args": [], "kwargs": {}, "options": options, "immutable": True}
+        reply_id = f"{PROBE_ID_PREFIX}{number + 1:04x}{key}"
+        options = {**route, "task_id": reply_id, "ignore_result": True, "serializer": "json"}
+        reply = {"task": REPLY_TASK, "args": [], "kwargs": {}, "options": options, "immutable": True}
         self._body = json.dumps([[], {}, {"callbacks": [reply], "errbacks": None, "chain": None, "chord": None}])
+
+    def has_id(self, task_id: str) -> bool:
+        """Return whether a task is this probe, of any generation. A worker may return one that was given up."""
+        return bool(self._ids.fullmatch(task_id.encode(errors="replace")))
 
     def look(self, connection: Connection, *, is_sent: bool) -> QueueView:
         """Measure the queue. With `is_sent`, also search for the probe where that is harmless."""
@@ -61,6 +84,17 @@ class ProbeTask:
     def take_reply(self, connection: Connection) -> bool:
         """Delete the replies, and return whether there was one."""
         raise NotImplementedError
+
+    def run(self, connection: Connection, deadline: float) -> bool:
+        """Send the probe, and return whether its reply arrives before `deadline`, in monotonic seconds."""
+        self.send(connection)
+        pause = 0.002
+        while (remaining := deadline - time.monotonic()) > 0:
+            time.sleep(min(pause, remaining))
+            if self.take_reply(connection):
+                return True
+            pause = min(0.1, pause * 1.5)
+        return False
 
     def withdraw(self, connection: Connection) -> bool:
         """Delete what can be deleted of ours, and return whether that included a waiting probe."""
@@ -80,7 +114,7 @@ class RedisProbeTask(ProbeTask):
         pipe = client.pipeline()  # a transaction: a message that moves meanwhile is seen once
         for key in keys:
             pipe.llen(key).lindex(key, -1)
-        pipe.hexists(f"{channel.global_keyprefix}{channel.unacked_key}", self.id)
+        pipe.hexists(f"{channel.global_keyprefix}{channel.unacked_key}", self._tag)
         pipe.lpos(keys[0], self._build_envelope(), maxlen=0 if is_sent else _HEAD)
         *lists, is_held, index = pipe.execute()
         lengths, heads = lists[::2], tuple(zlib.crc32(head or b"") for head in lists[1::2])
@@ -126,11 +160,11 @@ class RedisProbeTask(ProbeTask):
     def _find_returned(self, client: Any, key: str) -> list[tuple[int, bytes]]:
         """Return the position and bytes of probes near the head. kombu puts a message back there, rewritten."""
         head = reversed(client.lrange(key, -_HEAD, -1))
-        return [(position, message) for position, message in enumerate(head) if self.id.encode() in message]
+        return [(position, message) for position, message in enumerate(head) if self._ids.search(message)]
 
     def _build_envelope(self) -> str:
         properties = {
-            **{"correlation_id": self.id, "delivery_tag": self.id, "delivery_mode": 2, "priority": 0},
+            **{"correlation_id": self.id, "delivery_tag": self._tag, "delivery_mode": 2, "priority": 0},
             **{"delivery_info": {"exchange": "", "routing_key": self._queue}, "body_encoding": "base64"},
         }
         body = base64.b64encode(self._body.encode()).decode()
@@ -170,3 +204,14 @@ class RabbitProbeTask(ProbeTask):
 
     def suggest_fix(self, connection: Connection) -> str:
         return f'vhost "{connection.virtual_host}", queue "{self._queue}"'
+
+
+def make_probe_task(address: BrokerAddress, queue: str, key: str, interval: float, generation: int = 0) -> ProbeTask:
+    return (RedisProbeTask if address.is_redis else RabbitProbeTask)(queue, key, interval, generation)
+
+
+def describe_broker_error(exc: Exception, host: str) -> Cause:
+    """Name the error without its message, which may quote the address."""
+    if network := classify_network_error(exc, host):
+        return Cause(Code.BROKER, f"{network.code.value} {network.detail}".strip())
+    return Cause(Code.BROKER, type(exc.__cause__ or exc).__name__)

@@ -14,6 +14,7 @@ from comun.brokers.survey import take_survey
 from comun.errors import SuiteError
 
 STRIKES = 3  # consecutive offers of work that a worker with room must ignore
+_ASKING_PAUSE = 600.0  # seconds between questions to workers that ignore them; one that refuses JSON logs each
 _MOST_SWEPT = 50  # workers; a sweep of more would not fit into a check
 
 
@@ -24,6 +25,7 @@ class Surveyor:
         self.latest: tuple[Survey, ...] = ()  # at most two, the older first
         self._address = address
         self._tried_at = -inf
+        self._asked_at = -inf
         self._lock = threading.Lock()
 
     def request(self, after: float, count: int = 1) -> None:
@@ -36,14 +38,29 @@ class Surveyor:
                 self._lock.release()
                 raise
 
+    def await_first(self, timeout: float) -> None:
+        """Take the first survey if nobody has tried yet, and wait up to `timeout` seconds for it."""
+        if self._tried_at == -inf:
+            self.request(time.monotonic())
+        if not self.latest and self._lock.acquire(timeout=max(0.0, self._tried_at + timeout - time.monotonic())):
+            self._lock.release()
+
     def _survey(self, count: int) -> None:
         try:
             with suppress(SuiteError):  # the checks report a broker that is away
                 for _number in range(count):
-                    known = sum(worker.has_answered for survey in self.latest[-1:] for worker in survey.workers)
-                    self.latest = (*self.latest[-1:], take_survey(self._address, known))
+                    previous = self.latest[-1] if self.latest else None
+                    if should_ask := not self._is_ignored() or time.monotonic() - self._asked_at > _ASKING_PAUSE:
+                        self._asked_at = time.monotonic()
+                    survey = take_survey(self._address, previous=previous, use_remote_control=should_ask)
+                    self.latest = (*self.latest[-1:], survey)
         finally:
             self._lock.release()
+
+    def _is_ignored(self) -> bool:
+        """Return whether the same workers sent heartbeats in both surveys, and none answered."""
+        names = [{worker.name for worker in survey.workers if not worker.has_answered} for survey in self.latest]
+        return len(names) == 2 and bool(names[0]) and names[0] == names[1]
 
 
 _surveyors: WeakValueDictionary[str, Surveyor] = WeakValueDictionary()

@@ -10,9 +10,12 @@ import uuid
 from contextlib import suppress
 
 import psutil
+import redis
 from celery import Celery
 
 from comun.brokers.address import BrokerAddress
+from comun.brokers.connection import connect
+from comun.brokers.queues import read_queue_state
 from comun.config import target_table
 from receptor_de_callcenter.probes import build_probe
 from receptor_de_callcenter.probes.queue_workers import get_surveyor
@@ -58,6 +61,7 @@ class Application:
         self.url, self.folder, self._python = url, folder, python
         self.queue = f"emails-{uuid.uuid4().hex[:6]}"
         self.settings = {"task_default_queue": self.queue}
+        self.variables = {}
         self._processes = []
         (folder / "shop.py").write_text(APPLICATION)
 
@@ -66,7 +70,7 @@ class Application:
         self.settings |= settings
         ready = self.folder / f"ready-{name}@test"
         ready.unlink(missing_ok=True)
-        environment = os.environ | {"BROKER_URL": self.url, "SETTINGS": json.dumps(self.settings), "C_FORCE_ROOT": "1"}
+        environment = self._make_environment()
         argv = [self._python, "-m", "celery", "-A", "shop", "worker", "-n", f"{name}@test", "-c", "1", "-l", "info"]
         with (self.folder / f"{name}.log").open("ab") as log:
             start = Fork if self._python == sys.executable else subprocess.Popen
@@ -77,6 +81,21 @@ class Application:
         wait_until(lambda: ready.exists() or worker.poll() is not None, 30)
         assert ready.exists(), (self.folder / f"{name}.log").read_text()
         return worker
+
+    def run_script(self, *argv):
+        subprocess.run([self._python, *argv], cwd=self.folder, env=self._make_environment(), check=True)
+
+    def _make_environment(self):
+        own = {"BROKER_URL": self.url, "SETTINGS": json.dumps(self.settings), "C_FORCE_ROOT": "1"}
+        return os.environ | own | self.variables
+
+    def measure(self, queue=None):
+        """Return the length of a queue, by default the application's."""
+        queue = queue or self.queue
+        if self.url.startswith("redis"):
+            return redis.Redis.from_url(self.url).llen(queue)
+        with connect(BrokerAddress(self.url)) as connection:
+            return read_queue_state(connection, queue).messages
 
     def connect(self):
         client = Celery(broker=self.url, set_as_current=False)
@@ -91,6 +110,11 @@ class Application:
     def command(self, name, worker):
         with self.connect() as client:
             client.control.broadcast(name, destination=[f"{worker}@test"])
+
+    def wait_until_not_polling(self):
+        """Wait until the last BRPOP of a worker has timed out."""
+        with redis.Redis.from_url(self.url) as client:
+            wait_until(lambda: not any("b" in entry["flags"] for entry in client.client_list()), 10)
 
     def count_started(self):
         return len(path.read_text()) if (path := self.folder / "started").exists() else 0
@@ -123,6 +147,8 @@ class Watch:
 
     def restart(self):
         self.probe = build_probe(self.target, self.target.probe, self._store)
+        queue = self.target.probe
+        self.surveyor = get_surveyor(BrokerAddress(queue.target, queue.options, queue.tls))
 
     def check(self):
         failure = self.probe.call("an id")
@@ -140,15 +166,26 @@ class Watch:
         """Return the first cause that appears."""
         return wait_until(self.check, 30, step=0.3)
 
+    def await_decision(self):
+        """Wait until the queue has been served again: by running a probe, or without one for a known reason."""
+        earlier = self.probe._state.served
+
+        def is_decided():
+            self.check()
+            state = self.probe._state
+            return state.served > earlier and (self.reading.obstacle or not state.since)
+
+        wait_until(is_decided, 30, step=0.3)
+
     def await_health(self, workers=0):
         """Wait until a probe is executed within a check, and this many workers have answered a survey."""
-        queue = self.target.probe
-        surveyor = get_surveyor(BrokerAddress(queue.target, queue.options, queue.tls))
         started = time.monotonic()
 
         def is_healthy():
             is_served = self.check() is None and not self.probe._state.since
-            known = [worker for survey in surveyor.latest[-1:] if survey.started > started for worker in survey.workers]
+            known = [
+                worker for survey in self.surveyor.latest[-1:] if survey.started > started for worker in survey.workers
+            ]
             return is_served and (not workers or (len(known) == workers and self.check() is None))
 
         wait_until(is_healthy, 30, step=0.3)

@@ -1,5 +1,6 @@
 """A queue target against real Celery workers: each cause, and only that cause."""
 
+import re
 import signal
 import sys
 import time
@@ -11,10 +12,9 @@ import redis
 
 from comun import store
 from comun.brokers.address import BrokerAddress
-from comun.brokers.connection import connect
-from comun.brokers.queues import read_queue_state
 from comun.brokers.survey import diagnose_queues
-from comun.causes import Cause, Code
+from comun.causes import Cause, Code, Obstacle
+from comun.installation import ROOT
 from tests.support import sentinels
 from tests.support.packaging import UV, run
 from tests.support.rabbitmq import rabbitmq
@@ -69,13 +69,6 @@ def watch(broker_url):
         made.probe.close()
 
 
-def measure(app):
-    if app.url.startswith("redis"):
-        return redis.Redis.from_url(app.url).llen(app.queue)
-    with connect(BrokerAddress(app.url)) as connection:
-        return read_queue_state(connection, app.queue).messages
-
-
 def test_without_a_consumer_one_probe_waits_also_across_restarts(app, watch):
     worker, target = app.start_worker(), watch(app)
     target.await_health(workers=1)
@@ -88,7 +81,7 @@ def test_without_a_consumer_one_probe_waits_also_across_restarts(app, watch):
             target.probe.close()
         target.restart()
         assert target.check_for(1.5) <= {None, Code.NO_CONSUMER}
-    assert (measure(app), target.reading.length) == (3, 3)
+    assert (app.measure(), target.reading.length) == (3, 3)
     app.start_worker()
     target.await_health()
     wait_until(lambda: app.count_started() == 2, 10)
@@ -166,14 +159,15 @@ def test_one_stalled_worker_among_healthy_ones_is_named_and_one_that_leaves_is_n
     assert target.await_cause() == Cause(Code.WORKER_STALLED, "two@test")
 
 
-def test_the_hang_of_kombu_after_a_broker_restart_is_a_stall(tmp_path, make_app, watch):
+@pytest.mark.parametrize("keys", [{}, {"probe": True}], ids=str)
+def test_the_hang_of_kombu_after_a_broker_restart_is_a_stall(tmp_path, make_app, watch, keys):
     durable = ("--appendonly", "yes", "--appendfsync", "always")
     settings = {"task_acks_late": True, "worker_prefetch_multiplier": 1, "worker_enable_remote_control": False}
     with redis_server(tmp_path, *durable) as port:
         app = make_app(f"redis://127.0.0.1:{port}/0")
         app.start_worker(*BLIND, **settings)
-        target = watch(app)
-        target.await_health()
+        target = watch(app, **keys)
+        target.await_decision()
         app.send(600, 0)
         wait_until(app.count_started, 10)
     assert target.check() == Cause(Code.BROKER, "refused")
@@ -184,18 +178,135 @@ def test_the_hang_of_kombu_after_a_broker_restart_is_a_stall(tmp_path, make_app,
         assert app.count_started() == 1
 
 
-def test_without_remote_control_a_long_task_is_unknown(app, watch):
+@pytest.mark.parametrize(("keys", "tasks"), [({"probe": True}, [600]), ({}, [600, 0])], ids=str)
+def test_without_remote_control_a_long_task_is_unknown(app, watch, keys, tasks):
     app.start_worker(*BLIND, worker_enable_remote_control=False, worker_prefetch_multiplier=1, task_acks_late=True)
-    target = watch(app, max_wait="2s")
-    target.await_health()
-    app.send(600)
+    target = watch(app, max_wait="12s", **keys)
+    target.await_decision()
+    app.send(*tasks)
     wait_until(app.count_started, 10)
     assert target.await_cause() == Cause(Code.UNKNOWN)
 
 
-def test_an_application_that_refuses_json_is_not_called_stalled(app, watch):
+def test_a_forced_probe_that_the_application_refuses_is_not_called_stalled(app, watch):
     app.start_worker(accept_content=["pickle"], task_serializer="pickle")
-    assert watch(app).await_cause() == Cause(Code.PROBE_REFUSED)
+    assert watch(app, probe=True).await_cause() == Cause(Code.PROBE_REFUSED)
+
+
+def test_workers_that_refuse_json_are_not_asked_at_every_survey(redis_app, watch):
+    redis_app.start_worker(accept_content=["pickle"], task_serializer="pickle")
+    target = watch(redis_app)
+    for _survey in range(5):
+        target.await_decision()
+    assert (target.reading.obstacle, set(target.codes)) == (Obstacle.UNREADABLE, {None})
+    assert (redis_app.folder / "one.log").read_text().count("CRITICAL") <= 3
+
+
+def test_workers_that_answer_with_pickles_are_understood(app, watch):
+    app.start_worker(accept_content=["pickle", "json"], task_serializer="pickle")
+    target = watch(app, max_wait="3s")
+    target.await_health(workers=1)
+    app.send(600)
+    assert target.await_cause().code is Code.POOL_STUCK
+
+
+def test_a_revoked_probe_is_sent_again_under_another_id(app, watch):
+    app.start_worker()
+    target = watch(app)
+    target.await_health(workers=1)
+    with app.connect() as celery:
+        celery.control.revoke(target.probe._task.id, reply=True, limit=1, timeout=60)
+    target.await_decision()
+    assert "Discarding revoked task" in (app.folder / "one.log").read_text()
+    assert (target.reading.obstacle, set(target.codes)) == (None, {None})
+
+
+def test_a_probe_that_returns_after_it_was_given_up_is_the_only_one(redis_app, watch):
+    app, client = redis_app, redis.Redis.from_url(redis_app.url)
+    app.send(0)
+    client.delete(app.queue)
+    target = watch(app, probe=True)
+    target.check()
+    taken = client.rpop(app.queue)  # as a worker does that is shutting down
+    wait_until(lambda: (target.check(), app.measure())[1], 10, step=0.3)
+    client.rpush(app.queue, taken)
+    target.check()
+    assert client.lrange(app.queue, 0, -1) == [taken]
+
+
+def test_prefetched_tasks_count_in_a_backlog(app, watch):
+    app.start_worker(worker_prefetch_multiplier=100)
+    target = watch(app, max_wait="6s")
+    target.await_health(workers=1)
+    app.send(*[2] * 80)
+    cause = target.await_cause()
+    assert (cause.code, app.measure(), 26 < int(cause.detail.split()[0]) < 80) == (Code.BACKLOG, 0, True)
+
+
+def assert_is_held_back(app, watch, reason):
+    patient, strict = watch(app, name="patient"), watch(app, max_wait="3s")
+    cause = strict.await_cause()
+    assert (cause.code, cause.detail.endswith(reason), patient.check_for(10)) == (Code.BACKLOG, True, {None})
+    verdict = diagnose_queues(BrokerAddress(app.url), [app.queue], 600)[app.queue]
+    assert (verdict.cause.code, verdict.cause.detail.endswith(reason)) == (Code.BACKLOG, True)
+
+
+def test_a_worker_that_keeps_to_a_rate_limit_is_not_stalled(app, watch):
+    app.start_worker(task_annotations={"shop.work": {"rate_limit": "1/h"}})
+    app.send(*[0] * 8)
+    assert_is_held_back(app, watch, "shop.work rate_limit 1/h")
+
+
+def test_a_rate_limit_does_not_hide_a_stall(redis_app, watch):
+    redis_app.start_worker(task_annotations={"shop.work": {"rate_limit": "1/h"}})
+    target = watch(redis_app)
+    target.await_health(workers=1)
+    redis_app.command("stop_polling", "one")
+    assert target.await_cause() == Cause(Code.STALLED, "one@test")
+
+
+@pytest.mark.elsewhere
+def test_a_worker_that_holds_countdowns_of_a_quorum_queue_is_not_stalled(rabbit, make_app, watch):
+    app = make_app(rabbit.url)
+    app.start_worker(task_default_queue_type="quorum", broker_transport_options={"confirm_publish": True})
+    app.send(*[0] * 8, countdown=3_000)
+    assert_is_held_back(app, watch, "4 countdown")
+
+
+@pytest.mark.parametrize(
+    ("fault", "code"),
+    [("exit", Code.NO_CONSUMER), ("freeze", Code.STALLED), ("hang", Code.POOL_STUCK), ("flood", Code.BACKLOG)],
+)
+def test_without_a_probe_a_fault_and_its_end_are_noticed(app, watch, fault, code):
+    worker, target = app.start_worker(), watch(app, max_wait="8s", probe=False)
+    target.await_decision()
+    if fault == "exit":
+        worker.terminate()
+        worker.wait(60)
+    elif fault == "freeze":
+        worker.send_signal(signal.SIGSTOP)
+    else:
+        app.send(*([600] if fault == "hang" else [0.5] * 400))
+    assert target.await_cause().code is code
+    app.release()
+    app.start_worker() if fault == "exit" else worker.send_signal(signal.SIGCONT)
+    wait_until(lambda: target.check() is None, 30, step=0.3)
+    assert target.reading.obstacle == Obstacle.TURNED_OFF
+    assert "availability.probe" not in (app.folder / "one.log").read_text()
+
+
+def test_the_documented_redis_permissions_are_enough(redis_app, watch):
+    guide = (ROOT / "docs" / "queues.md").read_text()
+    rules = re.search(r"^ACL SETUSER .*?(?=```)", guide, re.MULTILINE | re.DOTALL)[0]
+    client = redis.Redis.from_url(redis_app.url)
+    client.execute_command(*rules.replace("emails", redis_app.queue).split())
+    redis_app.start_worker()
+    target = watch(redis_app, broker=redis_app.url.replace("//", "//monitor:PASSWORD@"))
+    target.await_health(workers=1)
+    redis_app.command("stop_polling", "one")
+    assert target.await_cause() == Cause(Code.STALLED, "one@test")
+    target.probe.close()
+    assert [(entry["reason"], entry["object"]) for entry in client.acl_log() if "setinfo" not in entry["object"]] == []
 
 
 def test_a_wrong_address_is_named_and_nothing_is_sent(redis_app, watch):
@@ -220,7 +331,7 @@ def test_a_wrong_address_is_named_and_nothing_is_sent(redis_app, watch):
 def test_a_missing_rabbitmq_queue_is_not_created(rabbit, make_app, watch):
     app = make_app(rabbit.url)
     assert watch(app).check() == Cause(Code.QUEUE_MISSING, f'vhost "/", queue "{app.queue}"')
-    assert measure(app) is None
+    assert app.measure() is None
     assert watch(app, broker=rabbit.url[:-1] + "other").check() == Cause(Code.BROKER, "NotAllowed")
 
 

@@ -20,7 +20,8 @@ SOLO = replace(IDLE, slots=1, is_solo=True)
         ([IDLE], {}, {"consumers": 1}, Code.STALLED, True),
         ([IDLE], {}, {"consumers": 1, "is_still": False}, Code.BACKLOG, False),  # idle only at the surveys' instants
         ([IDLE], {}, {"consumers": 1, "was_never_empty": False}, Code.UNKNOWN, False),
-        ([replace(IDLE, reserved=frozenset("x"))], {}, {"consumers": 1}, Code.UNKNOWN, False),  # a rate limit
+        ([replace(IDLE, reserved=frozenset("x"))], {}, {"consumers": 1}, Code.UNKNOWN, False),
+        ([replace(IDLE, throttle="send rate_limit 1/m")], {}, {"consumers": 1}, Code.BACKLOG, False),
         ([HUNG], {}, {"consumers": 1}, Code.POOL_STUCK, False),
         ([replace(HUNG, running=(*HUNG.running[:1], RunningTask("b", "send", 9)))], {}, {}, Code.BACKLOG, False),
         # The probe waits in one worker's prefetch window, while another has nothing to do.
