@@ -77,7 +77,7 @@ PURPOSES = (
         'init --curl "curl http://127.0.0.1:8000/orders -d item=lamp"',
         {
             "init": N_("Describe su aplicación en experiment.toml, a partir de una petición."),
-            "check": N_("Prueba ese archivo con una sola petición."),
+            "check": N_("Prueba una vez ese archivo, o un archivo de destinos."),
             "diagnose": N_("Dice qué puede fallar con sus ajustes; --prove lo demuestra."),
             "account": N_("Dice qué pasó con cada petición real: hecha, fallida o perdida."),
         },

@@ -1,75 +1,47 @@
-"""`python -m experimento check`: validate an experiment file by following one request through the system."""
+"""`python -m experimento check`: try an experiment file with one request, or each target of a targets file once."""
 
-import time
-from collections.abc import Iterator, Sequence
-from dataclasses import replace
+import re
+from contextlib import suppress
 from pathlib import Path
-from urllib.parse import urlsplit
 
 import click
-from rich.console import Console
 
-from comun.config.durations import spoken
-from comun.config.settings import Settings
-from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
-from comun.i18n.figures import count
+from comun.errors import ConfigurationError
 from comun.i18n.language import N_, _
-from comun.installation import accounting_install_command, shell_join
-from comun.text import clean
-from experimento.account.evidence import Source
-from experimento.account.outcomes import Account, Outcome
-from experimento.account.structure import collect_end_times
-from experimento.account.waiting import examine_queues
-from experimento.causes.catalogue import DIAGNOSES
+from comun.inputs import toml_reader
 from experimento.cli import localized
-from experimento.cli.options import system as system_options
+from experimento.cli.options import APPLICATION_HELP, DEFAULT_FILE
 from experimento.cli.options.quantities import Seconds
-from experimento.exits import Exit
-from experimento.journal.tail import JournalEntry, JournalTail
-from experimento.journal.tasks import SECOND, Stage, find_request
-from experimento.journal.trace import Trace
-from experimento.journal.worker_records import read_beats
-from experimento.judgement.wording import explain_status_only
-from experimento.output.terminal import make_painter
-from experimento.proof.siblings import Siblings
-from experimento.reports import account as render
-from experimento.runs import trails
-from experimento.runs.records import Record, RequestOutcome
-from experimento.stats.formatting import format_duration
-from experimento.supervision import running
-from experimento.system import processes, suite
-from experimento.system.application import ApplicationEvidence, get_declared_longest
-from experimento.system.containers import describe_unreadable_journals
-from experimento.system.reading import System, read_system
-from experimento.system.scaffold import suggest_where
-from experimento.system.schema import Process
-from experimento.workload.client import send_one_request
-from experimento.workload.reachability import Unreachable, check_reachable
 
-_MAX_QUOTED = 200  # characters of the response body to show
-_CONNECT_TIMEOUT = 5.0  # connection timeout in seconds
-CheckResult = tuple[bool, str]  # (passed, message)
+_TARGET_TABLE = re.compile(r"""^[ \t]*(\[\[?[ \t]*["']?targets?["']?[ \t]*\]|target[ \t]*=[ \t]*\[)""", re.MULTILINE)
 
 
 @localized.command(
-    help=N_("""Valida un archivo de experimento: envía una petición, la sigue hasta el final y señala lo que no coincide.
+    help=N_("""Prueba un archivo una vez, sin arrancar la suite.
+
+    Con un archivo de experimento, envía una petición, la sigue hasta el final y señala lo que no coincide. Termina con 0 si todo coincide, 1 si algo no y 69 si el sistema no responde.
+
+    Con un archivo de destinos, consulta cada destino, o los nombrados. Termina con 0 si todos están disponibles, 1 si alguno no y 2 si de alguno no se sabe.
 
     \b
     Ejemplos:
       python -m experimento check experiment.toml
       python -m experimento check examples/store/experiment.toml --wait 1min
+      python -m experimento check targets.toml
+      python -m experimento check targets.toml emails --nagios
 
-    Termina con 0 si todo coincide, 1 si algo no, 64 si el archivo es inválido y 69 si el sistema no responde.
-    """)  # noqa: E501 the line is part of a translated text
+    Un archivo inválido termina con 64.
+    """)  # noqa: E501 the lines are part of a translated text
 )
 @localized.argument("file", metavar=N_("[ARCHIVO]"), type=click.Path(path_type=Path), required=False)
+@localized.argument("names", metavar=N_("[DESTINO]..."), nargs=-1)
 @localized.option(
     "--experiment",
     type=click.Path(path_type=Path, dir_okay=False),
     envvar="EXPERIMENT",
-    default=system_options.DEFAULT_FILE,
+    default=DEFAULT_FILE,
     metavar=N_("ARCHIVO"),
-    help=system_options.APPLICATION_HELP,
+    help=APPLICATION_HELP,
 )
 @localized.option(
     "--wait",
@@ -78,220 +50,39 @@ CheckResult = tuple[bool, str]  # (passed, message)
     show_default=True,
     help=N_("Espera máxima a que el sistema atienda, y otra vez a que la petición termine."),
 )
-def command(file: Path | None, wait: float, experiment: Path = system_options.DEFAULT_FILE) -> Exit:
-    """Print one line per check, marked as passed or failed."""
-    settings, paint, all_passed = Settings.load(), make_painter(), True
-    system = read_system(file := file or experiment, suite.make_variable_lookup(settings))
-    for passed, message in _run_checks(system, settings, wait):
-        all_passed &= passed
-        click.echo(f"{paint('✓', 'green') if passed else paint('✕', 'red')} {clean(message, 1_000)}")
-    name = shell_join(str(file))
-    if not all_passed:
-        click.echo(
-            _(
-                "El archivo no coincide con el sistema. Corríjalo y repita: python -m experimento check {file}",
-                file=name,
-            )
-        )
-    elif system.journals:
-        click.echo(
-            _(
-                "El archivo funciona. Para ver sus riesgos: python -m experimento diagnose --experiment {file}",
-                file=name,
-            )
-        )
-    else:
-        click.echo(_("El archivo funciona. Para medirlo: python -m experimento load --experiment {file}", file=name))
-    return Exit.MET if all_passed else Exit.NOT_MET
+@localized.option("--nagios", is_flag=True, help=N_("Con destinos: la salida y los códigos de un plugin de Nagios."))
+@localized.option(
+    "--liveness",
+    is_flag=True,
+    help=N_("Con destinos: termina con 1 solo si reiniciar puede ayudar; un retraso o un broker caído dan 0."),
+)
+def command(
+    file: Path | None,
+    wait: float,
+    experiment: Path = DEFAULT_FILE,
+    *,
+    names: tuple[str, ...] = (),
+    nagios: bool = False,
+    liveness: bool = False,
+) -> int:
+    """Each kind of file imports only its own modules, because a liveness probe starts this often."""
+    file = file or experiment
+    if nagios and liveness:
+        raise click.UsageError(_("--nagios y --liveness no pueden ir juntas"))
+    if not (names or nagios or liveness or _has_targets(file)):
+        from experimento.cli.check_experiment import check_experiment  # noqa: PLC0415
+
+        return check_experiment(file, wait)
+    from experimento.cli.check_targets import check_as_nagios_plugin, check_targets  # noqa: PLC0415
+
+    return check_as_nagios_plugin(file, names) if nagios else check_targets(file, names, is_liveness=liveness)
 
 
-def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[CheckResult]:
-    yield True, _("{path}: válido", path=system.file)
-    _wait_until_reachable(system, wait)
-    for number, step in enumerate(system.tables.setup, 1):
-        label = f"[[setup]] {number} ({step.method} {clean(urlsplit(step.url).path) or '/'})"
-        yield True, _("{step}: captura {names}", step=label, names=", ".join(step.capture)) if step.capture else label
-    tail = JournalTail(system.journals)
-    record, body = send_one_request(system)
-    published = tail.read()
-    answer = clean(body.decode(errors="replace"), _MAX_QUOTED)
-    if record.outcome is not RequestOutcome.ACCEPTED or record.id is None:
-        why = record.reason or _("no lleva el id donde dice [request.id]")
-        yield False, _("[put] {asked}: {why}. Respuesta: {answer}", asked=system.asked, why=why, answer=answer or "—")
-        return
-    if system.tables.request.id is None and not system.tables.put.sends_id:  # a plain request: the response is all
-        yield True, _("[put] {asked}: aceptada", asked=system.asked)
-    else:
-        yield True, _("[put] {asked}: aceptada, con el id {id}", asked=system.asked, id=record.id)
-        if system.is_suite:
-            yield from _follow_in_ledger(system, settings, record, wait)
-        else:
-            yield from _follow_in_application(system, settings, record, wait, published)
-    if system.checks_status_only:
-        checks_work = bool(system.tables.app or system.tables.witness)
-        yield True, f"[request] {explain_status_only(suggest_where(body), checks_work=checks_work)}"
-    for process in system.tables.process:
-        try:
-            yield from _check_process(system, process)
-        except SuiteError as exc:
-            yield False, f"[[process]] {exc}"
-    if system.tables.monitor is not None and not system.is_suite:
-        from experimento.faults import detection, target  # noqa: PLC0415 only a file with [monitor] needs them
-
-        passed, message = detection.check_monitor(target.FaultScope(settings, system.file, system))
-        yield passed, f"[monitor] {message}"
-
-
-def _check_process(system: System, process: Process) -> Iterator[CheckResult]:
-    """Find a `[[process]]`, and check what can be checked of its commands without running them. Raises SuiteError."""
-    from experimento.faults.instances import describe_shared_container, find_instances, require_instance  # noqa: PLC0415 slow to import
-    from experimento.faults.restart import plan_restart  # noqa: PLC0415
-
-    if process.has_commands:
-        instances = [require_instance(system, process.name)]
-        nodes = ", ".join(worker.node for worker in instances[0].workers) or "—"
-        yield True, _("[[process]] {name}: en marcha; trabajadores: {nodes}", name=process.name, nodes=nodes)
-        if why := describe_shared_container(instances[0]):
-            raise SuiteError(why)
-    else:
-        pids, instances = processes.find_pids(process, system.folder), find_instances(system, process.name)
-        yield True, _("[[process]] {name}: PID {pid}", name=process.name, pid=pids[0])
-    if why := next(filter(None, (instance.describe_missing_wrapper() for instance in instances)), ""):
-        yield False, f"[[process]] {why}"
-    for instance in instances:
-        plan_restart(instance, instance.read_environment())
-
-
-def _wait_until_reachable(system: System, wait: float) -> None:
-    """Wait up to `wait` seconds for the system to accept connections. Raises Unreachable."""
-    end = time.monotonic() + wait
-    while True:
-        try:
-            return check_reachable(system, _CONNECT_TIMEOUT)
-        except Unreachable:
-            if time.monotonic() >= end:
-                raise
-        time.sleep(0.2)
-
-
-def _follow_in_ledger(system: System, settings: Settings, record: Record, wait: float) -> Iterator[CheckResult]:
-    """Follow a request to the suite's own call center through its ledger."""
-    running_suite, ids = running.find(settings), [record.id or ""]
-    try:
-        suite.wait_for_delivery(running_suite, ids, longest=wait, console=Console(quiet=True))
-        trail = next(iter(trails.read_ledger_trails(running_suite.logs_dir, ids).values()), None)
-    except SuiteError as exc:
-        yield False, f"[[witness]] {system.tables.witness[0].title}: {exc}"
-        return
-    if trail and trail.complete:
-        elapsed = format_duration(trail.complete[-1] - record.intended)
-        yield True, _("terminada en {time}, en {n} saltos", time=elapsed, n=len(trail.times))
-    else:
-        yield False, _("no terminó en {time}", time=spoken(wait))
-
-
-def _list_independent_tasks(system: System, name: str, published: Sequence[JournalEntry]) -> dict[str, str]:
-    """Return the names, by id, of the tasks that were published during a request and lack its id."""
-    if system.tables.app is None or system.tables.put.task:
-        return {}
-    events, beats = [entry.event for entry in published], {beat.process for beat in read_beats(system.journals)}
-    siblings = Siblings({*system.tables.app.ignore}, set())
-    found = siblings.select(events, Trace.of(name, published).tasks, beats, answered=len(events), closed=0)
-    return {event.task: event.name for event in found}
-
-
-def _follow_in_application(
-    system: System, settings: Settings, record: Record, wait: float, published: Sequence[JournalEntry]
-) -> Iterator[CheckResult]:
-    """Follow a request through another system's journals, broker and witnesses. `published` preceded the response."""
-    evidence, tables = ApplicationEvidence(system, settings), system.tables
-    if tables.app is None and not tables.witness:
-        yield False, _("ni [app] ni [[witness]]: solo se conocerá la respuesta de cada petición")
-        return
-    if why := describe_unreadable_journals(system):
-        yield False, f"[app] {why}"
-        return
-    request_id = record.id or ""
-    try:
-        name = evidence.known_as([request_id], wait)[request_id]
-        independent = _list_independent_tasks(system, name, published)
-        evidence.aliases = dict.fromkeys(independent, name)
-        account = evidence.account([name], wait)
-    except (ConfigurationError, StoreUnavailable) as exc:
-        yield False, str(exc)
-        return
-    request = account.request(name)
-    tasks = account.own_tasks
-    request_tasks = {task_id: task for task_id, task in tasks.items() if find_request(task_id, tasks) == request}
-    ending = account.endings[request]
-    is_witnessed = bool(independent and tables.witness) and ending.fate.is_done
-    if independent:
-        yield True, _("[app] tareas sin el id de la petición: {tasks}. «diagnose --prove» las sigue, y «load» no",
-                      tasks=clean(", ".join(dict.fromkeys(independent.values())), 500))  # fmt: skip
-    if tables.app is not None and not request_tasks and ending.cause is not Stage.QUEUED and not is_witnessed:
-        configured = tables.app.journals
-        journals = configured if isinstance(configured, str) else ", ".join(configured)
-        yield False, _("[app] {journals}: ningún diario conoce «{id}»; {instead}", journals=journals,
-                       id=name, instead=_hint_at_latest_request(account))  # fmt: skip
-    is_done = ending.fate in (Outcome.DONE, Outcome.STARTED_TWICE)
-    for doubt in account.doubts:
-        if doubt.source is Source.BROKER and (doubt.only is None or not is_done):
-            yield False, f"[app] {doubt.reason}"
-    task_names = list(dict.fromkeys(task.name for task in request_tasks.values()))
-    yield from _check_hops(system, task_names)
-    own_problems = dict(replace(evidence, aliases={}).silent(name, request_tasks)) if independent else {}
-    for witness, problem in evidence.silent(name, request_tasks):
-        by_alias = _("la conoce solo por el id de una de esas tareas, así que «load» la dará por perdida")
-        message = problem or (by_alias if own_problems.get(witness) else _("la conoce"))
-        yield not problem, f"[[witness]] {witness}: {message}"
-    times = collect_end_times(account, task_names).get(request)
-    elapsed = format_duration(times[-1] - record.intended) if times else "—"
-    if is_done and is_witnessed and not request_tasks:
-        yield True, _("terminada, según los testigos")
-    elif is_done:
-        yield True, _("terminada en {time}, en {n} tareas", time=elapsed, n=count(len(request_tasks)))
-    else:
-        cause = render.describe_ending(ending, account.tasks.get(ending.task))
-        yield False, f"{render.format_outcome(ending.fate, 1)}: {cause}"
-        yield from ((False, line) for line in _explain_wait(system, account, record.intended / SECOND))
-
-
-def _check_hops(system: System, task_names: Sequence[str]) -> Iterator[CheckResult]:
-    for hop in system.tables.hop:
-        if hop.task in task_names:
-            yield True, f"[[hop]] {hop.task}"
-        elif not hop.optional:
-            yield (
-                False,
-                _(
-                    "[[hop]] {task}: no se observó esta tarea; tareas observadas: {seen}",
-                    task=hop.task,
-                    seen=", ".join(task_names) or "—",
-                ),
-            )
-
-
-def _explain_wait(system: System, account: Account, sent_at: float) -> Iterator[str]:
-    """Yield why the request is still under way, and the oldest wait in its queue: its own, if no journal has one."""
-    if not account.of(Outcome.UNDER_WAY):
-        return
-    account = examine_queues(account, system.broker, longest=get_declared_longest(system))
-    for finding in render.describe_findings(account):
-        text = finding["text"]
-        yield f"{DIAGNOSES[finding['diagnosis']].title}: {text['evidence']} {text['remedy']}"
-    own_age = time.time() - sent_at
-    queues = {queue: replace(wait, age=wait.age or own_age) for queue, wait in account.queues.items()}
-    yield from render.describe_waits(replace(account, queues=queues))
-
-
-def _hint_at_latest_request(account: Account) -> str:
-    """Return a hint that names the journals' latest request, which shows the kind of id they use."""
-    latest = max(account.sample.items(), key=lambda item: item[1].at, default=None)
-    if latest is None:
-        return _(
-            "están vacíos: instale celery_accounting en el entorno de la aplicación ({command}) y arranque sus "
-            "procesos con CELERY_LOADER=celery_accounting.loader:Loader",
-            command=accounting_install_command(),
-        )
-    request = find_request(latest[0], account.sample)
-    return _("la última petición que conocen es «{id}» (véase CELERY_ACCOUNTING_ID, o [request.known_as])", id=request)
+def _has_targets(file: Path) -> bool:
+    """Look at the text, so that a targets file with a syntax error gets that file's errors."""
+    with suppress(ConfigurationError):
+        text = toml_reader.read(file)
+        with suppress(ConfigurationError):
+            return bool(toml_reader.parse(text, file).keys() & {"target", "targets"})
+        return bool(_TARGET_TABLE.search(text))
+    return False

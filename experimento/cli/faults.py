@@ -24,6 +24,7 @@ from comun.installation import shell_join
 from comun.secrets import mask
 from experimento.causes import findings as finding_texts
 from experimento.cli import localized
+from experimento.cli.options import DEFAULT_FILE
 from experimento.cli.options import common as common_options
 from experimento.cli.options import detection as detection_options
 from experimento.cli.options import system as system_options
@@ -223,11 +224,11 @@ def _choose_program(*, stock: bool, late: bool) -> tuple[str, ...]:
 
 def _find_fault(name: str, described: System | None) -> Fault:
     faults_by_name = list_faults(described)
-    if name not in faults_by_name and described is None and system_options.DEFAULT_FILE.is_file():
+    if name not in faults_by_name and described is None and DEFAULT_FILE.is_file():
         message = _(
             "La suite no tiene ningún fallo «{name}». Si es de su aplicación, añada: --experiment {file}",
             name=name,
-            file=system_options.DEFAULT_FILE,
+            file=DEFAULT_FILE,
         )
         raise click.UsageError(message)
     if name not in faults_by_name:

@@ -11,10 +11,9 @@ import click
 from comun.config.settings import Settings
 from comun.i18n.language import N_, _
 from experimento.cli import localized
+from experimento.cli.options import APPLICATION_HELP, DEFAULT_FILE
 from experimento.system.reading import System, read_system
 from experimento.system.suite import load_suite_system, make_variable_lookup, split_url_option
-
-DEFAULT_FILE = Path("experiment.toml")  # what `init` writes, and what `check` and `diagnose` read without a name
 
 
 def _read_experiment(ctx: click.Context, _param: click.Parameter, path: Path | None) -> System | None:
@@ -39,7 +38,6 @@ _experiment = partial(
 experiment = _experiment(
     help=N_("Archivo que describe otro sistema (docs/es/your-own-system.md); por omisión, la propia suite.")
 )
-APPLICATION_HELP = N_("Archivo de experimento de su aplicación; por omisión, experiment.toml.")
 application = _experiment(default=lambda: DEFAULT_FILE if DEFAULT_FILE.is_file() else None, help=APPLICATION_HELP)
 
 

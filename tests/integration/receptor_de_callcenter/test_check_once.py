@@ -1,0 +1,147 @@
+"""`check` with a targets file, against real services and workers, and without the suite."""
+
+import re
+import signal
+from contextlib import closing
+
+import pytest
+from click.testing import CliRunner
+
+from comun.errors import ConfigurationError
+from experimento.cli import check
+from tests.support.rabbitmq import rabbitmq
+from tests.support.raw_server import answering, response
+from tests.support.servers import redis_server
+from tests.support.waiting import free_port, wait_until
+from tests.support.watched_queue import Application
+
+
+@pytest.fixture(scope="module")
+def rabbit(tmp_path_factory):
+    with rabbitmq(tmp_path_factory.mktemp("rabbitmq")) as server:
+        yield server
+
+
+@pytest.fixture(params=["redis", pytest.param("rabbitmq", marks=pytest.mark.elsewhere)])
+def app(request, tmp_path):
+    with redis_server(tmp_path) as port:
+        url = f"redis://127.0.0.1:{port}/0" if request.param == "redis" else request.getfixturevalue("rabbit").url
+        with closing(Application(url, tmp_path)) as application:
+            yield application
+
+
+@pytest.fixture
+def run_check(tmp_path):
+    def run_check(text, *arguments):
+        (tmp_path / "targets.toml").write_text(text)
+        variables = {"VAR_DIR": str(tmp_path / "var"), "BROKER_URL": f"redis://127.0.0.1:{free_port()}"}
+        argv = [str(tmp_path / "targets.toml"), *arguments]
+        result = CliRunner().invoke(check.command, argv, env=variables, standalone_mode=False, catch_exceptions=False)
+        return result.return_value, result.output
+
+    return run_check
+
+
+@pytest.fixture
+def check_queue(run_check, app):
+    table = f'[[target]]\nname = "emails"\nbroker = "{app.url}"\nqueue = "{app.queue}"\ntimeout = "20s"\n'
+    return lambda *arguments, keys="": run_check(table + keys, *arguments)
+
+
+@pytest.fixture
+def services():
+    with answering(response()) as server:
+        yield f"""
+            [[target]]
+            name = "shop"
+            url = "{server.url}"
+            timeout = "20s"
+            [[target]]
+            name = "cache"
+            url = "tcp://127.0.0.1:{free_port()}"
+            [[target]]
+            name = "backup"
+            heartbeat = "1h"
+            [[target]]
+            name = "broken"
+            url = "python:no_such_module:probe"
+        """
+
+
+@pytest.mark.parametrize(
+    ("names", "codes"),
+    [([], (1, 2, 1)), (["shop", "backup"], (0, 0, 0)), (["backup"], (0, 0, 0)), (["shop", "broken"], (2, 3, 0))],
+)
+def test_the_exit_code_is_that_of_the_worst_named_target(run_check, services, names, codes):
+    assert tuple(run_check(services, *names, *flag)[0] for flag in ([], ["--nagios"], ["--liveness"])) == codes
+
+
+def test_each_target_has_a_line_with_its_state_and_cause(run_check, services):
+    shop, cache, backup, broken, summary = run_check(services)[1].splitlines()
+    assert (shop[:6], backup[:8], broken[:8]) == ("✓ shop", "- backup", "? broken")
+    assert cache == "✕ cache   no disponible: conexión rechazada"
+    assert summary == "Disponibles: 1. No disponibles: 1. Desconocidos: 1."
+
+
+def test_nagios_gets_a_status_line_with_performance_data(run_check, services):
+    assert re.fullmatch(r"OK - shop disponible: [^|]+ \| 'shop'=[\d.]+s\n", run_check(services, "shop", "--nagios")[1])
+    code, output = run_check(services + "colour = 1", "--nagios")
+    assert (code, output[:10], "colour" in output) == (3, "UNKNOWN - ", True)
+
+
+@pytest.mark.parametrize(("extra", "names", "word"), [("", ["shoq"], "shop"), ("url = ", [], "targets.toml")])
+def test_a_wrong_name_or_file_is_an_error(run_check, services, extra, names, word):
+    with pytest.raises(ConfigurationError, match=word):
+        run_check(services + extra, *names)
+
+
+def test_a_queue_is_up_with_its_worker_and_down_without_and_no_probe_stays(app, check_queue):
+    assert (check_queue()[0], check_queue("--liveness")[0]) == (1, 0)  # it does not exist yet
+    worker = app.start_worker()
+    code, output = check_queue()
+    assert (code, output[:21]) == (0, "✓ emails  disponible:")
+    wait_until(lambda: "availability.probe" in (app.folder / "one.log").read_text(), 10)
+    worker.terminate()
+    worker.wait(60)
+    assert check_queue() == (1, "✕ emails  no disponible: ningún trabajador consume la cola\n")
+    assert (check_queue("--liveness", keys="probe = true")[0], app.measure()) == (1, 0)
+
+
+def test_a_backlog_is_down_only_beyond_max_wait_and_never_fails_liveness(app, check_queue):
+    app.start_worker()
+    app.send(*[0.3] * 1_000)
+    (patient, output), strict = check_queue(keys='max_wait = "1d"'), check_queue(keys='max_wait = "20s"')
+    assert (patient, "con retraso" in output, strict[0], "con retraso" in strict[1]) == (0, True, 1, True)
+    assert check_queue("--liveness", keys='max_wait = "20s"')[0] == 0
+    assert "availability.probe" not in (app.folder / "one.log").read_text()
+
+
+def test_a_long_task_is_a_stuck_pool_only_beyond_max_wait(app, check_queue):
+    app.start_worker()
+    app.send(600)
+    wait_until(app.count_started, 10)
+    assert check_queue()[0] == 0
+    code, output = check_queue("--liveness", keys='max_wait = "1s"')
+    assert (code, "one@test: shop.work" in output) == (1, True)
+
+
+def test_a_frozen_worker_is_unknown_until_calls_have_seen_it_for_max_wait(app, check_queue):
+    worker = app.start_worker()
+    assert check_queue(keys="probe = false")[0] == 0
+    worker.send_signal(signal.SIGSTOP)
+    if app.url.startswith("redis"):
+        app.wait_until_not_polling()
+    assert [check_queue(keys='max_wait = "2s"\nprobe = true')[0] for _call in range(2)] == [2, 1]
+    worker.send_signal(signal.SIGCONT)
+    wait_until(lambda: check_queue(keys="probe = false")[0] == 0, 30)
+    assert (app.folder / "one.log").read_text().count("succeeded") <= 2
+    assert list((app.folder / "var" / "check").iterdir()) == []
+
+
+@pytest.mark.parametrize("app", ["redis"], indirect=True)
+def test_a_worker_that_does_not_poll_is_stalled_at_the_first_call(app, check_queue):
+    app.start_worker()
+    app.command("stop_polling", "one")
+    app.wait_until_not_polling()
+    assert check_queue() == (1, "✕ emails  no disponible: el trabajador ha dejado de consumir (one@test)\n")
+    assert app.measure() == 0
