@@ -64,7 +64,7 @@ class _Tally:
 
     effect: Effect  # the first
     count: int = 0
-    changes: int = 0  # those that wrote something that the request had not written yet
+    changes: int = 0  # those that wrote something that the request had not written yet, or undid a write
     doubts: int = 0  # those of the changes that may be none
     rows: int = 0
     items: set[str] = field(default_factory=set)
@@ -77,6 +77,7 @@ class Reference:
         self._recordings, self._ignored_tasks = recordings, ignored_tasks
         self._scratch = set.intersection(*map(_find_scratch, recordings))
         self._carried = set.intersection(*map(_find_carried_fields, recordings))
+        self._final_writers = {one for each in recordings for one in _find_final_writers(each, self._carried)}
         self._last_values = _find_constants(recordings, by_item=False)
         self._item_values = _find_constants(recordings, by_item=True)
         self._tallies = [self._tally(recording) for recording in recordings]
@@ -246,7 +247,7 @@ class Reference:
         return tallies
 
     def _is_change(self, own: OwnedEffect, earlier: Sequence[OwnedEffect], later: Sequence[OwnedEffect]) -> bool | None:
-        """Return whether an effect wrote something lasting that the request had not written before.
+        """Return whether an effect wrote something lasting that the request had not written, or had replaced since.
 
         None if its only new values may be those that the database computed for an earlier write.
         """
@@ -266,15 +267,34 @@ class Reference:
         # A full save also writes back what another line has stored, perhaps under another condition.
         sources = [*same, *inserts, *(one.effect for one in earlier if one.site != own.site)]
         last = {name: value for one in following for name, value in one.values.items()}
-        new = [
-            name
-            for name, value in effect.values.items()
-            if all(set(value).isdisjoint(one.values.get(name, ())) for one in sources)
-            and self._item_values.get(name, set()).isdisjoint(last[name])
-            and (own.site, name) not in self._carried
-        ]
+
+        def is_new(name: str, value: set[str]) -> bool:
+            if any(value.intersection(one.values.get(name, ())) for one in sources):
+                return not value.isdisjoint(last[name]) and self._is_reversal(own, name, earlier)
+            return self._item_values.get(name, set()).isdisjoint(last[name]) and (own.site, name) not in self._carried
+
+        new = [name for name, value in effect.values.items() if is_new(name, set(value))]
         computed = {name for one in sources for name, value in one.values.items() if not value}
         return None if new and computed.issuperset(new) else bool(new)
+
+    def _is_reversal(self, own: OwnedEffect, name: str, earlier: Sequence[OwnedEffect]) -> bool:
+        """Return whether a repeated write replaces a field's value with one that the request should not end with.
+
+        That value may differ in every request, so it is told by the line that writes it last without a crash.
+        """
+        value, writes = set(own.effect.values[name]), [one for one in earlier if name in one.effect.values]
+        positions = [index for index, one in enumerate(writes) if _is_same_item(one.effect, own.effect)]
+        if not positions or all(one.site != own.site for one in earlier):
+            return False
+        previous, *since = writes[positions[-1] :]
+        if previous.effect.values[name] and not value.isdisjoint(self._item_values.get(name, ())):
+            return False
+        # An update under another condition may have changed the same row, and this only writes it back.
+        updates = [one for one in since if not _is_insert(one.effect) and (one.site, name) not in self._carried]
+        finals = [writes[index] for index in positions if (writes[index].site, name) in self._final_writers]
+        return all(one.effect.values[name] for one in updates) and all(
+            value.isdisjoint(one.effect.values[name]) for one in (previous, *updates, *finals)
+        )
 
     def _describe(
         self, deviation: Deviation, site: _Site, effect: Effect, count: int = 0, expected: int = 0
@@ -296,17 +316,29 @@ class Reference:
 
 
 def _has_other_words(usual: Sequence[Sequence[Effect]], own: Sequence[Effect]) -> bool:
-    """Return whether messages lack a word that every request has, or have more words besides those than any has."""
+    """Return whether messages lack a word that every request has, or have another number of words.
+
+    Each message is also checked alone, or a whole first copy would hide what the second lacks.
+    """
 
     def collect(effects: Sequence[Effect], limit: int = MAX_WORDS) -> set[str]:
         return {word for effect in effects for word in effect.content[:limit]}
 
     if not set.intersection(*(collect(effects, _COMPARED_WORDS) for effects in usual)) <= collect(own):
         return True
+    messages = [effect for effects in usual for effect in effects]
+    shared = set.intersection(*(collect([effect], _COMPARED_WORDS) for effect in messages))
+    if not all(shared.issubset(effect.content) for effect in own):
+        return True
+    if any(len(effect.content) >= MAX_WORDS for effect in messages):
+        return False
+    # A word that differs in every request, such as a code, shows only in the count.
+    *lengths, own_lengths = ({len(effect.content) for effect in effects} for effects in (*usual, own))
+    if all(one == lengths[0] for one in lengths) and own_lengths != lengths[0]:
+        return True
     constant = set.intersection(*map(collect, usual))
-    most = max(len(set(effect.content) - constant) for effects in usual for effect in effects)
-    is_whole = all(len(effect.content) < MAX_WORDS for effects in usual for effect in effects)
-    return is_whole and any(len(set(effect.content) - constant) > most for effect in own)
+    most = max(len(set(effect.content) - constant) for effect in messages)
+    return any(len(set(effect.content) - constant) > most for effect in own)
 
 
 def _list_changed_fields(usual: Sequence[Sequence[Effect]], own: Sequence[Effect]) -> list[str]:
@@ -346,6 +378,17 @@ def _find_carried_fields(recording: Recording) -> set[tuple[_Site, str]]:
     return {field for field, are_same in verdicts.items() if all(are_same)}
 
 
+def _find_final_writers(recording: Recording, carried: Collection[tuple[_Site, str]]) -> set[tuple[_Site, str]]:
+    """Return the sites that give a field of some item its last value, each with that field."""
+    writers = {
+        (one.effect.item, name): (one.site, name)
+        for one in recording.effects
+        for name in one.effect.values
+        if (one.site, name) not in carried and not _is_insert(one.effect)
+    }
+    return set(writers.values())
+
+
 def _find_scratch(recording: Recording) -> set[tuple[_Site, Action]]:
     """Return the sites that only make or remove what is gone when their task ends: a temporary file, or a lock."""
     effects = [one for one in recording.effects if one.effect.kind in (EffectKind.FILE, EffectKind.REDIS)]
@@ -369,6 +412,11 @@ def _find_constants(recordings: Sequence[Recording], *, by_item: bool) -> dict[s
             finals[name].append(set(value))
     constants = {name: set.intersection(*values) for name, values in finals.items() if len(values) > 1}
     return {name: digests for name, digests in constants.items() if digests}
+
+
+def _is_insert(effect: Effect) -> bool:
+    """An increment also adds, but the database computes its value."""
+    return effect.action is Action.ADD and all(effect.values.values())
 
 
 def _is_same_target(one: Effect, other: Effect) -> bool:

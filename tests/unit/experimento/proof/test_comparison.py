@@ -59,6 +59,49 @@ def test_a_repeat_is_harm_only_if_it_changes_something(usual, crashed, differenc
     assert compare(usual, crashed) == differences
 
 
+@pytest.mark.parametrize(
+    ("first_run", "second_run", "differences"),
+    [
+        ([(1, "code")], [(1, None)], ["repeated 1"]),  # back to the value of its INSERT
+        ([(1, "code")], [(1, "code")], []),
+        ([(1, "code"), (2, "code")], [(1, None), (2, None)], ["repeated 1"]),  # a full save carries it on
+        ([(1, "draft"), (2, "code")], [(1, "draft")], ["repeated 1"]),  # back to that of an earlier line
+        ([(1, "draft"), (2, "code")], [(1, "draft"), (2, "code")], []),  # and forward again
+        ([(1, "code"), (2, None)], [(1, "code"), (2, None)], []),  # every request ends with NULL
+        ([(1, None), (2, "code")], [(1, "code")], []),  # a full save writes back what it has read
+        ([(1, None), (2, "code")], [(1, None)], ["repeated 1"]),
+        ([(1, None), (2, "code", "by name")], [(1, "code")], []),  # the same row under another condition
+    ],
+)
+def test_a_repeat_that_takes_a_field_back_is_judged_by_its_final_value(first_run, second_run, differences):
+    def record(request, writes):
+        updates = [update(line, *item, receipt=value and f"{value} {request}") for line, value, *item in writes]
+        return [effect(9, owner=WEB, item="new", receipt=None), *updates]
+
+    assert compare(record(1, first_run), record(3, first_run + second_run), second=record(2, first_run)) == differences
+
+
+def test_the_insert_of_another_row_does_not_excuse_a_field_that_is_taken_back():
+    def record(request):
+        return [effect(9, owner=WEB, receipt=None), update(1, receipt=request), effect(2, item="next", receipt=None)]
+
+    assert compare(record(1), [*record(3), update(1, receipt=None)], second=record(2)) == ["repeated 1"]
+
+
+def test_the_value_of_another_row_in_a_loop_does_not_excuse_it_either():
+    def record(request):
+        return [update(1, "gift", receipt=None), update(1, "sale", receipt=request)]
+
+    assert compare(record(1), [*record(3), *record(None)], second=record(2)) == ["repeated 1"]
+    assert compare(record(1), record(3) * 2, second=record(2)) == []
+
+
+def test_a_repeat_that_resets_an_incremented_counter_is_not_called_safe():
+    reset, increment = update(1, n=0), OwnedEffect("task", effect(2, item="row").effect._replace(values={"n": ()}))
+    assert compare([reset, increment], [reset, increment, reset]) == ["unseen 1"]
+    assert compare([reset, increment], [reset, reset, increment]) == []
+
+
 def test_a_lock_that_is_taken_again_with_another_token_is_no_harm():
     locks, unlock = [update(5, "lock", token=token) for token in range(4)], effect(6, action=Action.REMOVE, item="lock")
     assert compare([locks[0], unlock], [*locks[2:], unlock], second=[locks[1], unlock]) == []
@@ -176,6 +219,10 @@ def say(*words):
         ([insert, say("order 3", "eur 50"), say("order 3", "eur 0")], ["repeated 1", "altered 1"]),
         ([insert, say("order 3", "eur 50"), say("order 3", "eur 50")], ["repeated 1"]),
         ([insert, say("order 3", "not", "eur 50")], ["altered 1"]),
+        ([insert, say("eur 50")], ["altered 1"]),  # the word that differs in every request is blank
+        ([insert, say("order 3", "eur 50"), say("eur 50")], ["repeated 1", "altered 1"]),
+        ([insert, say("order 3", "eur 50"), say("order 3")], ["repeated 1", "altered 1"]),
+        ([insert, say("order 3", "eur 50"), say("order 4", "eur 50")], ["repeated 1"]),  # a stamp
         ([effect(3, item="order", total=0), say("order 3", "eur 50")], ["altered 3"]),
         ([say("order 3", "eur 0")], ["missing 3"]),
     ],
@@ -183,6 +230,16 @@ def say(*words):
 def test_an_effect_with_other_content_is_undecided(crashed, differences):
     first, second = ([insert, say(f"order {n}", "eur 50")] for n in (1, 2))
     assert compare(first, crashed, second=second) == differences
+
+
+def test_fewer_words_are_no_other_content_if_their_number_differs_without_a_crash():
+    assert compare([say("dear", "a", "b")], [say("dear", "f")], second=[say("dear", "c", "d", "e")]) == []
+
+
+def test_the_messages_of_a_loop_may_differ_from_each_other_but_not_lose_a_word():
+    first, second, third = ([say("dear", f"code {n}"), say("dear", "admin", f"code {n}")] for n in range(3))
+    assert compare(first, third[::-1], second=second) == []
+    assert compare(first, [third[0], say("dear", "admin")], second=second) == ["altered 1"]
 
 
 def test_the_order_in_which_two_lines_write_one_column_is_no_other_content():
