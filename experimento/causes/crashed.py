@@ -1,4 +1,4 @@
-"""What only a deliberate crash reveals: a body that ran twice unobserved."""
+"""What only a deliberate crash reveals: a body that ran twice unobserved, or an effect with other content."""
 
 from comun.i18n.language import N_
 from experimento.causes.model import Advice, Cause, Trial
@@ -26,7 +26,7 @@ UNCOUNTED_REPEAT = Cause(
     "uncounted_repeat",
     N_("ningún testigo cuenta los efectos"),
     "faq.html#faq-acks-late-vs-retry",
-    [ADD_WITNESS, CHECK_CONTENT],
+    [ADD_WITNESS],
     Trial.WORKER_KILL,
     evidence={
         "uncounted": N_(
@@ -34,4 +34,11 @@ UNCOUNTED_REPEAT = Cause(
             "una `url` o una clave de Redis no cuentan efectos."
         ),
     },
+)
+OTHER_CONTENT = Cause(
+    "other_content",
+    N_("un efecto tiene otro contenido tras una caída"),
+    "faq.html#faq-acks-late-vs-retry",
+    [CHECK_CONTENT],
+    Trial.WORKER_KILL,
 )

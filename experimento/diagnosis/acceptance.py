@@ -14,7 +14,7 @@ from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, to_document
 from experimento.causes.model import Fact, Trial
 from experimento.diagnosis.model import Acceptance, DiagnosisReport, choose_risk
-from experimento.proof.points import CrashOutcome, CrashRow, Deviation, EffectDifference
+from experimento.proof.points import CrashOutcome, CrashRow, Deviation, EffectDifference, name_effect
 
 _LOST, _FAILED, _TWICE = Outcome.LOST.value, Outcome.FAILED.value, Outcome.EFFECT_TWICE.value
 _DROPPED = (  # Celery gave up the task with its process. It records that as a failure if the worker survives
@@ -123,13 +123,7 @@ def list_offers(report: DiagnosisReport) -> list[Offer]:
         tried = next((table for table in report.acceptances if harm.concerns(table)), None)
         risk = choose_risk(harm.finding, report.risks)
         if harm.task and (risk is None or risk.is_tradeoff) and (tried or harm.finding.diagnosis in _IN_CODE):
-            # A mail server's address differs between environments.
-            names = Counter(
-                {
-                    kind if kind == "mail" else f"{kind} {target}".strip(): needed[harm.subject][kind, target]
-                    for kind, target in harm.effects
-                }
-            )
+            names = Counter({name_effect(*effect): needed[harm.subject][effect] for effect in harm.effects})
             is_bare = harm.finding.outcome == _TWICE and not names  # a table that lists effects would not cover it
             effects[harm.task, tried.outcome if tried else harm.finding.outcome, is_bare] |= names
     written: dict[tuple[str, str], Counter[str]] = {}

@@ -11,7 +11,7 @@ from experimento.causes.findings import format_evidence, from_documents
 from experimento.causes.model import Fact, Trial
 from experimento.output import junit
 from experimento.output.document import Styled, Table, Text, Untrusted
-from experimento.proof.points import BASELINE, CrashOutcome, CrashRow
+from experimento.proof.points import BASELINE, CrashOutcome, CrashRow, Deviation
 from experimento.proof.wording import OUTCOME_TITLES, format_difference, format_outcome, format_point, list_point_cells
 
 
@@ -40,6 +40,13 @@ def describe_coverage(rows: Sequence[CrashRow], effects: int, unexamined: Sequen
     return "; ".join([*parts, _("servidor web sin examinar")] if is_web_missing else parts)
 
 
+def name_altered(rows: Sequence[CrashRow]) -> str:
+    """Name the first effect that had other content after a crash, and count the rest; "" if there is none."""
+    altered = (one for row in rows for one in row.effects if one.deviation is Deviation.ALTERED)
+    first, *rest = dict.fromkeys(map(format_difference, altered)) or [""]
+    return f"{first} {_('y {n} más', n=count(len(rest)))}" if rest else first
+
+
 def list_remarks(rows: Sequence[CrashRow], pools: str) -> list[str]:
     """Explain the unknown outcomes, and those that would surprise. `pools` is the setting `worker_pool`."""
     remarks = [
@@ -49,7 +56,8 @@ def list_remarks(rows: Sequence[CrashRow], pools: str) -> list[str]:
     ]
     if any(row.outcome is CrashOutcome.RAN_TWICE and row.is_counted and not row.is_compared for row in rows):
         remarks.append(_("«Un solo efecto» vale para lo que ven los testigos: compruebe que cubren cada tarea."))
-    if any(not one.deviation.is_harm for row in rows if row.is_undecided for one in row.effects):
+    doubts = {one.deviation for row in rows if row.is_undecided for one in row.effects}
+    if doubts & {Deviation.UNSEEN, Deviation.UNEXPECTED}:
         remarks.append(
             _("Lo que el agente no ve no se da por bueno: un `[[witness]]` que cuente ese efecto lo decide.")
         )

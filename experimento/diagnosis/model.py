@@ -177,6 +177,6 @@ def _is_undecided(proof: Proof, diagnosis: Diagnosis | None = None) -> bool:
 
 def _judge_unpredicted(findings: Sequence[tuple[Proof, Finding]]) -> Iterator[RiskVerdict]:
     for diagnosis in dict.fromkeys(finding.diagnosis for _proof, finding in findings):
-        is_undecided = diagnosis in (Diagnosis.UNDECIDED, Diagnosis.UNCOUNTED_REPEAT)
+        is_undecided = diagnosis in (Diagnosis.UNDECIDED, Diagnosis.UNCOUNTED_REPEAT, Diagnosis.OTHER_CONTENT)
         state = RiskState.UNDECIDED if is_undecided else RiskState.DEMONSTRATED
         yield RiskVerdict(diagnosis, state, None, [pair for pair in findings if pair[1].diagnosis is diagnosis])

@@ -95,6 +95,11 @@ SENTENCES = {
         "o posterior, el mismo `CELERY_ACCOUNTING_DIR`, y un `start` o `CELERY_ACCOUNTING_PAUSES=1`."
     ),
     "relay": N_("Las caídas del proceso que publica una tarea después de la respuesta, como el relay de un outbox."),
+    "no_web_gap": N_(
+        "Las caídas del servidor web: `{name}` no tiene, en todas las peticiones, dos efectos entre los que provocar "
+        "una. Una transacción, como la de un outbox, cuenta como uno solo: ocurre entera o no ocurre."
+    ),
+    "other_process": N_("Las caídas de `{name}`, y los efectos que tiene tras cada petición: {lines}."),
     "each_call": N_(
         "Las opciones de cada llamada (`countdown`, `eta`, `expires`, `time_limit`), salvo las ETA que muestran los "
         "diarios."

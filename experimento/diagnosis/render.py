@@ -76,8 +76,12 @@ NOTES = {
         "con los que se arrancó. Los riesgos son de los ajustes anteriores, y las caídas de los nuevos."
     ),
     "late_web": N_(
-        "El efecto de `{where}` sigue a cada petición más de 1,5 s después de su respuesta, así que no se ha "
-        "comparado. Una caída del servidor web lo perdería: páselo a una tarea, o póngalo en `[app] ignore_effects`."
+        "El efecto de `{where}` sigue a cada petición demasiado tarde para compararlo. Una caída del servidor web lo "
+        "perdería: páselo a una tarea, o ponga `ignore_effects = [{effect}]` en `[app]`."
+    ),
+    "late_unseen": N_(
+        "`{where}` hace algo que el agente no ve ({effect}) mucho después de cada respuesta. Una caída del servidor "
+        "web lo perdería: páselo a una tarea."
     ),
     "application_broken": N_(
         "Tras una caída, las peticiones salen mal por sí solas, así que no se han provocado las demás. Repare los "
@@ -316,7 +320,8 @@ def format_headline(report: DiagnosisReport) -> str:
 def _format_verdict(report: DiagnosisReport) -> str:
     verdicts = [verdict for verdict in judge_risks(report) if verdict.counts]
     if choose_exit_code(report) is Exit.INCONCLUSIVE:
-        return _("Ningún riesgo encontrado, pero falta evidencia")
+        verdict, altered = _("Ningún riesgo encontrado, pero falta evidencia"), crash_table.name_altered(report.crashes)
+        return f"{verdict}; {altered}" if altered else verdict
     if not verdicts and (accepted := {(one.task, one.outcome) for one in report.acceptances if one.count or one.risks}):
         return ngettext(
             "Ningún riesgo, salvo {n} resultado aceptado",

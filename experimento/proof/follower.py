@@ -1,13 +1,13 @@
 """Follow requests without a crash, to learn their tasks and effects and where they can be crashed."""
 
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import partial
 
-from celery_accounting.effects.record import Action
+from celery_accounting.effects.record import Action, Effect, Operation
 from celery_accounting.event import CHORD_UNLOCK, Kind
 from comun.config.settings import Settings
 from comun.i18n.language import _
@@ -41,6 +41,7 @@ class Follower:
         self._journals, _query = self._evidence.question((), 0.0)  # kept, so that each account reads only new lines
         self._siblings = Siblings({*self._journals.ignore}, set())
         self._serving: set[str] = set()  # the names of the `[[process]]` tables that ran a task of the request
+        self._service_names: dict[str, str] = {}  # the `[[process]]` of each process that had effects outside tasks
         self._names = {hop.task for hop in system.tables.hop}
         self._watch, self._requests = Probe(self._evidence, self._journals, Siblings(set(), set()), on_wait), 0
         self._lingers = False  # the web server may have effects after its response
@@ -84,19 +85,28 @@ class Follower:
             self._names |= probe.names
             self._requests += bool(probe.id)
 
-    def list_trailing_effects(self) -> list[str]:
-        """Return the lines outside tasks that had an effect about once per request, too late to be compared."""
-        self._watch.read()
-        ended = (one for one in self._watch.operations if one.has_ended and not one.task)
-        effects = [
-            effect for one in ended for effect in one.effects if effect.stack and effect.action is not Action.CACHE
-        ]
-        counts = Counter(effect.site for effect in effects)
-        if not (self.judge and self.web) or self.has_relay or self._requests < _MIN_REQUESTS:
+    def list_trailing_effects(self) -> list[tuple[str, Effect]]:
+        """Return the effects outside tasks that came about once per request and were not compared.
+
+        Each has the name of its `[[process]]`. One of an unknown process may be the web server's, unless a relay works.
+        """
+        if not (self.judge and self.web) or self._requests < _MIN_REQUESTS:
             return []
-        judge = self.judge
-        frequent = (one for one in effects if self._requests / 2 < counts[one.site] < self._requests * 2)
-        return list(dict.fromkeys(one.where for one in frequent if not judge.is_web_effect(one)))
+        self._watch.read()
+        ended = [one for one in self._watch.operations if one.has_ended and not one.task]
+        self._name_processes(ended)
+        sites: dict[str, list[tuple[str, Effect]]] = defaultdict(list)
+        for operation in ended:
+            for effect in (one for one in operation.effects if one.stack and one.action is not Action.CACHE):
+                sites[effect.site].append((self._service_names.get(operation.process, ""), effect))
+        trailing = []
+        for occurrences in sites.values():
+            names, effect = {name for name, _effect in occurrences if name}, occurrences[0][1]
+            name = self.web if self.web in names else min(names, default="" if self.has_relay else self.web)
+            is_frequent = self._requests / 2 < len(occurrences) < self._requests * 2
+            if name and is_frequent and not self.judge.is_web_effect(effect):
+                trailing.append((name, effect))
+        return trailing
 
     def list_instances(self) -> list[Instance]:
         """Return the instances that may get one of the request's tasks."""
@@ -231,13 +241,19 @@ class Follower:
 
     def _make_baseline(self, probe: Probe, services: Sequence[Instance]) -> Baseline:
         """Find the web server: the first process that had an effect before the response, or else the one named so."""
-        processes = list(dict.fromkeys(one.process for one in probe.operations if not one.task))
+        names = self._name_processes(probe.operations) if services else {}
         early = {one.process for one in probe.operations[: probe.answered_operations]}
-        services = find_services(self.system) if processes and services else []  # a server may have forked since
-        names = {process: next((one.process.name for one in services if one.has(process)), "") for process in processes}
-        candidates = (name for process, name in names.items() if name and (name == WEB_PROCESS or process in early))
+        candidates = (name for process, name in names.items() if name == WEB_PROCESS or process in early)
         self.web = self.web or min(candidates, key=lambda name: name != WEB_PROCESS, default="")
-        return Baseline(probe, {process for process, name in names.items() if name and name == self.web})
+        return Baseline(probe, {process for process, name in names.items() if name == self.web})
+
+    def _name_processes(self, operations: Sequence[Operation]) -> dict[str, str]:
+        """Return the `[[process]]` of the living processes that had effects outside tasks, and remember it."""
+        processes = dict.fromkeys(one.process for one in operations if not one.task)
+        services = find_services(self.system) if processes else []  # each time, since a server may have forked
+        names = {process: one.process.name for process in processes for one in reversed(services) if one.has(process)}
+        self._service_names |= names
+        return names
 
     def _plan(self, probe: Probe) -> list[CrashPoint]:
         strays = [one.task for one in probe.siblings if one.name not in self._siblings.expected]

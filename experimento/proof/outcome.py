@@ -13,7 +13,7 @@ from experimento.account.evidence import TaskState
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes import effects
 from experimento.causes.catalogue import DIAGNOSES, Remedy, find_crash_cause
-from experimento.causes.crashed import ADD_WITNESS, CHECK_CONTENT, UNCOUNTED_REPEAT
+from experimento.causes.crashed import OTHER_CONTENT, UNCOUNTED_REPEAT
 from experimento.causes.deploy import Deploy
 from experimento.causes.duplicates import NOT_IDEMPOTENT
 from experimento.causes.findings import Finding, to_document
@@ -255,7 +255,7 @@ def explain_crash(crash: Crash, aftermath: Aftermath, outcome: CrashOutcome, *, 
 
 
 def explain_effects(point: CrashPoint, aftermath: Aftermath, *, is_loss_explained: bool) -> list[Finding]:
-    """Return the findings of the effects that differ: one for a loss, and one for each task and remedy of a repeat."""
+    """Return the findings of the effects that differ: a loss, each task and remedy of a repeat, and the doubts."""
     findings, is_web = [], point.trial is Trial.WEB_KILL
 
     def add(case: Case, outcome: Outcome, task: str) -> None:
@@ -271,11 +271,9 @@ def explain_effects(point: CrashPoint, aftermath: Aftermath, *, is_loss_explaine
     for task, remedy in dict.fromkeys((one.task, effects.advise_on_repeat(one.kind)) for one in repeats):
         own = [one for one in repeats if (one.task, effects.advise_on_repeat(one.kind)) == (task, remedy)]
         add(NOT_IDEMPOTENT.blame(*_describe_differences(own), remedy=remedy), Outcome.EFFECT_TWICE, task)
-    if aftermath.doubts:
-        is_altered = all(one.deviation is Deviation.ALTERED for one in aftermath.doubts)
-        facts = _describe_differences(aftermath.doubts)
-        case = UNCOUNTED_REPEAT.blame(*facts, remedy=CHECK_CONTENT if is_altered else ADD_WITNESS)
-        add(case, Outcome.INCOMPLETE, point.task)
+    for cause, is_altered in ((OTHER_CONTENT, True), (UNCOUNTED_REPEAT, False)):
+        if doubts := [one for one in aftermath.doubts if (one.deviation is Deviation.ALTERED) is is_altered]:
+            add(cause.blame(*_describe_differences(doubts)), Outcome.INCOMPLETE, point.task)
     return findings
 
 

@@ -172,6 +172,11 @@ def _choose_later_calls(runs: Sequence[Delivery]) -> dict[tuple[int, int], Deliv
     return {(1, call): run for call, run in numbered if 1 < call <= _MAX_CALLS or call == len(calls)}
 
 
+def name_effect(kind: str, target: str) -> str:
+    """Return an effect as the experiment file lists it. A mail server's address differs between environments."""
+    return str(kind) if kind == EffectKind.MAIL else f"{kind} {target}".strip()
+
+
 def merge_findings(findings: Sequence[Finding]) -> list[Finding]:
     """Add up the findings that differ only in their crash."""
     merged: dict[tuple[object, ...], Finding] = {}

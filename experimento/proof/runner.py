@@ -1,5 +1,6 @@
 """Run a whole proof, and print its progress."""
 
+import json
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
@@ -30,7 +31,7 @@ from experimento.proof.crashes import ResponseWaits, TaskCrasher
 from experimento.proof.follower import Follower
 from experimento.proof.outcome import blame_later_failure
 from experimento.proof.pauses import PauseControl
-from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow
+from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, name_effect
 from experimento.proof.restarter import Restarter
 from experimento.proof.services import RELAY_PROCESS, WEB_PROCESS, find_services, has_opt_in, is_serving
 from experimento.proof.steps import CrashStep
@@ -176,7 +177,7 @@ class _CrashTable:
             return False
         finally:
             results.task_names = self._follower.task_names | self._follower.list_trailing_tasks()
-            results.notes += (Fact.of("late_web", where=where) for where in self._follower.list_trailing_effects())
+            self._note_trailing_effects()
             self._restore()
         return True
 
@@ -214,8 +215,26 @@ class _CrashTable:
         elif not (follower.web or put.task):
             names = [f"`{instance.process.name}`" for instance in find_services(self._system)]
             results.unexamined.append(Fact.of("silent_web", names=", ".join(names)) if names else Fact("no_web"))
+        elif follower.web and not any(point.trial is Trial.WEB_KILL for point in points):
+            results.unexamined.append(Fact.of("no_web_gap", name=follower.web))
         if follower.judge and follower.has_relay:
             results.unexamined.append(Fact("relay"))
+
+    def _note_trailing_effects(self) -> None:
+        """A crash of the web server would lose its own late effects, but not those of a relay."""
+        results, lines = self._results, dict[str, list[str]]()
+        for name, effect in self._follower.list_trailing_effects():
+            if name != self._follower.web:
+                lines.setdefault(name, []).append(f"`{effect.where}`")
+                continue
+            entry = json.dumps(name_effect(effect.kind, effect.target), ensure_ascii=False)
+            code = "late_web" if effect.kind.is_seen else "late_unseen"  # which `ignore_effects` does not take
+            if (note := Fact.of(code, where=effect.where, effect=entry)) not in results.notes:
+                results.notes.append(note)
+        if lines:  # they say more
+            results.unexamined = [fact for fact in results.unexamined if fact.code != "relay"]
+        for name, own in lines.items():
+            results.unexamined.append(Fact.of("other_process", name=name, lines=", ".join(dict.fromkeys(own))))
 
     def _restore(self) -> None:
         notes = self._results.notes

@@ -45,10 +45,15 @@ def test_a_flag_after_a_mail_mails_twice_and_a_publication_after_a_commit_is_los
     assert not list(shop.folder.glob("journal/pause*"))
 
 
-def test_the_manuals_outbox_and_keys_pass_without_a_witness(shop):
+@pytest.mark.parametrize("request_id", ['json = "/id"', 'task = "shop.tasks.fulfil", within = "8s"'])
+def test_the_manuals_outbox_and_keys_pass_without_a_witness(shop, request_id):
     shop.start(OUTBOX | STEPS | write_task(*AWARD, *CHARGE, "order.save()"), relay="shop.relay")
+    file = shop.folder / "experiment.toml"
+    file.write_text(file.read_text().replace('json = "/id"', request_id))
     done, report = shop.prove()
     assert done.returncode == Exit.MET, done.stdout + done.stderr
+    unexamined = {fact.code: fact.values for fact in report.unexamined}
+    assert (unexamined["no_web_gap"]["name"], unexamined["other_process"]["name"]) == ("web", "relay")
     assert sum(row.point.step == "effect" and row.outcome == "ran_twice" for row in report.crashes) == 2
     charges = shop.count_marks("charges")
     assert set(charges.values()) == {1}

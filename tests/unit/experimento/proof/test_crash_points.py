@@ -6,16 +6,19 @@ from itertools import count
 
 import pytest
 
+from celery_accounting.effects.record import EffectKind
 from celery_accounting.event import Event
+from experimento.account.outcomes import Ending, Outcome
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, to_document
 from experimento.causes.model import Trial
-from experimento.diagnosis import history, render
+from experimento.diagnosis import crash_table, history, render
 from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
 from experimento.exits import Exit
 from experimento.journal.workers import Worker
 from experimento.output.terminal import make_literal_console
-from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, plan_crashes
+from experimento.proof.outcome import Aftermath, explain_effects
+from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, Deviation, EffectDifference, plan_crashes
 from experimento.proof.steps import CrashStep
 
 
@@ -83,6 +86,27 @@ def test_the_exit_code_and_junit_follow_the_rows(tmp_path, report, code, element
     assert choose_exit_code(report) is code
     assert [tag for tag in ("<failure", "<skipped") if tag in render.render_junit(report)] == [element] * bool(element)
     assert '<th scope="row">&lt;b&gt;</th>' in render.render_page(report, None)
+
+
+ALTERED = EffectDifference(Deviation.ALTERED, "task", EffectKind.SQL, "orders (code)", "tasks.py:7")
+
+
+def test_other_content_has_its_own_cause_and_remedy():
+    differences = [ALTERED, replace(ALTERED, deviation=Deviation.UNSEEN)]
+    aftermath = Aftermath((), Ending(Outcome.DONE), differences=differences)
+    findings = explain_effects(TWICE.crashes[0].point, aftermath, is_loss_explained=False)
+    assert [(one.diagnosis.value, one.remedy.value, len(one.evidence)) for one in findings] == [
+        ("other_content", "check_content", 1),
+        ("uncounted_repeat", "add_witness", 1),
+    ]
+
+
+def test_the_headline_names_other_content_and_no_remark_asks_for_a_witness():
+    effects = (ALTERED, replace(ALTERED, kind=EffectKind.MAIL))
+    report = make_report(CrashOutcome.RAN_TWICE, Diagnosis.OTHER_CONTENT, "incomplete", effects=effects)
+    assert choose_exit_code(report) is Exit.INCONCLUSIVE
+    assert render.format_headline(report).endswith("otro contenido: escritura en orders (code), tasks.py:7 y 1 más")
+    assert crash_table.list_remarks(report.crashes, "prefork") == []
 
 
 def test_a_body_that_ran_twice_is_never_called_harmless():
