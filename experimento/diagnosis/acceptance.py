@@ -220,6 +220,8 @@ def _list_hidden_doubts(row: CrashRow, accepted: Sequence[Finding]) -> list[Find
     def is_open(effect: EffectDifference) -> bool:
         if effect.deviation.is_harm:
             return (str(effect.kind), effect.target) not in named
+        if effect.deviation is Deviation.ALTERED:  # it has its own finding
+            return False
         return not row.is_counted and not (effect.deviation is Deviation.UNSEEN and effect.task in gone)
 
     unsure = {CrashOutcome.UNKNOWN, *(() if row.is_counted or row.is_compared else [CrashOutcome.RAN_TWICE])}

@@ -169,6 +169,8 @@ def _is_undecided(proof: Proof, diagnosis: Diagnosis | None = None) -> bool:
     explained = sum(finding.count for finding in findings if finding.outcome == "under_way")
     if proof.is_partial or proof.counts.get("unknown") or not proof.counts.get("accepted"):
         return True
+    if diagnosis is None and any(finding.diagnosis is Diagnosis.OTHER_CONTENT for finding in findings):
+        return True  # also beside an accepted repeat
     return proof.counts.get("pending", 0) > explained or any(
         finding.diagnosis is Diagnosis.UNDECIDED and (diagnosis is None or diagnosis in finding.candidates)
         for finding in findings

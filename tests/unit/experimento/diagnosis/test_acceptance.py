@@ -112,6 +112,13 @@ def test_only_the_named_outcome_stops_failing(rows, tables, code):
     assert (suite.get("failures") == suite.get("skipped") == "0") is (code is Exit.MET)
 
 
+def test_accepting_a_second_mail_does_not_accept_its_other_content():
+    findings = (harm(), harm("incomplete", cause=Diagnosis.OTHER_CONTENT))
+    diagnosis = judged([row(effect(MAIL), effect(MAIL, Deviation.ALTERED), findings=findings)], accept("mail"))
+    assert choose_exit_code(diagnosis) is Exit.INCONCLUSIVE
+    assert [finding.diagnosis for finding in diagnosis.crashes[-1].findings] == [Diagnosis.OTHER_CONTENT]
+
+
 def test_a_kill_under_load_is_accepted_too_but_not_a_risk_of_the_settings():
     proof = Proof(Trial.WORKER_KILL, "kill", counts={"accepted": 9, "duplicated": 1}, diagnoses=(harm(),))
     assert choose_exit_code(judged([], accept(), proofs=(proof,))) is Exit.MET
