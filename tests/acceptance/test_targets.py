@@ -167,6 +167,7 @@ def test_targets_get_one_api_process_unless_more_are_asked_for(launch_suite, tar
     assert len(psutil.Process(suite.pid("api")).children()) == count
 
 
+@pytest.mark.elsewhere
 def test_a_bad_alert_url_is_refused_before_anything_starts(launch_suite):
     suite = launch_suite(ALERT_URLS="nothing://secret@127.0.0.1:1")
     assert suite.process.wait(60) != 0

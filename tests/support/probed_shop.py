@@ -25,8 +25,9 @@ shop = json.loads(os.environ["SHOP"])
 QUEUE = shop["queue"]
 
 def record(*event):
-    with open("events", "a") as file:
-        print(json.dumps(event), file=file)
+    if __name__ != "__main__":  # only the worker's: the sender runs beside it
+        with open("events", "a") as file:
+            print(json.dumps(event), file=file)
 
 class InContext(Task):  # as in Flask's documentation
     def __call__(self, *args, **kwargs):
@@ -75,7 +76,7 @@ if shop["queues"] != "automatic":
     settings["task_queues"] = [Queue(QUEUE, routing_key=QUEUE, queue_arguments=shop["arguments"])]
     settings["task_create_missing_queues"] = shop["create_missing"]
 if shop["backend"]:
-    settings["result_backend"] = "file://" + os.path.abspath("results")
+    settings.update(result_backend="file://" + os.path.abspath("results"), result_accept_content=["json"])
 if shop["serializer"] != "json":
     serializer = "auth" if shop["serializer"] == "signed" else "pickle"
     accepted = [serializer, "json"] if shop["serializer"] == "pickle" else [serializer]
