@@ -37,6 +37,7 @@ _PROCESS = re.compile(r"([\w.@-]*[a-z][\w.-]*:)?(\d{1,9})")
 _MIN_PID = 1_000  # in a container, a lower one on its own may well equal a count or an id
 
 _WORD = re.compile(r"[^\s\x1d\x1e\"'<>=&?{}\[\]();]+")
+_MISSING = re.compile(r"(?<![^\W_])(?:None|null|undefined|NaN|nan)(?![^\W_])")  # as a template or JSON prints one
 _AMOUNT = re.compile(r"\W?\d[\d.,]*\W?")
 _NAME = re.compile(r"[^\W\d][^\W\dA-Z]+(?:[A-Z][a-z]+)?")  # no random code, such as `QXZHT`
 _CLOCK = re.compile(r"\d\d?:\d\d|^[ap]\.?m\b", re.IGNORECASE)  # a time of day in a form that `_TIME` does not read
@@ -98,16 +99,19 @@ class Digests:
         """Return `Effect.content`: a digest for each word of a message, other than times.
 
         A number is taken with the word that precedes it. Otherwise "order 5, invoice 6" and "order 6, invoice 7" would
-        seem to have a constant.
+        seem to have a constant. Each missing value, such as `None`, also gives a word that starts with NULL.
         """
         words: dict[str, None] = {}
+        missing = 0
         for part in parts if self._hash else ():
             name = ""
             for match in _WORD.finditer(_read_times(spell(part)[: _MAX_PARSED - 1], self._since)[2]):
                 if len(words) < MAX_WORDS and not _CLOCK.search(word := match[0].rstrip(".,:")):
                     words[f"{name} {word}" if _AMOUNT.fullmatch(word) else word] = None
                     name = word if _NAME.fullmatch(word) else name
-        return tuple(self._digest(word)[:8] for word in words)
+                    missing += bool(_MISSING.search(word))
+        nulls = (f"{NULL}{number}" for number in range(missing))
+        return (*(self._digest(word)[:8] for word in words), *nulls)[:MAX_WORDS]
 
     def _digest(self, text: str) -> str:
         if not self._hash:

@@ -249,7 +249,8 @@ class Reference:
     def _is_change(self, own: OwnedEffect, earlier: Sequence[OwnedEffect], later: Sequence[OwnedEffect]) -> bool | None:
         """Return whether an effect wrote something lasting that the request had not written, or had replaced since.
 
-        None if its only new values may be those that the database computed for an earlier write.
+        None if its only new values may be those that the database computed for an earlier write, or may be replaced
+        by a later write under another condition, as a fencing token is.
         """
         effect = own.effect
         if effect.action not in (Action.SET, Action.REMOVE) or not effect.item:
@@ -275,7 +276,9 @@ class Reference:
 
         new = [name for name, value in effect.values.items() if is_new(name, set(value))]
         computed = {name for one in sources for name, value in one.values.items() if not value}
-        return None if new and computed.issuperset(new) else bool(new)
+        finals = {name: value for one in later if one.site != own.site for name, value in one.effect.values.items()}
+        replaced = {name for name, value in finals.items() if self._last_values.get(name, set()).intersection(value)}
+        return None if new and (computed | replaced).issuperset(new) else bool(new)
 
     def _is_reversal(self, own: OwnedEffect, name: str, earlier: Sequence[OwnedEffect]) -> bool:
         """Return whether a repeated write replaces a field's value with one that the request should not end with.
@@ -316,7 +319,7 @@ class Reference:
 
 
 def _has_other_words(usual: Sequence[Sequence[Effect]], own: Sequence[Effect]) -> bool:
-    """Return whether messages lack a word that every request has, or have another number of words.
+    """Return whether messages lack a word that every request has, have another number of words, or a new `None`.
 
     Each message is also checked alone, or a whole first copy would hide what the second lacks.
     """
@@ -327,6 +330,8 @@ def _has_other_words(usual: Sequence[Sequence[Effect]], own: Sequence[Effect]) -
     if not set.intersection(*(collect(effects, _COMPARED_WORDS) for effects in usual)) <= collect(own):
         return True
     messages = [effect for effects in usual for effect in effects]
+    if any(word.startswith(NULL) for word in collect(own) - collect(messages)):
+        return True
     shared = set.intersection(*(collect([effect], _COMPARED_WORDS) for effect in messages))
     if not all(shared.issubset(effect.content) for effect in own):
         return True

@@ -5,6 +5,7 @@ from copy import deepcopy
 
 import pytest
 
+from celery_accounting.effects.digests import Digests
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from experimento.proof.comparison import RELAY, WEB, OwnedEffect, Recording, Reference
 
@@ -230,6 +231,29 @@ def say(*words):
 def test_an_effect_with_other_content_is_undecided(crashed, differences):
     first, second = ([insert, say(f"order {n}", "eur 50")] for n in (1, 2))
     assert compare(first, crashed, second=second) == differences
+
+
+def test_a_missing_value_in_the_place_of_a_varying_word_is_other_content():
+    def send(text):
+        return [say(*Digests(b"salt").describe_words(text))]
+
+    def list_verdicts(template, values):
+        usual, second = send(template % "a1b2"), send(template % "c3d4")
+        return [compare(usual, send(template % value), second=second) for value in values]
+
+    for template in ("Your code is %s.", "Open https://shop.example/invite/%s now", "Note: None. Code: %s"):
+        assert list_verdicts(template, ["None", "undefined", "e5f6", "Nonesuch"]) == [["altered 1"]] * 2 + [[]] * 2
+    assert list_verdicts('{"note": null, "code": "%s"}', ["None", "e5f6"]) == [["altered 1"], []]
+
+
+def test_a_token_that_a_later_write_may_have_cleared_is_not_called_harm():
+    def record(*tokens, is_cleared=True):
+        takes = [update(1, "by id", code=token) for token in tokens]
+        return [*takes, update(2, f"by {tokens[-1]}", code=None if is_cleared else tokens[-1])]
+
+    assert compare(record("a"), record("c", "d"), second=record("b")) == ["unseen 1"]
+    kept = [record(*tokens, is_cleared=False) for tokens in ("a", "cd", "b")]
+    assert compare(*kept[:2], second=kept[2]) == ["repeated 1"]
 
 
 def test_fewer_words_are_no_other_content_if_their_number_differs_without_a_crash():
