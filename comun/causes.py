@@ -60,7 +60,7 @@ class Obstacle(IntEnum):
     text: str
 
     TURNED_OFF = 1, N_("el archivo dice probe = false")
-    UNREADABLE = 2, N_("los trabajadores no dicen su configuración: no tienen control remoto, o no aceptan JSON")
+    UNREADABLE = 2, N_("los trabajadores no tienen control remoto, no aceptan JSON o fallan con «inspect conf»")
     HOOKS = 3, N_("la clase base o las anotaciones de la aplicación ejecutarían su código con cada sonda")
     ROUTER = 4, N_("una función de task_routes recibiría cada respuesta de la sonda")
     UNDECLARED_QUEUE = 5, N_("task_queues no incluye la cola por omisión, o la de una ruta general")

@@ -1,12 +1,13 @@
 """Ask an application's workers questions by Celery's remote control.
 
 kombu's `Mailbox` is not used for the replies: they come in the application's `task_serializer`, and it would either
-refuse a pickle or run it.
+refuse a pickle or run it. And it waits with BRPOP, which makes its Redis connection look like a worker's.
 """
 
 import io
 import pickle
 import pickletools
+import time
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -14,7 +15,7 @@ from typing import Any
 
 from kombu.connection import Connection
 from kombu.exceptions import ContentDisallowed, DecodeError
-from kombu.messaging import Consumer, Producer
+from kombu.messaging import Producer
 from kombu.pidbox import Mailbox
 from kombu.utils.uuid import uuid
 
@@ -27,10 +28,8 @@ _PICKLE = "application/x-python-serialize"
 class RemoteControl:
     """Sends commands that only read. Create it with `open_remote_control`."""
 
-    def __init__(self, mailbox: Any) -> None:
-        self._mailbox = mailbox
-        self._ticket = ""
-        self._replies: dict[str, Any] = {}
+    def __init__(self, mailbox: Any, reply_queue: Any) -> None:
+        self._mailbox, self._reply_queue = mailbox, reply_queue
 
     def ask_all(self, command: str, expected: int = 0) -> dict[str, Any]:
         """Return each worker's answer by its name. With `expected`, wait longer, but only for that many."""
@@ -40,36 +39,41 @@ class RemoteControl:
         """Return the answers of these workers."""
         return self._ask(command, arguments, list(names), len(names)) if names else {}
 
-    def note_reply(self, message: Any) -> None:
-        if message.headers.get("ticket") == self._ticket:
-            with suppress(ContentDisallowed, DecodeError, *MALFORMED):
-                self._replies.update(decode_message(message))
-
     def _ask(self, command: str, arguments: dict[str, object], names: list[str] | None, count: int) -> dict[str, Any]:
-        mailbox, self._ticket, self._replies = self._mailbox, uuid(), {}
+        mailbox, ticket, replies = self._mailbox, uuid(), dict[str, Any]()
         reply_to = {"exchange": mailbox.reply_exchange.name, "routing_key": mailbox.oid}
         Producer(mailbox.connection.default_channel, mailbox.exchange, serializer="json").publish(  # type: ignore[no-untyped-call]
             {"method": command, "arguments": arguments, "destination": names}
-            | {"ticket": self._ticket, "reply_to": reply_to},
+            | {"ticket": ticket, "reply_to": reply_to},
             headers={"clock": 1, "expires": 0},
         )
-        with suppress(TimeoutError):
-            while not count or len(self._replies) < count:
-                mailbox.connection.drain_events(timeout=LONG_REPLY_WAIT if count else REPLY_WAIT)
-        return self._replies
+        while not count or len(replies) < count:
+            if (message := self._receive(LONG_REPLY_WAIT if count else REPLY_WAIT)) is None:
+                break
+            if message.headers.get("ticket") == ticket:
+                with suppress(ContentDisallowed, DecodeError, *MALFORMED):
+                    replies.update(decode_message(message))
+        return replies
+
+    def _receive(self, timeout: float) -> Any:
+        """Return the next reply, or None after `timeout` seconds."""
+        deadline, pause = time.monotonic() + timeout, 0.002
+        while (message := self._reply_queue.get(no_ack=True, accept=["json"])) is None and time.monotonic() < deadline:
+            time.sleep(pause)
+            pause = min(0.1, pause * 1.5)
+        return message
 
 
 @contextmanager
 def open_remote_control(connection: Connection) -> Iterator[RemoteControl]:
     """Create a temporary queue for replies, and delete it afterwards."""
     mailbox = Mailbox("celery", type="fanout", connection=connection)  # type: ignore[no-untyped-call]
-    control, channel, queue = RemoteControl(mailbox), connection.default_channel, mailbox.reply_queue
-    consumer = Consumer(channel, [queue], no_ack=True, on_message=control.note_reply, accept=["json"])  # type: ignore[no-untyped-call]
+    queue = mailbox.reply_queue(connection.default_channel)
+    queue.declare()
     try:
-        with consumer:
-            yield control
+        yield RemoteControl(mailbox, queue)
     finally:
-        channel.after_reply_message_received(queue.name)  # type: ignore[no-untyped-call]
+        queue.delete()
 
 
 def decode_message(message: Any) -> Any:

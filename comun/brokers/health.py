@@ -82,6 +82,7 @@ class Survey:
     subscribers: int = 0  # connections that listen to remote control or to events
     held: int = 0  # unacknowledged messages of all queues
     orphaned_since: float | None = None  # the server's uptime, if it started after one of those was delivered
+    steady: int = 0  # the connections that have been polling for a while, as often as a worker does
 
     def list_consumers(self, queue: str) -> list[WorkerStatus]:
         return [worker for worker in self.workers if worker.may_consume(queue)]
@@ -100,10 +101,12 @@ class Survey:
         """Return whether a worker could start a task of this queue, or None if the survey cannot show it."""
         if answering := [worker for worker in self.list_consumers(queue) if worker.has_answered]:
             return not all(worker.is_full for worker in answering)
+        is_beating = bool(self.list_consumers(queue))
         if self.connections is None:
-            return True if self.list_consumers(queue) else None
+            return is_beating or None
         unnamed, paused = self.count_unnamed()
-        return unnamed > paused
+        polling = sum(bool(worker.queues) and worker.has_room for worker in self.workers)
+        return unnamed > paused and (is_beating or self.steady > polling)
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,7 +208,9 @@ def _classify_connections(evidence: QueueEvidence, beating: Sequence[WorkerStatu
         return Verdict(Cause(Code.STALLED, f"{names} (broker uptime {spoken(uptime)})".strip()), is_certain=True)
     if unnamed < len(beating):  # a live worker without a connection
         return None
-    return Verdict(Cause(Code.NO_CONSUMER), is_certain=not survey.held or bool(evidence.missing) or evidence.was_named)
+    # With nothing in the queue, a polling connection may be that of a worker that does not show itself.
+    is_doubtful = survey.held or (not evidence.length and unnamed > paused)
+    return Verdict(Cause(Code.NO_CONSUMER), is_certain=not is_doubtful or bool(evidence.missing) or evidence.was_named)
 
 
 def _has_moved(evidence: QueueEvidence, limit: float) -> bool:

@@ -55,13 +55,16 @@ def _find_routing_obstacle(
 
 
 def find_slowest_limit(tasks: Collection[str]) -> tuple[str, float]:
-    """Return the slowest rate limit as text, and its seconds per task, from the answer to `registered`."""
-    slowest = ("", 0.0)
+    """Return a worker's rate limits as text, and the slowest one's seconds per task, from the answer to `registered`.
+
+    A task is named only if it alone has a limit: a worker does not show which tasks it is holding back.
+    """
+    periods = {}
     for match in filter(None, map(_RATE_LIMIT.fullmatch, tasks)):
         unit = match["unit"] or "s"
-        if (count := float(match["count"])) and (period := _PERIODS[unit] / count) > slowest[1]:
-            slowest = f"{match['task']} rate_limit {match['count']}/{unit}", period
-    return slowest
+        if count := float(match["count"]):
+            periods[f"{match['task']} rate_limit {match['count']}/{unit}"] = _PERIODS[unit] / count
+    return "rate_limit" if len(periods) > 1 else "".join(periods), max(periods.values(), default=0.0)
 
 
 def get_setting(settings: Mapping[str, Any], name: str, old_name: str = "") -> Any:

@@ -29,6 +29,8 @@ from comun.text import clean
 HEARTBEAT_WAIT = 2.5  # seconds; a worker sends one every two
 _THROTTLE_MARGIN = 2.0  # seconds beyond two periods of a rate limit, after which it no longer explains an idle worker
 _START_TOLERANCE = 5.0  # seconds by which two readings of one process's start may differ
+_STEADY_AGE = 10  # seconds; the connection of a `celery inspect` is younger
+_STEADY_IDLE = 2  # seconds; a worker sends a BRPOP every second
 _REFUSED = (NotFound, AccessRefused, redis.ResponseError)
 
 
@@ -240,6 +242,7 @@ def _add_redis_facts(survey: Survey, connection: Connection) -> Survey:
             connections=len(polling),
             paused=sum("b" not in entry["flags"] for entry in polling),
             subscribers=sum("P" in entry["flags"] for entry in clients),
+            steady=sum(int(entry["age"]) >= _STEADY_AGE and int(entry["idle"]) <= _STEADY_IDLE for entry in polling),
         )
     with suppress(redis.ResponseError):
         index = f"{channel.global_keyprefix}{channel.unacked_index_key}"

@@ -70,7 +70,10 @@ def _try_targets(file: Path, names: Sequence[str]) -> tuple[list[Target], dict[s
     if unknown := next((name for name in names if name not in known), None):
         similar = ", ".join(difflib.get_close_matches(unknown, known, n=5, cutoff=0))
         message = _(
-            "{file} no tiene un destino «{name}»; tiene: {names}", file=file, name=clean(unknown, 64), names=similar
+            "{file} no tiene un destino «{name}»; los más parecidos: {names}",
+            file=file,
+            name=clean(unknown, 64),
+            names=similar,
         )
         raise ConfigurationError(message)
     targets = [known[name] for name in dict.fromkeys(names or known)]
@@ -98,7 +101,7 @@ def _describe_outcome(outcome: CheckOutcome) -> str:
     if outcome.cause:
         return outcome.cause.describe()
     if outcome.seconds is None:
-        return _("un trabajador está libre")
+        return _("los trabajadores están ocupados, y nada espera") if outcome.is_busy else _("un trabajador está libre")
     if outcome.length is None:
         return _("responde en {time}", time=format_duration(outcome.seconds * 1e6))
     return _("la sonda se ejecutó en {time}", time=format_duration(outcome.seconds * 1e6))

@@ -202,14 +202,13 @@ class QueueProbe(BlockingProbe):
         state, queue = self._state, self._queue
         own = [worker for survey in self._surveyor.latest[-1:] for worker in survey.list_consumers(queue.name)]
         obstacle, self._is_obstacle_in_doubt = Obstacle.__members__.get(state.obstacle), False
+        workers = zlib.crc32(repr(sorted((w.name, w.traits and w.traits.pid) for w in own)).encode())
+        if own and workers != state.workers:  # they may have new code
+            state.workers, state.vanished = workers, 0
         if queue.probe is not None:
             obstacle, state.is_examined = None if queue.probe else Obstacle.TURNED_OFF, False
         elif own:
             obstacle = None if obstacle is Obstacle.TURNED_OFF else obstacle
-            workers = zlib.crc32(repr(sorted((w.name, w.traits and w.traits.pid) for w in own)).encode())
-            are_new, state.workers = workers != state.workers, workers
-            if are_new:  # they may have new code
-                state.vanished = 0
             found = choose_obstacle([*own, *self._roster.missing], queue.name)
             # A worker that is starting or shutting down is unreadable too, so that takes two surveys.
             self._is_obstacle_in_doubt = found is Obstacle.UNREADABLE and not self._is_unreadable_twice()
@@ -239,16 +238,20 @@ class QueueProbe(BlockingProbe):
         if is_idle and view.consumers != 0 and any(map(self._has_free_consumer, surveys)):
             self._end_wait(0.0, known_wait=0.0)
         elif state.since and state.drained:
-            has_counters = any(w.processed for survey in self._surveyor.latest for w in survey.list_consumers(name))
-            if state.drained >= state.ahead or not has_counters:
+            own = [worker for survey in self._surveyor.latest for worker in survey.list_consumers(name)]
+            if not own:  # the queue moves, so its workers no longer show themselves
+                state.workers = 0
+            if state.drained >= state.ahead or not any(worker.processed for worker in own):
                 self._end_wait(now - state.since, known_wait=state.seen - state.since)
         if not state.since:
             prefetched = sum(survey.count_prefetched(name) for survey in self._surveyor.latest[-1:])
             state.since, state.ahead, state.drained = self._now(), view.length + prefetched, 0
 
     def _has_free_consumer(self, survey: Survey) -> bool:
-        is_free = survey.has_free_consumer(self._queue.name)
-        return not self._roster.missing if is_free is None else is_free
+        """Where the queue's workers have shown themselves before, an anonymous connection is no sign of one."""
+        if self._state.workers and not survey.list_consumers(self._queue.name):
+            return False
+        return survey.has_free_consumer(self._queue.name) is not False
 
     def _end_wait(self, wait: float, known_wait: float) -> None:
         """Note that the queue was served, after between `known_wait` and `wait` seconds."""

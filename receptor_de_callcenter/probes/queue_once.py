@@ -37,6 +37,7 @@ class CheckOutcome(NamedTuple):
     seconds: float | None = None  # the response time, or the probe task's wait
     length: int | None = None  # of a queue
     obstacle: Obstacle | None = None
+    is_busy: bool = False  # nothing waits, but every worker is running tasks
 
 
 @dataclass(slots=True)
@@ -134,6 +135,8 @@ class _QueueCheck:
         if verdict.is_certain or verdict.cause.code is Code.POOL_STUCK:
             return self._conclude(view, verdict.cause, is_up=False)
         is_backlog = verdict.cause.code is Code.BACKLOG
+        if is_backlog and not view.length and not after.count_prefetched(queue.name):
+            return self._conclude(view, is_up=True)._replace(is_busy=True)
         waited = self._extend_wait(view, after)
         is_late = max(waited, expected_wait if is_backlog else 0.0) > queue.max_wait
         is_up = False if is_late else is_backlog or None

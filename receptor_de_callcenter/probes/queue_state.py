@@ -34,7 +34,7 @@ class QueueHistory:
     generation: int = 0  # of the probe's id
     obstacle: str = ""  # why no probe is sent
     is_examined: bool = False  # whether `obstacle` comes from a survey that found a worker
-    workers: int = 0  # a hash of the worker processes in that survey
+    workers: int = 0  # a hash of the worker processes that a survey last found
     has_sent: bool = False  # whether a reply may arrive
 
 

@@ -133,6 +133,8 @@ class WorkerRoster:
             for worker, since in self._missing.values()
             if self.is_missing_connected and worker.has_answered and not worker.is_solo and latest - since >= limit
         ]
+        if not self._present:  # then the queue itself shows whether they work
+            return []
         return silent + [worker for worker in self._present if self._strikes.get(worker.name, 0) >= STRIKES]
 
     def _update_missing(self, survey: Survey, own: list[WorkerStatus], consumers: int | None) -> None:
@@ -141,7 +143,9 @@ class WorkerRoster:
         gone = {worker.name: (worker, survey.started) for worker in self._present if worker.name not in names}
         self._present = own
         unnamed = (survey.connections or 0) - len(survey.workers) if consumers is None else consumers - len(own)
-        self.is_missing_connected = bool(self._missing or gone) and unnamed > self._unnamed
+        # Once their connections have closed, a new one belongs to a worker that is starting.
+        may_be_connected = bool(gone or (self._missing and self.is_missing_connected))
+        self.is_missing_connected = may_be_connected and unnamed > self._unnamed
         if self.is_missing_connected or not own:
             self._missing = gone if gone and not self.is_missing_connected else self._missing | gone
         else:

@@ -120,7 +120,7 @@ def test_a_long_task_is_a_stuck_pool_only_beyond_max_wait(app, check_queue):
     app.start_worker()
     app.send(600)
     wait_until(app.count_started, 10)
-    assert check_queue()[0] == 0
+    assert check_queue() == (0, "✓ emails  disponible: los trabajadores están ocupados, y nada espera\n")
     code, output = check_queue("--liveness", keys='max_wait = "1s"')
     assert (code, "one@test: shop.work" in output) == (1, True)
 

@@ -4,6 +4,7 @@ import re
 import signal
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from urllib.parse import urlsplit
 
@@ -15,6 +16,7 @@ from comun.brokers.address import BrokerAddress
 from comun.brokers.survey import diagnose_queues
 from comun.causes import Cause, Code, Obstacle
 from comun.installation import ROOT
+from receptor_de_callcenter.once import check_once
 from tests.support import sentinels
 from tests.support.packaging import UV, run
 from tests.support.rabbitmq import rabbitmq
@@ -295,16 +297,30 @@ def test_without_a_probe_a_fault_and_its_end_are_noticed(app, watch, fault, code
     assert "availability.probe" not in (app.folder / "one.log").read_text()
 
 
+def test_other_clients_do_not_make_a_queue_without_workers_recover(redis_app, watch, tmp_path):
+    worker, target = redis_app.start_worker(), watch(redis_app, probe=False)
+    target.await_decision()
+    redis_app.kill(worker)
+    assert target.await_cause().code is Code.NO_CONSUMER
+    with closing(redis.Redis.from_url(redis_app.url)) as client, ThreadPoolExecutor() as pool:
+        client.connection_pool.get_connection().send_command("BRPOP", "another-list", 0)
+        once = pool.submit(check_once, [target.target], tmp_path)
+        assert target.check_for(15) == {Code.NO_CONSUMER}
+        assert [(outcome.is_up, outcome.cause.code) for outcome in once.result().values()] == [(None, Code.NO_CONSUMER)]
+
+
 def test_the_documented_redis_permissions_are_enough(redis_app, watch):
     guide = (ROOT / "docs" / "queues.md").read_text()
     rules = re.search(r"^ACL SETUSER .*?(?=```)", guide, re.MULTILINE | re.DOTALL)[0]
     client = redis.Redis.from_url(redis_app.url)
-    client.execute_command(*rules.replace("emails", redis_app.queue).split())
-    redis_app.start_worker()
+    client.execute_command(*rules.replace("emails", redis_app.queue).replace("&/0.", "&/2.").split())
+    worker = redis_app.start_worker()
     target = watch(redis_app, broker=redis_app.url.replace("//", "//monitor:PASSWORD@"))
     target.await_health(workers=1)
     redis_app.command("stop_polling", "one")
     assert target.await_cause() == Cause(Code.STALLED, "one@test")
+    redis_app.kill(worker)  # without an answer, the survey listens for heartbeats
+    wait_until(lambda: target.check() == Cause(Code.NO_CONSUMER), 30, step=0.3)
     target.probe.close()
     assert [(entry["reason"], entry["object"]) for entry in client.acl_log() if "setinfo" not in entry["object"]] == []
 

@@ -39,9 +39,10 @@ def test_a_request_class_of_the_application_is_a_hook():
     assert find_obstacle({}, ["celery.accumulate [Request=shop:Request]"], [], is_prefork=True) == Obstacle.HOOKS
 
 
-def test_the_slowest_rate_limit_is_named():
+def test_the_slowest_rate_limit_counts_and_only_a_single_one_is_named():
     tasks = ["a", "b [rate_limit=10]", "c [rate_limit=0.5/m]", "d [rate_limit=0]", "e [rate_limit=100/h]"]
-    assert find_slowest_limit(tasks) == ("c rate_limit 0.5/m", 120)
+    assert find_slowest_limit(tasks) == ("rate_limit", 120)
+    assert (find_slowest_limit(tasks[2:4]), find_slowest_limit(tasks[:1])) == (("c rate_limit 0.5/m", 120), ("", 0))
 
 
 @pytest.mark.parametrize("protocol", [2, 4, 5])

@@ -6,10 +6,12 @@ import pytest
 
 from comun.brokers.health import QueueEvidence, RunningTask, Survey, WorkerStatus, classify_queue
 from comun.causes import Code
+from receptor_de_callcenter.probes.queue_workers import WorkerRoster
 
 IDLE = WorkerStatus("one", processed=5, active=0, queues=frozenset(["emails"]), slots=2)
 HUNG = replace(IDLE, active=2, running=(RunningTask("a", "send", 900), RunningTask("b", "send", 700)))
 OTHER = replace(IDLE, name="other", queues=frozenset(["reports"]))
+SECOND = replace(IDLE, name="two")
 BEATING = WorkerStatus("one", processed=5, active=0)
 SOLO = replace(IDLE, slots=1, is_solo=True)
 
@@ -52,3 +54,18 @@ def test_the_cause_follows_from_the_evidence(workers, redis, facts, code, is_cer
     before, after = (Survey(started, tuple(workers), **redis) for started in (0.0, 5.0))
     verdict = classify_queue(QueueEvidence("emails", before, after, length=3, **facts), limit=600)
     assert (verdict.cause.code, verdict.is_certain) == (code, is_certain)
+
+
+@pytest.mark.parametrize(
+    ("surveys", "stalled"),
+    [
+        ([([IDLE, SECOND], 2), ([SECOND], 2), ([SECOND], 2)], ["one"]),  # it fell silent beside another
+        ([([IDLE], 1), ([], 1), ([], 1)], []),  # alone, the queue's own wait decides
+        ([([IDLE, SECOND], 2), ([], 0), ([SECOND], 2)], []),  # both were killed, and it is still starting
+    ],
+)
+def test_a_silent_worker_is_stalled_only_if_it_stayed_connected_beside_others(surveys, stalled):
+    roster = WorkerRoster("emails")
+    for number, (workers, connections) in enumerate(surveys):
+        roster.update(Survey(100.0 * number, tuple(workers), connections), None)
+    assert [worker.name for worker in roster.list_stalled(60)] == stalled
