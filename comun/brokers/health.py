@@ -106,7 +106,8 @@ class Survey:
             return is_beating or None
         unnamed, paused = self.count_unnamed()
         polling = sum(bool(worker.queues) and worker.has_room for worker in self.workers)
-        return unnamed > paused and (is_beating or self.steady > polling)
+        is_worker_silent = bool(paused and self.subscribers and not self.workers)  # as a frozen one is
+        return unnamed > paused and (is_beating or (self.steady > polling and not is_worker_silent))
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,6 +5,7 @@ A probe task is sent only into an empty queue, so repeated calls cannot pile pro
 """
 
 import json
+import os
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -51,6 +52,7 @@ class _Wait:
     length: int = 0
     heads: list[int] = field(default_factory=list)
     processed: dict[str, int] = field(default_factory=dict)  # by worker
+    is_down: bool = False  # a call has found a certain cause
 
 
 def check_queues_once(
@@ -88,6 +90,7 @@ class _QueueCheck:
         key = target_key(repr(("check", target.name, queue.shown, queue.options.get("global_keyprefix"))))
         self._task = make_probe_task(address, queue.name, key, _CALL_INTERVAL)
         self._path = folder / f"{key}.json"
+        self._marker = folder / f"{key}.workers"  # exists if the queue's workers have shown themselves
         self._wait = self._load_wait()
         self._first, self._started = self._look(), time.monotonic()
         self._obstacle = Obstacle.TURNED_OFF if queue.probe is False else None
@@ -104,7 +107,8 @@ class _QueueCheck:
     def try_quickly(self, survey: Survey) -> CheckOutcome | None:
         """Return the outcome if the queue is empty and proves to be served."""
         queue, view = self._queue, self._look()
-        own = survey.list_consumers(queue.name)
+        if own := survey.list_consumers(queue.name):
+            self._write(self._marker, "")
         if queue.probe is None:
             self._obstacle = choose_obstacle(own, queue.name)
         if view.length:
@@ -125,20 +129,25 @@ class _QueueCheck:
         if view.ahead is not None and self._task.withdraw(self._connection):
             self._sent = 0.0
         is_idle = not (view.length and (self._first.length or self._is_sent_now))
-        if is_idle and all(survey.has_free_consumer(queue.name) for survey in (before, after)):
+        # Where the workers have shown themselves before, an anonymous connection is no sign of one.
+        is_gone = not own and os.path.exists(self._marker)  # noqa: PTH110 it never raises
+        if is_idle and not is_gone and all(survey.has_free_consumer(queue.name) for survey in (before, after)):
             if queue.probe is None and not own:
                 self._obstacle = Obstacle.UNREADABLE
             is_refused = self._is_sent_now and any(worker.has_answered for worker in own)
             is_refused &= not any(self._task.id in worker.reserved for worker in own)
             return self._conclude(view, Cause(Code.PROBE_REFUSED) if is_refused else None, is_up=True)
         verdict, expected_wait = self._classify(view, before, after, is_idle=is_idle)
-        if verdict.is_certain or verdict.cause.code is Code.POOL_STUCK:
-            return self._conclude(view, verdict.cause, is_up=False)
         is_backlog = verdict.cause.code is Code.BACKLOG
+        if is_backlog and not own:  # the queue moves, so its workers no longer show themselves
+            with suppress(OSError):
+                self._marker.unlink()
         if is_backlog and not view.length and not after.count_prefetched(queue.name):
             return self._conclude(view, is_up=True)._replace(is_busy=True)
-        waited = self._extend_wait(view, after)
-        is_late = max(waited, expected_wait if is_backlog else 0.0) > queue.max_wait
+        wait = self._extend_wait(view, after, is_down=verdict.is_certain or verdict.cause.code is Code.POOL_STUCK)
+        is_late = wait.seen - wait.since > queue.max_wait or (
+            expected_wait > queue.max_wait if is_backlog else wait.is_down
+        )
         is_up = False if is_late else is_backlog or None
         return CheckOutcome(is_up, verdict.cause, None, view.length, self._obstacle)
 
@@ -177,8 +186,8 @@ class _QueueCheck:
         has_counters = any(worker.processed for worker in after.list_consumers(name))
         return classify_queue(evidence, self._queue.max_wait), expected_wait if has_counters else 0.0
 
-    def _extend_wait(self, view: QueueView, survey: Survey) -> float:
-        """Record that the queue is not served at once, and return for how long the same messages have waited."""
+    def _extend_wait(self, view: QueueView, survey: Survey, *, is_down: bool) -> _Wait:
+        """Record that the queue is not served at once, and return the wait of the same messages."""
         now, wait, name = time.time(), self._wait, self._queue.name
         processed = {worker.name: worker.processed for worker in survey.list_consumers(name) if worker.processed}
         if (
@@ -189,11 +198,14 @@ class _QueueCheck:
             wait = None
         ahead = view.length + survey.count_prefetched(name)
         wait = wait or _Wait(now, now, 0.0, ahead, view.length, list(view.heads), processed)
-        wait.seen, wait.sent = now, self._sent
+        wait.seen, wait.sent, wait.is_down = now, self._sent, wait.is_down or is_down
+        self._write(self._path, json.dumps(asdict(wait)))
+        return wait
+
+    def _write(self, path: Path, text: str) -> None:
         with suppress(OSError):  # each call then stands alone
-            self._path.parent.mkdir(parents=True, exist_ok=True)
-            files.replace(self._path, json.dumps(asdict(wait)))
-        return now - wait.since
+            path.parent.mkdir(parents=True, exist_ok=True)
+            files.replace(path, text)
 
     def _count_drained(self, wait: _Wait, view: QueueView, processed: dict[str, int]) -> int:
         gone = view.count_gone(wait.length, wait.heads)

@@ -111,10 +111,13 @@ class Application:
         with self.connect() as client:
             client.control.broadcast(name, destination=[f"{worker}@test"])
 
-    def wait_until_not_polling(self):
+    def wait_until_not_polling(self, others=0):
         """Wait until the last BRPOP of a worker has timed out."""
         with redis.Redis.from_url(self.url) as client:
-            wait_until(lambda: not any("b" in entry["flags"] for entry in client.client_list()), 10)
+            wait_until(lambda: all(self._count_polling(client) <= others for _sample in range(20)), 10)
+
+    def _count_polling(self, client):
+        return sum("b" in entry["flags"] for entry in client.client_list())
 
     def count_started(self):
         return len(path.read_text()) if (path := self.folder / "started").exists() else 0

@@ -2,11 +2,16 @@
 
 import re
 import signal
-from contextlib import closing
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 
 import pytest
+import redis
 from click.testing import CliRunner
 
+from comun.brokers.address import BrokerAddress
+from comun.brokers.survey import take_survey
 from comun.errors import ConfigurationError
 from experimento.cli import check
 from tests.support.rabbitmq import rabbitmq
@@ -135,7 +140,7 @@ def test_a_frozen_worker_is_unknown_until_calls_have_seen_it_for_max_wait(app, c
     worker.send_signal(signal.SIGCONT)
     wait_until(lambda: check_queue(keys="probe = false")[0] == 0, 30)
     assert (app.folder / "one.log").read_text().count("succeeded") <= 2
-    assert list((app.folder / "var" / "check").iterdir()) == []
+    assert list((app.folder / "var" / "check").glob("*.json")) == []
 
 
 @pytest.mark.parametrize("app", ["redis"], indirect=True)
@@ -145,3 +150,25 @@ def test_a_worker_that_does_not_poll_is_stalled_at_the_first_call(app, check_que
     app.wait_until_not_polling()
     assert check_queue() == (1, "✕ emails  no disponible: el trabajador ha dejado de consumir (one@test)\n")
     assert app.measure() == 0
+
+
+@pytest.mark.parametrize("app", ["redis"], indirect=True)
+def test_a_client_that_polls_as_a_worker_does_hides_no_frozen_or_dead_one(app, check_queue):
+    client, stopped = redis.Redis.from_url(app.url), threading.Event()
+
+    def poll():
+        while not stopped.is_set():
+            client.brpop("another-list", 1)
+
+    with ThreadPoolExecutor() as pool, ExitStack() as stack:
+        pool.submit(poll)
+        stack.callback(stopped.set)
+        worker = app.start_worker()
+        wait_until(lambda: take_survey(BrokerAddress(app.url)).steady == 2, 20)
+        worker.send_signal(signal.SIGSTOP)
+        app.wait_until_not_polling(others=1)
+        assert check_queue()[0] == 2  # although no call has seen the worker
+        worker.send_signal(signal.SIGCONT)
+        wait_until(lambda: check_queue()[0] == 0, 30)
+        app.kill(worker)
+        assert check_queue()[0] != 0
