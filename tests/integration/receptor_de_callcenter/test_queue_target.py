@@ -176,6 +176,7 @@ def test_the_hang_of_kombu_after_a_broker_restart_is_a_stall(tmp_path, make_app,
     app.release()
     wait_until(lambda: "Couldn't ack" in (tmp_path / "one.log").read_text(), 10)
     with redis_server(tmp_path, *durable, port=port):
+        wait_until(lambda: not redis.Redis.from_url(app.url).info("persistence")["loading"], 10)
         assert target.await_cause().code is Code.STALLED
         assert app.count_started() == 1
 
