@@ -14,6 +14,7 @@ from experimento.supervision.policy import Progress
 from experimento.supervision.running import read_creation_time
 
 CHUNK = 65_536  # bytes per read; the capacity of a Linux pipe
+MAX_STARTUP_CRASHES = 3  # of its subprocesses, after which a process that is not ready has failed to start
 
 
 class Child:
@@ -131,14 +132,19 @@ class Child:
     def _listen(self, output: int) -> None:
         loop = asyncio.get_running_loop()
         ready_text, recent = self.spec.ready_text.encode(), b""
+        crash_text, crashes = self.spec.crash_text.encode(), 0
 
         def move() -> None:
-            nonlocal recent
+            nonlocal recent, crashes
             if chunk := os.read(output, CHUNK):
                 if not self.said_ready:
                     recent = recent[-len(ready_text) :] + chunk  # the text may span two chunks
                     self.said_ready = ready_text in recent
                 self._voice.feed(chunk)
+                if crash_text and self.ready_at is None and crash_text in chunk:
+                    crashes += chunk.count(crash_text)
+                    if crashes >= MAX_STARTUP_CRASHES:
+                        self.terminate()
                 return
             self._voice.end()
             loop.remove_reader(output)

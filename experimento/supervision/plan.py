@@ -54,6 +54,7 @@ class ChildSpec:
     directory: Path | None = None  # its working directory; None: the suite's
     environment: Mapping[str, str] | None = field(default=None, repr=False, hash=False)  # None: the suite's
     ready_text: str = ""  # text that must appear in its output before it counts as ready
+    crash_text: str = ""  # text that it prints when one of its own subprocesses has crashed
     reloads: bool = True  # whether `up --reload` restarts it
 
     @property
@@ -83,7 +84,9 @@ def plan_processes(
                 for number in range(receptors if role is Role.CALLCENTER else 1)
             ]
     loads = _API + _TARGETS if settings.targets else _API
-    api = ChildSpec("api", _build_api_command(settings, sockets), API, probes.api_is_ready, loads=loads)
+    argv = _build_api_command(settings, sockets)
+    # granian respawns forever if its workers crash slowly or in turns, so the supervisor counts the crashes.
+    api = ChildSpec("api", argv, API, probes.api_is_ready, loads=loads, crash_text="Unexpected exit from worker")
     return specs + [api] * (Role.API in roles)
 
 

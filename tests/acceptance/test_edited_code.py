@@ -56,6 +56,17 @@ def test_restart_reports_a_syntax_error_and_works_once_it_is_fixed(project: Proj
     assert project.get("/status?wait=20").status_code == 200
 
 
+def test_restart_reports_an_api_whose_processes_fail_in_turns(project: Project) -> None:
+    source = project.read("monitor/app.py")
+    in_turns = "import fcntl, time\nturn = open('turn', 'w')\nfcntl.flock(turn, fcntl.LOCK_EX)\ntime.sleep(1)"
+    project.append("monitor/app.py", f"{in_turns}\nraise RuntimeError('no database')")
+    failed = project.run(RESTART + "api")
+    (project.folder / "monitor/app.py").write_text(source)
+    fixed = project.run(RESTART + "api")
+    assert ("«api» no arranca" in failed.stderr, "no database" in failed.stderr) == (True, True), failed.stderr
+    assert fixed.returncode == Exit.MET, fixed.stderr
+
+
 def test_an_api_that_refuses_every_request_still_counts_as_ready(project: Project) -> None:
     source = project.read("monitor/app.py")
     project.append("monitor/app.py", "app.before_request(lambda: ('', 401))")
