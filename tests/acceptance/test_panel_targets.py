@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Page, expect
 
-from comun.causes import Cause, Code
+from comun.causes import Cause, Code, Obstacle
 from tests.acceptance.test_panel import TEXTS, Visit, browser, fits, serious_faults, stub, visit
 from tests.support.panel_stub import PanelStub, make_down, make_incident, make_target
 from tests.support.words import spanish
@@ -137,6 +137,14 @@ def test_nine_targets_fit_on_one_page(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(stub.url, wait_for=NAMES)
     expect(page.locator(NAMES)).to_have_count(9)
     expect(page.locator("#target-pages")).to_be_hidden()
+
+
+def test_a_queue_without_a_probe_says_why(stub: PanelStub, visit: Visit) -> None:
+    queue = {"length": 2, "wait_ms": 0, "no_probe": {"code": "hooks", "text": Obstacle.HOOKS.describe()}}
+    stub.watch(make_target("emails", time.time(), kind="queue", queue=queue))
+    page = visit.open(stub.url, width=375, wait_for=NAMES)
+    expect(row(page, "emails")).to_contain_text("sin sonda: la clase base")
+    assert fits(page, "html")
 
 
 def test_a_removed_target_did_not_recover(stub: PanelStub, visit: Visit) -> None:

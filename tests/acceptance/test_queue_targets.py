@@ -64,6 +64,16 @@ def test_a_queue_that_loses_its_worker_is_alerted_and_measured_and_left_clean(la
     assert not any(b"canary" in output for output in outputs)
 
 
+def test_the_api_and_the_log_say_why_a_queue_gets_no_probe(launch_suite, app):
+    app.start_worker(task_default_rate_limit="100/s")
+    with answering(response()) as hook:
+        suite = start_watching(launch_suite, app, hook, 'interval = "500ms"\ntimeout = "20s"\n')
+        reason = wait_until(lambda: read_row(suite).get("queue", {}).get("no_probe"), 30, step=0.3)
+        assert (reason["code"], read_row(suite)["state"]) == ("rate_limit", "up")
+        wait_until(lambda: reason["text"] in (suite.var_dir / "logs" / "callcenter.log").read_text(), 10)
+    assert "availability.probe" not in (app.folder / "one.log").read_text()
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_a_healthy_application_under_bursts_gets_no_alert_in_ten_minutes(launch_suite, app):

@@ -184,7 +184,7 @@ def test_the_hang_of_kombu_after_a_broker_restart_is_a_stall(tmp_path, make_app,
 @pytest.mark.parametrize(("keys", "tasks"), [({"probe": True}, [600]), ({}, [600, 0])], ids=str)
 def test_without_remote_control_a_long_task_is_unknown(app, watch, keys, tasks):
     app.start_worker(*BLIND, worker_enable_remote_control=False, worker_prefetch_multiplier=1, task_acks_late=True)
-    target = watch(app, max_wait="12s", **keys)
+    target = watch(app, max_wait="2s", **keys)
     target.await_decision()
     app.send(*tasks)
     wait_until(app.count_started, 10)
