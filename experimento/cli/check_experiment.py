@@ -55,7 +55,7 @@ def check_experiment(file: Path, wait: float) -> Exit:
     for passed, message in _run_checks(system, settings, wait):
         all_passed &= passed
         click.echo(f"{paint('✓', 'green') if passed else paint('✕', 'red')} {clean(message, 1_000)}")
-    name = shell_join(str(file))
+    name, faults = shell_join(str(file)), _list_declared_faults(system)
     if not all_passed:
         click.echo(
             _(
@@ -70,9 +70,21 @@ def check_experiment(file: Path, wait: float) -> Exit:
                 file=name,
             )
         )
-    else:
+    elif not faults:
         click.echo(_("El archivo funciona. Para medirlo: python -m experimento load --experiment {file}", file=name))
+    else:
+        click.echo(_("El archivo funciona."))
+    if all_passed and faults:
+        arguments = shell_join(*faults, "--experiment", str(file))
+        click.echo(_("Para inyectar sus fallos: python -m experimento faults run {arguments}", arguments=arguments))
     return Exit.MET if all_passed else Exit.NOT_MET
+
+
+def _list_declared_faults(system: System) -> list[str]:
+    """Return the names of the `[[fault]]` tables or, in a file with only a monitor to time, a kill of each process."""
+    tables = system.tables
+    kills = [f"{process.name}-kill" for process in tables.process] if tables.monitor else []
+    return [fault.name for fault in tables.fault] or kills
 
 
 def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[CheckResult]:

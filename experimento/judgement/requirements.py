@@ -2,7 +2,9 @@
 
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from difflib import get_close_matches
 from enum import Enum
 from typing import cast
 
@@ -25,6 +27,17 @@ MISSES, FALSE_ALARMS = "misses", "false_alarms"
 OF_MONITOR = (DETECTION, RECOVERY_DETECTION, MISSES, FALSE_ALARMS)
 _SYNTAX = re.compile(r"(?:([a-z_]+)_)??(?:p\(?([0-9.,]+)\)?|([a-z_]+))\s*(>=|<=|==|>|<)\s*([0-9.,][^<>=]*)").fullmatch
 _MAX_LENGTH = 1_000  # characters
+_LOOSE_SYNTAX = re.compile(r"([^<>=]*)([<>=]*)(.*)", re.DOTALL).fullmatch
+_SYNONYMS = {  # what users call a metric, in either language
+    **dict.fromkeys(("availability", "uptime", "disponibilidad", "servicio"), "service"),
+    **dict.fromkeys(("masking", "enmascaramiento", "enmascarado"), MASKED),
+    **dict.fromkeys(("detection_time", "time_to_detect", "mttd", "detección", "tiempo_de_detección"), DETECTION),
+    **dict.fromkeys(("latency", "response_time", "latencia"), GET),
+    **dict.fromkeys(("false_positives", "falsas_alarmas", "falsos_positivos"), FALSE_ALARMS),
+    **dict.fromkeys(("false_negatives", "undetected", "no_detectados"), MISSES),
+    **dict.fromkeys(("loss", "perdidas"), "lost"),
+}
+_STATISTIC = re.compile(r"p?\(?(\d+(?:[.,]\d+)?)\)?|(?<![a-z])(?:(median)a?|max|mean|media|avg)(?![a-z])")
 _USUAL_LATENCY = 100  # seconds; so `p99<1.500s` is a decimal, while `p99<1.500ms` is ambiguous
 
 
@@ -73,7 +86,49 @@ def parse_requirement(text: str, hops: Collection[str] = HOPS, *, strict: bool =
 
     `strict=False` is for stored text, in which `1.500` is a decimal.
     """
-    match = _SYNTAX(text.strip().lower().replace("≥", ">=").replace("≤", "<=")) if len(text) <= _MAX_LENGTH else None
+    try:
+        return _parse_exactly(text, hops, strict=strict)
+    except ConfigurationError as exc:
+        if suggestion := _suggest_requirement(text, hops):
+            message = _("{error}. Escriba, por ejemplo: '{requirement}'", error=str(exc), requirement=suggestion)
+            raise ConfigurationError(message) from None
+        raise
+
+
+def _suggest_requirement(text: str, hops: Collection[str]) -> str:
+    """Return the valid requirement that an invalid one probably means; "" if none is close."""
+    if len(text) > _MAX_LENGTH or not (match := _LOOSE_SYNTAX(_normalise(text))):
+        return ""
+    name, operator, amount = (part.strip() for part in match.groups())
+    statistic, stages = _STATISTIC.search(name), (GET, *hops, END_TO_END, DETECTION, RECOVERY_DETECTION)
+    metrics = {metric: metric for metric in (*SHARES, MASKED, *COUNTS, MISSES, FALSE_ALARMS, *stages)} | _SYNONYMS
+    bare_name = "_".join(re.findall(r"[^\W_]+", _STATISTIC.sub(" ", name))) or (GET if statistic else "")
+    if not (closest := get_close_matches(bare_name, metrics, 1, 0.75)):
+        return ""
+    metric, is_bare = metrics[closest[0]], not quantities.has_unit(amount)
+    operator = {"=": "==", "=>": ">=", "=<": "<="}.get(operator, operator)
+    if metric in stages:
+        rank = (statistic[1] or ("50" if statistic[2] else "95")) if statistic else "95"
+        metric = f"p{rank}" if metric == GET else f"{metric}_p{rank}"
+        unit = "s" if metric.startswith((DETECTION, RECOVERY_DETECTION)) else "ms"
+        operators, amounts = ("<",), [amount + unit if is_bare else amount] if amount else ["5s"]
+    elif metric in (*SHARES, MASKED):
+        is_all = quantities.or_none(quantities.share, amount) == 1 or amount == "100"
+        operators, amounts = (">=",), ["99.9%"] if is_all else [amount, f"{amount}%"] if amount else ["99%"]
+    else:
+        operators, amounts = ("<=",) if amount.strip("0") else ("==",), [amount or "0"]
+    for candidate in (f"{metric}{sign}{value}" for sign in (operator, *operators) for value in amounts):
+        with suppress(ConfigurationError):
+            return _parse_exactly(candidate, hops, strict=True).text
+    return ""
+
+
+def _normalise(text: str) -> str:
+    return text.strip().lower().replace("≥", ">=").replace("≤", "<=")
+
+
+def _parse_exactly(text: str, hops: Collection[str], *, strict: bool) -> Requirement:
+    match = _SYNTAX(_normalise(text)) if len(text) <= _MAX_LENGTH else None
     if match is None:
         raise _make_error(text, _("se espera MÉTRICA OPERADOR VALOR, por ejemplo service>=99%, p99<500ms o lost==0"))
     stage, rank, name, operator, amount = match.groups()
@@ -106,6 +161,9 @@ def _parse_subject(
         if not 0 < share < 1:
             raise _make_error(text, _("el percentil va entre 0 y 100, sin incluirlos"))
         return MetricKind.TIME, stage or GET, share
+    if rank is None and "_".join(filter(None, (stage, name))) in (*stages, DETECTION, RECOVERY_DETECTION):
+        why = _("falta el percentil, que dice qué parte de los casos debe cumplir el tiempo: p95 son 95 de cada 100")
+        raise _make_error(text, why)
     metrics = [*SHARES, *COUNTS, "p99", *(f"{stage}_p99" for stage in stages)]
     metrics += [MASKED, f"{DETECTION}_p95", f"{RECOVERY_DETECTION}_p95", MISSES, FALSE_ALARMS]
     raise _make_error(

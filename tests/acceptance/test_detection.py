@@ -270,6 +270,8 @@ def test_in_the_example_only_voting_masks_a_wrong_answer(terminal, replicas, tac
 
 def test_the_monitor_of_the_example_detects_a_paused_replica(terminal, replicas):
     options = ("--experiment", replicas / "experiment.toml", "--rate", 10, "--repeat", 2, "--require", "misses==0")
+    advice = terminal.experimento("check", options[1]).stdout.splitlines()[-1]
+    assert advice.endswith(f"faults run crash wrong-answer two-crashes --experiment {options[1]}")
     done = terminal.experimento("faults", "run", "replica-1-pause", *options)
     (folder,) = terminal.runs.iterdir()
     (row,) = read(folder / "faults.json")["faults"]

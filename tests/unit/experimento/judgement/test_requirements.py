@@ -35,6 +35,7 @@ def test_a_requirement_is_read_as_it_is_written(text: str, read: tuple[MetricKin
         ("service", "se espera MÉTRICA OPERADOR VALOR"),
         ("service>=99%;lost==0", "se espera MÉTRICA OPERADOR VALOR"),  # one at a time
         ("uptime>=99%", "métrica desconocida; las hay service, reported, lost"),
+        ("detection<5s", "falta el percentil"),
         ("lost_p99<1s", "métrica desconocida"),
         ("service==99%", "aquí el operador es >= o >"),  # a share is never exactly anything
         ("p99>500ms", "aquí el operador es < o <="),
@@ -62,6 +63,36 @@ def test_a_wrong_requirement_is_refused_with_what_is_allowed(text: str, says: st
         parse_requirement(text)
     assert f"«{text}»" in str(caught.value)
     assert says in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("text", "suggestion"),
+    [
+        ("detection<5s", "detection_p95<5s"),
+        ("recovery_detection <= 2s", "recovery_detection_p95<=2s"),
+        ("end_to_end<1s", "end_to_end_p95<1s"),
+        ("latency<500", "p95<500ms"),
+        ("p99_detection<5", "detection_p99<5s"),
+        ("detection_median<5s", "detection_p50<5s"),
+        ("detection_max<5s", "detection_p95<5s"),
+        ("Detección<5s", "detection_p95<5s"),
+        ("detecton_p90<5s", "detection_p90<5s"),
+        ("masking>=99%", "masked>=99%"),
+        ("masked=>99", "masked>=99%"),
+        ("masked==100%", "masked>=99.9%"),
+        ("masked", "masked>=99%"),  # what the shell leaves of an unquoted requirement
+        ("availability>0.999", "service>0.999"),
+        ("misses=0", "misses==0"),
+        ("false alarms<6/h", "false_alarms<6/h"),
+        ("colour<5s", None),
+        ("p100<1s", None),
+        ("service>=99%;lost==0", None),
+    ],
+)
+def test_a_near_miss_is_answered_with_the_form_to_use(text: str, suggestion: str | None) -> None:
+    with pytest.raises(ConfigurationError) as caught:
+        parse_requirement(text)
+    assert str(caught.value).partition("Escriba, por ejemplo: ")[2] == (f"'{suggestion}'" if suggestion else "")
 
 
 def test_the_default_requirements_can_be_read() -> None:
