@@ -17,7 +17,7 @@ SPOKEN := $(firstword $(filter es en,$(foreach each,$(ASKED),$(firstword $(subst
 say = $(if $(filter en,$(SPOKEN)),$(2),$(1))
 
 .DEFAULT_GOAL := help
-.PHONY: help docs run test test-unit coverage mutants lint bench assets tour catalogues faults lock sbom clean
+.PHONY: help docs tables run test test-unit coverage mutants lint bench assets tour catalogues faults lock sbom clean
 
 help: ## Muestra esta lista | Shows this list
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1|/' | while IFS='|' read -r name es en; do \
@@ -27,7 +27,7 @@ run: venv/.requirements ## Arranca toda la suite (make run PORT=8080 elige otro 
 	@exec $(BIN)/python -m experimento up $(if $(PORT),--port $(PORT)) $(ARGS)
 
 # Allow bytecode caching: the tests start thousands of processes, and each would otherwise recompile the program.
-test test-unit coverage faults: export PYTHONDONTWRITEBYTECODE :=
+test test-unit coverage faults docs: export PYTHONDONTWRITEBYTECODE :=
 
 test: venv/.requirements-dev ## Ejecuta las pruebas de la suite (ALL=1, también con otros brokers, máquinas, aplicaciones y herramientas)| Runs the test suite (ALL=1: also with other brokers, hosts, applications and tools)
 	@exec $(BIN)/python -m pytest -m "not slow$(if $(ALL),, and not elsewhere)" $(PARALLEL) --durations=15
@@ -62,8 +62,12 @@ tour: ## Muestra la ruta de la página de arquitectura| Prints the path of the a
 catalogues: venv/.requirements-dev ## Extrae los textos traducibles a comun/i18n/locale y compila los catálogos| Extracts translatable messages to comun/i18n/locale and compiles the catalogues
 	@exec $(BIN)/python -m tools.catalogues
 
-docs: venv/.requirements-dev ## Regenera las tablas del manual a partir del código| Regenerates the manual's tables from the code
+tables: venv/.requirements-dev ## Regenera las tablas del manual a partir del código| Regenerates the manual's tables from the code
 	@exec $(BIN)/python -m tools.reference
+
+# One test at a time: the pages show times, which a busy machine would stretch.
+docs: tables ## Regenera las tablas del manual y la salida de sus órdenes (PAGES=alerts,targets: solo esas páginas)| Regenerates the manual's tables and the output of its commands (PAGES=alerts,targets: only those pages)
+	@exec $(BIN)/python -m pytest tests/acceptance -m page --write-docs --pages "$(PAGES)"
 
 faults: venv/.requirements-dev ## Ejecuta las pruebas largas de inyección de fallos y genera la tabla de fallos| Runs the long fault-injection tests and produces the fault table
 	@exec $(BIN)/python -m pytest -m slow -rP

@@ -5,9 +5,10 @@ import os
 import signal
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from importlib import import_module
 from multiprocessing import current_process
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -32,9 +33,39 @@ sys.modules["rfc3987_syntax"] = SimpleNamespace(is_valid_syntax=_check_iri_synta
 gc.disable()  # during test collection, which creates little garbage
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--write-docs", action="store_true", help="write the output of the manual's commands into it")
+    parser.addoption("--pages", default="", help="run only the tests of these pages of the manual: NAME,NAME")
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    if metafunc.definition.get_closest_marker("page") and metafunc.config.getoption("write_docs"):
+        metafunc.parametrize("page", ["es", "en"], indirect=True)
+
+
+@pytest.fixture
+def page(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[object]:
+    """The page of the manual that the test's `page` mark names: see tests/support/manual.py."""
+    mark, write = request.node.get_closest_marker("page"), request.config.getoption("write_docs")
+    open_page = import_module("tests.support.manual").open_page
+    with open_page(*mark.args, getattr(request, "param", "es"), tmp_path, write=write, **mark.kwargs) as opened:
+        yield opened
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, object]:
+    """Finish the page of a test that has passed."""
+    result = yield
+    if pyfuncitem.get_closest_marker("page"):
+        pyfuncitem.funcargs["page"].finish(write=pyfuncitem.config.getoption("write_docs"))
+    return result
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """In a parallel run, hand out the long files first, so that the workers finish together."""
+    """Select the tests of `--pages`. In a parallel run, start the long files first, so that workers end together."""
+    if pages := config.getoption("pages"):
+        items[:] = [item for item in items if any(m.args[0] in pages.split(",") for m in item.iter_markers("page"))]
     if hasattr(config, "workerinput"):
         long_files = {item.path for item in items if item.get_closest_marker("elsewhere")}
         items.sort(key=lambda item: (TIERS.get(item.nodeid.split("/")[1], 0), item.path not in long_files))

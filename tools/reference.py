@@ -1,4 +1,4 @@
-"""`make docs`: write the manual's tables of settings, keys, causes and commands from the code, in both languages.
+"""`make tables`: write the manual's tables of settings, keys, causes and commands from the code, in both languages.
 
 A page holds a table between the lines `<!-- generated: NAME -->` and `<!-- end -->`. Names and defaults come from the
 code, and reference.toml has the descriptions that the code lacks.

@@ -64,7 +64,7 @@ def _read_variable(variable: str, file: str, environ: Mapping[str, str]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """All settings. `make docs` lists them in `docs/configuration.md`."""
+    """All settings. `make tables` lists them in `docs/configuration.md`."""
 
     broker_url: str = setting("BROKER_URL", "redis://127.0.0.1:6379/0", addresses.broker, file="BROKER_URL_FILE")
     store_url: str = setting("STORE_URL", "", addresses.store, file="STORE_URL_FILE")

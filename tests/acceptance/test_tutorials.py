@@ -13,7 +13,7 @@ from experimento.exits import Exit
 from experimento.supervision import broker as embedded
 from tests.support.broker_process import BrokerProcess
 from tests.support.edited_project import Project, copied
-from tests.support.waiting import free_port, wait_until
+from tests.support.waiting import free_port
 
 pytestmark = pytest.mark.elsewhere
 
@@ -63,23 +63,6 @@ def test_the_student_gets_a_verdict_and_a_time_to_detect(project: Project) -> No
     # A saturated machine can stretch a detection beyond the limit; it must still be measured.
     assert "detection_p50<5s" in run(project, crash, Exit.MET, Exit.INCONCLUSIVE)
     run(project, stop_replicas)
-
-
-def test_the_operator_learns_which_target_is_down_and_why(project: Project) -> None:
-    serve, file, up, heartbeat, check, status, maintenance, stop = read_steps("operator", project)
-    project.start("site", serve)
-    project.get("/", int(project.env["PORT"]))
-    project.append("targets.toml", file)
-    suite = project.up(up)
-    run(project, heartbeat)
-    wait_until(lambda: "Disponible :)" in run(project, check), 60)
-    wait_until(lambda: project.get("/api/targets/backup").json()["state"] == "up", 60, step=0.5)
-
-    project.stop("site")
-    wait_until(lambda: re.search("site.*conexión rechazada", project.run(status).stdout), 60, step=1)
-    assert "site" in run(project, maintenance)
-    run(project, stop)
-    assert suite.wait(60) == 0
 
 
 @pytest.mark.parametrize("proved", [False, pytest.param(True, marks=pytest.mark.slow)])

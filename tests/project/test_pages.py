@@ -22,6 +22,7 @@ CODE = (
 )
 MADE = ("dist/", "runs/", "var/", "VAR_DIR/", "benchmarks/results/")  # what the program makes is in no checkout
 READERS = ("shop/",)  # the reader's own application, in examples
+COMMAND = re.compile(r"(?m)^\$ .*")  # the rest of a console block is output, which names the reader's files
 PATH = re.compile(r"(?<![\w/.:-])(?:[\w.-]+/)+(?:[\w.-]*\.[a-z]\w*)?(?![\w/])")  # of no address; a folder ends in `/`
 
 
@@ -45,7 +46,8 @@ def members(source: str, class_: str) -> Iterator[str]:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_every_path_that_a_page_names_exists(page: Path) -> None:
-    named = {path for path in PATH.findall(page.read_text()) if not path.startswith(MADE + READERS)}
+    text = re.sub(r"(?ms)^```console$.*?^```$", lambda block: "\n".join(COMMAND.findall(block[0])), page.read_text())
+    named = {path for path in PATH.findall(text) if not path.startswith(MADE + READERS)}
     assert [path for path in sorted(named) if not (ROOT / path).exists() and not (page.parent / path).exists()] == []
 
 

@@ -13,7 +13,7 @@ def test_every_table_is_in_one_page_and_up_to_date(language: str) -> None:
     pages = reference.render_pages(language)
     names = [found[2] for text in pages.values() for found in reference.GENERATED.finditer(text)]
     assert sorted(names) == sorted(reference.TABLES)
-    assert [page.name for page, text in pages.items() if page.read_text(encoding="utf-8") != text] == [], "make docs"
+    assert [page.name for page, text in pages.items() if page.read_text(encoding="utf-8") != text] == [], "make tables"
 
 
 @pytest.mark.parametrize(
