@@ -15,7 +15,7 @@ from experimento.exits import Exit
 from experimento.judgement.wording import HEADLINES, format_latency, get_stage_title
 from experimento.output import terminal
 from experimento.output.document import Styled, Table, Text
-from experimento.reports.html import make_environment
+from experimento.reports.page import make_environment
 from experimento.reports.text import EXIT_COLOURS
 from experimento.reports.text import get_headline as run_headline
 from experimento.runs.latency import END_TO_END, GET

@@ -35,7 +35,7 @@ from experimento.output.terminal import to_rich_table, to_rich_text
 from experimento.proof.points import CrashOutcome
 from experimento.proof.under_load import COUNTS, Proof
 from experimento.proof.wording import ABSENT
-from experimento.reports.html import make_environment
+from experimento.reports.page import make_environment
 
 _PAGE_STATES = {Exit.MET: "met", Exit.NOT_MET: "not_met", Exit.INCONCLUSIVE: "inconclusive"}
 NOTES = {

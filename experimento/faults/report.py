@@ -24,7 +24,7 @@ from experimento.output import markdown
 from experimento.output.document import Block, Bullets, Heading, Table, Text, Untrusted
 from experimento.output.terminal import Paint, plain
 from experimento.reports.detection import format_percentile, list_detection_rows
-from experimento.reports.html import make_environment
+from experimento.reports.page import make_environment
 from experimento.reports.plots import build_detection_plot, choose_ticks, scale_to_axis
 from experimento.reports.text import format_requirement, get_headline, mark_with_verdict
 from experimento.stats.formatting import format_duration

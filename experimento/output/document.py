@@ -1,14 +1,47 @@
-"""The parts of a report, independent of its format: headings, paragraphs, lists and tables of styled text.
+"""The parts of a report, independent of its format: an answer, sections, lists and tables of styled text.
 
-A plain `str` is the project's own text, which the terminal and Markdown renderers write unchanged. Wrap text that comes
-from a user or another program in `Untrusted`, and each renderer escapes it.
+Build one document per report, with its `Answer` first. `terminal`, `markdown` and `html` each render it. A page opens
+with the answer. A terminal prints it last, because the last lines are those that stay on the screen.
+
+A plain `str` is the project's own text. The terminal and Markdown renderers write it unchanged, and the HTML renderer
+escapes it and shows `backticks` as code. Wrap text that comes from a user or another program in `Untrusted`, and each
+renderer escapes it.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from enum import Enum, StrEnum
 from string import Formatter
 
 from comun.text import SHOWN, clean
+
+
+class Tone(StrEnum):
+    """Whether something is good news. Each tone has a sign as well as a colour, for readers who cannot see colour."""
+
+    GOOD = "met"
+    BAD = "not_met"
+    UNSURE = "inconclusive"
+    BROKEN = "broken"  # worse than a missed requirement: data was lost or duplicated
+    NEUTRAL = "neutral"
+
+    @property
+    def sign(self) -> str:
+        return _LOOKS[self][0]
+
+    @property
+    def colour(self) -> str:
+        """The name of a terminal colour; empty for the default one."""
+        return _LOOKS[self][1]
+
+
+_LOOKS = {
+    Tone.GOOD: ("✓", "green"),
+    Tone.BAD: ("✕", "red"),
+    Tone.UNSURE: ("≈", "yellow"),
+    Tone.BROKEN: ("!", "red"),
+    Tone.NEUTRAL: ("·", ""),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +63,15 @@ class Styled:
     link: str = ""
 
 
-Text = str | Untrusted | Styled | Sequence["Text"]  # a sequence is concatenated
+@dataclass(frozen=True, slots=True)
+class Marked:
+    """Text after the sign of its tone, in the tone's colour."""
+
+    tone: Tone
+    text: "Text"
+
+
+Text = str | Untrusted | Styled | Marked | Sequence["Text"]  # a sequence is concatenated
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,19 +82,31 @@ class Heading:
     level: int = 2
 
 
+class Emphasis(Enum):
+    """How much a paragraph stands out on a page. The values are CSS classes."""
+
+    NORMAL = "line"
+    NOTE = "small"  # small print
+    WARNING = "warning"
+    ALARM = "alarm"
+    FIGURE = "figure"  # one large number
+
+
 @dataclass(frozen=True, slots=True)
 class Paragraph:
     """Lines that each keep their line break."""
 
     lines: Sequence[Text]
+    emphasis: Emphasis = Emphasis.NORMAL
 
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """A list item with nested items."""
+    """A list item with nested items. With a tone, it is a line of a checklist, and its children explain it."""
 
     text: Text
     children: Sequence["Text | Item"] = ()
+    tone: Tone | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +117,28 @@ class Bullets:
 
 
 @dataclass(frozen=True, slots=True)
+class Steps:
+    """Things that happen in order, drawn along a line. An item with a tone is an outcome at that point."""
+
+    items: Sequence[Item]
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """Pairs of a title and its value."""
+
+    rows: Sequence[tuple[Text, Text]]
+
+
+@dataclass(frozen=True, slots=True)
+class Code:
+    """Lines to copy, such as a command. No renderer wraps or indents them."""
+
+    text: str
+    language: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Table:
     """Rows of cells under column titles."""
 
@@ -71,6 +146,7 @@ class Table:
     rows: Sequence[Sequence[Text]]
     align: str = "<"  # `<`, `>` or `^` for each column; the last one repeats
     widths: Sequence[int] = ()  # fixed terminal widths, including the gaps; empty: fit the content
+    is_prose: bool = False  # cells hold sentences: they wrap, and a phone shows each row as a list
 
     @property
     def alignments(self) -> str:
@@ -86,7 +162,52 @@ class Details:
     blocks: "Document"
 
 
-Block = Heading | Paragraph | Bullets | Table | Details
+@dataclass(frozen=True, slots=True)
+class Section:
+    """Blocks under a title. A page shows a top-level section as a card. A section without blocks is left out."""
+
+    title: Text
+    blocks: "Document"
+    tone: Tone | None = None
+    anchor: str = ""  # for links to `#anchor`
+
+
+@dataclass(frozen=True, slots=True)
+class Columns:
+    """Sections that a wide page shows side by side."""
+
+    sections: Sequence[Section]
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """What a report concludes, and the few blocks that a reader needs in order to act on it."""
+
+    tone: Tone
+    headline: Text
+    blocks: "Document" = ()
+    label: str = ""  # precedes the headline in a terminal, such as "Verdict: "
+
+
+@dataclass(frozen=True, slots=True)
+class Drawing:
+    """A chart, which only a page shows. `draw` returns its HTML as `Markup`, and only the HTML renderer calls it."""
+
+    draw: Callable[[], str]
+
+
+@dataclass(frozen=True, slots=True)
+class OnPage:
+    """Blocks that only a page has room for, and the short form that the terminal and Markdown show instead."""
+
+    blocks: "Document"
+    otherwise: "Document" = ()
+
+
+Block = (
+    (Heading | Paragraph | Bullets | Steps | Facts | Code | Table | Drawing)
+    | (Details | Section | Columns | Answer | OnPage)  # these contain other blocks
+)
 Document = Sequence[Block]
 
 
@@ -106,4 +227,27 @@ def to_plain(text: Text) -> str:
         return text
     if isinstance(text, Untrusted):
         return clean(text.text, text.limit)
+    if isinstance(text, Marked):
+        return f"{text.tone.sign} {to_plain(text.text)}"
     return to_plain(text.text) if isinstance(text, Styled) else "".join(map(to_plain, text))
+
+
+def to_item(entry: Text | Item) -> Item:
+    """Return a list entry as an item."""
+    return entry if isinstance(entry, Item) else Item(entry)
+
+
+def mark(tone: Tone | None, text: Text) -> Text:
+    """Return the text with the sign of its tone, if it has one."""
+    return text if tone is None else Marked(tone, text)
+
+
+def flatten(document: Document) -> list[Block]:
+    """Return the blocks that a text format shows: no drawings, no columns, and the short form of each `OnPage`."""
+    blocks: list[Block] = []
+    for block in document:
+        if isinstance(block, OnPage | Columns):
+            blocks += flatten(block.otherwise if isinstance(block, OnPage) else block.sections)
+        elif not isinstance(block, Drawing):
+            blocks.append(block)
+    return blocks

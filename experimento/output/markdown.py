@@ -1,39 +1,59 @@
 """Render a document as GitHub-flavoured Markdown."""
 
+import re
 from collections.abc import Iterable, Iterator
 
 from comun.text import markdown as escape
 from experimento.output import document as blocks
-from experimento.output.document import Block, Document, Item, Styled, Table, Text, Untrusted
+from experimento.output.document import Block, Document, Item, Marked, Styled, Table, Text, Untrusted, mark, to_item
 
 _RULES = {"<": "---", ">": "---:", "^": ":---:"}
 
 
 def render(document: Document) -> str:
-    """Return the blocks with a blank line between them. Empty paragraphs and lists are left out."""
-    return "\n\n".join(filter(None, map(_render_block, document))) + "\n"
+    """Return the blocks with a blank line between them. Empty paragraphs, lists and sections are left out."""
+    return _render_blocks(document, 3) + "\n"
 
 
-def _render_block(block: Block) -> str:
+def _render_blocks(document: Document, level: int) -> str:
+    """Render blocks among which a section's title has the heading level `level`."""
+    return "\n\n".join(filter(None, (_render_block(block, level) for block in blocks.flatten(document))))
+
+
+def _render_block(block: Block, level: int) -> str:
     match block:
-        case blocks.Heading(text, level):
-            return f"{'#' * level} {_render_text(text)}"
+        case blocks.Heading(text, own_level):
+            return f"{'#' * own_level} {_render_text(text)}"
         case blocks.Paragraph(lines):
             return "  \n".join(map(_render_text, lines))
-        case blocks.Bullets(items):
+        case blocks.Bullets(items) | blocks.Steps(items):
             return "\n".join(_render_items(items))
+        case blocks.Facts(rows):
+            return "\n".join(_render_items([title, ": ", value] for title, value in rows))
+        case blocks.Code(code, language):
+            fence = "`" + max(["``", *re.findall("`+", code)], key=len)
+            return f"{fence}{language}\n{code.rstrip()}\n{fence}"
         case Table(titles, rows):
             rule = [_RULES[alignment] for alignment in block.alignments]
             return "\n".join(map(_render_row, (titles, rule, *rows)))
-        case blocks.Details(title, content):
-            return f"<details><summary>{title}</summary>\n\n{render(content)}\n</details>"
+    return _render_container(block, level)
 
 
-def _render_items(items: Iterable[Text | Item], indent: str = "") -> Iterator[str]:
-    for item in items:
-        yield f"{indent}- {_render_text(item.text if isinstance(item, Item) else item)}"
-        if isinstance(item, Item):
-            yield from _render_items(item.children, indent + "  ")
+def _render_container(block: Block, level: int) -> str:
+    match block:
+        case blocks.Answer(tone, headline, content):
+            return _render_blocks([blocks.Heading(Marked(tone, headline)), *content], level)
+        case blocks.Section(title, content, tone) if body := _render_blocks(content, level + 1):
+            return f"{'#' * level} {_render_text(mark(tone, title))}\n\n{body}"
+        case blocks.Details(title, content) if body := _render_blocks(content, level + 1):
+            return f"<details><summary>{title}</summary>\n\n{body}\n\n</details>"
+    return ""
+
+
+def _render_items(entries: Iterable[Text | Item], indent: str = "") -> Iterator[str]:
+    for item in map(to_item, entries):
+        yield f"{indent}- {_render_text(mark(item.tone, item.text))}"
+        yield from _render_items(item.children, indent + "  ")
 
 
 def _render_row(cells: Iterable[Text]) -> str:
@@ -45,6 +65,8 @@ def _render_text(text: Text) -> str:
         return text
     if isinstance(text, Untrusted):
         return escape(text.text, text.limit)
+    if isinstance(text, Marked):
+        return f"{text.tone.sign} {_render_text(text.text)}"
     if not isinstance(text, Styled):
         return "".join(map(_render_text, text))
     marks = "**" * text.bold + "`" * text.code

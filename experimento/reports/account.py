@@ -44,7 +44,7 @@ from experimento.output.document import (
     join,
     to_plain,
 )
-from experimento.reports.html import make_environment
+from experimento.reports.page import make_environment
 
 MAX_LISTED_IDS = 10  # ids listed per cause
 OUTCOME_LABELS = {  # singular and plural labels, worst outcome first

@@ -3,33 +3,22 @@
 Other pages, such as that of `capacity`, use the same Jinja environment.
 """
 
-import base64
-import hashlib
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
-from datetime import UTC, datetime
 from itertools import pairwise
-from pathlib import Path
 from typing import Any
 
-from jinja2 import Environment, FileSystemBytecodeCache, FileSystemLoader, StrictUndefined
-from jinja2.bccache import Bucket
-from markupsafe import Markup
-
-from comun.config.settings import ROOT
-from comun.i18n.figures import count, decimal, percent
-from comun.i18n.language import _, current, ngettext
-from comun.installation import IS_INSTALLED
+from comun.i18n.figures import count, decimal
+from comun.i18n.language import _, ngettext
 from experimento.exits import Exit
 from experimento.judgement import wording
 from experimento.judgement.judging import is_closed_model
 from experimento.judgement.models import EventEntry, RunInfo, Share, Summary, TimeAvailability, TrailSample
-from experimento.output import html
 from experimento.reconciliation.findings import FINDING_TITLES
 from experimento.reports import detection
+from experimento.reports.page import make_environment
 from experimento.reports.plots import build_detection_plot
 from experimento.reports.provenance import MODELS, list_provenance_rows
-from experimento.reports.run_events import format_time_of_day, summarize_events
+from experimento.reports.run_events import summarize_events
 from experimento.reports.text import (
     describe_error_budget,
     get_gaps,
@@ -44,7 +33,6 @@ from experimento.runs.latency import END_TO_END, GET, PERCENTILES
 from experimento.runs.run_folder import FINDINGS
 from experimento.stats.formatting import format_duration
 
-_TEMPLATES = Path(__file__).resolve().parent / "templates"
 _LANES = 12  # targets whose incidents are drawn; the list has all of them
 _COLOURS = 5  # of hops, in report.css
 _BAD = (
@@ -57,41 +45,6 @@ _BAD = (
 )  # event markers on the time axis
 _GOOD = (EventKind.READY, EventKind.BACK)
 _STATES = {Exit.MET: "met", Exit.NOT_MET: "not_met", Exit.INCONCLUSIVE: "inconclusive", Exit.BROKEN: "broken"}
-
-
-class _BytecodeCache(FileSystemBytecodeCache):
-    """A template bytecode cache in `__pycache__`. If that is not writable, each process compiles the templates.
-
-    Each language has its own entries, because constants such as `{{ 0.95 | percent }}` are formatted at compile time.
-    """
-
-    def __init__(self) -> None:
-        super().__init__(str(_TEMPLATES / "__pycache__"), f"{current()}-%s.jinja")
-
-    def dump_bytecode(self, bucket: Bucket) -> None:
-        with suppress(OSError):
-            Path(self.directory).mkdir(exist_ok=True)
-            super().dump_bytecode(bucket)
-
-
-def make_environment() -> Environment:
-    """Return the Jinja environment for templates that extend page.html."""
-    environment = Environment(
-        loader=FileSystemLoader(_TEMPLATES),
-        bytecode_cache=None if IS_INSTALLED else _BytecodeCache(),  # an installed package is never written to
-        autoescape=True,
-        undefined=StrictUndefined,
-        trim_blocks=True,
-        keep_trailing_newline=True,
-    )
-    environment.filters.update(
-        percent=percent, count=count, duration=format_duration, moment=_format_timestamp, clock=format_time_of_day,
-        latency=wording.format_latency, source=_hash_for_csp, sentence=wording.capitalise_first,
-        tenths=detection.format_time_with_tenths,
-    )  # fmt: skip
-    environment.globals.update(_=_, ngettext=ngettext, language=current(), decimal=decimal)
-    environment.globals.update(render_table=html.render_table, inlined=_read_asset, placed=_PositionRules())
-    return environment
 
 
 def render_html(summary: Summary) -> str:
@@ -141,41 +94,6 @@ def render_html(summary: Summary) -> str:
         marks=_collect_axis_marks(summary),
         splits=[_add_hop_durations(trail, hops) for trail in summary["trails"] if hops],  # no hops after a clock step
     )
-
-
-class _PositionRules:
-    """Collect CSS rules for data-dependent positions, since the Content Security Policy forbids inline styles."""
-
-    def __init__(self) -> None:
-        self._rules: list[str] = []
-
-    def __call__(self, rule: str) -> Markup:
-        """Store a rule and return the attribute that selects it."""
-        self._rules.append(rule)
-        return Markup(' data-place="{}"').format(len(self._rules)).strip()
-
-    def rules(self) -> Markup:
-        """Return all rules as CSS. Their values are numbers only, so they need no escaping."""
-        return Markup("\n".join(f'[data-place="{n}"] {{{rule}}}' for n, rule in enumerate(self._rules, 1)))  # noqa: S704
-
-
-def _hash_for_csp(text: str) -> Markup:
-    """Return the Content Security Policy hash source of an inline script or style."""
-    digest = base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()
-    return Markup("'sha256-{}'").format(digest)
-
-
-def _read_asset(name: str) -> Markup:
-    """Return one of the project's own files unescaped. It never contains data from a run."""
-    return Markup((ROOT / name).read_text(encoding="utf-8"))  # noqa: S704
-
-
-def _format_timestamp(microseconds: int) -> str:
-    """Format a timestamp in UTC. The page's script converts it to the reader's time zone."""
-    try:
-        return f"{datetime.fromtimestamp(microseconds / 1e6, UTC):%Y-%m-%d %H:%M:%S.%f}"
-    except (ValueError, OverflowError, OSError):  # another system's timestamp may be out of range
-        return "—"
 
 
 def _describe_load(run: RunInfo) -> str:

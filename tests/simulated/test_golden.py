@@ -24,7 +24,7 @@ from experimento.comparison.two_runs import compare_two_runs
 from experimento.judgement.measures import measure_run
 from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
-from experimento.reports import html as report_html
+from experimento.reports import page
 from experimento.reports.formats import render
 from experimento.runs.events import Event, EventKind
 from experimento.runs.records import Record, RequestOutcome
@@ -40,15 +40,11 @@ ASKED = ("service>=99%", "reported>85%", "p99<50ms", "end_to_end_p90<=20ms", "lo
 
 
 @pytest.fixture(autouse=True)
-def _somewhere(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Times are shown in the zone of the machine, and styles and scripts are put into a page: neither is the matter."""
+def _fix_zone_and_assets(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Keep the golden files free of the machine's time zone, and of the inlined styles and scripts."""
     monkeypatch.setenv("TZ", "America/Bogota")
     time.tzset()
-    monkeypatch.setattr(
-        report_html,
-        "_read_asset",
-        lambda name: name.replace("experimento/reports/templates/", "experimento/judgement/templates/"),
-    )
+    monkeypatch.setattr(page, "_read_asset", lambda name: name)
     yield
     monkeypatch.undo()
     time.tzset()
