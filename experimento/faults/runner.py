@@ -52,7 +52,7 @@ from experimento.system.reading import read_system
 from experimento.system.suite import make_variable_lookup
 from experimento.workload.load import MonotonicClock
 
-_SIGNALS = (signal.SIGTERM, signal.SIGHUP) if sys.platform != "win32" else (signal.SIGTERM,)
+_SIGNALS = (signal.SIGINT, signal.SIGTERM, *([signal.SIGHUP] if sys.platform != "win32" else []))
 
 HOUR = 3_600_000_000  # microseconds
 _PROGRESS = 1.0  # seconds between two updates of the progress bar
@@ -80,15 +80,27 @@ class FaultRun:
 
 @contextmanager
 def interrupt_on_signals() -> Iterator[None]:
-    """Treat SIGTERM and SIGHUP like Ctrl-C, so that an injected fault is undone before the program exits."""
+    """Treat SIGTERM and SIGHUP like Ctrl-C, so that an injected fault is undone before the program exits.
+
+    The interrupt may land in a library that turns it into its own error, as pydantic does while it serializes. That
+    error is raised as KeyboardInterrupt again.
+    """
+    is_interrupted = False
 
     def interrupt(_number: int, _frame: object) -> None:
+        nonlocal is_interrupted
+        is_interrupted = True
         raise KeyboardInterrupt
 
     handled = [number for number in _SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]  # nohup
     previous = [(number, signal.signal(number, interrupt)) for number in handled]
     try:
         yield
+    except Exception as exc:
+        is_cleanup_error = isinstance(exc, SuiteError) or isinstance(exc.__context__, KeyboardInterrupt)
+        if is_interrupted and not is_cleanup_error:
+            raise KeyboardInterrupt from exc
+        raise
     finally:
         for number, handler in previous:
             signal.signal(number, handler)

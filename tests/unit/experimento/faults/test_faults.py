@@ -6,10 +6,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
 from chaoslib.experiment import ensure_experiment_is_valid
+from pydantic import PlainSerializer, TypeAdapter
 
 from comun.config.settings import Settings
 from comun.ids import new_id
@@ -270,6 +271,24 @@ def test_a_terminal_that_is_closed_interrupts_unless_nohup_was_asked_for() -> No
             signal.raise_signal(signal.SIGHUP)
     finally:
         signal.signal(signal.SIGHUP, before)
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_an_interrupt_that_a_library_turns_into_its_own_error_still_interrupts(number) -> None:
+    adapter = TypeAdapter(Annotated[int, PlainSerializer(lambda _value: signal.raise_signal(number))])
+    with pytest.raises(KeyboardInterrupt), interrupt_on_signals():
+        adapter.dump_json(1)
+
+
+def test_an_error_in_the_cleanup_after_an_interrupt_is_not_hidden() -> None:
+    def fail_in_cleanup():
+        try:
+            signal.raise_signal(signal.SIGTERM)
+        finally:
+            raise OSError("the undo failed")
+
+    with pytest.raises(OSError, match="undo"), interrupt_on_signals():
+        fail_in_cleanup()
 
 
 def test_a_suite_of_its_own_knows_nothing_of_somebodys_store(tmp_path: Path) -> None:
