@@ -5,6 +5,7 @@ import os
 import signal
 import sys
 import tempfile
+import threading
 from collections.abc import Generator, Iterator
 from importlib import import_module
 from multiprocessing import current_process
@@ -103,3 +104,14 @@ def _temporary_directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[N
 def _own_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
     """Forget the secrets that a test registers, which could be ordinary words in the next one."""
     monkeypatch.setattr("comun.secrets._registered", {})
+
+
+@pytest.fixture
+def caplog(caplog: pytest.LogCaptureFixture) -> Iterator[pytest.LogCaptureFixture]:
+    """Ignore the retries of daemon threads from earlier tests, which go on for as long as their broker is gone."""
+    earlier = set(threading.enumerate()) - {threading.current_thread()}
+    own_records = SimpleNamespace(
+        filter=lambda record: record.name != "comun.store.retry" or threading.current_thread() not in earlier
+    )
+    with caplog.filtering(own_records):
+        yield caplog

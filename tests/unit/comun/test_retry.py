@@ -1,6 +1,8 @@
+"""Background threads of other tests may be retrying too, so these tests count only their own errors and pauses."""
+
 import logging
 import time
-from threading import Thread
+from threading import Thread, get_ident
 
 import pytest
 from celery.exceptions import WorkerShutdown
@@ -10,15 +12,19 @@ from comun.errors import MalformedMessage, StoreUnavailable
 from comun.store.retry import retries, retry_with_backoff
 
 
-def test_each_reason_is_said_once_and_that_it_is_over(caplog: pytest.LogCaptureFixture) -> None:
+class OwnError(StoreUnavailable):
+    pass
+
+
+def test_each_distinct_error_is_logged_once_and_so_is_the_recovery(caplog: pytest.LogCaptureFixture) -> None:
     reasons = iter(["no responde", "tarda", "no responde", "tarda"])
 
     def action() -> int:
         for reason in reasons:
-            raise StoreUnavailable(reason)
+            raise OwnError(reason)
         return 7
 
-    before = retries.total()
+    before = retries["OwnError"]
     with caplog.at_level(logging.WARNING):
         assert retry_with_backoff(action, longest=0.001) == 7
     assert [record.getMessage() for record in caplog.records] == [
@@ -26,10 +32,10 @@ def test_each_reason_is_said_once_and_that_it_is_over(caplog: pytest.LogCaptureF
         "Se reintenta hasta que se pueda: tarda",
         "Se pudo, tras insistir: no responde; tarda",
     ]
-    assert retries.total() == before + 4
+    assert retries["OwnError"] == before + 4
 
 
-def test_what_time_cannot_mend_passes_at_once_and_what_it_can_when_the_time_is_over() -> None:
+def test_a_permanent_error_is_raised_at_once_and_a_transient_one_at_the_deadline() -> None:
     def malformed() -> None:
         raise MalformedMessage("no es nada")
 
@@ -44,7 +50,10 @@ def test_what_time_cannot_mend_passes_at_once_and_what_it_can_when_the_time_is_o
 
 def test_the_pauses_double_up_to_the_longest(monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[float] = []
-    monkeypatch.setattr(time, "sleep", pauses.append)
+    own_thread, sleep = get_ident(), time.sleep
+    monkeypatch.setattr(
+        time, "sleep", lambda pause: pauses.append(pause) if get_ident() == own_thread else sleep(pause)
+    )
 
     def action() -> None:
         if len(pauses) < 5:
@@ -54,7 +63,7 @@ def test_the_pauses_double_up_to_the_longest(monkeypatch: pytest.MonkeyPatch) ->
     assert pauses == [0.05, 0.1, 0.2, 0.3, 0.3]
 
 
-def test_where_tasks_run_nobody_insists_once_the_worker_is_told_to_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_threads_that_run_tasks_stop_retrying_when_the_worker_shuts_down(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state, "should_stop", 0)
     tries: list[int] = []
 
