@@ -32,6 +32,7 @@ from experimento.cli import localized
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds
 from experimento.discovery.from_curl import DiscoveryRequest, Reporter, discover
+from experimento.discovery.paths import PathSpeller
 from experimento.discovery.queue_targets import describe_queue_targets
 from experimento.exits import Exit
 from experimento.output.terminal import make_painter
@@ -259,5 +260,7 @@ def _describe_worker(process: psutil.Process, folder: Path) -> RunningWorker:
     if pid_file and (cwd / pid_file).exists():
         key, value = "pid_file", os.path.relpath(cwd / pid_file, folder)
     else:
-        key, value = "command", re.escape(" ".join(words[1:]))
+        speller = PathSpeller.of(folder, cwd, variables.get("PATH", ""))
+        patterns = (speller.build_pattern(word, is_program=index == 0) for index, word in enumerate(words[1:]))
+        key, value = "command", " ".join(patterns)
     return RunningWorker(key, value, journals_path, "CELERY_ACCOUNTING_ID" in variables)

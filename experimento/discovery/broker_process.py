@@ -54,7 +54,7 @@ def describe_broker(url: str, folder: Path, vault: Vault, ours: Mapping[str, str
         locator = None
         if title := re.match(rf"(\S+) \S+:{port}\b", " ".join(server.words)):  # Redis has replaced its command line
             words = _rebuild_redis_command(url, server.pid, title[1])
-            server, ours = replace(server, words=words, environment={}), {}
+            server, ours = replace(server, words=words, environment={"PATH": ours.get("PATH", "")}), {}
             locator = {"command": rf"^\S*{Path(title[1]).name} \S+:{port}\b"}
         plan = restart.describe_process(server, folder, vault, ours, locator=locator)
         return (server.pid, plan.keys) if plan.is_complete else None

@@ -128,14 +128,13 @@ class Draft:
             self.missing(
                 _("No se encontró el broker. Indique su dirección con --broker, o en la variable {name}.", name=_BROKER)
             )
-        if url or explicit_url:
-            text = self._protect_url(_BROKER, url or explicit_url)
-        elif recorded:  # the file stays valid, and `check` says what is wrong with this address
-            text = (
-                self._protect_url(_BROKER, candidates[0])
-                if holds_secret(candidates[0])
-                else f"${{{_BROKER}:-{candidates[0]}}}"
-            )
+        if explicit_url:
+            text = self._protect_url(_BROKER, explicit_url)
+        elif url or recorded:  # if it does not answer, the file stays valid and `check` says what is wrong
+            address = url or candidates[0]
+            # Another machine, such as a CI runner, overrides the address with the variable.
+            is_fixed = holds_secret(address) or "}" in address or (url and self.ours.get(_BROKER, url) != url)
+            text = self._protect_url(_BROKER, address) if is_fixed else f"${{{_BROKER}:-{address}}}"
         else:
             text = f"${{{_BROKER}}}"
         return {"broker": text, **({"transport_options": self._protect_options(options)} if options else {})}

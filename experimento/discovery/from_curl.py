@@ -112,7 +112,7 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
     if "redirect" not in request:
         comments["status"] = capitalise_first(explain_status_only(example, checks_work=match is not None))
         (report.missing if match is None or example else report.found)(comments["status"])
-    lines = [_("# Lo escribió «experimento init»; lo comprueba, con una petición, «experimento check».")]
+    lines = [_("# Este archivo lo escribió la orden «init». La orden «check» lo comprueba con una petición.")]
     lines.append(f"name = {toml_text.format_value(order.name)}")
     if vault.values or any("${" in line for line in draft.lines):
         lines.append(f"env_file = {toml_text.format_value(order.env_file.name)}")

@@ -31,8 +31,8 @@ def describe_queue_targets(file: Path) -> str:
             keys["broker"] = "${APP_BROKER_URL}"
         lines = [
             _(
-                "Para vigilar sus colas, guarde esto en targets.toml y ejecute: {command}",
-                command="python -m experimento up --targets targets.toml",
+                "Para vigilar sus colas, guarde esto en targets.toml y ejecute: python -m experimento up --targets "
+                "targets.toml"
             )
         ]
         for queue in queues:

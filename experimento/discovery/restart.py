@@ -17,6 +17,7 @@ from comun.i18n.language import _
 from comun.inputs.variables import escape_literal
 from comun.secrets import is_secret
 from experimento.discovery.machine import DENIED, LocalProcess, make_relative
+from experimento.discovery.paths import PathSpeller, escape_pattern
 from experimento.discovery.vault import Vault, holds_secret
 from experimento.system.processes import MAX_WRAPPERS
 
@@ -30,6 +31,7 @@ _TIMEOUT = 5.0  # seconds to wait for systemctl
 _SESSION = re.compile(
     r"_|PWD|OLDPWD|SHLVL|SHELL|PS[0-4]|PROMPT.*|LINES|COLUMNS|DISPLAY|WINDOWID|STY|MAIL|LESS.*|PAGER|EDITOR|COLORTERM"
     r"|(?:TERM|TMUX|SSH_|XDG_|DBUS_|GNOME_|VTE_|KONSOLE_|ITERM_|VSCODE_|WT_|XPC_|LS_?COLORS|HIST|PYTEST_|_OLD_).*"
+    r"|no_proxy|NO_PROXY|VIRTUAL_ENV.*"
 )
 # Variables that are written even if this process has them too, because a later command may run in another terminal.
 _APPLICATION = re.compile(
@@ -61,7 +63,7 @@ def describe_worker(
         environment = next((dict(candidate) for candidate in environments if "CELERY_LOADER" in candidate), None)
         if environment and (words := rebuild_command(worker.pid, title)):
             worker = replace(worker, words=words, environment=environment)
-    plan = describe_process(worker, folder, vault, ours, locator=locator, is_worker=True)
+    plan = describe_process(worker, folder, vault, ours, locator=locator, is_worker=True, is_guess=bool(title))
     has_own_command = "exec env" in plan.keys.get("start", "") and "wrapper" not in plan.keys
     return plan._replace(is_guess=title is not None and has_own_command)
 
@@ -75,15 +77,16 @@ def describe_process(
     locator: Mapping[str, str] | None,
     is_worker: bool = False,
     has_title: bool = False,
+    is_guess: bool = False,
 ) -> RestartPlan:
     """Describe any process. It is started again through its wrapper, as a deploy would.
 
-    `has_title`: it has overwritten its command line.
+    `has_title`: it has overwritten its command line. `is_guess`: its `environment` was taken from another process.
     """
     keys = {**(locator or _build_locator(process, folder)), "part": "group"}
     top = _find_wrapper(process.pid, is_worker=is_worker) or process
     if top is not process:
-        keys["wrapper"] = f"^{_build_pattern(top.words, '.+')}$"
+        keys["wrapper"] = f"^{_build_pattern(top.words, '.+', _make_speller(top, folder))}$"
     supervisor, start = _find_supervisor(top.pid)
     if supervisor == _("un bucle de shell") and not is_worker:
         supervisor = ""  # a loop over Celery restarts nothing else
@@ -96,7 +99,12 @@ def describe_process(
     if why := _explain_no_start_command(top, has_title=has_title and top is process):
         return RestartPlan({**keys, "start": "…"}, why, is_complete=False)
     remark = _("Si cambia las opciones o las variables del trabajador, cámbielas también aquí.")
-    return RestartPlan({**keys, "start": _build_start_command(top, folder, vault, ours)}, remark if is_worker else "")
+    start = _build_start_command(top, folder, vault, ours, keeps_path=not (is_guess and top is process))
+    return RestartPlan({**keys, "start": start}, remark if is_worker else "")
+
+
+def _make_speller(process: LocalProcess, folder: Path) -> PathSpeller:
+    return PathSpeller.of(folder, process.cwd, (process.environment or {}).get("PATH", ""))
 
 
 def _find_wrapper(pid: int, *, is_worker: bool = True) -> LocalProcess | None:
@@ -139,20 +147,19 @@ def _build_locator(worker: LocalProcess, folder: Path) -> dict[str, str]:
         with suppress(OSError, ValueError):
             if int((worker.cwd / option[1]).read_text()) == worker.pid:
                 return {"pid_file": make_relative(worker.cwd / option[1], folder)}
-    words = _build_pattern(arguments, r"\S+")
+    words = _build_pattern(arguments, r"\S+", _make_speller(worker, folder))
     pattern = f"^{words}$" if words == words.rstrip() else f"^{words.rstrip()} *$"  # a title's padding varies
     if title:  # the worker's state comes between its name and its arguments
-        pattern = f"^{_escape(title.name)}" + (rf" \S+ \({words}\)" if arguments else "")
+        pattern = f"^{escape_pattern(title.name)}" + (rf" \S+ \({words}\)" if arguments else "")
     return {"command": pattern, **({"cwd": make_relative(worker.cwd, folder)} if worker.cwd else {})}
 
 
-def _build_pattern(words: tuple[str, ...], secret: str) -> str:
+def _build_pattern(words: tuple[str, ...], secret: str, speller: PathSpeller) -> str:
     """Return an expression for a command line, with the expression `secret` in place of each word that holds one."""
-    return " ".join(secret if _is_secret_word(words, index) else _escape(word) for index, word in enumerate(words))
-
-
-def _escape(word: str) -> str:
-    return re.sub(r"[][\\.^$*+?{}|()]", r"\\\g<0>", word)
+    return " ".join(
+        secret if _is_secret_word(words, index) else speller.build_pattern(word, is_program=index < 2)  # or its script
+        for index, word in enumerate(words)
+    )
 
 
 def _is_secret_word(words: tuple[str, ...], index: int) -> bool:
@@ -221,28 +228,35 @@ def _explain_no_start_command(worker: LocalProcess, *, has_title: bool) -> str:
     return _("es de otro usuario, o no se puede leer su entorno")
 
 
-def _build_start_command(worker: LocalProcess, folder: Path, vault: Vault, ours: Mapping[str, str]) -> str:
+def _build_start_command(
+    worker: LocalProcess, folder: Path, vault: Vault, ours: Mapping[str, str], *, keeps_path: bool
+) -> str:
+    """`keeps_path`: a restart can read the process's environment and pass its PATH on, so the file needs none."""
+    speller, environment = _make_speller(worker, folder), dict(worker.environment or {})
+    if keeps_path:
+        environment.pop("PATH", None)
+    else:
+        speller = replace(speller, search_path="")
+    environment = {name: speller.spell_variable(name, value) for name, value in environment.items()}
+    command = tuple(speller.spell_command(worker.words))
     words = [
-        vault.variable("WORKER_ARGUMENT", word) if _is_secret_word(worker.words, index) else _quote(word)
-        for index, word in enumerate(worker.words)
+        vault.variable("WORKER_ARGUMENT", word) if _is_secret_word(command, index) else _quote(word)
+        for index, word in enumerate(command)
     ]
     cwd = make_relative(worker.cwd or folder, folder)
     opening = "exec env" if cwd == "." else f"cd {shlex.quote(cwd if cwd[0] in './' else f'./{cwd}')} && exec env"
     return " \\\n  ".join(
-        [opening, *_iter_env_arguments(worker, vault, ours), " ".join(words) + _build_redirection(worker)]
+        [opening, *_iter_env_arguments(environment, vault, ours), " ".join(words) + _build_redirection(worker, speller)]
     )
 
 
-def _iter_env_arguments(worker: LocalProcess, vault: Vault, ours: Mapping[str, str]) -> Iterator[str]:
+def _iter_env_arguments(environment: dict[str, str], vault: Vault, ours: Mapping[str, str]) -> Iterator[str]:
     """Yield the arguments of `env`. A value stays in the file only if it is plainly no secret."""
-    environment = dict(worker.environment or {})
     environment.pop(PAUSES_VARIABLE, None)  # a proof sets it, and has to be able to leave it out again
     unset = (name for name in sorted(ours) if _OVERRIDING.fullmatch(name) and name != PAUSES_VARIABLE)
     yield from (f"-u {name}" for name in unset if name not in environment)
     for name, value in sorted(environment.items()):
-        is_needed = (
-            ours.get(name) != value or _APPLICATION.fullmatch(name) or (name == "PATH" and "/" not in worker.words[0])
-        )
+        is_needed = ours.get(name) != value or _APPLICATION.fullmatch(name)
         if is_needed and re.fullmatch(r"\w+", name, re.ASCII) and not _SESSION.fullmatch(name):
             is_plain = _HARMLESS_NAME.fullmatch(name) or _HARMLESS_VALUE.fullmatch(value) or _is_path(value)
             is_harmless = not value or (is_plain and not is_secret(name) and not holds_secret(value))
@@ -257,12 +271,12 @@ def _is_path(value: str) -> bool:
     return value.startswith("/") and os.path.exists(value)  # noqa: PTH110 - Path.exists raises for a long name
 
 
-def _build_redirection(worker: LocalProcess) -> str:
+def _build_redirection(worker: LocalProcess, speller: PathSpeller) -> str:
     """Keep a worker's output going to its log file."""
     with suppress(*DENIED):
         for file in psutil.Process(worker.pid).open_files():
             if file.fd in (1, 2) and os.path.exists(file.path):  # noqa: PTH110
-                return f" >>{shlex.quote(file.path)} 2>&1"
+                return f" >>{shlex.quote(speller.spell_path(file.path))} 2>&1"
     return ""
 
 

@@ -32,7 +32,7 @@ NO_SERVER_ADVICE = N_(
 
 SOCKET, PROBE = "broker.sock", "broker.test"  # equal lengths, so the probe also tests the path limit
 CONFIGURATION = """\
-# Written at each start by `python -m experimento`; changes are lost.
+# Written at each start by the availability suite; changes are lost.
 unixsocket {socket}
 unixsocketperm 600
 bind 127.0.0.1

@@ -132,7 +132,7 @@ def _build_footer(settings: Settings, logs: Path, *, has_panel: bool) -> dict[st
     size = storage.measure_directory(settings.var_dir)
     size_text = storage.format_megabytes(size)
     if size >= storage.LARGE:
-        size_text = _("{size} (mucho: véase experimento status)", size=size_text)
+        size_text = _("{size} (mucho: véase python -m experimento status)", size=size_text)
     return {
         **({"Panel": f"{build_monitor_url(settings)}/"} if has_panel else {}),
         _("Registros"): f"{shorten_path(logs)}/",

@@ -101,7 +101,7 @@ def render_starter_file(
 def _iter_lines(
     name: str, url: str, app: list[str], operation: Operation | None, workers: Sequence[RunningWorker]
 ) -> Iterator[str]:
-    yield _("# Lo escribió «experimento init»; lo comprueba, con una petición, «experimento check».")
+    yield _("# Este archivo lo escribió la orden «init». La orden «check» lo comprueba con una petición.")
     yield f"name = {_format_string(name)}"
     yield from ("", "[put]")
     if operation is None:

@@ -10,6 +10,8 @@ import pytest
 from babel.messages import Catalog, mofile
 
 from comun.config.settings import ROOT
+from comun.installation import MODULE_COMMAND
+from experimento.__main__ import COMMANDS
 from tools.catalogues import KINDS, OURS, Kind, found, is_translated, kept
 
 Texts = tuple[str, ...]  # for one thing and for many; a text that has no numbers stands alone
@@ -108,3 +110,12 @@ def test_a_text_gets_the_values_that_it_has_places_for() -> None:
         if wanted != given:
             wrong.append(f"{place}: {sorted(map(str, wanted ^ given))}")
     assert wrong == []
+
+
+def test_the_suites_command_appears_only_where_it_is_respelled_as_the_user_typed_it() -> None:
+    """`_` respells `python -m experimento` in a text. It leaves a bare `experimento`, and its values, as they are."""
+    bare = re.compile(rf"(?<!-m )\bexperimento (?:{'|'.join(COMMANDS)})\b")
+    texts = [text for message in kept(KINDS[0]) for text in (message.id, message.string)]
+    assert [text for text in texts if bare.search(str(text))] == []
+    values = ((place, ast.unparse(keyword)) for place, call in calls() for keyword in call.keywords)
+    assert [place for place, value in values if MODULE_COMMAND in value] == []

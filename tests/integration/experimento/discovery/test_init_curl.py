@@ -149,7 +149,8 @@ def test_a_login_and_an_upload_pass_check_with_or_without_an_id(tmp_path):
             tables = tomllib.loads(text := (tmp_path / "experiment.toml").read_text())
             assert place in tables["request"]["id"]
             assert sorted(tables["app"]["journals"]) == ["journal", "web"]
-            assert (tables["app"]["broker"], tables["witness"]) == (app.url, [{"result_backend": app.url}])
+            assert tables["app"]["broker"] == f"${{APP_BROKER_URL:-{app.url}}}"
+            assert tables["witness"] == [{"result_backend": app.url}]
             assert tables["hop"] == [{"task": "part"}, {"task": "work"}]
             assert "p&ss" not in text + output
             assert stat.S_IMODE((tmp_path / "experiment.env").stat().st_mode) == 0o600

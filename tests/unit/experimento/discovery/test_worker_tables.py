@@ -5,6 +5,7 @@ import mmap
 import os
 import re
 import socket
+import subprocess
 import sys
 import tomllib
 
@@ -107,7 +108,7 @@ def titled(tmp_path, monkeypatch):
 def test_a_worker_with_a_process_title_is_restarted_from_its_virtual_environment(titled, tmp_path):
     keys, _remark, is_complete, is_guess = titled(TITLE, [SERVER])
     assert (is_complete, is_guess) == (True, True)
-    assert f"{tmp_path}/bin/python -m celery -A shop -b ${{WORKER_ARGUMENT}} worker -Q mail" in keys["start"]
+    assert " bin/python -m celery -A shop -b ${WORKER_ARGUMENT} worker -Q mail" in keys["start"]
     assert "APP_MODE=1" in keys["start"]
     assert "hidden" not in str(keys)
     assert re.search(keys["command"], TITLE)
@@ -147,3 +148,31 @@ def test_a_shell_is_a_wrapper_only_if_it_runs_nothing_else(tmp_path, script, is_
         keys = restart.describe_worker(machine.LocalProcess.of(pid), tmp_path, Vault({}.get), {}).keys
         assert ("wrapper" in keys, "sh -c" in keys["start"]) == (is_wrapped, is_wrapped)
         assert processes.find_top_pid(Process(name="w", **keys), pid) == (shell.pid if is_wrapped else pid)
+
+
+def make_checkout(folder):
+    """Create a project with a virtual environment whose `celery` prints its folder and arguments."""
+    (folder / "venv/bin").mkdir(parents=True)
+    (folder / "src").mkdir()
+    (folder / "venv/bin/python").symlink_to("/bin/sh")
+    (folder / "venv/bin/celery").write_text(f'#!{folder}/venv/bin/python\necho "$PWD $PYTHONPATH $*"\n')
+    (folder / "venv/bin/celery").chmod(0o700)
+    words = (f"{folder}/venv/bin/python", f"{folder}/venv/bin/celery", "worker", f"--logfile={folder}/logs/worker.log")
+    return words, f"{folder}/venv/bin:{os.defpath}"
+
+
+@pytest.mark.parametrize("is_activated", [True, False])
+def test_the_table_finds_and_starts_the_worker_in_another_checkout(tmp_path, monkeypatch, is_activated):
+    monkeypatch.setattr(restart, "_find_supervisor", lambda _pid: ("", ""))
+    monkeypatch.setattr(restart, "_build_redirection", lambda *_arguments: "")  # this process stands in for the worker
+    here, there = tmp_path / "here", tmp_path / "there"
+    (words, path), (other_words, other_path) = make_checkout(here), make_checkout(there)
+    environment = {"PATH": path if is_activated else os.defpath, "PYTHONPATH": f"{here}/lib"}
+    worker = machine.LocalProcess(os.getpid(), words, here / "src", environment)
+    keys = restart.describe_worker(worker, here, Vault({}.get), {}).keys
+    assert str(tmp_path) not in str(keys)
+    assert ("venv" in keys["start"]) != is_activated
+    output = subprocess.check_output(["/bin/sh", "-c", keys["start"]], cwd=there, env={"PATH": other_path}, text=True)
+    assert output == f"{there}/src ../lib worker --logfile=../logs/worker.log\n"
+    restarted = ("../venv/bin/python3", "../venv/bin/celery", "worker", "--logfile=../logs/worker.log")
+    assert all(re.search(keys["command"], " ".join(line)) for line in (words, other_words, restarted))
