@@ -50,6 +50,7 @@ class Untrusted:
 
     text: str
     limit: int = SHOWN
+    has_code: bool = False  # it is one of our sentences with outside values in it, and its `backticks` enclose code
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,6 +148,7 @@ class Table:
     align: str = "<"  # `<`, `>` or `^` for each column; the last one repeats
     widths: Sequence[int] = ()  # fixed terminal widths, including the gaps; empty: fit the content
     is_prose: bool = False  # cells hold sentences: they wrap, and a phone shows each row as a list
+    is_boxed: bool = False  # a pipe gets it with a frame, as in a release whose output scripts may read
 
     @property
     def alignments(self) -> str:

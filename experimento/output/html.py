@@ -36,7 +36,7 @@ def render_text(text: Text) -> Markup:
         parts = _CODE.split(text)
         return Markup().join(_wrap("code", part) if index % 2 else part for index, part in enumerate(parts))
     if isinstance(text, Untrusted):
-        return Markup.escape(to_plain(text))
+        return render_text(to_plain(text)) if text.has_code else Markup.escape(to_plain(text))
     if isinstance(text, Marked):
         return _wrap("span", _SIGN, render_text(text.text), class_="marked", data_state=text.tone)
     if not isinstance(text, Styled):

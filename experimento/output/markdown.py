@@ -8,6 +8,7 @@ from experimento.output import document as blocks
 from experimento.output.document import Block, Document, Item, Marked, Styled, Table, Text, Untrusted, mark, to_item
 
 _RULES = {"<": "---", ">": "---:", "^": ":---:"}
+_CODE = re.compile(r"(`[^`|]+`)")  # nothing else in a code span is markup, but a bar would end a table's cell
 
 
 def render(document: Document) -> str:
@@ -60,11 +61,15 @@ def _render_row(cells: Iterable[Text]) -> str:
     return "|" + "".join(" |" if cell == "" else f" {_render_text(cell)} |" for cell in cells)
 
 
+def _escape_around_code(sentence: str) -> str:
+    return "".join(part if index % 2 else escape(part, len(part)) for index, part in enumerate(_CODE.split(sentence)))
+
+
 def _render_text(text: Text) -> str:
     if isinstance(text, str):
         return text
     if isinstance(text, Untrusted):
-        return escape(text.text, text.limit)
+        return _escape_around_code(blocks.to_plain(text)) if text.has_code else escape(text.text, text.limit)
     if isinstance(text, Marked):
         return f"{text.tone.sign} {_render_text(text.text)}"
     if not isinstance(text, Styled):

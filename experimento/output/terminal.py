@@ -87,6 +87,26 @@ def echo(text: str = "", *, err: bool = False) -> None:
     click.echo("\n".join(part for line in text.split("\n") for part in wrap(line, width)), err=err)
 
 
+class GrowingLine:
+    """A line that is printed piece by piece, such as a step and later its result. It wraps between words."""
+
+    def __init__(self) -> None:
+        self._text = ""
+
+    def add(self, piece: str) -> None:
+        """Print the next words of the line, after a space."""
+        text = f"{self._text} {piece}" if self._text else piece
+        printed, whole = ("\n".join(wrap(line, measure_width())) for line in (self._text, text))
+        click.echo(whole[len(printed) :], nl=False)
+        self._text = text
+
+    def end(self, piece: str) -> None:
+        """Print the last words of the line, and start a new one."""
+        self.add(piece)
+        click.echo()
+        self._text = ""
+
+
 def wrap(line: str, width: int) -> list[str]:
     """Break a line between words, and indent its continuation. A word that is longer than `width` is left whole."""
     if width >= WIDE or _measure(line) <= width:
@@ -186,6 +206,8 @@ def _render_container(block: Block, paint: Paint, width: int) -> list[str]:
 
 def _render_table(table: Table, paint: Paint, width: int) -> list[str]:
     """Align the columns, wrapping the widest cells if needed. If even their words do not fit, list each row's cells."""
+    if table.is_boxed and width >= WIDE:
+        return _draw_boxed_table(table)
     rows = [[render_text(cell, paint) for cell in row] for row in (table.titles, *table.rows)]
     if table.widths and sum(table.widths) <= width:
         return [_join_cells(row, table.widths, table.alignments, "") for row in rows]
@@ -203,6 +225,13 @@ def _render_table(table: Table, paint: Paint, width: int) -> list[str]:
         for row in rows
         for line in zip_longest(*map(_fill, row, widths), fillvalue="")
     ]
+
+
+def _draw_boxed_table(table: Table) -> list[str]:
+    screen = make_literal_console(width=WIDE, color_system=None)
+    with screen.capture() as capture:
+        screen.print(to_rich_table(table))
+    return capture.get().splitlines()
 
 
 def _list_cells(titles: Sequence[str], *rows: Sequence[str]) -> Iterator[str]:

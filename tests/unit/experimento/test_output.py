@@ -115,3 +115,24 @@ def test_a_narrow_terminal_gets_every_word_whole_and_no_line_too_long(seed):
 def test_a_command_to_copy_is_never_wrapped():
     command = "experimento faults run crash " + "--require 'masked>=99%' " * 4 + "--repeat 9"
     assert terminal.render([Code(command)], width=40) == command + "\n"
+
+
+def test_a_sentence_keeps_its_code_spans_and_escapes_the_rest():
+    document = [Paragraph([Untrusted("`a_b` <i> `c|d`", has_code=True)])]
+    assert terminal.render(document) == "`a_b` <i> `c|d`\n"
+    assert "<code>a_b</code> &lt;i&gt; <code>c|d</code>" in html.render(document)
+    assert markdown.render(document) == "`a_b` &#60;i&#62; &#96;c&#124;d&#96;\n"
+
+
+def test_a_boxed_table_has_its_frame_only_in_a_pipe():
+    document = [Table(["a"], [["b"]], is_boxed=True)]
+    assert ("│ b │" in terminal.render(document), terminal.render(document, width=80)) == (True, "a\nb\n")
+
+
+def test_a_growing_line_wraps_between_words(monkeypatch, capsys):
+    monkeypatch.setattr(terminal, "measure_width", lambda: 12)
+    line = terminal.GrowingLine()
+    line.add("one two:")
+    line.end("publishes it")
+    line.end("next")
+    assert capsys.readouterr().out == "one two:\n  publishes\n  it\nnext\n"
