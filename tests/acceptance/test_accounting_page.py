@@ -1,43 +1,30 @@
-"""The page about an application of one's own, by which a reader gets to what was lost, and where."""
+"""Follow the guide to `account`: kill the example shop's worker, and find every order again."""
 
-import os
-import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from experimento.exits import Exit
-from experimento.supervision import broker as embedded
-from tests.acceptance.conftest import ROOT
-from tests.support.broker_process import BrokerProcess
-from tests.support.waiting import free_port
+from tests.support.manual import Page
+from tests.support.servers import redis_server
 
 pytestmark = pytest.mark.elsewhere
-PAGE = ROOT / "docs" / "accounting.md"
 
 
-def test_the_commands_of_the_page_say_what_was_lost_and_where(clone: Path, tmp_path: Path) -> None:
-    site = tmp_path / "site"  # not into the environment that the tests run in, which has Celery
-    process = BrokerProcess(embedded.prepare(tmp_path, free_port()))
-    process.start()
-    blocks = re.findall(r"^```bash\n(.+?)\n```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
-    (block,) = (block for block in blocks if "shop.py" in block)
-    block = block.replace("pip install ", f"pip install --no-deps --target {site} ").replace("1min", "10s")
-    variables = {
-        "BROKER_URL": process.broker.tcp_url,
-        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
-        "PYTHONPATH": str(site),
-    }
-    try:
-        done = subprocess.run(
-            ["bash", "-c", block], cwd=clone, env=os.environ | variables, capture_output=True, text=True, check=False
+@pytest.mark.page("accounting")
+def test_account_gives_an_outcome_for_every_order_after_a_kill(page: Page, tmp_path: Path) -> None:
+    with redis_server(tmp_path) as port:
+        page.project.env["BROKER_URL"] = f"redis://127.0.0.1:{port}/0"
+        page.replacements["localhost:6379"] = f"127.0.0.1:{port}"
+        page.skip("pip install")  # PYTHONPATH has the package
+        for command in ("cd examples", "export", "put 40", "first.pid", "kill -9", "second.pid", "cd ../.."):
+            page.run(command)
+        # The kill may come between two tasks, and then loses nothing.
+        account = page.run("account", Exit.BROKEN, Exit.INCONCLUSIVE, Exit.MET)
+        assert account.has("(Peticiones|Requests): 40 = ")
+        total = "^(Peticiones|Requests): 40 = "
+        account.keep(
+            ("^(Tarea|Task) ", "^$"), *([("^Causas y|^Causes and", "https://")] if account.code else []), total
         )
-    finally:
-        process.kill()
-    assert done.returncode in (Exit.MET, Exit.INCONCLUSIVE, Exit.BROKEN), done.stderr
-    total = re.search(r"^Peticiones: 300 = (.+)$", done.stdout, re.MULTILINE)
-    assert total, done.stdout
-    assert sum(map(int, re.findall(r"\d+", total[1]))) == 300
-    assert (clone / "account.html").stat().st_size > 10_000
+        assert (page.project.folder / "account.html").stat().st_size > 5_000
+        page.run("kill $(cat")

@@ -1,12 +1,21 @@
 """Follow the operator's tutorial and guides. `make docs` writes the output of these runs into the pages."""
 
-import pytest
+import re
+from pathlib import Path
 
+import pytest
+import redis
+
+from experimento.exits import Exit
 from tests.support.manual import Page
+from tests.support.servers import redis_server
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.elsewhere
 
-READY = "otra terminal|another terminal"  # the end of the message that `up` prints once it is ready
+STARTED = "[Ll]isto en|Ready (after|in)"
+READY = "otra terminal|another terminal"  # the last lines that `up` prints once a whole suite is ready
+PANEL = (STARTED, "Panel")
 TARGETS = "^(Destinos|Targets): "
 
 
@@ -14,7 +23,7 @@ TARGETS = "^(Destinos|Targets): "
 def test_the_operator_learns_which_target_is_down_and_why(page: Page) -> None:
     page.start("http.server", "Serving", terminal="site").keep("Serving")
     page.save("targets.toml", "[[target]]")
-    page.start("up --targets", READY).keep(("Todo listo|Ready after", "Panel"))
+    page.start("up --targets", READY).keep(PANEL)
     page.run("heartbeat/backup")
     page.run("status", until="2 (de|of) 2").keep(TARGETS)
 
@@ -25,3 +34,82 @@ def test_the_operator_learns_which_target_is_down_and_why(page: Page) -> None:
     assert page.run("maintenance start").has("site")
     page.run("stop")
     assert page.project.terminals["up"].wait(60) == 0
+
+
+@pytest.mark.page("alerts", ports=[8001, 8025])
+def test_a_target_that_goes_down_and_recovers_sends_two_mails(page: Page) -> None:
+    page.save("inbox.py", "class Inbox")
+    page.skip("pip install aiosmtpd")
+    page.start("python inbox.py", "Listening", terminal="inbox")
+    page.run("export ALERT_URLS")
+    page.run("export ALERT_COMMAND")
+    assert page.run("test-alert").has(r"mailto-\w+: (entregada|delivered)")
+
+    page.save("targets.toml", "[[target]]")
+    page.start("up --targets", READY).keep(PANEL)
+    wait_until(lambda: re.search("(Caído|Down): site", page.project.read("inbox.txt")), 60)
+    page.start("http.server", "Serving", terminal="site").keep("Serving")
+    assert page.run("cat inbox.txt", until="(Recuperado|Recovered): site").has("conexión rechazada|connection refused")
+    page.run("alerts.jsonl", until='"status": "unavailable"')
+
+
+@pytest.mark.page("monitoring", ports=[8001])
+def test_the_api_and_the_metrics_show_an_open_incident(page: Page) -> None:
+    page.save("targets.toml", "[[target]]")
+    page.start("up --targets", READY).keep(PANEL)
+    assert page.run("api/incidents", until='"code": "refused"').has('"recovered": null')
+    page.run("/metrics", until='suite_target_up{target="site"} 0')
+
+
+@pytest.mark.page("targets", ports=[8001])
+def test_a_failed_condition_and_a_failed_job_are_named(page: Page) -> None:
+    page.run("mkdir site")
+    page.start("http.server", "Serving", terminal="site").keep("Serving")
+    page.save("targets.toml", 'name = "shop"')
+    page.run("check", Exit.NOT_MET, until="DOWN")
+
+    page.save("targets.toml", 'name = "nightly-export"', append=True)
+    page.run("export EXPORT_TOKEN")
+    page.start("up --targets", READY).keep(PANEL)
+    page.run("false; curl")
+    page.run("status", until="shop: .*nightly-export: ").keep((TARGETS, "nightly-export: "))
+    page.run("maintenance start")
+    page.run("maintenance stop")
+
+
+@pytest.mark.page("operations")
+def test_the_operator_restarts_a_process_and_stops_the_suite(page: Page) -> None:
+    started = page.start("experimento up", READY).keep(PANEL)
+    page.copy(started, "installing", "make run")  # which executes `up` once it has installed the dependencies
+    page.run("restart")
+    assert page.run("status").has("platform")
+    assert page.run("stop").has("LOGS_MAX_SIZE")
+
+
+@pytest.mark.page("deployment")
+def test_a_check_passes_through_two_machines(page: Page, tmp_path: Path) -> None:
+    with redis_server(tmp_path) as port:
+        page.replacements["10.0.0.5:6379"] = f"127.0.0.1:{port}"
+        page.run("export BROKER_URL")
+        page.start("up api", STARTED).keep(STARTED)
+        page.project.env |= {"VAR_DIR": "second/var", "LOGS_DIR": "second"}
+        page.start("up platform", STARTED, terminal="second").keep(STARTED)
+        page.run("curl", until='"received"').keep(("{", '"text"'))
+        page.project.stop("second")
+        page.project.stop()
+
+
+@pytest.mark.page("managed-redis")
+def test_up_names_the_permission_that_is_missing(page: Page, tmp_path: Path) -> None:
+    with redis_server(tmp_path) as port, redis.Redis(port=port) as admin:
+        admin.execute_command("ACL SETUSER suite on >PASSWORD ~* &* +@all -@dangerous")
+        page.replacements["redis.example.com:6379"] = f"127.0.0.1:{port}"
+        page.run("export BROKER_URL")
+        assert page.run("experimento up", Exit.USAGE).has("INFO")
+
+
+@pytest.mark.page("python-api")
+def test_the_documented_python_probe_is_available(page: Page) -> None:
+    page.save("my_probes.py", "def has_free_space")
+    page.save("targets.toml", "[[target]]")
+    page.run("check", until="✓ disk")

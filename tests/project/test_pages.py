@@ -21,7 +21,7 @@ CODE = (
     *("experimento", "assets", "benchmarks", "deploy", "tests", "tools"),
 )
 MADE = ("dist/", "runs/", "var/", "VAR_DIR/", "benchmarks/results/")  # what the program makes is in no checkout
-READERS = ("shop/",)  # the reader's own application, in examples
+READERS = ("shop/", "site/", "PWD/", "examples/shop/second.pid")  # the reader's own files, in examples
 COMMAND = re.compile(r"(?m)^\$ .*")  # the rest of a console block is output, which names the reader's files
 PATH = re.compile(r"(?<![\w/.:-])(?:[\w.-]+/)+(?:[\w.-]*\.[a-z]\w*)?(?![\w/])")  # of no address; a folder ends in `/`
 
@@ -53,7 +53,8 @@ def test_every_path_that_a_page_names_exists(page: Path) -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_every_module_and_what_a_page_names_in_it_exists(page: Path, modules: dict[str, str]) -> None:
-    named = re.findall(r"`([\w/]+\.py)(?:: (\w+))?`", page.read_text())
+    text = re.sub(r"(?:this as|esto como)\s+`.+?`", "", page.read_text())  # files that the reader saves
+    named = re.findall(r"`([\w/]+\.py)(?:: (\w+))?`", text)
     assert [
         f"{path}: {name}"
         for path, name in named
