@@ -36,8 +36,7 @@ from comun.i18n import language
 from comun.i18n.language import _
 from experimento.exits import Exit
 from experimento.output.progress import make_console
-from experimento.output.terminal import make_painter
-from experimento.reports.text import render_text
+from experimento.reports.text import print_report
 from experimento.runs import records
 from experimento.runs.records import RUNS, Record, RequestOutcome
 from experimento.system.answers import Answer, read_answer
@@ -193,7 +192,8 @@ def stop(environment: Environment, **__: Any) -> None:
         click.echo(str(exc), err=True)
         environment.process_exit_code = int(Exit.DENIED)
         return
-    click.echo(render_text(summary, make_painter()))
+    print_report(summary)
+    click.echo()
     click.echo(_("Informe: {path}", path=folder / "report.html"))
     environment.process_exit_code = int(Exit(summary["exit"]))
 

@@ -1,20 +1,30 @@
-"""Adapters for the scripts of version 1.0, whose calls have other arguments today. Only `aliases.txt` leads here."""
+"""Adapters for released functions that have other arguments or results today. Only `aliases.txt` leads here."""
 
+from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
 from typing import Any
 
+import rich.table
 from rich.console import Console
 
 from comun.config.settings import Settings
+from comun.i18n.language import _
+from experimento.account.graph import TaskGraph
+from experimento.account.outcomes import Account
+from experimento.capacity.report import tabulate_by_load
+from experimento.capacity.search import Capacity
+from experimento.causes.findings import format_findings
 from experimento.judgement.models import Summary
+from experimento.output.terminal import to_rich_table
+from experimento.reports.account import describe_findings, format_application, tabulate_hops
 from experimento.runs.records import RequestOutcome
 from experimento.system import answers
 from experimento.system.evidence import Evidence, make_evidence
 from experimento.system.reading import System
 from experimento.system.schema import Request
 from experimento.system.suite import load_suite_system
-from experimento.workload.run import RunSpec, conclude_run
+from experimento.workload.run import FinishedRun, RunSpec, conclude_run
 
 _FIRST_FIELDS = ("model", "timeout", "settle", "requirements", "until_decided")  # after `url`, in their order
 
@@ -56,3 +66,19 @@ def conclude(
     if isinstance(source, Settings):
         source = make_evidence(load_suite_system(source, plan["url"]), source)
     return conclude_run(folder, plan, source, *args, **options)
+
+
+def build_probe_table(done: Sequence[FinishedRun], found: Capacity) -> rich.table.Table:
+    """Return the probes of a capacity search for a `rich` console."""
+    return to_rich_table(tabulate_by_load(done, found), boxed=False)
+
+
+def build_hop_table(path: TaskGraph) -> rich.table.Table:
+    """Return the tasks of an account for a `rich` console."""
+    return to_rich_table(tabulate_hops(path), boxed=False)
+
+
+def format_finding_lines(account: Account) -> list[str]:
+    """Return the findings of an account and the application's versions, as plain lines."""
+    lines = list(format_findings(describe_findings(account)))
+    return [*(["", _("Causas y remedios") + ":", *lines, ""] if lines else []), format_application(account)]

@@ -5,7 +5,6 @@ from dataclasses import asdict
 from typing import Any
 
 import numpy as np
-import rich.table
 
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _, ngettext
@@ -13,16 +12,29 @@ from experimento.capacity.scalability import MIN_LOADS, Scalability, fit_scalabi
 from experimento.capacity.search import TOLERANCE, Capacity, LoadProbe, SearchEnd
 from experimento.exits import Exit
 from experimento.judgement.wording import HEADLINES, format_latency, get_stage_title
-from experimento.output import terminal
-from experimento.output.document import Styled, Table, Text
-from experimento.reports.page import make_environment
-from experimento.reports.text import EXIT_COLOURS
+from experimento.output.document import (
+    Answer,
+    Document,
+    Emphasis,
+    Marked,
+    OnPage,
+    Paragraph,
+    Section,
+    Styled,
+    Table,
+    Text,
+    Tone,
+    Untrusted,
+)
+from experimento.reports.page import draw
+from experimento.reports.page import render_page as render_document
+from experimento.reports.text import EXIT_TONES
 from experimento.reports.text import get_headline as run_headline
 from experimento.runs.latency import END_TO_END, GET
 from experimento.workload.run import FinishedRun
 
 _POINTS = 120  # points of the plotted curve
-_STATES = {Exit.MET: "met", Exit.NOT_MET: "not_met", Exit.BROKEN: "broken"}
+_CHARTS = "capacity_charts.html"
 _ENDS = {  # `summarize_search` reports the other endings
     SearchEnd.BRACKETED: N_(
         "La búsqueda terminó: lo más probable es que el límite esté como mucho un {share} por encima."
@@ -85,13 +97,94 @@ def summarize_search(found: Capacity, by: str, done: Sequence[FinishedRun] = ())
     return lines
 
 
-def build_table(done: Sequence[FinishedRun], found: Capacity) -> rich.table.Table:
+def build_report(done: Sequence[FinishedRun], found: Capacity, law: Scalability | None, by: str) -> Document:
+    """Return the answer of a search, its charts, and a row for each probe."""
+    if found.proven:
+        tone, headline = Tone.GOOD, format_load(by, found.proven)
+    elif found.is_unknown or not found.probes:
+        tone, headline = Tone.UNSURE, _("Nada se pudo juzgar")
+    else:
+        tone, headline = Tone.BAD, _("Ninguna carga probada cumple")
+    axis = _("según los hilos a la vez") if by == "threads" else _("según las peticiones por segundo")
+    bars = _(
+        "Cada barra es una prueba: el intervalo del {sure} de la parte de las peticiones que lo cumple. Demuestra el "
+        "requisito la que queda entera por encima de la línea.",
+        sure=percent(0.95),
+    )
+    intervals = [
+        Section(
+            [_("Requisito"), " ", Styled(requirement["text"], code=True)],
+            [Paragraph([bars], Emphasis.NOTE), draw(_CHARTS, "intervals", index, requirement["target"], axis)],
+        )
+        for index, requirement in enumerate(_collect_intervals(done))
+    ]
+    knee = _find_knee(found, law)
+    throughput: Document = [
+        Paragraph(_explain_curve(law, knee, by), Emphasis.NOTE),
+        draw(_CHARTS, "throughput", law is not None, knee is not None, axis),
+    ]
+    probes = list(zip(found.probes, done, strict=True))
+    in_order = Section(_("Pruebas, en el orden en que se hicieron"), [_tabulate_probes(probes)])
+    sentences = Paragraph([Untrusted(line, 1_000) for line in summarize_search(found, by, done)])
+    return [
+        OnPage(
+            [
+                Answer(tone, headline, [sentences]),
+                *intervals,
+                Section(_("Peticiones servidas por segundo"), throughput),
+                in_order,
+            ],
+            [*([tabulate_by_load(done, found)] if done else []), sentences],  # the first sentence is the answer
+        )
+    ]
+
+
+def tabulate_by_load(done: Sequence[FinishedRun], found: Capacity) -> Table:
     """Return one row per probe, sorted by load."""
+    return _tabulate_probes(sorted(zip(found.probes, done, strict=True), key=lambda pair: pair[0].load))
+
+
+def _tabulate_probes(probes: Sequence[tuple[LoadProbe, FinishedRun]]) -> Table:
     rows: list[list[Text]] = []
-    for probe, run in sorted(zip(found.probes, done, strict=True), key=lambda pair: pair[0].load):
+    for probe, run in probes:
         load, verdict, *figures = _format_cells(probe, run)
-        rows.append([load, Styled(verdict, colour=EXIT_COLOURS.get(run.exit, "")), *figures])
-    return terminal.to_rich_table(Table(_list_column_titles(), rows), boxed=False)
+        tone = EXIT_TONES.get(run.exit, Tone.UNSURE)
+        rows.append([Styled(load, link=f"{run.folder.name}/report.html"), Marked(tone, verdict), *figures])
+    return Table(_list_column_titles(), rows, "<<>")
+
+
+def _find_knee(found: Capacity, law: Scalability | None) -> float | None:
+    """Return the load at the curve's knee, if the search went that far."""
+    return law.knee if law and law.knee <= max(probe.load for probe in found.probes) else None
+
+
+def _explain_curve(law: Scalability | None, knee: float | None, by: str) -> list[str]:
+    if by == "rate":
+        return [
+            _(
+                "Sin curva: la ley universal de escalabilidad habla de usuarios a la vez (--by threads), no de un "
+                "ritmo de llegada."
+            )
+        ]
+    if law is None:
+        return [
+            _("Sin curva: hacen falta al menos {n} cargas distintas, y que el rendimiento siga esa ley.", n=MIN_LOADS)
+        ]
+    curve = _(
+        "La curva es la ley universal de escalabilidad (Gunther), ajustada a las pruebas, con su banda del {sure}. "
+        "Describe el rendimiento, no la latencia: la capacidad es la carga que se juzgó, no la que diga la curva.",
+        sure=percent(0.95),
+    )
+    if not knee:
+        return [curve, _("El codo queda más allá de las cargas probadas.")]
+    return [
+        curve,
+        _(
+            "Codo: {load}. Con esta carga, un escalado lineal sin contención alcanzaría el rendimiento máximo de la "
+            "curva.",
+            load=format_load(by, round(knee)),
+        ),
+    ]
 
 
 def _list_column_titles() -> tuple[str, ...]:
@@ -158,37 +251,18 @@ def serialise_search(
 
 def render_page(name: str, done: Sequence[FinishedRun], found: Capacity, law: Scalability | None, by: str) -> str:
     """Return the HTML report: confidence intervals and throughput by load, and the probes in execution order."""
-    probes = list(zip(found.probes, done, strict=True))
-    highest = max((probe.load for probe in found.probes), default=1)
-    loads = np.linspace(1, highest, _POINTS)
-    knee = law.knee if law and law.knee <= highest else None
-    failed = (
-        (_("Nada se pudo juzgar"), "inconclusive")
-        if found.is_unknown
-        else (_("Ninguna carga probada cumple"), "not_met")
-    )
-    headline, state = (format_load(by, found.proven), "met") if found.proven else failed
-    template = make_environment().get_template("capacity.html")
-    return template.render(
-        name=name,
-        headline=headline,
-        state=state,
-        told=summarize_search(found, by, done),
-        titles=_list_column_titles(),
-        rows=[
-            (run.folder.name, _STATES.get(run.exit, "inconclusive"), _format_cells(probe, run)) for probe, run in probes
+    loads = np.linspace(1, max((probe.load for probe in found.probes), default=1), _POINTS)
+    data = {
+        "probes": [
+            {"load": probe.load, "served": _compute_throughput(run)}
+            for probe, run in zip(found.probes, done, strict=True)
         ],
-        by=by,
-        law=law,
-        least=MIN_LOADS,
-        knee=knee and format_load(by, round(knee)),
-        data={
-            "probes": [{"load": probe.load, "served": _compute_throughput(run)} for probe, run in probes],
-            "curve": law and [column.tolist() for column in (loads, *law.throughput(loads))],
-            "knee": knee,
-            "requirements": _collect_intervals(done),
-        },
-    )
+        "curve": law and [column.tolist() for column in (loads, *law.throughput(loads))],
+        "knee": _find_knee(found, law),
+        "requirements": _collect_intervals(done),
+    }
+    report = build_report(done, found, law, by)
+    return render_document(report, _("Búsqueda de la capacidad"), name, script="capacity.js", data=data)
 
 
 def _collect_intervals(runs: Sequence[FinishedRun]) -> list[dict[str, Any]]:

@@ -248,14 +248,14 @@ def format_findings(findings: Iterable[FindingDescription]) -> Iterator[str]:
 
 
 def list_finding_items(findings: Iterable[FindingDescription]) -> list[Item]:
-    """Return a nested list for a markup document."""
+    """Return each finding as a list item, with its evidence, remedy, price and link under it."""
     return [
         Item(
+            Styled(_mark_code(finding["text"]["headline"]), bold=True),
             [
-                Styled(_mark_code(finding["text"]["headline"]), bold=True),
-                [" (", Styled("Celery", link=finding["link"]), ")"] if finding["link"] else "",
+                *([f"{label}: ", _mark_code(text)] for label, text in list_details(finding)),
+                *([Styled(finding["link"], link=finding["link"])] if finding["link"] else []),
             ],
-            [[f"{label}: ", _mark_code(text)] for label, text in list_details(finding)],
         )
         for finding in findings
     ]

@@ -37,9 +37,8 @@ from experimento.journal.reader import Journals
 from experimento.journal.segments import find_load_folders
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import select_current_workers
-from experimento.output.document import join
 from experimento.output.progress import ProgressBar, make_console
-from experimento.output.terminal import make_screen, to_rich_text
+from experimento.output.terminal import print_document
 from experimento.reports import account as render
 from experimento.reports.formats import write_report
 from experimento.runs import records
@@ -202,11 +201,7 @@ def _write_reports(account: Account, journals: Journals, form: str, outs: tuple[
     """Print the account in the format `form`, and save it to each file in the format of its extension."""
     task_graph = build_task_graph(account)
     if form == "text":
-        screen = make_screen()
-        screen.print(render.build_hop_table(task_graph))
-        screen.print(
-            to_rich_text(["\n", join("\n", render.list_terminal_lines(account, journals.unreadable))]), soft_wrap=True
-        )
+        print_document(render.build_report(account, task_graph, journals.unreadable))
     else:
         suffix = next(suffix for suffix in RENDERERS if EXTENSIONS[suffix] == form)
         click.echo(RENDERERS[suffix](account, task_graph))

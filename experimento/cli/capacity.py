@@ -14,12 +14,11 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from experimento.capacity.probing import Prober, SearchStopped
 from experimento.capacity.report import (
-    build_table,
+    build_report,
     fit_probes,
     format_load,
     render_page,
     serialise_search,
-    summarize_search,
 )
 from experimento.capacity.search import MAX_PROBES, Capacity, search_capacity
 from experimento.cli import localized
@@ -31,7 +30,7 @@ from experimento.cli.options.requirements import outage, parse_requirements, req
 from experimento.exits import Exit
 from experimento.judgement.requirements import Requirement
 from experimento.output.progress import make_console
-from experimento.output.terminal import make_painter, make_screen
+from experimento.output.terminal import make_painter, print_document
 from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs import records
 from experimento.runs.latency import HOPS
@@ -198,8 +197,5 @@ def _write_reports(prober: Prober, capacity: Capacity, folder: Path, by: str) ->
     law = fit_probes(prober.done, capacity, by)
     records.write_document(folder / "capacity.json", serialise_search(prober.done, capacity, law, by))
     files.replace(folder / "capacity.html", render_page(folder.name, prober.done, capacity, law, by))
-    if capacity.probes:
-        make_screen().print(build_table(prober.done, capacity))
-    click.echo(
-        "\n".join([*summarize_search(capacity, by, prober.done), _("Informe: {path}", path=folder / "capacity.html")])
-    )
+    print_document(build_report(prober.done, capacity, law, by))
+    click.echo(_("Informe: {path}", path=folder / "capacity.html"))

@@ -107,7 +107,11 @@ def _advise_against_outages(needed: int, outage: int, assumption: OutageAssumpti
     values = {"outage": count(outage), "n": count(needed), "time": spoken(ceil(needed * assumption.pace / 1e6))}
     if outage > assumption.outage:
         return _(
-            "hubo un corte de {outage} peticiones: frente a cortes así hacen falta al menos {n}, {time} a este ritmo",
+            "fallaron {outage} peticiones seguidas: si eso puede repetirse, decidir pide al menos {n} peticiones, "
+            "{time} a este ritmo",
             **values,
         )
-    return _("frente a cortes de hasta {outage} peticiones hacen falta al menos {n}, {time} a este ritmo", **values)
+    return _(
+        "si pueden fallar {outage} peticiones seguidas, decidir pide al menos {n} peticiones, {time} a este ritmo",
+        **values,
+    )

@@ -54,8 +54,8 @@ HEADLINES = {
 }
 
 CLOSED = N_(
-    "modelo cerrado: todo se cuenta por petición de estos usuarios, que no preguntan mientras esperan, y un corte pesa "
-    "menos así que en el tiempo. «El {share} del tiempo» se juzga con llegadas abiertas (--rate)"
+    "modelo cerrado: cada usuario espera su respuesta antes de volver a pedir, así que durante un corte se envían "
+    "menos peticiones y el corte parece menor. Para juzgar «el {share} del tiempo», use una carga con --rate"
 )
 BY_TIME = N_("un corte dura hasta la siguiente petición servida; sin intervalo de confianza")
 NEW_LOOK = N_(
@@ -135,7 +135,7 @@ def describe_more_reasons(more: MoreReasons) -> str:
 
 
 def describe_requirement_verdict(item: RequirementResult) -> str:
-    """Describe a requirement's verdict and, if it is met, the outage size that it holds against."""
+    """Return a verdict with the outage size that it holds against, in the short form that programs may parse."""
     verdict = Verdict(item["verdict"]).text
     if not item["groups"]:
         return verdict
@@ -154,6 +154,34 @@ def describe_requirement_verdict(item: RequirementResult) -> str:
         verdict=verdict,
         n=count(item["groups"]),
         time=duration(item["groups_time"]),
+    )
+
+
+def explain_assumption(item: RequirementResult) -> str:
+    """Say in plain words which outages a met requirement allows for; "" if it assumes nothing."""
+    if not (requests := item["groups"]):
+        return ""
+    if not item["groups_time"]:
+        return ngettext(
+            "Supone que nunca fallan dos peticiones seguidas.",
+            "Supone que nunca fallan más de {n} peticiones seguidas.",
+            requests,
+            n=count(requests),
+        )
+    return ngettext(
+        "Supone que nunca fallan dos peticiones seguidas, y que ningún corte dura más de {time}.",
+        "Supone que nunca fallan más de {n} peticiones seguidas, y que ningún corte dura más de {time}.",
+        requests,
+        n=count(requests),
+        time=duration(item["groups_time"]),
+    )
+
+
+def explain_unseen_outages() -> str:
+    """Explain why a met requirement names an outage size, and how to cover longer outages."""
+    return _(
+        "Una ejecución corta puede no coincidir con un corte largo, así que «cumple» no dice nada de cortes mayores "
+        "que los que indica cada requisito. Para cubrirlos, declare el más largo con --outage, por ejemplo --outage 5s."
     )
 
 
@@ -223,7 +251,7 @@ def describe_time_verdict(proven: TimeAvailability) -> str:
     if proven["holds"] is None:
         return _("el {share} del tiempo: {verdict}", **values)
     longest = duration(proven["holds"])
-    return _("el {share} del tiempo: {verdict}, frente a cortes de hasta {longest}", longest=longest, **values)
+    return _("el {share} del tiempo: {verdict}, si ningún corte dura más de {longest}", longest=longest, **values)
 
 
 def describe_mean_times(proven: TimeAvailability) -> str:

@@ -8,7 +8,7 @@ escapes it and shows `backticks` as code. Wrap text that comes from a user or an
 renderer escapes it.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, StrEnum
 from string import Formatter
@@ -72,7 +72,16 @@ class Marked:
     text: "Text"
 
 
-Text = str | Untrusted | Styled | Marked | Sequence["Text"]  # a sequence is concatenated
+@dataclass(frozen=True, slots=True)
+class Moment:
+    """A point in time. A page with a script replaces `text` with the time in the reader's zone."""
+
+    microseconds: int
+    text: str
+    has_date: bool = False
+
+
+Text = str | Untrusted | Styled | Marked | Moment | Sequence["Text"]  # a sequence is concatenated
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +150,7 @@ class Code:
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """Rows of cells under column titles."""
+    """Rows of cells under column titles. A page shows no header if every title is empty."""
 
     titles: Sequence[Text]
     rows: Sequence[Sequence[Text]]
@@ -149,6 +158,7 @@ class Table:
     widths: Sequence[int] = ()  # fixed terminal widths, including the gaps; empty: fit the content
     is_prose: bool = False  # cells hold sentences: they wrap, and a phone shows each row as a list
     is_boxed: bool = False  # a pipe gets it with a frame, as in a release whose output scripts may read
+    minor: Collection[int] = ()  # indexes of the columns that a phone hides
 
     @property
     def alignments(self) -> str:
@@ -229,6 +239,8 @@ def to_plain(text: Text) -> str:
         return text
     if isinstance(text, Untrusted):
         return clean(text.text, text.limit)
+    if isinstance(text, Moment):
+        return text.text
     if isinstance(text, Marked):
         return f"{text.tone.sign} {to_plain(text.text)}"
     return to_plain(text.text) if isinstance(text, Styled) else "".join(map(to_plain, text))

@@ -37,6 +37,8 @@ def render_text(text: Text) -> Markup:
         return Markup().join(_wrap("code", part) if index % 2 else part for index, part in enumerate(parts))
     if isinstance(text, Untrusted):
         return render_text(to_plain(text)) if text.has_code else Markup.escape(to_plain(text))
+    if isinstance(text, blocks.Moment):
+        return _wrap("time", text.text, data_us=str(text.microseconds), data_clock="" if text.has_date else "true")
     if isinstance(text, Marked):
         return _wrap("span", _SIGN, render_text(text.text), class_="marked", data_state=text.tone)
     if not isinstance(text, Styled):
@@ -48,13 +50,17 @@ def render_text(text: Text) -> Markup:
 
 def render_table(table: Table) -> Markup:
     """Return a table whose first column names the rows."""
-    classes = [_ALIGNMENTS[alignment] for alignment in table.alignments]
+    classes = [
+        f"{_ALIGNMENTS[alignment]} {'minor' * (index in table.minor)}".strip()
+        for index, alignment in enumerate(table.alignments)
+    ]
     titles = (
         _wrap("th", render_text(title), scope="col", class_=name)
         for title, name in zip(table.titles, classes, strict=True)
     )
     rows = (_render_row(row, table, classes) for row in table.rows)
-    head, body = _wrap("thead", _wrap("tr", *titles)), _wrap("tbody", "\n", *rows)
+    head = _wrap("thead", _wrap("tr", *titles)) if any(table.titles) else ""
+    body = _wrap("tbody", "\n", *rows)
     return _wrap("table", "\n", head, "\n", body, "\n", class_="prose" if table.is_prose else "")
 
 
@@ -77,6 +83,8 @@ def _render_block(block: Block, level: int) -> Markup:
             return _wrap("pre", _wrap("code", code), class_="scroll", tabindex="0")
         case Table(titles):
             label = ", ".join(filter(None, map(to_plain, titles)))
+            if not label:  # pairs of a name and a value need no scrolling
+                return render_table(block)
             return _wrap("div", render_table(block), class_="scroll", tabindex="0", role="group", aria_label=label)
     return _render_container(block, level)
 

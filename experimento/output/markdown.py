@@ -42,8 +42,8 @@ def _render_block(block: Block, level: int) -> str:
 
 def _render_container(block: Block, level: int) -> str:
     match block:
-        case blocks.Answer(tone, headline, content):
-            return _render_blocks([blocks.Heading(Marked(tone, headline)), *content], level)
+        case blocks.Answer(_tone, headline, content):
+            return _render_blocks([blocks.Heading(headline), *content], level)
         case blocks.Section(title, content, tone) if body := _render_blocks(content, level + 1):
             return f"{'#' * level} {_render_text(mark(tone, title))}\n\n{body}"
         case blocks.Details(title, content) if body := _render_blocks(content, level + 1):
@@ -66,8 +66,8 @@ def _escape_around_code(sentence: str) -> str:
 
 
 def _render_text(text: Text) -> str:
-    if isinstance(text, str):
-        return text
+    if isinstance(text, str | blocks.Moment):
+        return blocks.to_plain(text)
     if isinstance(text, Untrusted):
         return _escape_around_code(blocks.to_plain(text)) if text.has_code else escape(text.text, text.limit)
     if isinstance(text, Marked):

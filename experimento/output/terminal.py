@@ -32,7 +32,8 @@ WIDE = 1_000  # columns when output is not a terminal, so that scripts get untru
 Paint = Callable[[str, str], str]  # (text, colour name) -> styled text
 _JUSTIFY: dict[str, Literal["left", "right", "center"]] = {"<": "left", ">": "right", "^": "center"}
 _GAP = "  "  # between the columns of a table
-_WORD = re.compile(r"( *)((?:`[^`]{1,40}`|«[^»]{1,40}»|[^ ])+)")  # a short quoted command stays on one line
+# A short quotation stays on one line. So does a command at the end of a sentence, so that it can be copied.
+_WORD = re.compile(r"( *)((?<=: )(?:\S*python[\d.]*|experimento) .*|(?:`[^`]{1,40}`|«[^»]{1,40}»|[^ ])+)")
 _RESET = "\x1b[0m"
 _OPEN_COLOUR = re.compile(r"((?:\x1b\[[1-9]\d*m)+)[^\x1b]*$")
 _LINE_START = re.compile(r" *(?:[-✓✕≈!·│] )?")  # continuation lines are indented past it
@@ -124,7 +125,7 @@ def render(document: Document, paint: Paint = plain, width: int = WIDE) -> str:
 
 def render_text(text: Text, paint: Paint = plain) -> str:
     """Return the text with its colours."""
-    if isinstance(text, str | Untrusted):
+    if isinstance(text, str | Untrusted | blocks.Moment):
         return to_plain(text)
     if isinstance(text, Marked):
         return render_text(Styled(to_plain(text), colour=text.tone.colour), paint)
@@ -153,7 +154,7 @@ def to_rich_table(table: Table, *, boxed: bool = True, title: str | None = None)
 
 def to_rich_text(text: Text) -> rich.text.Text:
     """Return the text with its colours and weight, for a console."""
-    if isinstance(text, str | Untrusted):
+    if isinstance(text, str | Untrusted | blocks.Moment):
         return rich.text.Text(to_plain(text))
     if isinstance(text, Marked):
         return rich.text.Text(to_plain(text), style=text.tone.colour)
@@ -198,7 +199,8 @@ def _render_container(block: Block, paint: Paint, width: int) -> list[str]:
             title: Text = [label, Styled(headline, colour=tone.colour)]
             return _render_blocks([blocks.Heading(title), *content], paint, width)
         case blocks.Section(title, content, tone) if body := _render_blocks(content, paint, width):
-            return [*wrap(render_text(mark(tone, title), paint), width), *body]
+            introduces_list = isinstance(blocks.flatten(content)[0], blocks.Bullets) and to_plain(title)[-1:].isalnum()
+            return [*wrap(render_text([mark(tone, title), ":" * introduces_list], paint), width), *body]
         case blocks.Details(title, content) if body := _render_blocks(content, paint, width):
             return [*wrap(title, width), *body]
     return []

@@ -8,8 +8,6 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any
 
-import rich.table
-
 from comun.config.durations import spoken
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, joined, ngettext
@@ -31,20 +29,26 @@ from experimento.journal.gaps import Damage, Gap
 from experimento.journal.lazy import get_loaded
 from experimento.journal.tasks import Stage, Task
 from experimento.journal.workers import collect_versions, select_current_workers
-from experimento.output import junit, markdown, terminal
+from experimento.output import junit, markdown
 from experimento.output.document import (
-    Block,
+    Answer,
     Bullets,
-    Heading,
+    Document,
+    Emphasis,
+    Item,
+    OnPage,
     Paragraph,
+    Section,
     Styled,
     Table,
     Text,
+    Tone,
     Untrusted,
     join,
     to_plain,
 )
-from experimento.reports.page import make_environment
+from experimento.reports.page import draw
+from experimento.reports.page import render_page as render_document
 
 MAX_LISTED_IDS = 10  # ids listed per cause
 OUTCOME_LABELS = {  # singular and plural labels, worst outcome first
@@ -275,13 +279,6 @@ def format_application(account: Account) -> str:
     )
 
 
-def format_finding_lines(account: Account) -> list[str]:
-    """Return the findings and the application's versions for a terminal."""
-    lines = list(format_findings(describe_findings(account)))
-    heading = ["", _("Causas y remedios") + ":"]
-    return [*([*heading, *lines, ""] if lines else []), format_application(account)]
-
-
 def list_hop_columns() -> tuple[str, ...]:
     """Return the column headers of the hop table."""
     return (
@@ -298,36 +295,60 @@ def format_hop_row(hop: Hop) -> tuple[str, ...]:
     return clean(hop.name), clean(queues), *(count(n) for n in (hop.published, hop.started, *ends))
 
 
-def _tabulate_hops(graph: TaskGraph) -> Table:
+def tabulate_hops(graph: TaskGraph) -> Table:
+    """Return a row of counts for each task."""
     return Table(list_hop_columns(), [[*map(Untrusted, format_hop_row(hop))] for hop in graph.hops], "<<>")
 
 
-def build_hop_table(path: TaskGraph) -> rich.table.Table:
-    """Return the hop table for a terminal."""
-    return terminal.to_rich_table(_tabulate_hops(path), boxed=False)
+def build_report(account: Account, path: TaskGraph, unreadable: int = 0) -> Document:
+    """Return the account as a document. `unreadable` counts the journals' unparsable lines."""
+    notes = [Untrusted(_("Nota: {note}", note=note), 1_000) for note in list_notes(account, unreadable=unreadable)]
+    remarks = Paragraph([Untrusted(format_application(account), 1_000), *notes], Emphasis.NOTE)
+    totals = Paragraph([Styled(Untrusted(format_totals(account)), bold=True)])
+    graph = draw("task_graph.html", "task_graph", lay_out_graph(path), BOX_WIDTH, BOX_HEIGHT)
+    problems = group_problems(account)
+    cards = [
+        Section(
+            format_outcome(outcome, sum(len(ids) for _text, ids in groups)),
+            [_list_groups(outcome, groups, _MAX_PAGE_IDS)],
+        )
+        for outcome, groups in problems
+    ]
+    findings = Section(_("Causas y remedios"), [Bullets(list_finding_items(describe_findings(account)))])
+    hops = tabulate_hops(path)
+    return [
+        Answer(Tone(VERDICTS[choose_exit_code(account)]), format_headline(account), [totals, OnPage([remarks])]),
+        OnPage(
+            [findings, Section(_("El camino de las peticiones"), [graph, hops]), *cards],
+            # A terminal is read from its end, so the remedies come last there.
+            [hops, *(_list_groups(*problem, MAX_LISTED_IDS) for problem in problems), findings, remarks],
+        ),
+    ]
+
+
+def _list_groups(outcome: Outcome, groups: Sequence[tuple[str, list[str]]], limit: int) -> Bullets:
+    """List each cause of an outcome, with at most `limit` of its requests."""
+    return Bullets([
+        Item(
+            [Styled(format_outcome(outcome, len(ids)), bold=True), " · ", Untrusted(text, 1_000)],
+            [[_list_ids(ids, limit), f", … (+{count(len(ids) - limit)})" if len(ids) > limit else ""]],
+        )
+        for text, ids in groups
+    ])  # fmt: skip
+
+
+def _list_ids(ids: Sequence[str], limit: int = MAX_LISTED_IDS) -> Text:
+    return join(", ", (Untrusted(request, 64) for request in ids[:limit]))
 
 
 def render_markdown(account: Account, path: TaskGraph) -> str:
     """Return the account as Markdown, for a pull request or a CI summary."""
-    items: list[Text] = [
-        [Styled(count(len(ids)), bold=True), " ", Untrusted(text), ": ", _list_ids(ids)]
-        for _outcome, groups in group_problems(account)
-        for text, ids in groups
-    ]
-    items += [Untrusted(_("Nota: {note}", note=note), 600) for note in list_notes(account)]
-    document: list[Block] = [
-        Heading(Untrusted(format_headline(account)), 3),
-        Paragraph([Styled(Untrusted(format_totals(account)), bold=True)]),
-        _tabulate_hops(path),
-        Bullets([*items, Untrusted(format_application(account))]),
-    ]
-    if findings := describe_findings(account):
-        document += [Heading(_("Causas y remedios"), 4), Bullets(list_finding_items(findings))]
-    return markdown.render(document)
+    return markdown.render(build_report(account, path))
 
 
-def _list_ids(ids: Sequence[str]) -> Text:
-    return join(", ", (Untrusted(request, 64) for request in ids[:MAX_LISTED_IDS]))
+def render_page(account: Account, way: TaskGraph) -> str:
+    """Return the account as an HTML page."""
+    return render_document(build_report(account, way), _("Contabilidad de una aplicación de Celery"))
 
 
 def build_document(account: Account, path: TaskGraph) -> dict[str, Any]:
@@ -417,18 +438,6 @@ def render_junit(account: Account, made: datetime) -> str:
     return junit.render("account", "experimento.account", cases, made, output=output)
 
 
-def list_terminal_lines(account: Account, unreadable: int) -> list[Text]:
-    """Return the lines that follow the hop table. `unreadable` counts the journals' unparsable lines."""
-    lines: list[Text] = []
-    for outcome, groups in group_problems(account):
-        for text, ids in groups:
-            more = f", … (+{count(len(ids) - MAX_LISTED_IDS)})" if len(ids) > MAX_LISTED_IDS else ""
-            lines += [[Styled(format_outcome(outcome, len(ids)), bold=True), " · ", text], ["  ", _list_ids(ids), more]]
-    lines += format_finding_lines(account)
-    lines += [_("Nota: {note}", note=note) for note in list_notes(account, unreadable=unreadable)]
-    return [*lines, Styled(format_headline(account), bold=True), Styled(format_totals(account), bold=True)]
-
-
 def describe_ending(ending: Ending, task: Task | None) -> str:
     """Return a sentence that names the task at which a request ended, and the cause."""
     text = (_REASONS_WITH_SUCCESSOR.get(ending.cause) if ending.missing else None) or _REASONS.get(ending.cause, "")
@@ -445,29 +454,6 @@ def describe_ending(ending: Ending, task: Task | None) -> str:
         )
         sentence = joined(sentence, " ", counts_text)
     return joined(f"{clean(task.name)}: ", sentence) if text else clean(task.name)
-
-
-def render_page(account: Account, way: TaskGraph) -> str:
-    """Return the HTML report."""
-    template = make_environment().get_template("account.html")
-    return template.render(
-        name="account",
-        headline=format_headline(account),
-        state=VERDICTS[choose_exit_code(account)],
-        counted=format_totals(account),
-        notes=list_notes(account),
-        findings=describe_findings(account),
-        application=format_application(account),
-        picture=lay_out_graph(way),
-        wide=BOX_WIDTH,
-        high=BOX_HEIGHT,
-        hops=_tabulate_hops(way),
-        troubles=[
-            (format_outcome(outcome, sum(len(ids) for _text, ids in groups)), groups)
-            for outcome, groups in group_problems(account)
-        ],
-        named=_MAX_PAGE_IDS,
-    )
 
 
 def stream_json(account: Account, path: TaskGraph) -> Iterator[str]:

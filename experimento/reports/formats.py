@@ -8,9 +8,10 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.reasons import reason
 from experimento.judgement.models import Summary
+from experimento.reports.csv_rows import render_csv
 from experimento.reports.html import render_html
 from experimento.reports.junit import render_junit
-from experimento.reports.text import MARKUP_RENDERERS, render_csv, render_text
+from experimento.reports.text import MARKUP_RENDERERS, render_text
 
 SUMMARY = "summary.json"
 

@@ -18,7 +18,7 @@ from comun.i18n.language import _, current, ngettext
 from comun.installation import IS_INSTALLED
 from experimento.judgement import wording
 from experimento.output import html
-from experimento.output.document import Answer, Document, Drawing, to_plain
+from experimento.output.document import Answer, Document, Drawing, OnPage, to_plain
 from experimento.reports import detection
 from experimento.reports.run_events import format_time_of_day
 from experimento.stats.formatting import format_duration
@@ -46,10 +46,17 @@ def render_page(
         content = html.render(document)
     finally:
         _page_environment.reset(token)
-    headline = next((to_plain(block.headline) for block in document if isinstance(block, Answer)), kind)
+    headline = _find_headline(document) or kind
     drawing = {"drawing": script, "chart_data": data} if script else {}
     template = environment.get_template("document.html")
     return template.render(drawing, content=content, headline=headline, kind=kind, name=name, footer=footer)
+
+
+def _find_headline(document: Document) -> str:
+    first = document[0] if document else None
+    if isinstance(first, OnPage):
+        return _find_headline(first.blocks)
+    return to_plain(first.headline) if isinstance(first, Answer) else ""
 
 
 def draw(template: str, macro: str, *arguments: object) -> Drawing:
@@ -83,7 +90,7 @@ def make_environment() -> Environment:
         keep_trailing_newline=True,
     )
     environment.filters.update(
-        percent=percent, count=count, duration=format_duration, moment=_format_timestamp, clock=format_time_of_day,
+        percent=percent, count=count, duration=format_duration, moment=format_timestamp, clock=format_time_of_day,
         latency=wording.format_latency, source=_hash_for_csp, sentence=wording.capitalise_first,
         tenths=detection.format_time_with_tenths,
     )  # fmt: skip
@@ -119,7 +126,7 @@ def _read_asset(name: str) -> Markup:
     return Markup((ROOT / name).read_text(encoding="utf-8"))  # noqa: S704
 
 
-def _format_timestamp(microseconds: int) -> str:
+def format_timestamp(microseconds: int) -> str:
     """Format a timestamp in UTC. The page's script converts it to the reader's time zone."""
     try:
         return f"{datetime.fromtimestamp(microseconds / 1e6, UTC):%Y-%m-%d %H:%M:%S.%f}"

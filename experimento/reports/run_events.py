@@ -9,16 +9,17 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.models import EventEntry, OutageEntry, Summary
 from experimento.judgement.wording import OUTCOME_TITLES
+from experimento.output.document import Moment, Text, Untrusted, join
 from experimento.runs.events import EventKind, describe_exit_code
-from experimento.runs.legacy_messages import translate_stored
+from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
 from experimento.runs.records import RequestOutcome
 from experimento.stats.formatting import format_duration
 
 MAX_LISTED = 10  # maximum timestamps listed per line
-UNKNOWN = N_("de los procesos de la suite no se sabe nada: ni su supervisor ni su monitor lo dicen desde aquí")
-OTHERS = N_("de los procesos de este sistema no se sabe nada; de lo que se le hizo a propósito, sí, y no fue nada")
+UNKNOWN = N_("no se sabe si terminó algún proceso de la suite: ni su supervisor ni su monitor dieron ese dato")
+OTHERS = N_("no se inyectó ningún fallo; la suite no vigila los procesos de este sistema")
 NONE = N_("nada: ningún proceso terminó y el broker contestó siempre")
-_NONE_NOTED = N_("nada que el monitor anotara; sin supervisor, de cada proceso no se sabe más")
+_NONE_NOTED = N_("el monitor no anotó nada; sin supervisor, no se sabe si terminó algún proceso")
 
 _TEMPLATES = {
     EventKind.ENDED: N_("«{name}» terminó {times}{how}"),
@@ -45,15 +46,16 @@ class EventSummary(NamedTuple):
     more: int = 0  # occurrences that are not listed
 
     @property
-    def sentence(self) -> str:
+    def sentence(self) -> Text:
         """The whole line, with times in the local time zone."""
         lasted = self.lasted or [""] * len(self.at)
-        times = [
-            f"{format_time_of_day(at)} {duration_text}".rstrip()
+        times: list[Text] = [
+            [Moment(at, format_time_of_day(at)), f" {duration_text}".rstrip()]
             for at, duration_text in zip(self.at, lasted, strict=True)
         ]
         more = " " + _("y {n} más", n=count(self.more)) if self.more else ""
-        return f"{self.text}: {', '.join(times)}{more}" if times else self.text
+        text = Untrusted(self.text, MAX_MESSAGE_LENGTH)
+        return [text, ": ", join(", ", times), more] if times else text
 
 
 def summarize_events(summary: Summary) -> list[EventSummary]:

@@ -1,78 +1,223 @@
-"""Render the report as terminal text, Markdown or CSV."""
+"""Build the report of a run as one document, and render it for a terminal. `run_page` has what only the page shows."""
 
-import csv
-import io
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
+import click
+
 from comun.i18n.figures import count, percent
 from comun.i18n.language import _
-from comun.text import csv_cell
 from experimento.causes import findings as finding_texts
 from experimento.exits import Exit
 from experimento.judgement import wording
 from experimento.judgement.accounting import explain_unchecked
 from experimento.judgement.judging import is_closed_model
 from experimento.judgement.models import Downtime, RequirementResult, Share, Summary
-from experimento.judgement.requirements import OF_MONITOR
+from experimento.judgement.requirements import OF_MONITOR, MetricKind
 from experimento.output import markup_renderers, terminal
 from experimento.output.document import (
-    Block,
+    Answer,
     Bullets,
     Document,
-    Heading,
+    Emphasis,
+    Facts,
     Item,
+    Marked,
+    OnPage,
     Paragraph,
+    Section,
     Styled,
     Table,
     Text,
+    Tone,
     Untrusted,
     interpolate,
 )
 from experimento.output.terminal import Paint, plain
 from experimento.reconciliation.findings import FINDING_TITLES
-from experimento.reports.detection import describe_incidents, iter_csv_sections, list_detection_rows
+from experimento.reports import run_page
+from experimento.reports.detection import describe_incidents, describe_reliability, list_detection_rows
 from experimento.reports.provenance import list_provenance_rows
 from experimento.reports.run_events import summarize_events
+from experimento.runs.latency import PERCENTILES
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
-from experimento.runs.run_folder import ENDS, FINDINGS
+from experimento.runs.run_folder import FINDINGS
 from experimento.stats.verdict import Verdict
 
-_SIGNS = {Verdict.MET: "✓", Verdict.NOT_MET: "✕", Verdict.INCONCLUSIVE: "≈"}
-_COLOURS = {Verdict.MET: "green", Verdict.NOT_MET: "red", Verdict.INCONCLUSIVE: "yellow"}
-EXIT_COLOURS = {Exit.MET: "green", Exit.NOT_MET: "red", Exit.INCONCLUSIVE: "yellow", Exit.BROKEN: "red"}
-_RANKS = ("p50", "p90", "p99", "max")
-_NO_INTERVAL = "too few independent requests"  # a CSV value; the CSV is always in English
+EXIT_TONES = {Exit.MET: Tone.GOOD, Exit.NOT_MET: Tone.BAD, Exit.INCONCLUSIVE: Tone.UNSURE, Exit.BROKEN: Tone.BROKEN}
+EXIT_COLOURS = {code: tone.colour for code, tone in EXIT_TONES.items()}
+_RANKS = ("p50", "p90", "p99", "max")  # the page has room for more
+_quote = partial(Untrusted, limit=MAX_MESSAGE_LENGTH)
 
 
-def render_text(summary: Summary, paint: Paint = plain) -> str:
-    """Render the summary for a terminal: accounting, availability, latency and finally the verdict.
-
-    `paint` colours the verdicts.
-    """
-    sections = {
-        _("Qué ocurrió entretanto:"): _describe_events(summary),
-        "": [f"{title}: {text}" for title, text in list_detection_rows(summary)],
-        _("Por qué no se aceptaron:"): _list_refusal_reasons(summary),
-        _("Causas y remedios") + ":": list(finding_texts.format_findings(finding_texts.get_run_findings(summary))),
-    }
-    latencies = _build_latency_table(summary, "  {}".format, widths=(36, 11, 11, 11, 11, 16))
-    document: list[Block] = [Paragraph([*_describe_accounting(summary), *_describe_availability(summary)]), latencies]
-    for title, lines in sections.items():
-        document += [Heading(title), Bullets(lines)] if title and lines else [Paragraph(lines)]
-    *provenance, settings = [f"{title}: {text}" for title, text in list_provenance_rows(summary["run"])]
-    verdict = Styled(get_headline(summary), colour=EXIT_COLOURS[Exit(summary["exit"])])
-    results = [f"{format_requirement(item, paint)} ({item['reason']})" for item in summary["requirements"]]
-    results += [mark_with_verdict(Verdict.INCONCLUSIVE, gap, paint) for gap in get_gaps(summary)]
-    warnings = [_("Aviso: {warning}", warning=warning) for warning in _list_warnings(summary)]
-    document += [
-        Paragraph([". ".join(provenance), settings]),
-        Paragraph(
-            [*warnings, interpolate(_("Veredicto: {verdict}"), verdict=verdict), *(f"  {line}" for line in results)]
+def build_document(summary: Summary, *, for_programs: bool = False) -> Document:
+    """Return the report. With `for_programs`, each requirement is the single line that scripts may parse."""
+    findings = finding_texts.list_finding_items(finding_texts.get_run_findings(summary))
+    caveats = _build_caveats(summary)
+    provenance = [(_("Ejecución"), summary["name"]), *list_provenance_rows(summary["run"])]
+    availability = run_page.build_availability(
+        summary, get_service_target(summary), describe_error_budget(summary), is_answers_only=is_answers_only(summary)
+    )
+    return [
+        _build_answer(summary, caveats, for_programs=for_programs),
+        Section(_("Causas y remedios"), [Bullets(findings)]),
+        _build_detection(summary),
+        OnPage(availability, [Paragraph([*_describe_accounting(summary), *_describe_availability(summary)])]),
+        _build_timeline(summary),
+        _build_latencies(summary),
+        OnPage([] if is_answers_only(summary) else [run_page.build_trails(summary)]),
+        _build_accounting(summary),
+        Section(
+            _("Con qué se hizo"),
+            [Facts([(title, _quote(text)) for title, text in provenance])],
         ),
+        OnPage([run_page.explain_method(summary)], caveats),  # so that a terminal ends with the requirements
     ]
-    return terminal.render(document, paint)
+
+
+MARKUP_RENDERERS = markup_renderers(build_document)
+render_markdown = MARKUP_RENDERERS["markdown"]
+
+
+def render_text(summary: Summary, paint: Paint = plain, width: int = terminal.WIDE) -> str:
+    """Render the report for a terminal of `width` columns, or by default for a pipe. The verdict comes last."""
+    return terminal.render(build_document(summary, for_programs=width >= terminal.WIDE), paint, width)
+
+
+def print_report(summary: Summary) -> None:
+    """Print the report to stdout."""
+    click.echo(render_text(summary, terminal.make_painter(), terminal.measure_width()), nl=False)
+
+
+def _build_answer(summary: Summary, caveats: Document, *, for_programs: bool) -> Answer:
+    results = [
+        _format_requirement_line(item) if for_programs else build_requirement_item(item)
+        for item in summary["requirements"]
+    ]
+    results += [Item(_quote(gap), tone=Tone.UNSURE) for gap in get_gaps(summary)]
+    content: Document = [
+        OnPage(
+            [
+                Paragraph([run_page.describe_load(summary)], Emphasis.NOTE),
+                Paragraph(_list_alarms(summary), Emphasis.ALARM),
+            ]
+        ),
+        Bullets(results),
+        OnPage(caveats),
+    ]
+    return Answer(
+        EXIT_TONES[Exit(summary["exit"])], get_headline(summary), content, _("Veredicto: {verdict}", verdict="")
+    )
+
+
+def _build_caveats(summary: Summary) -> Document:
+    has_assumption = any(item["groups"] for item in summary["requirements"])
+    warnings = [interpolate(_("Aviso: {warning}"), warning=_quote(warning)) for warning in _list_warnings(summary)]
+    return [
+        Paragraph([wording.explain_unseen_outages()] if has_assumption else [], Emphasis.NOTE),
+        Paragraph(warnings, Emphasis.WARNING),
+    ]
+
+
+def build_requirement_item(item: RequirementResult) -> Item:
+    """Return a requirement as a line of a checklist: its verdict, and under it the reason and what it assumes."""
+    verdict = Verdict(item["verdict"])
+    title: list[Text] = [Styled(item["text"], code=True), ": ", Styled(verdict.text, bold=True)]
+    if item["effect"] is not None and item["kind"] == MetricKind.TIME.value:
+        time = _("sin respuesta") if item["observed"] is None else wording.format_latency(item["observed"])
+        title += [" · ", _("observado: {time}", time=time)]
+    reason = _quote_reason(item, wording.capitalise_first(item["reason"]) + ".")
+    return Item(title, [reason, *filter(None, [wording.explain_assumption(item)])], Tone(verdict.value))
+
+
+def _format_requirement_line(item: RequirementResult) -> Item:
+    verdict = f"{item['text']}: {wording.describe_requirement_verdict(item)}"
+    return Item([Marked(Tone(item["verdict"]), verdict), " (", _quote_reason(item, item["reason"]), ")"])
+
+
+def _quote_reason(item: RequirementResult, reason: str) -> Text:
+    return _quote(reason) if item["subject"] in OF_MONITOR else reason  # only these can quote another program
+
+
+def _list_alarms(summary: Summary) -> list[str]:
+    if is_contradictory(summary):
+        return [_("Los testigos no concuerdan: mientras no se explique, ninguna cifra de abajo es de fiar.")]
+    if summary["exit"] != Exit.BROKEN or not (accounting := summary["accounting"]):
+        return []
+    numbers = {name: count(accounting[name]["count"]) for name in ("lost", "duplicated")}
+    return [
+        _(
+            "Comprobado id por id: perdidas {lost}, duplicadas {duplicated}. Las cifras de abajo las incluyen.",
+            **numbers,
+        )
+    ]
+
+
+def _build_detection(summary: Summary) -> Section:
+    detection = summary.get("detection")
+    title = _quote(_("Detección del fallo «{name}»", name=detection["fault"])) if detection else _("Durante el fallo")
+    rows = [(name, _quote(text)) for name, text in list_detection_rows(summary)]
+    return Section(title, [Facts(rows), OnPage(run_page.build_detection_chart(summary))])
+
+
+def _build_timeline(summary: Summary) -> OnPage:
+    title, events = _("Qué ocurrió entretanto"), [event.sentence for event in summarize_events(summary)]
+    # The page draws each incident, so it lists only their mean times.
+    means = describe_reliability(incidents) if (incidents := summary.get("incidents")) else []
+    charts = [
+        *run_page.build_time_charts(summary, get_service_target(summary)),
+        Section(title, [Bullets([*events, *map(_quote, means)])], anchor="events"),
+    ]
+    return OnPage(
+        [
+            Section(
+                _("Disponibilidad del servicio a lo largo del tiempo"),
+                charts if summary["requests"]["intended"] else [],
+            )
+        ],
+        [Section(title, [Bullets([*events, *map(_quote, describe_incidents(summary))])])],
+    )
+
+
+def _build_latencies(summary: Summary) -> OnPage:
+    titles = wording.get_stage_titles(summary)
+    latencies: Mapping[str, Mapping[str, Any]] = summary["latency"]
+
+    def tabulate(ranks: Sequence[str], indent: str = "") -> Table:
+        rows: list[list[Text]] = [
+            [
+                [indent, Untrusted(titles[stage])],
+                *(wording.format_latency(row[rank]) for rank in ranks),
+                percent(row["unanswered"]),
+            ]
+            for stage, row in latencies.items()
+            if row["unanswered"] is not None
+        ]
+        minor = [index for index, rank in enumerate(ranks, 1) if rank not in ("p50", "p99", "max")]
+        return Table((_("Latencia"), *ranks, _("sin respuesta")), rows, "<>", (36, *[11] * len(ranks), 16), minor=minor)
+
+    return OnPage(
+        [Section(_("Latencia por salto"), [run_page.explain_latencies(summary), tabulate(list(PERCENTILES))])],
+        [tabulate(_RANKS, "  ")],
+    )
+
+
+def _build_accounting(summary: Summary) -> OnPage:
+    reasons = Section(_("Por qué no se aceptaron"), [Bullets([*map(_quote, _list_refusal_reasons(summary))])])
+    notes = [f"{line}." for line in list_unchecked_findings(summary)]
+    if is_answers_only(summary):
+        notes.append(_("Sin diarios ni testigos, solo cuentan las respuestas que recibió el cliente."))
+    elif summary["accounting"] is None:
+        notes.append(
+            _(
+                "La ejecución no se pudo conciliar con el libro de registro: no se sabe cómo terminó cada consulta "
+                "aceptada."
+            )
+        )
+    tables = run_page.tabulate_accounting(summary, get_headline(summary))
+    content: Document = [tables, Paragraph(notes, Emphasis.NOTE), reasons, run_page.list_samples(summary)]
+    return OnPage([Section(_("Contabilidad"), content)], [reasons])
 
 
 def list_brief_lines(summary: Summary, paint: Paint = plain) -> list[str]:
@@ -90,93 +235,6 @@ def _is_evident(item: RequirementResult) -> bool:
     """Return whether the service's interval, or the advice of a longer run, already explains this result."""
     is_refuted = item["verdict"] == Verdict.NOT_MET and item["high"] is not None and item["high"] < item["target"]
     return item["subject"] == "service" and (is_refuted or bool(item["more"]))
-
-
-def build_document(summary: Summary) -> Document:
-    """Return the summary for markup formats, for example for a pull request: the verdict comes first."""
-    quote = partial(Untrusted, limit=MAX_MESSAGE_LENGTH)
-    verdicts: list[list[Text]] = [
-        [
-            _SIGNS[Verdict(item["verdict"])],
-            Styled(item["text"], code=True),
-            Styled(wording.describe_requirement_verdict(item), bold=True),
-            quote(item["reason"]) if item["subject"] in OF_MONITOR else item["reason"],  # it may quote the monitor
-        ]
-        for item in summary["requirements"]
-    ]
-    inconclusive = Styled(Verdict.INCONCLUSIVE.text, bold=True)
-    verdicts += [[_SIGNS[Verdict.INCONCLUSIVE], "", inconclusive, gap] for gap in get_gaps(summary)]
-    figures: list[Text | Item] = [
-        *_describe_accounting(summary),
-        *_describe_availability(summary),
-        *map(quote, _describe_events(summary)),
-        *((title, ": ", quote(text)) for title, text in list_detection_rows(summary)),
-        *map(quote, _list_refusal_reasons(summary)),
-        *((Styled(_("Aviso:"), bold=True), " ", quote(warning)) for warning in _list_warnings(summary)),
-        *finding_texts.list_finding_items(finding_texts.get_run_findings(summary)),
-    ]
-    return [
-        Heading([get_headline(summary), " · ", Untrusted(summary["name"])]),
-        Table(("", _("Requisito"), _("Veredicto"), _("Por qué")), verdicts),
-        Bullets(figures),
-        _build_latency_table(summary, Untrusted),
-        Bullets([[title, ": ", quote(text)] for title, text in list_provenance_rows(summary["run"])]),
-    ]
-
-
-MARKUP_RENDERERS = markup_renderers(build_document)
-render_markdown = MARKUP_RENDERERS["markdown"]
-
-
-def render_csv(summary: Summary) -> str:
-    """Return every figure as a row `section,subject,figure,value`; shares from 0 to 1, times in microseconds."""
-    out = io.StringIO()
-    writer = csv.writer(out, lineterminator="\n")
-    writer.writerow(("section", "subject", "figure", "value"))
-    model = summary["run"]["plan"].get("model")  # in a closed model, shares and percentiles are per request
-    writer.writerows(
-        _to_csv_rows("run", summary["name"], {**{name: summary[name] for name in ("verdict", "exit")}, "model": model})
-    )
-    for item in summary["requirements"]:
-        figures: dict[str, object] = {
-            name: item[name]
-            for name in ("verdict", "observed", "target", "limit", "low", "high", "more", "groups", "by_time")
-        }
-        if item["effect"] and item["low"] is None:
-            figures["interval"] = _NO_INTERVAL
-        writer.writerows(_to_csv_rows("requirement", item["text"], figures))
-    for name, share in (
-        ("service", summary["service"]),
-        ("reported", summary["reported"]),
-        ("masked", summary.get("masked")),
-    ):
-        if not share:
-            continue
-        figures = {key: value for key, value in share.items() if key not in ("basis", "bounded", "doubt")}
-        if not share["bounded"]:
-            figures |= {"low": None, "high": None, "interval": _NO_INTERVAL}
-        writer.writerows(_to_csv_rows("availability", name, figures))
-    requests: Mapping[str, Any] = summary["requests"]
-    writer.writerows(
-        _to_csv_rows("requests", "", {name: requests[name] for name in ("intended", *wording.OUTCOME_TITLES)})
-    )
-    if accounting := summary["accounting"]:
-        writer.writerows(
-            _to_csv_rows("checks", "", {"accepted": accounting["accepted"], **{end: accounting[end] for end in ENDS}})
-        )
-        writer.writerows(_to_csv_rows("findings", "", {name: accounting[name]["count"] for name in FINDINGS}))
-    downtime = {**summary["downtime"], **(summary["downtime"]["proven"] or {})}
-    del downtime["proven"]
-    writer.writerows(_to_csv_rows("downtime", "", downtime))
-    for outage in summary["events"]["stretches"]:
-        writer.writerows(_to_csv_rows("outage", str(outage["from"]), outage))
-    for event in summary["events"]["list"]:
-        writer.writerow(("event", csv_cell(event["name"]), event["kind"], event["at"]))
-    for stage, row in summary["latency"].items():
-        writer.writerows(_to_csv_rows("latency", stage, row))
-    for section in iter_csv_sections(summary):
-        writer.writerows(_to_csv_rows(*section))
-    return out.getvalue()
 
 
 def get_headline(summary: Summary) -> str:
@@ -198,7 +256,7 @@ def format_requirement(item: RequirementResult, paint: Paint = plain) -> str:
 
 def mark_with_verdict(verdict: Verdict, text: str, paint: Paint = plain) -> str:
     """Return the text after the verdict's sign, in its colour."""
-    return paint(f"{_SIGNS[verdict]} {text}", _COLOURS[verdict])
+    return terminal.render_text(Marked(Tone(verdict.value), text), paint)
 
 
 def get_gaps(summary: Summary) -> list[str]:
@@ -224,14 +282,6 @@ def is_contradictory(summary: Summary) -> bool:
         or accounting["duplicated"]["count"]
         or accounting["lost"]["count"] > accounting["lost_checks"]
     )
-
-
-def _describe_events(summary: Summary) -> list[str]:
-    return [*(fault.sentence for fault in summarize_events(summary)), *describe_incidents(summary)]
-
-
-def _to_csv_rows(section: str, subject: str, figures: Mapping[str, Any]) -> Iterable[tuple[str, str, str, Any]]:
-    return ((section, csv_cell(subject), name, value) for name, value in figures.items() if value is not None)
 
 
 def get_service_target(summary: Summary) -> float | None:
@@ -334,21 +384,6 @@ def _format_share(share: Share) -> str:
     if not share["bounded"]:
         return f"{percent(share['ratio'])}; {wording.explain_small_sample(share['total'] / share['effect'])}"
     return f"{percent(share['ratio'])} [{percent(share['low'])}; {percent(share['high'])}]"
-
-
-def _build_latency_table(summary: Summary, style_title: Callable[[str], Text], widths: Sequence[int] = ()) -> Table:
-    titles = wording.get_stage_titles(summary)
-    latencies: Mapping[str, Mapping[str, Any]] = summary["latency"]
-    cells = [
-        [
-            style_title(titles[stage]),
-            *(wording.format_latency(row[rank]) for rank in _RANKS),
-            percent(row["unanswered"]),
-        ]
-        for stage, row in latencies.items()
-        if row["unanswered"] is not None
-    ]
-    return Table((_("Latencia"), *_RANKS, _("sin respuesta")), cells, "<>", widths)
 
 
 def _list_warnings(summary: Summary) -> list[str]:

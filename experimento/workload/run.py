@@ -23,9 +23,8 @@ from experimento.judgement.models import Summary
 from experimento.judgement.requirements import MetricKind, Requirement
 from experimento.judgement.wording import format_setting
 from experimento.output.progress import make_console
-from experimento.output.terminal import make_painter
 from experimento.reports.judge_folder import get_default_requirements, judge_folder
-from experimento.reports.text import render_text
+from experimento.reports.text import print_report
 from experimento.runs import detection, events, records
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import RECONCILIATION
@@ -198,8 +197,8 @@ def run_and_report(
         )
         raise
     if not is_quiet:
-        click.echo(render_text(result.summary, make_painter()))
-        click.echo(_("Informe: {path}", path=folder / "report.html"))
+        print_report(result.summary)
+        click.echo("\n" + _("Informe: {path}", path=folder / "report.html"))
     return result
 
 

@@ -56,7 +56,7 @@ export function explain(target, state) {
   const isOld = target.default && isLive(state) && status !== 'unanswered' && target.checked && now - target.checked > deadline;
   const parts = [];
   const until = target.maintenance_until;
-  if (isFailing && !until) parts.push(_('fallo {n} de {threshold}', { n: count(target.failing), threshold: count(target.threshold) }));
+  if (isFailing && !until) parts.push(_('fallos seguidos: {n}; con {threshold} se abre un incidente', { n: count(target.failing), threshold: count(target.threshold) }));
   else if (since) parts.push(_('desde {time} ({ago})', { time: moment(since, now), ago: ago(since, now) }));
   if (target.queue) {
     parts.push(_('{n} en cola, espera de {time}', { n: count(target.queue.length), time: lasting(target.queue.wait_ms) }));
@@ -69,7 +69,9 @@ export function explain(target, state) {
     if (target.default) parts.push(_('pulse «Consultar estado»'));
     else parts.push(target.period ? _('esperando su primera llamada') : _('esperando la primera respuesta'));
   }
-  return [(status === 'unavailable' || isFailing ? target.cause?.text : '') ?? '', parts.join(' · ')];
+  let cause = (status === 'unavailable' || isFailing ? target.cause?.text : '') ?? '';
+  if (cause && status === 'available') cause = _('pero la última consulta falló: {cause}', { cause });
+  return [cause, parts.join(' · ')];
 }
 
 function describeLastState({ checked, state, cause }, now) {

@@ -61,7 +61,9 @@ def test_failing_stale_and_new_targets_are_not_shown_as_healthy(stub: PanelStub,
     new = make_target("new", now, state="unknown", since=None, checked=None, recent="", availability=None)
     stub.watch(failing, make_target("stale", now, stale=True), new)
     page = visit.open(stub.url)
-    expect(row(page, "failing")).to_contain_text("conexión rechazada fallo 2 de 3")
+    expect(row(page, "failing")).to_contain_text(
+        "pero la última consulta falló: conexión rechazada fallos seguidos: 2; con 3 se abre un incidente"
+    )
     expect(row(page, "stale")).to_contain_text("Sin datos recientes")
     expect(page.locator(".banner:visible")).to_have_text(["No llegan las respuestas de 1 destino"])
     expect(row(page, "new")).to_contain_text("Sin datos todavía esperando la primera respuesta")

@@ -76,7 +76,7 @@ def test_empty_blocks_leave_no_blank_lines():
 def test_a_terminal_ends_with_the_answer_and_the_other_formats_open_with_it():
     document = [Answer(Tone.BAD, "Not met", [Paragraph(["why"])], "Verdict: "), Paragraph(["detail"])]
     assert terminal.render(document) == "detail\n\nVerdict: Not met\nwhy\n"
-    assert markdown.render(document) == "## ✕ Not met\n\nwhy\n\ndetail\n"
+    assert markdown.render(document) == "## Not met\n\nwhy\n\ndetail\n"
     assert html.render(document).startswith('<section class="verdict" data-state="not_met"><h1>')
 
 

@@ -119,7 +119,9 @@ def test_an_outage_counts_as_the_run_declared_it_unless_told_otherwise(folder: P
     records.write_document(folder / records.PLAN, {**plan, "outage": "10ms"})
     found = report(folder)
     assert found.return_value is Exit.INCONCLUSIVE
-    assert "frente a cortes de hasta 2 peticiones hacen falta al menos 738, 4 s a este ritmo" in found.output
+    assert (
+        "si pueden fallar 2 peticiones seguidas, decidir pide al menos 738 peticiones, 4 s a este ritmo" in found.output
+    )
     assert report(folder, "--outage", "1").return_value is Exit.MET
     with pytest.raises(ConfigurationError, match="corte «0»"):
         report(folder, "--outage", "0")

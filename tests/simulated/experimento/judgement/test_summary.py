@@ -58,9 +58,7 @@ def test_a_good_run_is_met() -> None:
     assert "service>=99%: cumple, frente a cortes de hasta 2 peticiones o 10\u202fms (" in formats.render(
         summary, "text"
     )
-    assert "<strong>cumple, frente a cortes de hasta 2 peticiones o 10\u202fms</strong>" in formats.render(
-        summary, "html"
-    )
+    assert "más de 2 peticiones seguidas, y que ningún corte dura más de 10\u202fms." in formats.render(summary, "html")
 
 
 def test_requests_of_which_nobody_knows_how_they_ended_refute_nothing() -> None:

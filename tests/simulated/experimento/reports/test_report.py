@@ -20,6 +20,7 @@ from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.judgement.wording import format_setting
 from experimento.reports.formats import FORMATS, render
+from experimento.reports.text import render_text
 from experimento.runs.events import Event, EventKind
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
@@ -158,11 +159,22 @@ def test_what_a_run_is_called_and_what_it_warns_of_command_no_terminal(form: str
     assert form != "markdown" or not re.search(r"!\[x\]|@todos|https://", text)
 
 
-def test_the_comment_keeps_its_table_whatever_a_run_holds() -> None:
+def test_outside_text_cannot_break_the_lists_and_tables_of_the_markdown() -> None:
     text = render(summary(hostile_run()), "markdown")
     assert "<script" not in text
-    rows = [line for line in text.splitlines() if line.startswith(("| ✓", "| ✕", "| ≈"))]
-    assert [len(re.findall(r"(?<!\\)\|", row)) for row in rows] == [5, 5]
+    assert len(re.findall(r"^- [✓✕≈] `", text, re.MULTILINE)) == 2
+    assert {line.count("|") for line in text.splitlines() if line.startswith("|")} == {7}
+
+
+def test_a_terminal_gets_the_verdict_last_in_plain_words_and_a_pipe_gets_the_released_line() -> None:
+    result = summary(make_run(1_000))
+    screen = render_text(result, width=80)
+    assert max(map(len, screen.splitlines())) <= 80
+    verdict = " ".join(screen[screen.index("Veredicto: Cumple") :].split())
+    assert "✓ service>=99%: cumple 1 000 de 1 000 servidas" in verdict
+    assert "Supone que nunca fallan más de 2 peticiones seguidas" in verdict
+    assert verdict.endswith("✓ lost==0: cumple Ninguna, comprobado id por id.")
+    assert "  ✓ service>=99%: cumple, frente a cortes de hasta 2 peticiones o 10" in render_text(result)
 
 
 @pytest.mark.parametrize("name", RUNS)
@@ -339,8 +351,8 @@ def test_a_fault_is_drawn_for_as_long_as_it_lasted_and_without_an_end_to_that_of
     ("source", "sentence"),
     [
         ("supervisor", "nada: ningún proceso terminó"),
-        ("monitor", "nada que el monitor anotara"),
-        (None, "de los procesos de la suite no se sabe nada"),
+        ("monitor", "el monitor no anotó nada"),
+        (None, "no se sabe si terminó algún proceso de la suite"),
     ],
 )
 def test_nothing_that_happened_and_nothing_that_is_known_are_not_the_same(source: str | None, sentence: str) -> None:

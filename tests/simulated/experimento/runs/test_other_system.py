@@ -103,7 +103,7 @@ def test_maintenance_slows_no_requests_down() -> None:
     """The 300 that count come in 1.5 s of service, though the run lasted for 11.5 s."""
     run = make_run(2_300, maintenance=[[0.5, 10.5]], outage="1s")
     assert judged(run)["run"]["rate"] == pytest.approx(200, rel=0.02)
-    assert "frente a cortes de hasta 200 peticiones hacen falta al menos 7 378, 37 s a este ritmo" in (
+    assert "si pueden fallar 200 peticiones seguidas, decidir pide al menos 7 378 peticiones, 37 s a este ritmo" in (
         judged(run, "service>=90%")["requirements"][0]["reason"].replace("\u202f", " ")
     )
 

@@ -26,7 +26,7 @@ from experimento.causes.findings import (
 from experimento.causes.model import Fact
 from experimento.journal.tasks import Stage, Task
 from experimento.journal.workers import Configuration, TaskSettings, Worker
-from experimento.output import markdown
+from experimento.output import markdown, terminal
 from experimento.output.document import Bullets
 from experimento.reports import account
 from experimento.reports.account import render_page
@@ -344,7 +344,7 @@ def test_every_format_shows_the_cause_the_remedy_the_price_and_the_versions():
     result = accounted({"a": task("a", received(), started())}, [holder])
     path = build_task_graph(result)
     reports = [
-        "\n".join(account.format_finding_lines(result)),
+        terminal.render(account.build_report(result, build_task_graph(result))),
         account.render_markdown(result, path).replace("&#46;", "."),
         json.dumps(account.build_document(result, path), ensure_ascii=False),
         "".join(ET.fromstring(account.render_junit(result, datetime.fromtimestamp(T0, UTC))).itertext()),  # noqa: S314

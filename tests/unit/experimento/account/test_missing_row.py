@@ -5,10 +5,12 @@ from dataclasses import replace
 import pytest
 
 from celery_accounting.effects.record import Effect, EffectKind
+from experimento.account.graph import build_task_graph
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import describe_finding, diagnose, diagnose_retries
 from experimento.journal.workers import Publication
-from experimento.reports.account import format_finding_lines
+from experimento.output import terminal
+from experimento.reports.account import build_report
 from tests.unit.experimento.account.test_diagnosis import (
     CHILD,
     T0,
@@ -92,7 +94,7 @@ def test_a_request_that_a_retry_saved_is_reported_and_is_no_harm():
     account = account_of(*retry(MISSING), finished())
     (finding,) = diagnose_retries(account)
     assert (diagnose(account), finding.task, finding.requests) == ([], "work", ("a",))
-    text = "\n".join(format_finding_lines(account))
+    text = terminal.render(build_report(account, build_task_graph(account)))
     assert "1 hecha tras reintentar" in text
     assert "delay_on_commit" in text
     assert diagnose_retries(account_of(*retry("TimeoutError"), finished())) == []

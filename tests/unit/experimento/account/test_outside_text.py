@@ -9,14 +9,14 @@ from experimento.account.graph import Hop, TaskGraph
 from experimento.comparison.report import render_markdown
 from experimento.comparison.two_runs import Change, Figure
 from experimento.output.junit import serialise_suite
-from experimento.output.terminal import make_screen
+from experimento.output.terminal import make_screen, to_rich_table
 from experimento.reports import account
 from experimento.stats.intervals import Interval
 
 
 @pytest.mark.parametrize("name", ["send[email]", "a[/x]", ":smile:", "a\\[b]"])
 def test_a_console_does_not_interpret_a_name(name, capsys):
-    make_screen().print(account.build_hop_table(TaskGraph((Hop(name, {name}),), {})))
+    make_screen().print(to_rich_table(account.tabulate_hops(TaskGraph((Hop(name, {name}),), {}))))
     make_screen().print(name)
     assert capsys.readouterr().out.split().count(name) == 3
 

@@ -1,0 +1,69 @@
+"""Render every figure of a run as CSV."""
+
+import csv
+import io
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from comun.text import csv_cell
+from experimento.judgement import wording
+from experimento.judgement.models import Summary
+from experimento.reports.detection import iter_csv_sections
+from experimento.runs.run_folder import ENDS, FINDINGS
+
+_NO_INTERVAL = "too few independent requests"  # a CSV value; the CSV is always in English
+
+
+def render_csv(summary: Summary) -> str:
+    """Return every figure as a row `section,subject,figure,value`; shares from 0 to 1, times in microseconds."""
+    out = io.StringIO()
+    writer = csv.writer(out, lineterminator="\n")
+    writer.writerow(("section", "subject", "figure", "value"))
+    model = summary["run"]["plan"].get("model")  # in a closed model, shares and percentiles are per request
+    writer.writerows(
+        _to_csv_rows("run", summary["name"], {**{name: summary[name] for name in ("verdict", "exit")}, "model": model})
+    )
+    for item in summary["requirements"]:
+        figures: dict[str, object] = {
+            name: item[name]
+            for name in ("verdict", "observed", "target", "limit", "low", "high", "more", "groups", "by_time")
+        }
+        if item["effect"] and item["low"] is None:
+            figures["interval"] = _NO_INTERVAL
+        writer.writerows(_to_csv_rows("requirement", item["text"], figures))
+    for name, share in (
+        ("service", summary["service"]),
+        ("reported", summary["reported"]),
+        ("masked", summary.get("masked")),
+    ):
+        if not share:
+            continue
+        figures = {key: value for key, value in share.items() if key not in ("basis", "bounded", "doubt")}
+        if not share["bounded"]:
+            figures |= {"low": None, "high": None, "interval": _NO_INTERVAL}
+        writer.writerows(_to_csv_rows("availability", name, figures))
+    requests: Mapping[str, Any] = summary["requests"]
+    writer.writerows(
+        _to_csv_rows("requests", "", {name: requests[name] for name in ("intended", *wording.OUTCOME_TITLES)})
+    )
+    if accounting := summary["accounting"]:
+        writer.writerows(
+            _to_csv_rows("checks", "", {"accepted": accounting["accepted"], **{end: accounting[end] for end in ENDS}})
+        )
+        writer.writerows(_to_csv_rows("findings", "", {name: accounting[name]["count"] for name in FINDINGS}))
+    downtime = {**summary["downtime"], **(summary["downtime"]["proven"] or {})}
+    del downtime["proven"]
+    writer.writerows(_to_csv_rows("downtime", "", downtime))
+    for outage in summary["events"]["stretches"]:
+        writer.writerows(_to_csv_rows("outage", str(outage["from"]), outage))
+    for event in summary["events"]["list"]:
+        writer.writerow(("event", csv_cell(event["name"]), event["kind"], event["at"]))
+    for stage, row in summary["latency"].items():
+        writer.writerows(_to_csv_rows("latency", stage, row))
+    for section in iter_csv_sections(summary):
+        writer.writerows(_to_csv_rows(*section))
+    return out.getvalue()
+
+
+def _to_csv_rows(section: str, subject: str, figures: Mapping[str, Any]) -> Iterable[tuple[str, str, str, Any]]:
+    return ((section, csv_cell(subject), name, value) for name, value in figures.items() if value is not None)
