@@ -113,3 +113,16 @@ def test_the_documented_python_probe_is_available(page: Page) -> None:
     page.save("my_probes.py", "def has_free_space")
     page.save("targets.toml", "[[target]]")
     page.run("check", until="✓ disk")
+
+
+@pytest.mark.page("check", ports=[8001, 11211])
+def test_check_tries_a_site_a_port_and_a_queue_once(page: Page, tmp_path: Path) -> None:
+    with redis_server(tmp_path) as port:
+        page.project.env["APP_BROKER_URL"] = broker = f"redis://127.0.0.1:{port}/0"
+        page.project.start("site", f"python -m http.server {page.ports[8001]} --bind 127.0.0.1")
+        page.project.start("worker", f"celery -b {broker} worker -Q emails --pool=threads --without-mingle")
+        page.save("targets.toml", "[[target]]")
+        page.run("check targets.toml", Exit.NOT_MET, until="✓ site .* ✕ cache .* ✓ emails ")
+        page.run("--nagios", until="^OK - ")
+        page.skip("emails", "--liveness")  # they need a frozen worker and a backlog: see test_check_once.py
+        page.project.stop("worker")
