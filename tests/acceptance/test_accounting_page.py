@@ -22,6 +22,6 @@ def test_account_gives_an_outcome_for_every_order_after_a_kill(page: Page, tmp_p
         # The kill may come between two tasks, and then loses nothing.
         account = page.run("account", Exit.BROKEN, Exit.INCONCLUSIVE, Exit.MET)
         first_finding = [("^Causas y|^Causes and", "https://")] if account.code == Exit.BROKEN else []
-        account.keep(("^(Tarea|Task) ", "^$"), *first_finding, "^(Peticiones|Requests): 40 = ")
+        assert account.keep(*first_finding, ("^(Aplicación|Application): ", None)).has("(Peticiones|Requests): 40 = ")
         assert (page.project.folder / "account.html").stat().st_size > 5_000
         page.run("kill $(cat")
