@@ -6,6 +6,7 @@
     python replicas.py repair SERVICE...    make them right again
 
 The services listen on PORT (5200) and the next four ports. PERIOD (seconds) and THRESHOLD configure the monitor.
+LATE_EVERY=6 gives it a flaw: it reports every sixth failure of a replica 6 seconds late.
 """
 
 import json
@@ -30,6 +31,8 @@ PORT = int(os.environ.get("PORT") or 5200)
 PORTS = {name: PORT + number for number, name in enumerate(("gateway", "monitor", *REPLICAS))}
 PERIOD = float(os.environ.get("PERIOD") or 0.5)  # seconds between two pings of a replica
 THRESHOLD = int(os.environ.get("THRESHOLD") or 2)  # consecutive failed pings that mark a replica as down
+LATE_EVERY = int(os.environ.get("LATE_EVERY") or 0)  # one failure in this many is reported late; 0 for none
+LATE_BY = 6.0  # seconds
 
 Reply = tuple[int, dict[str, Any]]  # an HTTP status and a JSON body
 
@@ -70,7 +73,7 @@ class Replica(Service):
 class Gateway(Service):
     """Answers /failover with the first replica that responds, and /vote with the majority of the three.
 
-    It also relays the monitor's states at /monitor.
+    /single has no redundancy: it asks only the first replica. The gateway also relays the monitor's states at /monitor.
     """
 
     def __init__(self) -> None:
@@ -79,13 +82,13 @@ class Gateway(Service):
     def answer(self, path: str, query: str) -> Reply:
         if path == "/monitor":
             return (200, states) if (states := call("monitor", "/")) else (502, {"detail": "the monitor is down"})
-        if path == "/failover":
-            for name in REPLICAS:
+        if path in ("/failover", "/single"):
+            for name in REPLICAS if path == "/failover" else REPLICAS[:1]:
                 if answer := call(name, f"/multiply?{query}"):
                     return 200, answer
             return 503, {"detail": "no replica responds"}
         if path != "/vote":
-            return 404, {"detail": "expected /vote, /failover or /monitor"}
+            return 404, {"detail": "expected /vote, /failover, /single or /monitor"}
         votes = Counter[int]()
         for future in as_completed([self._pool.submit(call, name, f"/multiply?{query}") for name in REPLICAS]):
             if answer := future.result():
@@ -107,12 +110,15 @@ class Monitor(Service):
         return 200, dict(self._states)
 
     def _watch(self, name: str) -> None:
-        failures = 0
+        failures = reports = 0
         while True:
             time.sleep(PERIOD - time.monotonic() % PERIOD)  # a fixed schedule, however long a ping takes
             failures = 0 if call(name, "/ping", timeout=0.8 * PERIOD) else failures + 1
             state = "down" if failures >= THRESHOLD else self._states[name] if failures else "up"
             if state != self._states[name]:
+                reports += state == "down"
+                if state == "down" and LATE_EVERY and reports % LATE_EVERY == 0:
+                    time.sleep(LATE_BY)
                 self._states[name] = state
                 print(f"{time.strftime('%H:%M:%S')} {name} is {state.upper()}\n", end="", flush=True)
 

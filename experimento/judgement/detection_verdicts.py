@@ -8,24 +8,35 @@ from math import ceil, inf
 
 from comun.config.durations import spoken
 from comun.i18n.figures import count, decimal, percent
-from comun.i18n.language import _, ngettext
+from comun.i18n.language import N_, _, ngettext
 from experimento.judgement import detection
 from experimento.judgement.downtime import bound_poisson_mean
 from experimento.judgement.models import RequirementResult as Item
 from experimento.judgement.requirements import (
     COMPLIES,
     FALSE_ALARMS,
+    RECOVERY_DETECTION,
     MetricKind,
     Requirement,
     decide_count,
     make_result,
 )
-from experimento.judgement.wording import describe_interval
 from experimento.runs.detection import Observations, Sighting
 from experimento.stats import intervals
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import ALPHA, Interval, exact
 from experimento.stats.verdict import Verdict, compare_with_target
+
+_TIME_CONCLUSIONS = {
+    Verdict.MET: N_("eso demuestra que avisa a tiempo al menos el {share} de las veces"),
+    Verdict.NOT_MET: N_("eso demuestra que avisa a tiempo menos del {share} de las veces"),
+    Verdict.INCONCLUSIVE: N_("eso no basta para saber si avisa a tiempo el {share} de las veces"),
+}
+_MISS_CONCLUSIONS = {
+    Verdict.MET: N_("eso demuestra que detecta al menos el {share} de los fallos"),
+    Verdict.NOT_MET: N_("eso demuestra que detecta menos del {share} de los fallos"),
+    Verdict.INCONCLUSIVE: N_("eso no basta para saber si detecta el {share} de los fallos"),
+}
 
 
 def judge_detection(requirement: Requirement, observations: Observations | None) -> Item:
@@ -38,7 +49,7 @@ def judge_detection(requirement: Requirement, observations: Observations | None)
         detection.explain_early_end(observations),
     )
     if requirement.subject == FALSE_ALARMS:
-        item = _judge_false_alarms(requirement, observations, sightings)
+        item = _judge_false_alarms(requirement, observations, sightings, is_complete=not stopped)
     elif all(sighting["outcome"] == "unobserved" for sighting in sightings):
         causes = detection.list_obstacles(sightings) or [stopped or _("el monitor no informó del fallo")]
         return make_result(requirement, Verdict.INCONCLUSIVE, "; ".join([_("ninguna repetición observada"), *causes]))
@@ -93,16 +104,16 @@ def _judge_share(requirement: Requirement, sightings: Sequence[Sighting], *, is_
     if requirement.kind is MetricKind.TIME:
         figures = detection.estimate_percentile(sightings, requirement.share)
         observed, reported_interval = figures["value"] if figures else None, interval
-        time = format_duration(requirement.value)
-        parts = [_("{good} de {total} dentro de {time}", good=count(certain), total=count(total), time=time)]
-        parts += [_describe_misses(sightings)] if detection.count_sightings(sightings, "missed") else []
+        parts, conclusions = _describe_reports(requirement, sightings, certain), _TIME_CONCLUSIONS
     else:
         observed, reported_interval = (
             detection.estimate_miss_share(sightings)["ratio"],
             Interval(1 - interval.high, 1 - interval.low),
         )
-        parts = [_describe_misses(sightings)]
-    parts += [describe_interval(*reported_interval), *_describe_unobserved(sightings)]
+        parts, conclusions = [_describe_misses(sightings)], _MISS_CONCLUSIONS
+    parts += _describe_unobserved(sightings)
+    if is_complete or verdict is Verdict.NOT_MET:  # a run that ended early can only refute
+        parts.append(_(conclusions[verdict], share=percent(requirement.share)))
     needed = None
     if verdict is Verdict.INCONCLUSIVE:
         uncertain = possible - certain - detection.count_sightings(sightings, "unobserved")
@@ -113,7 +124,7 @@ def _judge_share(requirement: Requirement, sightings: Sequence[Sighting], *, is_
         elif needed is not None and certain < possible and certain < requirement.share * total:
             needed = None  # the uncertain repetitions would never refute it
         else:
-            parts.append(_advise_repetitions(needed))
+            parts.append(_advise_repetitions(needed, total))
     return make_result(
         requirement,
         verdict,
@@ -128,21 +139,20 @@ def _judge_share(requirement: Requirement, sightings: Sequence[Sighting], *, is_
 
 
 def _judge_miss_count(requirement: Requirement, sightings: Sequence[Sighting]) -> Item:
-    missed, share = detection.count_sightings(sightings, "missed"), detection.estimate_miss_share(sightings)
+    missed = detection.count_sightings(sightings, "missed")
     verdict = decide_count(requirement, missed, missed + detection.count_sightings(sightings, "unobserved"))
-    reason = "; ".join(
-        [_describe_misses(sightings), describe_interval(share["low"], share["high"]), *_describe_unobserved(sightings)]
-    )
+    reason = "; ".join([_describe_misses(sightings), *_describe_unobserved(sightings)])
     return make_result(requirement, verdict, reason, observed=missed)
 
 
-def _judge_false_alarms(requirement: Requirement, observations: Observations, failures: Sequence[Sighting]) -> Item:
+def _judge_false_alarms(
+    requirement: Requirement, observations: Observations, failures: Sequence[Sighting], *, is_complete: bool
+) -> Item:
     alarms = detection.summarize_false_alarms(observations)
     number, seconds = alarms["count"], alarms["healthy"] / 1e6
     if alarms["low"] is None or alarms["high"] is None:
         return make_result(requirement, Verdict.INCONCLUSIVE, _("no se pudo observar el monitor sin fallo"))
-    parts = [_("{n} en {time} sin fallo", n=count(number), time=format_duration(alarms["healthy"]))]
-    parts.append(describe_hourly_interval(alarms["low"], alarms["high"]))
+    parts = [describe_false_alarms(number, alarms["healthy"])]
     doubts = []
     if not number and all(sighting["outcome"] == "unobserved" for sighting in failures):
         doubts = detection.list_obstacles(failures) or [_("ninguna repetición observada")]
@@ -156,7 +166,12 @@ def _judge_false_alarms(requirement: Requirement, observations: Observations, fa
     low, high = alarms["low"] / 3_600, alarms["high"] / 3_600
     is_met = high <= requirement.value and not doubts
     verdict = Verdict.NOT_MET if low > requirement.value else Verdict.MET if is_met else Verdict.INCONCLUSIVE
-    if verdict is Verdict.INCONCLUSIVE and not doubts:
+    rate = _format_hourly_rate(requirement.value * 3_600)
+    if verdict is Verdict.NOT_MET:
+        parts.append(_("eso demuestra que hay más de {rate} por hora", rate=rate))
+    elif verdict is Verdict.MET and is_complete:
+        parts.append(_("eso demuestra que no hay más de {rate} por hora", rate=rate))
+    elif verdict is Verdict.INCONCLUSIVE and not doubts:
         time = spoken(ceil(compute_healthy_time_needed(requirement, number)))
         parts.append(_("hacen falta {time} sin fallo y sin más falsas alarmas", time=time))
     chance = intervals.poisson_p_value(number, requirement.value * seconds)
@@ -164,15 +179,48 @@ def _judge_false_alarms(requirement: Requirement, observations: Observations, fa
     return make_result(requirement, verdict, reason, observed=number / seconds, low=low, high=high, chance=chance)
 
 
+def describe_false_alarms(number: int, healthy: int) -> str:
+    """Describe the false alarms of `healthy` microseconds without a fault."""
+    time = format_duration(healthy)
+    if not number:
+        return _("ninguna falsa alarma en {time} sin fallo", time=time)
+    return ngettext(
+        "{n} falsa alarma en {time} sin fallo",
+        "{n} falsas alarmas en {time} sin fallo",
+        number,
+        n=count(number),
+        time=time,
+    )
+
+
 def describe_hourly_interval(low: float, high: float) -> str:
-    """Describe the confidence interval of an hourly rate."""
-    bounds = {name: decimal(rate, 1 if 0 < rate < 10 else 0) for name, rate in (("low", low), ("high", high))}
+    """Describe the confidence interval of an hourly rate. If it starts at 0, say only what it rules out."""
+    if not low:
+        return _("solo se descarta que haya más de una cada {time}", time=format_duration(detection.HOUR / high))
+    bounds = {"low": _format_hourly_rate(low), "high": _format_hourly_rate(high)}
     return _("con un {sure} de confianza, entre {low} y {high} por hora", sure=percent(0.95), **bounds)
+
+
+def _format_hourly_rate(rate: float) -> str:
+    return decimal(rate, 0 if rate >= 10 or round(rate, 6) == round(rate) else 1 if rate >= 1 else 2)
+
+
+def _describe_reports(requirement: Requirement, sightings: Sequence[Sighting], on_time: int) -> list[str]:
+    """Describe how many reports came in time, and the worst case."""
+    values = {"good": count(on_time), "total": count(len(sightings)), "time": format_duration(requirement.value)}
+    if requirement.subject == RECOVERY_DETECTION:
+        text = _("el monitor avisó de {good} de {total} recuperaciones dentro de {time}", **values)
+    else:
+        text = _("el monitor avisó de {good} de {total} fallos dentro de {time}", **values)
+    if missed := detection.count_sightings(sightings, "missed"):
+        return [text, _("{n} sin detectar", n=count(missed))]
+    longest = max(detection.get_report_time(sighting) or 0 for sighting in sightings)
+    return [_("{reports}, y el aviso más lento tardó {time}", reports=text, time=format_duration(longest))]
 
 
 def _describe_misses(sightings: Sequence[Sighting]) -> str:
     missed = detection.count_sightings(sightings, "missed")
-    return _("{n} de {total} sin detectar", n=count(missed), total=count(len(sightings)))
+    return _("{n} de {total} fallos quedaron sin detectar", n=count(missed), total=count(len(sightings)))
 
 
 def _describe_unobserved(sightings: Sequence[Sighting]) -> list[str]:
@@ -193,13 +241,12 @@ def _describe_imprecision(number: int, sightings: Sequence[Sighting]) -> str:
     )
 
 
-def _advise_repetitions(needed: int | None) -> str:
+def _advise_repetitions(needed: int | None, done: int) -> str:
     if needed is None:
         return _("está tan cerca del límite que más repeticiones no lo decidirían")
-    return ngettext(
-        "hace falta {n} repetición (--repeat {value})",
-        "hacen falta {n} repeticiones (--repeat {value})",
-        needed,
+    return _(
+        "hacen falta {n} repeticiones, {more} más que ahora: use --repeat {value}",
         n=count(needed),
+        more=count(needed - done),
         value=str(needed),
     )

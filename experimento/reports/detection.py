@@ -6,12 +6,13 @@ from typing import Any
 
 from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
-from experimento.judgement.detection_verdicts import describe_hourly_interval
+from experimento.judgement.detection_verdicts import describe_false_alarms, describe_hourly_interval
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.models import Detection, IncidentEntry, Incidents, Percentile, ReportTimes, Summary
 from experimento.judgement.requirements import MASKED
-from experimento.judgement.wording import describe_interval, describe_served_counts, format_latency
+from experimento.judgement.wording import describe_interval, describe_served_counts
 from experimento.stats.formatting import format_duration
+from experimento.stats.intervals import count_flawless_needed
 
 LISTED = 10  # incidents that a text report lists
 _SOURCES = {
@@ -24,16 +25,40 @@ _SOURCES = {
 
 def list_detection_rows(summary: Summary) -> list[tuple[str, str]]:
     """Return the title and text of each figure on masking and detection; empty for a run without a fault."""
+    return [*list_measured_rows(summary), *list_method_rows(summary)]
+
+
+def list_measured_rows(summary: Summary) -> list[tuple[str, str]]:
+    """Return what was observed, without statistics."""
     rows = []
     if masked := summary.get("masked"):
-        interval = describe_interval(masked["low"], masked["high"])
         served = describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0))
         is_refuted = any(item["subject"] == MASKED and item.get("refutes") for item in summary["requirements"])
-        notes = "; ".join(filter(None, (served, interval, "" if is_refuted else masked.get("doubt"))))
+        notes = "; ".join(filter(None, (served, "" if is_refuted else masked.get("doubt"))))
         rows.append((_("Enmascaramiento"), f"{percent(masked['ratio'])} ({notes})"))
     if detection := summary.get("detection"):
         rows += _iter_detection_rows(detection)
     return rows
+
+
+def list_method_rows(summary: Summary) -> list[tuple[str, str]]:
+    """Return the confidence interval of each figure, and how the monitor was observed."""
+    rows = []
+    if masked := summary.get("masked"):
+        rows.append((_("Margen del enmascaramiento"), describe_interval(masked["low"], masked["high"])))
+    if not (detection := summary.get("detection")):
+        return rows
+    misses, alarms = detection["misses"], detection["false_alarms"]
+    for title, times in (
+        (N_("Detección, {rank}"), detection["failures"]),
+        (N_("Detección de la recuperación, {rank}"), detection["recoveries"]),
+    ):
+        rows += [(_(title, rank=rank), _describe_percentile(rank, times)) for rank in times["percentiles"]]
+    if misses["ratio"] is not None:
+        rows.append((_("Margen de los fallos no detectados"), describe_interval(misses["low"], misses["high"])))
+    if alarms["low"] is not None and alarms["high"] is not None:
+        rows.append((_("Ritmo de falsas alarmas"), describe_hourly_interval(alarms["low"], alarms["high"])))
+    return [*rows, (_("Observador"), _describe_observer(detection)), (_("Fases"), _describe_phases(detection))]
 
 
 def _iter_detection_rows(detection: Detection) -> Iterator[tuple[str, str]]:
@@ -46,30 +71,42 @@ def _iter_detection_rows(detection: Detection) -> Iterator[tuple[str, str]]:
         yield _("Detección de la recuperación"), _format_report_times(detection["recoveries"])
     if misses["ratio"] is not None:
         of_total = _("{n} de {total}", n=count(misses["count"]), total=count(len(detection["repetitions"])))
-        yield _("Fallos no detectados"), f"{of_total} ({describe_interval(misses['low'], misses['high'])})"
-    if alarms["low"] is not None and alarms["high"] is not None:
-        text = _("{n} en {time} sin fallo", n=count(alarms["count"]), time=format_duration(alarms["healthy"]))
-        yield _("Falsas alarmas"), f"{text} ({describe_hourly_interval(alarms['low'], alarms['high'])})"
+        yield _("Fallos no detectados"), of_total
+    if alarms["per_hour"] is not None:
+        yield _("Falsas alarmas"), describe_false_alarms(alarms["count"], alarms["healthy"])
     if detection["causes"]:
         numbers = {side: count(detection[side]["unobserved"]) for side in ("failures", "recoveries")}
         text = _("fallos {failures}, recuperaciones {recoveries}", **numbers)
         yield _("Sin observar"), f"{text}: {'; '.join(detection['causes'])}"
-    yield _("Observador"), _describe_observer(detection)
-    yield _("Fases"), _describe_phases(detection)
 
 
 def _format_report_times(times: ReportTimes) -> str:
-    parts = [f"{rank} {format_percentile(figures)}" for rank, figures in times["percentiles"].items()]
-    if times["seen"]:
-        longest = format_latency(None if times["missed"] else times["longest"])
-        parts.append(_("de {shortest} a {longest}", shortest=format_duration(times["shortest"]), longest=longest))
-    return " · ".join(parts)
+    if not times["seen"]:
+        return _("sin aviso")
+    extremes = {"shortest": format_duration(times["shortest"]), "longest": format_duration(times["longest"])}
+    percentiles = (f"{rank} {format_percentile(figures)}" for rank, figures in times["percentiles"].items())
+    return " · ".join([_("de {shortest} a {longest}", **extremes), *percentiles])
 
 
 def format_percentile(figures: Percentile) -> str:
-    """Format a percentile and its 95 % confidence interval."""
-    low = "0" if figures["low"] == 0 else format_latency(figures["low"])
-    return f"{format_latency(figures['value'])} [{low}; {format_latency(figures['high'])}]"
+    """Format the observed value of a percentile. It has none if it falls among the reports that never came."""
+    return _("sin aviso") if figures["value"] is None else format_duration(figures["value"])
+
+
+def _describe_percentile(rank: str, times: ReportTimes) -> str:
+    """Describe a percentile with its 95 % confidence interval, or with the reason why it has no upper bound."""
+    figures = times["percentiles"][rank]
+    if figures["value"] is None:
+        return _("no tiene valor, porque demasiados avisos no llegaron")
+    value, low, high = map(format_duration, (figures["value"], figures["low"], figures["high"]))
+    if figures["high"] is not None:
+        text = _("con un {sure} de confianza, entre {low} y {high}", sure=percent(0.95), low=low, high=high)
+    elif times["missed"] or times["unobserved"]:
+        text = _("el valor real puede ser mayor, porque faltan algunos avisos")
+    else:
+        needed = count(count_flawless_needed(float(rank[1:]) / 100))
+        text = _("el valor real puede ser mayor: acotarlo pide al menos {n} repeticiones", n=needed)
+    return f"{value}; {text}"
 
 
 def _describe_observer(detection: Detection) -> str:

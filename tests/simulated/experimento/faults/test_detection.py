@@ -1,6 +1,7 @@
 """Detection experiments against a simulated monitor, whose detection times can be computed."""
 
 import json
+import re
 from dataclasses import replace
 from itertools import pairwise
 
@@ -14,6 +15,7 @@ from experimento.faults.experiment import FaultLoad, RepeatPlan
 from experimento.judgement.detection_verdicts import is_refuted
 from experimento.judgement.requirements import parse_requirement
 from experimento.reports import formats
+from experimento.reports.detection import list_detection_rows
 from experimento.runs import detection, run_folder
 from experimento.runs.events import Event, EventKind
 from experimento.stats import intervals as repetitions
@@ -56,14 +58,14 @@ def test_the_seed_determines_the_waits():
     ("times", "text", "verdict", "reason"),
     [
         (72, "detection_p95<3.1s", "met", "72 de 72"),
-        (71, "detection_p95<3.1s", "inconclusive", "hacen falta 72 repeticiones"),
-        (20, "detection_p95<2.5s", "not_met", "de 20 dentro de"),
+        (71, "detection_p95<3.1s", "inconclusive", "hacen falta 72 repeticiones, 1 más que ahora"),
+        (20, "detection_p95<2.5s", "not_met", "demuestra que avisa a tiempo menos del 95"),
         (20, "detection_p50<3.1s", "met", "20 de 20"),
         (6, "recovery_detection_p50<1.1s", "met", "6 de 6"),
         (20, "misses==0", "met", "0 de 20"),
         (20, "misses<5%", "inconclusive", "hacen falta 72 repeticiones"),
         (20, "misses<20%", "met", "0 de 20"),
-        (20, "false_alarms==0", "met", "0 en "),
+        (20, "false_alarms==0", "met", "ninguna falsa alarma en "),
         (20, "false_alarms<1/h", "inconclusive", "hacen falta 3"),
         (20, "false_alarms<1/s", "met", "por hora"),
     ],
@@ -72,6 +74,14 @@ def test_verdicts_on_a_flawless_monitor(times, text, verdict, reason):
     (item,) = summary_of(SimulatedMonitor().observe(times, poll=50_000), text)["requirements"]
     assert item["verdict"] == verdict
     assert reason in item["reason"]
+
+
+@pytest.mark.parametrize("ignored", [(), (1, 4), range(6)])
+def test_few_repetitions_are_described_without_infinities_or_nested_parentheses(ignored):
+    observations = SimulatedMonitor(ignores=ignored).observe(6, poll=50_000)
+    summary = summary_of(observations, "detection_p95<5s", "misses<5%", "false_alarms==0")
+    texts = [item["reason"] for item in summary["requirements"]] + [text for _, text in list_detection_rows(summary)]
+    assert not [text for text in texts if re.search(r"[∞(]|\[\d|por hora", text)]
 
 
 def test_a_miss_counts_as_an_infinite_time():
@@ -245,7 +255,7 @@ def test_every_format_shows_the_stored_observations_and_escapes_the_monitors_out
         assert f"p50 {median / 1e6:.2f}".replace(".", ",") in pages[form]
     assert f"detection,failures_p50,value,{median}\n" in pages["csv"]
     assert json.loads(pages["json"])["detection"] == summary["detection"]
-    assert "6 de 6 dentro de" in pages["junit"]
+    assert "6 de 6 fallos dentro de" in pages["junit"]
     assert "<b>x" not in pages["html"] + pages["markdown"]
 
 
