@@ -27,7 +27,7 @@ from experimento.journal.tasks import SECOND, Stage, find_request
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats
 from experimento.judgement.wording import explain_status_only
-from experimento.output.terminal import make_painter
+from experimento.output.terminal import echo, make_painter
 from experimento.proof.siblings import Siblings
 from experimento.reports import account as render
 from experimento.runs import trails
@@ -54,7 +54,7 @@ def check_experiment(file: Path, wait: float) -> Exit:
     system = read_system(file, suite.make_variable_lookup(settings))
     for passed, message in _run_checks(system, settings, wait):
         all_passed &= passed
-        click.echo(f"{paint('✓', 'green') if passed else paint('✕', 'red')} {clean(message, 1_000)}")
+        echo(f"{paint('✓', 'green') if passed else paint('✕', 'red')} {clean(message, 1_000)}")
     name, faults = shell_join(str(file)), _list_declared_faults(system)
     if not all_passed:
         click.echo(
@@ -76,7 +76,7 @@ def check_experiment(file: Path, wait: float) -> Exit:
         click.echo(_("El archivo funciona."))
     if all_passed and faults:
         arguments = shell_join(*faults, "--experiment", str(file))
-        click.echo(_("Para inyectar sus fallos: python -m experimento faults run {arguments}", arguments=arguments))
+        click.echo(_("Para inyectar sus fallos:\npython -m experimento faults run {arguments}", arguments=arguments))
     return Exit.MET if all_passed else Exit.NOT_MET
 
 

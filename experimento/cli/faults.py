@@ -22,7 +22,6 @@ from comun.i18n.figures import count, decimal
 from comun.i18n.language import N_, _
 from comun.installation import shell_join
 from comun.secrets import mask
-from experimento.causes import findings as finding_texts
 from experimento.cli import localized
 from experimento.cli.options import DEFAULT_FILE
 from experimento.cli.options import common as common_options
@@ -44,7 +43,7 @@ from experimento.faults.runner import FaultRun, interrupt_on_signals, make_unsup
 from experimento.faults.sandbox import Sandbox, open_sandbox
 from experimento.faults.target import STOCK, FaultScope, describe_missing_fault, list_faults
 from experimento.output.document import Table
-from experimento.output.terminal import make_painter, make_screen, to_rich_table
+from experimento.output.terminal import echo, make_screen, print_document, shorten_path, to_rich_table
 from experimento.runs import records
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.running import is_alive, read_supervised
@@ -206,7 +205,7 @@ def suite_command(
     applicable = [fault for fault in FAULTS.values() if fault.of_any or not stock]
     for fault in applicable:
         if missing[fault.place]:
-            click.echo(_("Se omite «{name}»: {why}.", name=fault.name, why=missing[fault.place]))
+            echo(_("Se omite «{name}»: {why}.", name=fault.name, why=missing[fault.place]))
     faults = [fault for fault in applicable if not missing[fault.place]]
     return _run_faults(*plan_load(ctx, faults, None, stock=stock), out, program=program)
 
@@ -253,42 +252,36 @@ def _run_faults(
     own_history = fault_history.folder(settings.var_dir, system.file if system else None)
     for history in dict.fromkeys((settings.var_dir, own_history)):
         for message in rollback.replay(history, experiments=False):
-            click.echo(message)
+            echo(message)
     ended = {fault.arguments["process"] for fault in faults if fault.ends_process}
     for warning in list_restart_warnings(system, ended) if system else ():
-        click.echo(warning)
+        echo(warning)
     folder = records.make_folder(out.resolve(), _("fallos"), datetime.now().astimezone(), is_run=False)
     if load.repeat:
-        click.echo(_("Repeticiones de cada fallo, en fases aleatorias: {n}.", n=count(load.repeat.times)))
+        echo(_("Repeticiones de cada fallo, en fases aleatorias: {n}.", n=count(load.repeat.times)))
         message = _(
             "Duración: al menos {time}, más lo que tarden la detección y la recuperación; el tiempo restante se "
             "calcula con cada repetición.",
             time=spoken(sum(estimate_min_seconds(load, fault) for fault in faults)),
         )
-        click.echo(message)
+        echo(message)
     elif load.seconds > _LONG:
-        click.echo(_("La carga de cada fallo dura unos {time}.", time=spoken(load.seconds)))
+        echo(_("La carga de cada fallo dura unos {time}.", time=spoken(load.seconds)))
     results: list[FaultRun] = []
     with interrupt_on_signals():
         for kind, group in groupby(faults, key=lambda fault: fault.place):
             with _open_target(kind, settings, here=here, program=program, system=system) as box:
                 for fault in group:
-                    click.echo(_("{name}: {title}…", name=fault.name, title=fault.title))
+                    echo(_("{name}: {title}…", name=fault.name, title=fault.title))
                     times = 1 + sum(earlier.fault.name == fault.name for earlier in results)
                     fault_run = run_fault(
                         fault, load, box, folder / (fault.name if times == 1 else f"{fault.name}-{times}")
                     )
                     results.append(fault_run)
-                    click.echo(f"  {report.format_summary_line(fault_run)}")
-                    for line in (
-                        *report.list_detection_lines(fault_run),
-                        *finding_texts.format_findings(report.get_diagnoses(fault_run)),
-                    ):
-                        click.echo(f"    {line}")
+                    print_document(report.build_progress(fault_run))
                     _write_reports(results, load, folder, system)
-    click.echo(_("Tabla: {path}", path=folder / "faults.html"))
-    for fault_run in results:
-        click.echo("\n  ".join([f"{fault_run.fault.name}:", *report.list_requirement_lines(fault_run, make_painter())]))
+    echo()
+    print_document([report.build_answer(results, str(shorten_path(folder / "faults.html")))])
     return report.pick_worst_exit(results)
 
 
@@ -313,7 +306,7 @@ def _open_target(
         with open_sandbox(kind, settings, folder, program) as box:
             if program != sandboxes.UP:
                 box.variables["EXPERIMENT"] = str(STOCK)
-            click.echo(_("Suite del experimento: {url}/", url=box.suite().url))
+            echo(_("Suite del experimento: {url}/", url=box.suite().url))
             yield box
     except KeyboardInterrupt:
         shutil.rmtree(folder, ignore_errors=True)
@@ -331,7 +324,7 @@ def _remove_stale_sandboxes(settings: Settings) -> None:
 def _write_reports(results: Sequence[FaultRun], load: FaultLoad, folder: Path, system: System | None) -> None:
     command_line = mask(f"{language.command()} {shell_join(*sys.argv[1:])}")
     source = {"name": system.tables.name, "file": str(system.file.resolve())} if system else None
-    files.replace(folder / "faults.md", report.render_markdown(results))
+    files.replace(folder / "faults.md", report.render_markdown(results, load))
     files.replace(
         folder / "faults.html", report.render_page(results, load, command_line, system.tables.name if system else "")
     )

@@ -1,13 +1,14 @@
-"""Render fault results for the terminal and as Markdown, JSON and HTML."""
+"""Build the report of one or more faults as a document, and serialise it as JSON."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, cast
+from urllib.parse import quote
 
 import numpy as np
 
 from comun.i18n.figures import THIN, count, decimal, percent
-from comun.i18n.language import N_, _
+from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
 from experimento.causes import findings as finding_texts
 from experimento.exits import Exit
@@ -16,17 +17,34 @@ from experimento.faults.outcome import FaultResult, Phase, is_unobserved
 from experimento.faults.runner import FaultRun
 from experimento.judgement.masking import list_fault_spans
 from experimento.judgement.measures import measure_run
-from experimento.judgement.models import Summary
+from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.requirements import MASKED
 from experimento.judgement.summary import list_caveats
-from experimento.judgement.wording import HEADLINES, format_setting
+from experimento.judgement.wording import HEADLINES, capitalise_first, describe_served_counts, format_setting
 from experimento.output import markdown
-from experimento.output.document import Block, Bullets, Heading, Table, Text, Untrusted
-from experimento.output.terminal import Paint, plain
-from experimento.reports.detection import format_percentile, list_detection_rows
-from experimento.reports.page import make_environment
+from experimento.output.document import (
+    Answer,
+    Block,
+    Bullets,
+    Document,
+    Emphasis,
+    Facts,
+    Item,
+    Marked,
+    OnPage,
+    Paragraph,
+    Section,
+    Styled,
+    Table,
+    Text,
+    Tone,
+    Untrusted,
+)
+from experimento.output.terminal import Paint, plain, render_items
+from experimento.reports import page
+from experimento.reports.detection import format_percentile, list_measured_rows, list_method_rows
 from experimento.reports.plots import build_detection_plot, choose_ticks, scale_to_axis
-from experimento.reports.text import format_requirement, get_headline, mark_with_verdict
+from experimento.reports.text import get_headline
 from experimento.stats.formatting import format_duration
 from experimento.stats.verdict import Verdict
 
@@ -73,13 +91,29 @@ def build_timeline(played: FaultRun) -> Mapping[str, Any] | None:
     }
 
 
-_CLIENT_COLUMNS = (4, 7, 8)  # the columns of accepted requests, checks unknown to the client, and the longest wait
+_SERVICE_COLUMNS, _REQUEST_COLUMNS = (0, 1, 2, 3, 9), (0, 4, 5, 6, 7, 8)  # a page splits the table, so that it fits
 STATES = {  # the name of each exit code in JSON and HTML, the most serious first
     Exit.UNAVAILABLE: "failed",
     Exit.BROKEN: "broken",
     Exit.NOT_MET: "not_met",
     Exit.INCONCLUSIVE: "inconclusive",
     Exit.MET: "met",
+}
+_TONES = {
+    Exit.UNAVAILABLE: Tone.BAD,
+    Exit.BROKEN: Tone.BROKEN,
+    Exit.NOT_MET: Tone.BAD,
+    Exit.INCONCLUSIVE: Tone.UNSURE,
+    Exit.MET: Tone.GOOD,
+}
+_NEXT_STEPS = {
+    Exit.UNAVAILABLE: N_(
+        "Siguiente paso: corrija el error, compruebe que el sistema está en marcha y repita la orden."
+    ),
+    Exit.BROKEN: N_("Siguiente paso: busque las peticiones afectadas en el informe de la ejecución de ese fallo."),
+    Exit.NOT_MET: N_("Siguiente paso: corrija en el sistema lo que lleva ✕ y repita la orden."),
+    Exit.INCONCLUSIVE: N_("Siguiente paso: reúna las pruebas que le faltan a lo que lleva ≈ y repita la orden."),
+    Exit.MET: N_("Siguiente paso: guarde o entregue faults.html, que se abre en cualquier navegador."),
 }
 SHORTFALLS = {
     "accounting": N_("{headline} (perdidas: {lost}, duplicadas: {duplicated})"),
@@ -148,26 +182,57 @@ def format_summary_line(played: FaultRun) -> str:
 def list_detection_lines(played: FaultRun) -> list[str]:
     """Return the lines on detection that follow `format_summary_line`, and on masking if a requirement names it."""
     summary = _get_summary(played)
-    if "detection" not in summary and all(item["subject"] != MASKED for item in summary.get("requirements", ())):
-        return []
-    return [f"{title}: {text}" for title, text in list_detection_rows(summary)]
+    return [f"{title}: {text}" for title, text in list_measured_rows(summary)] if _has_own_figures(summary) else []
+
+
+def _has_own_figures(summary: Summary) -> bool:
+    """Return whether the fault was repeated or a requirement is about masking."""
+    return "detection" in summary or any(item["subject"] == MASKED for item in summary.get("requirements", ()))
 
 
 def list_requirement_lines(played: FaultRun, paint: Paint = plain) -> list[str]:
-    """Return one marked line per requirement, after one for the verdict if the requirements do not explain it."""
-    return [text for _state, text in _list_marked_lines(played, paint)]
+    """Return one marked line per requirement, after those for whatever else decides the verdict."""
+    return list(render_items(_list_checks(played, explains_met=False), paint))
 
 
-def _list_marked_lines(fault_run: FaultRun, paint: Paint = plain) -> list[tuple[str, str]]:
-    items = _get_summary(fault_run).get("requirements", [])
-    lines = [(item["verdict"], format_requirement(item, paint)) for item in items]
-    if "run" in (summary := _get_summary(fault_run)):
-        caveats = list_caveats(summary["run"]["plan"], summary["accounting"])
-        lines[:0] = [(Verdict.INCONCLUSIVE.value, _("Aviso: {warning}", warning=caveat)) for caveat in caveats]
-    overall = {Exit.MET: Verdict.MET, Exit.INCONCLUSIVE: Verdict.INCONCLUSIVE}.get(fault_run.exit, Verdict.NOT_MET)
-    if fault_run.exit is not Exit.BROKEN and any(item["verdict"] == overall for item in items):
-        return lines
-    return [(overall.value, mark_with_verdict(overall, describe_verdict(fault_run), paint)), *lines]
+def _list_checks(fault_run: FaultRun, *, explains_met: bool) -> list[Item]:
+    """Return the checklist of a fault: its warnings, the conditions that it failed, and its requirements."""
+    if fault_run.result is None:
+        return [Item(_quote(describe_verdict(fault_run)), tone=Tone.BAD)]
+    summary, tone = _get_summary(fault_run), _TONES[fault_run.exit]
+    caveats = list_caveats(summary["run"]["plan"], summary["accounting"]) if "run" in summary else ()
+    checks = [Item(_quote(_("Aviso: {warning}", warning=caveat)), tone=Tone.UNSURE) for caveat in caveats]
+    requirements = summary.get("requirements", [])
+    if tone is Tone.GOOD and (not requirements or describe_verdict(fault_run) != Verdict.MET.text):
+        checks.append(Item(describe_verdict(fault_run), tone=tone))
+    elif tone is not Tone.GOOD:
+        checks += [Item(_quote(text), tone=tone) for text in _iter_shortfalls(fault_run, fault_run.result)]
+    for item in requirements:
+        verdict = Verdict(item["verdict"])
+        reasons = [_explain_requirement(item, summary)] if explains_met or verdict is not Verdict.MET else []
+        title: Text = [Styled(item["text"], code=True), ": ", Styled(verdict.text, bold=True)]
+        checks.append(Item(title, [_quote(f"{capitalise_first(text)}.") for text in reasons if text], Tone(verdict)))
+    doubts = [Item(_quote(text), tone=Tone.UNSURE) for text in _iter_doubts(fault_run, fault_run.result)]
+    return doubts + checks if tone is Tone.UNSURE else checks + doubts
+
+
+def _explain_requirement(item: RequirementResult, summary: Summary) -> str:
+    """Say what was seen and what it proves. An early end is left out, because it has a line of its own."""
+    if item["subject"] == MASKED and item["verdict"] != Verdict.INCONCLUSIVE and (masked := summary.get("masked")):
+        values = {
+            "served": describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0)),
+            "share": percent(item["target"]),
+        }
+        if item["verdict"] == Verdict.MET:
+            return _("{served}; eso demuestra que al menos el {share} de las peticiones no lo nota", **values)
+        return _("{served}; los clientes notan el fallo", **values)
+    detection = summary.get("detection")
+    return item["reason"].removesuffix(f"; {detection['stopped']}") if detection else item["reason"]
+
+
+def _quote(text: str) -> Untrusted:
+    """Return a text that may quote a monitor or a command, at its full length."""
+    return Untrusted(text, len(text))
 
 
 def get_diagnoses(played: FaultRun) -> list[finding_texts.FindingDescription]:
@@ -176,10 +241,15 @@ def get_diagnoses(played: FaultRun) -> list[finding_texts.FindingDescription]:
 
 
 def describe_verdict(played: FaultRun) -> str:
-    """Return the verdict with its reasons."""
+    """Return the verdict, and the names of the conditions and requirements that it rests on."""
     if (result := played.result) is None:
         return _("no se pudo hacer: {why}", why=clean("; ".join(played.failed), 200))
-    code, why = played.exit, "; ".join(_iter_reasons(played, result))
+    code, reasons = played.exit, list(_iter_shortfalls(played, result))
+    if code in (Exit.NOT_MET, Exit.INCONCLUSIVE):
+        unmet = [item for item in result.summary.get("requirements", ()) if item["verdict"] != Verdict.MET]
+        deciding = [item for item in unmet if code is Exit.INCONCLUSIVE or item["verdict"] == Verdict.NOT_MET]
+        reasons += [item["text"] for item in deciding]
+    why = "; ".join([*reasons, *(() if code is Exit.NOT_MET else _iter_doubts(played, result))])
     if code is Exit.BROKEN:
         return why
     if code is not Exit.MET:
@@ -191,7 +261,8 @@ def describe_verdict(played: FaultRun) -> str:
     return _("cumple")
 
 
-def _iter_reasons(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
+def _iter_shortfalls(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
+    """Yield what went wrong, apart from the requirements."""
     figures = {
         "headline": _name_accounting_problem(fault_run),
         "share": percent(result.required),
@@ -203,9 +274,15 @@ def _iter_reasons(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
     if fault_run.exit is Exit.BROKEN and "accounting" not in failed_conditions:
         yield _name_accounting_problem(fault_run)
     yield from (_(SHORTFALLS[name], **figures) for name in failed_conditions)
-    for item in sorted(result.summary.get("requirements", ()), key=lambda item: item["verdict"] != Verdict.NOT_MET):
-        if item["verdict"] != Verdict.MET and fault_run.exit is not Exit.BROKEN:
-            yield f"{item['text']} {Verdict(item['verdict']).text} ({item['reason']})"
+
+
+def _iter_doubts(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
+    """Yield what the evidence lacks."""
+    if fault_run.exit is Exit.MET:
+        return
+    requirements = result.summary.get("requirements", ())
+    if fault_run.exit is Exit.INCONCLUSIVE and any(item["verdict"] == Verdict.NOT_MET for item in requirements):
+        yield _("con varios requisitos, fallar uno por tan poco puede ser azar: alargue la ejecución")
     if gaps := result.summary.get("gaps"):
         if result.lost is None and "detection" not in result.summary:
             yield _("sin contabilizar: nadie dice qué fue de las peticiones aceptadas")
@@ -232,23 +309,129 @@ def pick_worst_exit(all_played: Sequence[FaultRun]) -> Exit:
     return next((code for code in STATES if code in codes), Exit.INCONCLUSIVE)
 
 
-def render_markdown(all_played: Sequence[FaultRun]) -> str:
-    ranks = _list_detection_ranks(all_played)
-    # The verdict, in the last column, quotes error messages. A fault's name has only characters that are safe.
-    rows: list[list[Text]] = [
-        [*cells, Untrusted(last, len(last))]
-        for *cells, last in (build_row(fault_run, ranks) for fault_run in all_played)
+def build_document(fault_runs: Sequence[FaultRun], load: FaultLoad | None = None) -> Document:
+    """Return the report: the answer, each fault's charts, the table of figures, and the intervals and method."""
+    return [
+        build_answer(fault_runs),
+        *map(_build_fault_section, fault_runs),
+        Section(_("Tabla de fallos"), _build_tables(fault_runs), anchor="figures"),
+        Section(_("Intervalos y método"), _build_method(fault_runs, load), anchor="method"),
     ]
-    document: list[Block] = [Table(list_column_titles(ranks), rows)]
-    for fault_run in filter(list_detection_lines, all_played):
-        document += [
-            Heading(fault_run.fault.name, 3),
-            Bullets([Untrusted(text, len(text)) for text in list_detection_lines(fault_run)]),
+
+
+def build_answer(fault_runs: Sequence[FaultRun], path: str = "") -> Answer:
+    """Return the verdict, a line per requirement and the next step. A terminal also gives the `path` of the page."""
+    code = pick_worst_exit(fault_runs)
+    if len(fault_runs) == 1:
+        scope, checks = _describe_injection(fault_runs[0]), _list_checks(fault_runs[0], explains_met=True)
+    else:
+        met = sum(fault_run.exit is Exit.MET for fault_run in fault_runs)
+        scope = _("El sistema cumple con {n} de {total} fallos.", n=count(met), total=count(len(fault_runs)))
+        checks = [
+            Item(
+                Styled(fault_run.fault.name, bold=True),
+                _list_checks(fault_run, explains_met=False),
+                _TONES[fault_run.exit],
+            )
+            for fault_run in sorted(fault_runs, key=lambda fault_run: list(STATES).index(fault_run.exit))
         ]
-    for fault_run in filter(get_diagnoses, all_played):
-        heading = Heading(f"{_('Causas y remedios')}: {fault_run.fault.name}", 3)
-        document += [heading, Bullets(finding_texts.list_finding_items(get_diagnoses(fault_run)))]
-    return markdown.render(document)
+    blocks: list[Block] = [Paragraph([scope]), Bullets(checks)]
+    if path or code is not Exit.MET:
+        blocks.append(Paragraph([*([_("Tabla: {path}", path=path)] if path else []), _(_NEXT_STEPS[code])]))
+    return Answer(_TONES[code], _name_verdict(fault_runs, code), blocks, label=_("Veredicto") + ": ")
+
+
+def _name_verdict(fault_runs: Sequence[FaultRun], code: Exit) -> str:
+    if code is Exit.UNAVAILABLE:
+        return _("No se pudo inyectar el fallo")
+    if code is Exit.BROKEN:
+        return capitalise_first(_name_accounting_problem(next(run for run in fault_runs if run.exit is code)))
+    return _(HEADLINES[code])
+
+
+def _describe_injection(fault_run: FaultRun) -> str:
+    name = fault_run.fault.name
+    if not (detection := _get_summary(fault_run).get("detection")) or not (times := len(detection["repetitions"])):
+        return _("Prueba con el fallo «{name}».", name=name)
+    return ngettext(
+        "El fallo «{name}» se inyectó {n} vez.",
+        "El fallo «{name}» se inyectó {n} veces.",
+        times,
+        name=name,
+        n=count(times),
+    )
+
+
+def build_progress(fault_run: FaultRun) -> Document:
+    """Return what a terminal shows as soon as a fault has ended."""
+    details = [*list_detection_lines(fault_run), *finding_texts.format_findings(get_diagnoses(fault_run))]
+    return [Bullets([Item(format_summary_line(fault_run), details)])]
+
+
+def _build_fault_section(fault_run: FaultRun) -> Section:
+    summary, fault = _get_summary(fault_run), fault_run.fault
+    link: Text = [" · ", Styled(_("Informe de la ejecución"), link=quote(fault_run.report))] if fault_run.report else ""
+    blocks: list[Block] = [Paragraph([[_quote(capitalise_first(fault.title)), link]], Emphasis.NOTE)]
+    if detection_plot := build_detection_plot(summary):
+        blocks.append(page.draw("plots.html", "detection_times", detection_plot))
+    if timeline := build_timeline(fault_run):
+        blocks.append(page.draw("plots.html", "fault_timeline", timeline))
+    blocks.append(Facts([(title, _quote(text)) for title, text in list_measured_rows(summary)]))
+    blocks.append(
+        Section(_("Causas y remedios"), [Bullets(finding_texts.list_finding_items(get_diagnoses(fault_run)))])
+    )
+    return Section(fault.name, blocks, _TONES[fault_run.exit])
+
+
+def _build_tables(fault_runs: Sequence[FaultRun]) -> Document:
+    ranks = _list_detection_ranks(fault_runs)
+    titles, rows = list_column_titles(ranks), [build_row(fault_run, ranks) for fault_run in fault_runs]
+    names = [Marked(_TONES[fault_run.exit], fault_run.fault.name) for fault_run in fault_runs]
+
+    def select(title: str, columns: Sequence[int]) -> Section:
+        cells: list[list[Text]] = [
+            [name, *(row[column] for column in columns[1:])] for name, row in zip(names, rows, strict=True)
+        ]
+        return Section(title, [Table([titles[column] for column in columns], cells, is_prose=True)])
+
+    parts = [select(_("Disponibilidad del servicio"), _SERVICE_COLUMNS), select(_("Peticiones"), _REQUEST_COLUMNS)]
+    if ranks and len(fault_runs) > 1:
+        parts.append(select(_("Detección"), [0, *range(max(_SERVICE_COLUMNS) + 1, len(titles) - 1)]))
+    note = Paragraph([_("«—» indica que la cifra no se midió o no se aplica a esta prueba.")], Emphasis.NOTE)
+    # The verdict, in the last column, quotes error messages. A fault's name has only characters that are safe.
+    return [OnPage([*parts, note], [Table(titles, [[*cells, _quote(verdict)] for *cells, verdict in rows])])]
+
+
+def _build_method(fault_runs: Sequence[FaultRun], load: FaultLoad | None) -> Document:
+    confidence = _(
+        "Un requisito sobre un porcentaje o un percentil solo cumple si la muestra lo demuestra con un {sure} de "
+        "confianza. Un recuento, como misses==0, habla solo de esta ejecución.",
+        sure=percent(0.95),
+    )
+    blocks: list[Block] = [Paragraph([*([_describe_load(load)] if load else []), confidence])]
+    for fault_run in fault_runs:
+        summary = _get_summary(fault_run)
+        rows = list_method_rows(summary) if _has_own_figures(summary) else []
+        if len(fault_runs) > 1:  # the answer explains only the requirements that are not met
+            met = [item for item in summary.get("requirements", ()) if item["verdict"] == Verdict.MET]
+            rows[:0] = [(item["text"], reason) for item in met if (reason := _explain_requirement(item, summary))]
+        blocks.append(Section(fault_run.fault.name, [Facts([(_quote(title), _quote(text)) for title, text in rows])]))
+    return blocks
+
+
+def _describe_load(load: FaultLoad) -> str:
+    if load.repeat:
+        return _("Repeticiones de cada fallo, en fases aleatorias: {n}.", n=count(load.repeat.times))
+    before = decimal(load.before, 1)
+    if load.rate:
+        rate = format_setting(round(load.rate, 2))
+        return _("{rate} peticiones/s; cada fallo empieza a los {before} s.", rate=rate, before=before)
+    return _("{threads} usuarios a la vez; cada fallo empieza a los {before} s.", threads=load.threads, before=before)
+
+
+def render_markdown(all_played: Sequence[FaultRun], load: FaultLoad | None = None) -> str:
+    """Return faults.md."""
+    return markdown.render(build_document(all_played, load))
 
 
 def serialise_fault_run(played: FaultRun) -> dict[str, Any]:
@@ -268,34 +451,7 @@ def serialise_fault_run(played: FaultRun) -> dict[str, Any]:
 
 def render_page(all_played: Sequence[FaultRun], load: FaultLoad, made: str, experiment: str = "") -> str:
     """Return faults.html. Its links to the run reports hold while it stays beside the folders of the faults."""
-    columns = _list_detection_ranks(all_played)
-    rows = [
-        {
-            "played": fault_run,
-            "cells": build_row(fault_run, columns),
-            "diagnoses": get_diagnoses(fault_run),
-            "requirements": _list_marked_lines(fault_run),
-            "picture": build_timeline(fault_run),
-            "figures": list_detection_rows(_get_summary(fault_run)),
-            "detection": build_detection_plot(_get_summary(fault_run)),
-        }
-        for fault_run in all_played
-    ]
-    column_titles = list_column_titles(columns)
-    # The columns on detection take the place of those on single clients, so that the verdict stays in view.
-    hidden = _CLIENT_COLUMNS if columns else ()
-    rate = load.rate and format_setting(round(load.rate, 2))
-    template = make_environment().get_template("faults.html")
-    return template.render(
-        titles=column_titles,
-        hidden=hidden,
-        rows=rows,
-        load=load,
-        rate=rate,
-        made=made,
-        experiment=experiment,
-        states=STATES,
-    )
+    return page.render_page(build_document(all_played, load), _("Fallos inyectados"), experiment, footer=made)
 
 
 def _get_summary(fault_run: FaultRun) -> Summary:

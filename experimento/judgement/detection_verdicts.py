@@ -245,7 +245,7 @@ def _advise_repetitions(needed: int | None, done: int) -> str:
     if needed is None:
         return _("está tan cerca del límite que más repeticiones no lo decidirían")
     return _(
-        "hacen falta {n} repeticiones, {more} más que ahora: use --repeat {value}",
+        "para decidirlo hacen falta {n} repeticiones, {more} más que ahora: use --repeat {value}",
         n=count(needed),
         more=count(needed - done),
         value=str(needed),

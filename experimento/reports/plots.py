@@ -48,7 +48,7 @@ def build_detection_plot(summary: Summary) -> dict[str, Any] | None:
             (
                 to_x(number),
                 0 if repetition["detection"] is None else 100 - scale_to_axis(repetition["detection"], high),
-                repetition,
+                {**repetition, "is_late": any((repetition["detection"] or 0) > limit for limit, _text in limits)},
             )
             for number, repetition in enumerate(repetitions, 1)
         ],

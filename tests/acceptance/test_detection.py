@@ -16,7 +16,7 @@ import pytest
 
 from experimento.exits import Exit
 from tests.support.faulty_system import CHAOS, ROOT, Service, Terminal
-from tests.support.waiting import free_port, wait_until
+from tests.support.waiting import consecutive_ports, wait_until
 
 pytestmark = pytest.mark.elsewhere
 PERIOD, THRESHOLD = 200_000, 3  # microseconds, and consecutive failed polls
@@ -208,9 +208,10 @@ def test_a_cache_does_not_pass_for_masking_and_failover_does(terminal, gateway, 
     (row,) = read(folder / "faults.json")["faults"]
     assert row["masked"]["total"] - row["masked"]["good"] == len(gateway.failures)
     assert len(row["detection"]["repetitions"]) < 5  # of the 20 that the cache's run plans
-    last = done.stdout.splitlines()[-1].strip()
-    assert last.startswith("✕ masked>=95%: no cumple" if code else "✓ masked>=95%: cumple")
-    assert last in unescape((folder / "faults.html").read_text())
+    assert ("✕ masked>=95%: no cumple" if code else "✓ masked>=95%: cumple") in done.stdout
+    assert done.stdout.splitlines()[-1].startswith("Siguiente paso: ")
+    answer = unescape((folder / "faults.html").read_text()).partition("<body>")[2].partition("</section>")[0]
+    assert ("los clientes notan el fallo" if code else "de las peticiones no lo nota") in answer
 
 
 def test_a_secret_that_a_monitor_or_a_command_repeats_is_in_no_output(terminal, gateway):
@@ -227,12 +228,6 @@ def test_a_secret_that_a_monitor_or_a_command_repeats_is_in_no_output(terminal, 
     assert ["HTTP 500" in runs[0].stdout, "HTTP 500" in runs[1].stdout, "refused for" in runs[2].stdout] == [True] * 3
     assert not [done.args for done in runs if "canary" in done.stdout]
     assert not [path for path in gateway.folder.rglob("*") if path.is_file() and b"canary" in path.read_bytes()]
-
-
-def consecutive_ports(number):
-    while (ports := [free_port() for _ in range(number)]) != list(range(ports[0], ports[0] + number)):
-        pass
-    return ports
 
 
 @pytest.fixture

@@ -54,7 +54,7 @@ def test_a_fault_run_has_the_files_load_and_the_verdict_of_its_own_report(
     word = {Exit.NOT_MET: "no cumple", Exit.INCONCLUSIVE: "no concluyente"}[expected]
     assert f"  {word}" in done.stdout
     assert f"| {word}" in (folder / "faults.md").read_text()
-    assert f'<tr data-state="{summary["verdict"]}">' in (folder / "faults.html").read_text()
+    assert f'class="verdict" data-state="{summary["verdict"]}"' in (folder / "faults.html").read_text()
     assert f"Veredicto: {word.capitalize()}" in (folder / "nothing" / "output.txt").read_text()
 
 

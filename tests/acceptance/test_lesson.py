@@ -137,4 +137,4 @@ def test_each_fault_of_the_lesson_ends_as_it_says(
     assert done.returncode in (OF_STOCK if "--stock" in words else (Exit.MET,)), done.stdout + done.stderr
     names = parsed(words).params["names"]
     (table,) = (tmp_path / "lesson").glob("*/faults.md")
-    assert [row.split(":")[0].strip("| ") for row in table.read_text().splitlines()[2:]] == list(names)
+    assert re.findall(r"(?m)^\| ([a-z-]+):", table.read_text()) == list(names)

@@ -739,4 +739,6 @@ def test_the_verdict_of_a_fault_is_in_view_at_every_width(visit: Visit, tmp_path
     page = visit.open((tmp_path / "faults.html").as_uri(), wait_for="table")
     for width in (375, 700, 768, 1024, 1181, 1280, 1440):
         page.set_viewport_size({"width": width, "height": 900})
-        assert fits(page, ".wide"), width
+        assert fits(page, "html"), width
+        assert fits(page, ".verdict"), width
+        expect(page.get_by_role("heading", level=1)).to_be_in_viewport()

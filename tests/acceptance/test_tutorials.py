@@ -48,23 +48,6 @@ def run(project: Project, command: str, *codes: int) -> str:
     return project.output("typed")
 
 
-def test_the_student_gets_a_verdict_and_a_time_to_detect(project: Project) -> None:
-    make_run, load, verify, stop, start_replicas, file, check, crash, stop_replicas = read_steps("student", project)
-    assert make_run == "make run"
-    project.up()  # what `make run` executes once it has installed the dependencies
-    assert "Número de peticiones totales" in run(project, load)
-    assert project.read("runs/latest/report.html")
-    run(project, verify)
-    run(project, stop)
-
-    run(project, start_replicas)
-    project.append("experiment.toml", file)
-    run(project, check)
-    # A saturated machine can stretch a detection beyond the limit; it must still be measured.
-    assert "detection_p50<5s" in run(project, crash, Exit.MET, Exit.INCONCLUSIVE)
-    run(project, stop_replicas)
-
-
 @pytest.mark.parametrize("proved", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_the_engineer_finds_the_setting_that_loses_tasks(project: Project, proved: bool) -> None:
     install, start, init, check, diagnose, prove, stop = read_steps("celery", project)

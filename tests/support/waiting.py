@@ -70,3 +70,10 @@ def missing(reason: str) -> None:
     if os.environ.get("CI"):
         pytest.fail(reason)
     pytest.skip(reason)
+
+
+def consecutive_ports(number: int) -> list[int]:
+    """Return this many free ports in a row."""
+    while (ports := [free_port() for _ in range(number)]) != list(range(ports[0], ports[0] + number)):
+        pass
+    return ports

@@ -14,6 +14,7 @@ from experimento.faults.experiment import LEAST_REPETITIONS, RepeatPlan
 from experimento.judgement.detection_verdicts import compute_healthy_time_needed
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.requirements import DETECTION, FALSE_ALARMS, MetricKind, Requirement
+from experimento.output.terminal import echo
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import count_flawless_needed
 from experimento.system.fault_tables import MOST_REPETITIONS, Monitor
@@ -62,7 +63,7 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
             n=count(times),
             needed=count(needed),
         )
-        click.echo(warning, err=True)
+        echo(warning, err=True)
     limits = [requirement.value / 1e6 for requirement in of_monitor if requirement.kind is MetricKind.TIME]
     if monitor.timeout and any(
         requirement.subject == DETECTION and requirement.value > monitor.timeout * 1e6 for requirement in of_monitor
@@ -79,7 +80,7 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
             "Aviso: demostrar ese ritmo de falsas alarmas pide {time} sin fallo; fije la duración con --duration.",
             time=format_duration(healthy * 1e6),
         )
-        click.echo(warning, err=True)
+        echo(warning, err=True)
         healthy = 0.0
     if not explicit_times and (not wanted or any(requirement.subject == FALSE_ALARMS for requirement in of_monitor)):
         healthy = max(healthy, _LEAST_WATCH)

@@ -21,6 +21,7 @@ from experimento.faults.catalogue import DEFAULT_DURATION, NOTHING, Fault
 from experimento.faults.detection import choose_timing
 from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, RepeatPlan, compute_excused_window
 from experimento.judgement.requirements import Requirement
+from experimento.output.terminal import echo
 from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs.latency import HOPS
 from experimento.stats.formatting import format_duration
@@ -132,7 +133,7 @@ def _warn_if_too_few(requests: int, needed: int) -> None:
             n=count(requests),
             needed=count(needed),
         )
-        click.echo(warning, err=True)
+        echo(warning, err=True)
 
 
 def _set_hold_time(

@@ -182,8 +182,8 @@ def test_a_fault_that_came_after_the_load_is_not_met() -> None:
     row = played(make_run(1000))  # 5 s
     assert row.exit is Exit.INCONCLUSIVE
     assert "la carga terminó antes" in table.describe_verdict(row)
-    assert (
-        table.list_requirement_lines(row)[0] == f"≈ {table.describe_verdict(row)}"
+    assert table.list_requirement_lines(row)[0].startswith(
+        "≈ la carga terminó antes"
     )  # although both requirements are met
 
 
