@@ -283,7 +283,10 @@ def _iter_doubts(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
     requirements = result.summary.get("requirements", ())
     if fault_run.exit is Exit.INCONCLUSIVE and any(item["verdict"] == Verdict.NOT_MET for item in requirements):
         yield _("con varios requisitos, fallar uno por tan poco puede ser azar: alargue la ejecución")
-    if gaps := result.summary.get("gaps"):
+    gaps, stopped = result.summary.get("gaps", ()), result.summary.get("detection", {}).get("stopped")
+    if stopped and not any(stopped in gap for gap in gaps):
+        yield stopped
+    if gaps:
         if result.lost is None and "detection" not in result.summary:
             yield _("sin contabilizar: nadie dice qué fue de las peticiones aceptadas")
         yield from (*gaps, *result.summary["run"]["warnings"])

@@ -110,7 +110,7 @@ def test_measured_detection_times_agree_with_the_period_and_threshold(terminal, 
     assert (row["detection"], row["requirements"]) == (summary["detection"], summary["requirements"])
     assert (summary["detection"]["seed"], summary["detection"]["false_alarms"]["count"]) == (5, 0)
     assert summary["run"]["plan"]["planned"] == summary["requests"]["intended"]
-    assert f'<a href="{row["report"]}">' in (folder / "faults.html").read_text()
+    assert f'<a href="{row["report"]}"' in (folder / "faults.html").read_text()
     assert not (service.folder / "broken").exists()
     again = terminal.experimento("report", run, "--require", "detection_p95<60s")
     assert (again.returncode, "hacen falta 72 repeticiones" in again.stdout) == (Exit.INCONCLUSIVE, True)
@@ -209,6 +209,7 @@ def test_a_cache_does_not_pass_for_masking_and_failover_does(terminal, gateway, 
     assert row["masked"]["total"] - row["masked"]["good"] == len(gateway.failures)
     assert len(row["detection"]["repetitions"]) < 5  # of the 20 that the cache's run plans
     assert ("✕ masked>=95%: no cumple" if code else "✓ masked>=95%: cumple") in done.stdout
+    assert ("≈ se hicieron" in done.stdout) == bool(code)  # why the other requirement is undecided
     assert done.stdout.splitlines()[-1].startswith("Siguiente paso: ")
     answer = unescape((folder / "faults.html").read_text()).partition("<body>")[2].partition("</section>")[0]
     assert ("los clientes notan el fallo" if code else "de las peticiones no lo nota") in answer

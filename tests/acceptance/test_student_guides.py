@@ -8,6 +8,7 @@ import pytest
 
 from experimento.exits import Exit
 from tests.support.manual import Page
+from tests.support.portal import Portal, serving
 from tests.support.waiting import consecutive_ports
 
 pytestmark = pytest.mark.elsewhere
@@ -40,17 +41,18 @@ def read_verdicts(page: Page) -> dict[str, str]:
     return {item["subject"]: item["verdict"] for item in fault["requirements"]}
 
 
+@pytest.mark.timeout(1_500)  # writing the page takes two runs of up to 72 crashes
 @pytest.mark.page("tutorial-student", ports=[5200])
 @pytest.mark.usefixtures("replicas")
 def test_only_the_system_that_detects_and_masks_a_crash_passes(page: Page, is_writing: bool) -> None:
     if not is_writing:
-        page.replacements['period = "0.5s"'] = 'period = "0.5s"\nrepeat = 6'
+        page.replacements |= {'period = "0.5s"': 'period = "0.5s"\nrepeat = 2', "LATE_EVERY=6": "LATE_EVERY=2"}
     page.run("replicas.py start")
     page.save("experiment.toml", "[[fault]]")
     assert page.run("check").has("faults run crash --experiment experiment.toml")
 
     good = page.run("faults run crash", *([Exit.MET] if is_writing else ANY_VERDICT)).keep(ANSWER)
-    assert is_writing or good.has("hacen falta 72 repeticiones") or read_verdicts(page)["detection"] == "not_met"
+    assert good.has(r"detection_p95<5s: .* false_alarms==0: .* masked>=99%: .*/faults\.html")
 
     page.run("stop monitor")
     page.run("LATE_EVERY")
@@ -67,3 +69,47 @@ def test_only_the_system_that_detects_and_masks_a_crash_passes(page: Page, is_wr
     page.run("test_monitor.py").keep(ANSWER)
     page.run("verify")
     page.run("experimento stop").keep()
+
+
+@pytest.mark.page("detection", ports=[5200])
+@pytest.mark.usefixtures("replicas")
+def test_a_monitor_is_timed_through_its_log(page: Page, is_writing: bool) -> None:
+    if not is_writing:
+        page.replacements["--repeat 5"] = "--repeat 2"
+    page.run("replicas.py start")
+    page.run("cat ", until="replica-2 is UP")
+    page.save("experiment.toml", "[monitor]")
+    page.run("faults run", Exit.INCONCLUSIVE, *([] if is_writing else [Exit.NOT_MET])).keep(("^  (no|incon)", None))
+    assert read_verdicts(page)["misses"] == "met"
+    page.run("replicas.py stop")
+
+
+@pytest.mark.page("faults")
+def test_a_fault_of_the_suite_ends_with_its_verdict(page: Page, is_writing: bool) -> None:
+    if not is_writing:
+        page.replacements["platform-kill"] = "platform-kill --duration 10s --threads 10"
+    output = page.run("faults run", *([Exit.MET] if is_writing else ANY_VERDICT)).keep(("^platform-kill:", None))
+    assert output.has("lost==0: .* Tabla: runs/|Table: runs/")
+
+
+@pytest.mark.page("receptor")
+def test_the_receptor_is_replaced_while_the_suite_runs(page: Page) -> None:
+    page.start("make run", "Todo listo|Ready after", instead="python -m experimento up").keep()
+    page.run("receptor set")
+    assert page.run("receptor").has("outages")
+    page.run("receptor set")
+
+
+@pytest.mark.page("your-own-system", ports=[8000])
+def test_two_curl_lines_describe_an_api_with_a_login(page: Page, is_writing: bool) -> None:
+    if not is_writing:
+        page.replacements["5s, 50/s 10s"] = "2s"
+    with serving(Portal()) as portal:
+        portal.password = "correct-horse"  # noqa: S105 - the page's
+        page.ports = {**page.ports, 8000: int(portal.url.rpartition(":")[2])}
+        page.save("login.txt", "/api/login")
+        page.save("job.txt", "/api/jobs")
+        page.run("init")
+        assert not page.run("cat ").keep(("^env_file", None)).has(portal.password)
+        page.run("load", *([Exit.MET] if is_writing else ANY_VERDICT)).keep(ANSWER)
+        assert len(portal.jobs) > 1

@@ -22,6 +22,7 @@ CODE = (
 )
 MADE = ("dist/", "runs/", "var/", "VAR_DIR/", "benchmarks/results/")  # what the program makes is in no checkout
 READERS = ("shop/", "site/", "PWD/", "examples/shop/second.pid")  # the reader's own files, in examples
+MADE += ("examples/replicas/monitor.log",)
 COMMAND = re.compile(r"(?m)^\$ .*")  # the rest of a console block is output, which names the reader's files
 PATH = re.compile(r"(?<![\w/.:-])(?:[\w.-]+/)+(?:[\w.-]*\.[a-z]\w*)?(?![\w/])")  # of no address; a folder ends in `/`
 

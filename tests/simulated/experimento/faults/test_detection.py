@@ -84,6 +84,16 @@ def test_few_repetitions_are_described_without_infinities_or_nested_parentheses(
     assert not [text for text in texts if re.search(r"[∞(]|\[\d|por hora", text)]
 
 
+def test_a_monitor_that_is_late_for_one_fault_in_six_passes_the_median_and_fails_the_p95():
+    observations = SimulatedMonitor().observe(72, poll=100_000)
+    for repetition in observations["repetitions"][5::6]:
+        repetition["failure"]["at"] += 6 * SECOND
+        repetition["failure"]["after"] += 6 * SECOND
+    summary = summary_of(observations, "detection_p50<5s", "detection_p95<5s")
+    assert list(verdicts(summary).values()) == ["met", "not_met"]
+    assert "avisó de 60 de 72 fallos" in summary["requirements"][1]["reason"]
+
+
 def test_a_miss_counts_as_an_infinite_time():
     observations = SimulatedMonitor(ignores=(1, 4, 5, 9)).observe(10, poll=50_000)
     assert outcomes(observations).count("missed") == 4  # also the first, before the pattern had matched
