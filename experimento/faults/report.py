@@ -20,7 +20,13 @@ from experimento.judgement.measures import measure_run
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.requirements import MASKED
 from experimento.judgement.summary import list_caveats
-from experimento.judgement.wording import HEADLINES, capitalise_first, describe_served_counts, format_setting
+from experimento.judgement.wording import (
+    HEADLINES,
+    capitalise_first,
+    describe_served_counts,
+    explain_assumption,
+    format_setting,
+)
 from experimento.output import markdown
 from experimento.output.document import (
     Answer,
@@ -414,10 +420,13 @@ def _build_method(fault_runs: Sequence[FaultRun], load: FaultLoad | None) -> Doc
     blocks: list[Block] = [Paragraph([*([_describe_load(load)] if load else []), confidence])]
     for fault_run in fault_runs:
         summary = _get_summary(fault_run)
-        rows = list_method_rows(summary) if _has_own_figures(summary) else []
-        if len(fault_runs) > 1:  # the answer explains only the requirements that are not met
-            met = [item for item in summary.get("requirements", ()) if item["verdict"] == Verdict.MET]
-            rows[:0] = [(item["text"], reason) for item in met if (reason := _explain_requirement(item, summary))]
+        rows = []
+        for item in summary.get("requirements", ()):
+            is_explained = len(fault_runs) == 1 or item["verdict"] != Verdict.MET  # by the answer
+            reason = "" if is_explained else f"{capitalise_first(_explain_requirement(item, summary))}."
+            if text := f"{reason} {explain_assumption(item)}".strip():
+                rows.append((item["text"], text))
+        rows += list_method_rows(summary) if _has_own_figures(summary) else []
         blocks.append(Section(fault_run.fault.name, [Facts([(_quote(title), _quote(text)) for title, text in rows])]))
     return blocks
 

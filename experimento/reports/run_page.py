@@ -177,10 +177,7 @@ def build_detection_chart(summary: Summary) -> Document:
     """Return the chart of each repetition's time to detect, if the run repeated a fault."""
     if not (plot := build_detection_plot(summary)):
         return []
-    note = _(
-        "Entre corchetes, el intervalo de confianza del {sure}. Un fallo no detectado cuenta como un tiempo infinito.",
-        sure=percent(0.95),
-    )
+    note = _("Cada punto es una repetición del fallo. Un fallo no detectado se dibuja en el borde superior.")
     return [draw("plots.html", "detection_times", plot), _note(note)]
 
 

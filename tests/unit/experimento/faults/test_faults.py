@@ -24,6 +24,7 @@ from experimento.faults.outcome import FaultResult, find_longest_wait, list_shor
 from experimento.faults.runner import FaultRun, interrupt_on_signals
 from experimento.faults.sandbox import Sandbox
 from experimento.faults.target import STOCK, load_described_system
+from experimento.judgement.wording import explain_assumption
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
@@ -223,6 +224,7 @@ def test_the_page_has_a_picture_of_each_fault_and_escapes_what_others_wrote() ->
     assert page.count("<svg") == 1
     assert page.index("No se pudo inyectar el fallo</span></h1>") < page.index("<svg") < page.index("<table")
     assert "<script>" not in page
+    assert explain_assumption(good.result.summary["requirements"][0]) in page.partition('id="method"')[2]
     assert "<b>&lt;" not in page
     assert table.pick_worst_exit([good]) is Exit.MET
 
