@@ -5,4 +5,4 @@ for _ in $(seq 30); do
   kill -0 "$(cat worker.pid 2> /dev/null)" 2> /dev/null || curl --noproxy '*' -so /dev/null "127.0.0.1:${PORT:-8000}" || break
   sleep 1
 done
-rm -f ./*.pid
+rm -f api.pid worker.pid

@@ -20,13 +20,13 @@ from experimento.cli.options.quantities import Rate, Seconds
 from experimento.diagnosis import history, render
 from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.inspection import inspect_settings, read_current_workers
-from experimento.diagnosis.model import DiagnosisReport, RiskState, choose_exit_code, judge_risks
+from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_code
 from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS, NOTHING, SandboxKind
 from experimento.faults.runner import make_unsupported_error
 from experimento.faults.sandbox import find_missing_prerequisite
 from experimento.journal.workers import Worker
-from experimento.output.terminal import make_screen, shorten_path
+from experimento.output.terminal import echo, make_screen, shorten_path
 from experimento.proof import under_load
 from experimento.proof.runner import ProofRequest, ProofResults, recover, run_proof
 from experimento.runs import records
@@ -102,8 +102,9 @@ def command(
     earlier = history.read_report(before) if before else history.find_earlier_report(out, report)
     folder = records.make_folder(out.resolve(), _("diagnostico"), datetime.now().astimezone(), is_run=False)
     if not prove:
-        _save_and_print(report, earlier, folder)
-        return choose_exit_code(report)
+        _save(report, earlier, folder)
+        _print(report, earlier, folder)
+        return choose_command_exit_code(report)
     if why := find_missing_prerequisite(SandboxKind.PLAIN):
         raise make_unsupported_error(FAULTS[NOTHING], why)
     causes = {risk.diagnosis for diagnosis in (report, earlier or report) for risk in diagnosis.risks}
@@ -130,6 +131,7 @@ def command(
             notes=notes,
             unexamined=(*results.unexamined, *own),
             effects=results.effects,
+            request_effects=tuple(results.request_effects),
         )
         return apply_acceptances(proved)
 
@@ -145,13 +147,14 @@ def command(
     except KeyboardInterrupt:  # the fault is already undone; the finished ones are worth keeping
         results.notes.append(Fact("interrupted"))
     report = add_results()
-    click.echo()
-    _save_and_print(report, earlier, folder)
+    _save(report, earlier, folder)
     _report_processes(
         set(under_load.list_restarted_processes(described)) - initial_processes,
         initially_running - under_load.list_running_processes(described),
     )
-    return Exit.INTERRUPTED if report.is_interrupted else choose_exit_code(report)
+    echo()
+    _print(report, earlier, folder)
+    return choose_command_exit_code(report)
 
 
 def _inspect(system: System, workers: Sequence[Worker], *, prove: bool, since: float = inf) -> DiagnosisReport:
@@ -166,7 +169,7 @@ def _inspect(system: System, workers: Sequence[Worker], *, prove: bool, since: f
 
 def _report_processes(restarted: Iterable[tuple[str, int]], dead: Iterable[str]) -> None:
     for name, pid in sorted(restarted):
-        click.echo(
+        echo(
             _(
                 "«{name}» se ejecuta ahora en segundo plano, con el PID {pid}. Deténgalo con «kill {pid}» antes de "
                 "arrancar el suyo.",
@@ -175,7 +178,7 @@ def _report_processes(restarted: Iterable[tuple[str, int]], dead: Iterable[str])
             )
         )
     for name in sorted(dead):
-        click.echo(_("«{name}» ya no está en marcha: revise su registro y arránquelo de nuevo.", name=name))
+        echo(_("«{name}» ya no está en marcha: revise su registro y arránquelo de nuevo.", name=name))
 
 
 def _save(report: DiagnosisReport, earlier: DiagnosisReport | None, folder: Path) -> None:
@@ -184,9 +187,6 @@ def _save(report: DiagnosisReport, earlier: DiagnosisReport | None, folder: Path
     files.replace(folder / history.JUNIT, render.render_junit(report))
 
 
-def _save_and_print(report: DiagnosisReport, earlier: DiagnosisReport | None, folder: Path) -> None:
-    _save(report, earlier, folder)
+def _print(report: DiagnosisReport, earlier: DiagnosisReport | None, folder: Path) -> None:
     render.print_text(make_screen(), report, earlier)
-    if any(verdict.counts and verdict.state is RiskState.PREDICTED for verdict in judge_risks(report)):
-        click.echo(_("\nAñada --prove para demostrarlos con fallos reales."))
-    click.echo(_("Informe: {path}", path=shorten_path(folder / history.PAGE)))
+    echo(_("Informe: {path}", path=shorten_path(folder / history.PAGE)))

@@ -1,5 +1,6 @@
-"""`python -m experimento report`: judge a finished run again from the files in its folder."""
+"""`python -m experimento report`: judge a finished run again from the files in its folder, or render a diagnosis."""
 
+import os
 from pathlib import Path
 
 import click
@@ -8,8 +9,10 @@ from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.cli.options.output import file_option, format_option
 from experimento.cli.options.requirements import METRICS, outage, parse_requirements, require
+from experimento.diagnosis import history, render
+from experimento.diagnosis.model import choose_command_exit_code
 from experimento.exits import Exit
-from experimento.output.terminal import make_painter
+from experimento.output.terminal import make_painter, make_screen
 from experimento.reports import formats
 from experimento.reports.judge_folder import judge_folder
 from experimento.reports.text import render_text
@@ -25,6 +28,9 @@ from experimento.stats.outage import DeclaredOutage
     Une todos los records*.jsonl de su carpeta y renueva en ella summary.json y report.html. No necesita que la suite
     esté en marcha.
 
+    Con la carpeta de un diagnóstico, o con --diagnosis para el último, muestra ese diagnóstico y termina con el código
+    con el que terminó diagnose.
+
     \b
     Ejemplos:
       python -m experimento report
@@ -32,6 +38,7 @@ from experimento.stats.outage import DeclaredOutage
       python -m experimento report runs/latest --outage 5s
       python -m experimento report runs/latest --out junit.xml
       python -m experimento report runs/latest --format markdown >> "$GITHUB_STEP_SUMMARY"
+      python -m experimento report --diagnosis --out diagnosis.md
 
     Termina con 0 si cumple, 1 si no cumple, 2 si no es concluyente, 3 si hay peticiones perdidas o duplicadas o la
     evidencia se contradice y 77 si el servicio no dejó entrar a nadie.
@@ -40,13 +47,25 @@ from experimento.stats.outage import DeclaredOutage
 )
 @localized.argument("run", type=click.Path(path_type=Path), required=False)
 @localized.option("--runs", type=click.Path(path_type=Path), default=RUNS, envvar="RUNS_DIR", hidden=True)
+@localized.option("--diagnosis", "wants_diagnosis", is_flag=True, help=N_("Muestra el último diagnóstico de diagnose."))
 @require
 @outage
 @format_option(formats.FORMATS)
 @file_option(formats.FORMATS)
 def command(
-    *, run: Path | None, runs: Path, texts: tuple[str, ...], outage: DeclaredOutage | None, form: str, out: Path | None
+    *,
+    run: Path | None,
+    runs: Path,
+    texts: tuple[str, ...],
+    outage: DeclaredOutage | None,
+    form: str,
+    out: Path | None,
+    wants_diagnosis: bool = False,
 ) -> Exit:
+    if diagnosis := _find_diagnosis(run, runs, is_required=wants_diagnosis):
+        if texts or outage:
+            raise click.UsageError(_("--require y --outage juzgan una ejecución con carga, y no un diagnóstico."))
+        return _report_diagnosis(diagnosis, form, out)
     folder = _resolve_run_folder(run or runs / "latest")
     plan = records.read_plan(folder)
     required = parse_requirements(texts, (*plan.get("hops", HOPS), *plan.get("declared_hops", ())), with_fault=True)
@@ -56,6 +75,35 @@ def command(
     else:
         click.echo(render_text(summary, make_painter()) if form == "text" else formats.render(summary, form), nl=False)
     return Exit(summary["exit"])
+
+
+def _find_diagnosis(run: Path | None, runs: Path, *, is_required: bool) -> Path | None:
+    """Return the folder of the diagnosis to render, or None for a run. Without a folder, the last run comes first."""
+    if run and os.path.isfile(run / history.DOCUMENT):  # noqa: PTH113 - Path raises for a long name
+        return run
+    if not is_required and (run or os.path.lexists(runs / "latest")):
+        return None
+    latest = history.find_latest_folder(run or runs)
+    if is_required and not latest:
+        raise records.UnreadableRun(
+            _("{path}: no tiene ningún diagnóstico; lo crea la orden diagnose", path=run or runs)
+        )
+    return latest
+
+
+def _report_diagnosis(folder: Path, form: str, out: Path | None) -> Exit:
+    if form not in render.FORMATS:
+        message = _("un diagnóstico tiene estos formatos: {formats}", formats=", ".join(render.FORMATS))
+        raise click.BadParameter(message, param_hint="--format")
+    report = history.read_report(folder)
+    earlier = history.find_earlier_report(folder.resolve().parent, report)
+    if out is not None:
+        formats.write_report(out, render.FORMATS[form](report, earlier))
+    elif form == "text":
+        render.print_text(make_screen(), report, earlier)
+    else:
+        click.echo(render.FORMATS[form](report, earlier), nl=False)
+    return choose_command_exit_code(report)
 
 
 def _resolve_run_folder(path: Path) -> Path:

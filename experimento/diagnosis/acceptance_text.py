@@ -3,8 +3,6 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from rich.console import Console
-
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.inputs.variables import escape_literal
@@ -26,16 +24,6 @@ def describe_acceptances(report: DiagnosisReport) -> AcceptanceText:
         [" ".join(_describe_table(report, table)) for table in report.acceptances],
         [(_introduce(offer), _write_table(offer)) for offer in list_offers(report)],
     )
-
-
-def print_acceptances(screen: Console, text: AcceptanceText) -> None:
-    """Print the tables to paste without indentation or wrapping, between empty lines."""
-    if text.tables or text.offers:
-        screen.print(f"\n{_('Resultados aceptados') if text.tables else _('Aceptar un resultado')}", style="bold")
-    for line in text.tables:
-        screen.print(f"  - {line}", soft_wrap=True)
-    for instruction, table in text.offers:
-        screen.print(f"{instruction}\n\n{table}\n", soft_wrap=True)
 
 
 def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]:

@@ -1,18 +1,48 @@
-"""The table of crashes: its rows in words, its comparison with an earlier one, and its JUnit test cases."""
+"""Present the crashes of a proof: as a table, as a drawing of the request, beside an earlier proof, and as JUnit."""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from itertools import groupby
 
+from celery_accounting.effects.record import EffectKind
+from comun.config.durations import spoken
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.text import clean
-from experimento.causes.catalogue import respell_settings
+from experimento.causes.catalogue import Diagnosis, respell_settings
 from experimento.causes.findings import format_evidence, from_documents
 from experimento.causes.model import Fact, Trial
 from experimento.output import junit
-from experimento.output.document import Styled, Table, Text, Untrusted
-from experimento.proof.points import BASELINE, CrashOutcome, CrashRow, Deviation
-from experimento.proof.wording import OUTCOME_TITLES, format_difference, format_outcome, format_point, list_point_cells
+from experimento.output.document import (
+    Columns,
+    Document,
+    Emphasis,
+    Item,
+    Marked,
+    Paragraph,
+    Section,
+    Steps,
+    Styled,
+    Table,
+    Text,
+    Tone,
+    Untrusted,
+    join,
+)
+from experimento.proof.points import BASELINE, CrashOutcome, CrashRow, Deviation, RequestEffect
+from experimento.proof.steps import CrashStep
+from experimento.proof.wording import (
+    OUTCOME_TITLES,
+    format_difference,
+    format_effect,
+    format_outcome,
+    format_point,
+    list_main_differences,
+    list_point_cells,
+)
+
+_LONGEST = 2_000  # characters of a cell
 
 
 def summarize_crashes(rows: Sequence[CrashRow]) -> str:
@@ -68,8 +98,15 @@ def list_remarks(rows: Sequence[CrashRow], pools: str) -> list[str]:
                 '`[app] ignore_effects`: `["sql audit"]`.'
             )
         )
-    losses = (row.point.step.spec.loss_remark for row in rows if row.outcome is CrashOutcome.LOST)
-    remarks += [_(remark) for remark in dict.fromkeys(losses) if remark]
+    if any(row.is_only_in_records for row in rows):
+        remarks.append(
+            _(
+                "«Solo en los registros de Celery»: todos los efectos registrados ocurrieron, así que el cliente no "
+                "nota nada. Solo lo nota el código que espera el resultado de esa tarea."
+            )
+        )
+    losses = (row for row in rows if row.outcome is CrashOutcome.LOST and not row.is_only_in_records)
+    remarks += [_(remark) for remark in dict.fromkeys(row.point.step.spec.loss_remark for row in losses) if remark]
     if "solo" in pools and any(row.outcome in (CrashOutcome.RAN_TWICE, CrashOutcome.EFFECT_TWICE) for row in rows):
         remarks.append(
             _(
@@ -81,16 +118,138 @@ def list_remarks(rows: Sequence[CrashRow], pools: str) -> list[str]:
 
 
 def tabulate_crashes(rows: Sequence[CrashRow]) -> Table:
-    """Return one row per crash. A cause links to the element of the page that has its code as id."""
+    """Return one row per crash, with its cause."""
+    cells = [[*map(Untrusted, list_point_cells(row.point)), _describe_outcome(row), _link_causes(row)] for row in rows]
+    return Table((*_list_point_titles(), _("Resultado"), _("Causa")), cells, is_prose=True, is_boxed=True)
+
+
+def tabulate_notable_crashes(rows: Sequence[CrashRow]) -> Document:
+    """Return a table that fits a narrow terminal. It leaves out the crashes that did no harm, and counts them."""
     cells: list[list[Text]] = []
-    for row in rows:
-        causes = list(dict.fromkeys(finding.diagnosis for finding in row.findings))
-        colour = "red" if _is_harmful(row) else "yellow" if _is_undecided(row) else ""
-        link = Styled("; ".join(cause.title for cause in causes), link=f"#{causes[0].value}") if causes else ""
-        outcome: list[Text] = [Styled(format_outcome(row, is_whole=True), colour=colour)]
-        outcome += (Untrusted(f" · {mark}") for mark in _list_accepted(row))
-        cells.append([*map(Untrusted, list_point_cells(row.point)), outcome, link])
-    return Table((*_list_point_titles(), _("Resultado"), _("Causa")), cells)
+    for row in (row for row in rows if _choose_tone(row) is not Tone.GOOD):
+        task, step, victim = map(Untrusted, list_point_cells(row.point))
+        step = Untrusted(_("antes del efecto {n}", n=row.point.effect.number)) if row.point.effect else step
+        cells.append([task, step, victim, Marked(_choose_tone(row), _describe_outcome(row))])
+    harmless = sum(_choose_tone(row) is Tone.GOOD for row in rows if row.point != BASELINE)
+    summary = ngettext("{n} caída no causó daño.", "{n} caídas no causaron daño.", harmless, n=count(harmless))
+    table = Table((*_list_point_titles(), _("Resultado")), cells, is_prose=True)
+    return [*([table] if cells else []), Paragraph([Marked(Tone.GOOD, summary)] if harmless else [])]
+
+
+def draw_request(rows: Sequence[CrashRow], effects: Sequence[RequestEffect]) -> Document:
+    """Return the request's tasks side by side, each with its effects and crashes in the order in which they happen."""
+    crashes: dict[str, list[CrashRow]] = {}
+    for row in (row for row in rows if row.point != BASELINE):
+        crashes.setdefault(list_point_cells(row.point)[0], []).append(row)
+    owners = dict.fromkeys(effect.task for effect in effects if effect.task)
+    titles = crashes if crashes.keys() >= owners.keys() else owners | crashes  # with `--task`, some have no crash
+    sections = []
+    for number, title in enumerate(titles, 1):
+        own_rows = crashes.get(title, [])
+        own_effects = [one for one in effects if one.task == (own_rows[0].point.task if own_rows else title)]
+        steps = Steps(list(_list_steps(own_rows, own_effects)))
+        sections.append(Section(Styled([f"{number}. ", Untrusted(title)], bold=True), [steps]))
+    legend = {
+        Tone.BAD: _("falta trabajo"),
+        Tone.BROKEN: _("un efecto se repite"),
+        Tone.UNSURE: _("con retraso, sin decidir o solo en los registros de Celery"),
+        Tone.NEUTRAL: _("resultado aceptado"),
+        Tone.GOOD: _("sin daño"),
+    }
+    tones = {_choose_tone(row) for own_rows in crashes.values() for row in own_rows}
+    keys = [Marked(tone, text) for tone, text in legend.items() if tone in tones]
+    guide = _("Lea cada tarea de arriba abajo. Un punto es un efecto, y cada signo es una caída provocada ahí.")
+    lines = [guide, join("\u2003", keys)]
+    return [Paragraph(lines, Emphasis.NOTE), Columns(sections)] if crashes else []
+
+
+def _list_steps(rows: Sequence[CrashRow], effects: Sequence[RequestEffect]) -> Iterator[Item]:
+    """Yield one task's effects and crashes. Neighbouring crashes that did no harm share an item."""
+    positions: list[tuple[float, CrashRow | RequestEffect]] = [(_place_crash(row, rows, effects), row) for row in rows]
+    positions += enumerate(effects)
+    entries = [entry for _position, entry in sorted(positions, key=lambda pair: pair[0])]
+    for is_harmless, group in groupby(
+        entries, lambda one: isinstance(one, CrashRow) and _choose_tone(one) is Tone.GOOD
+    ):
+        if is_harmless:
+            yield _fold_harmless([entry for entry in group if isinstance(entry, CrashRow)])
+        else:
+            yield from (
+                _describe_crash(one) if isinstance(one, CrashRow) else Item(Untrusted(format_effect(one), _LONGEST))
+                for one in group
+            )
+
+
+def _place_crash(row: CrashRow, rows: Sequence[CrashRow], effects: Sequence[RequestEffect]) -> float:
+    """Return a crash's position among its task's effects, which are at 0, 1, 2 and so on."""
+    step, gap = row.point.step, row.point.effect
+    if gap:
+        position = next((index for index, one in enumerate(effects) if one.site == gap.site), len(effects))
+        return position - 0.25 if gap.occurrence == 1 else position + 0.25  # the last pass of a loop
+    if step is CrashStep.PUBLISHED and CrashStep.FINISHED not in (one.point.step for one in rows[: rows.index(row)]):
+        return next((index for index, one in enumerate(effects) if one.kind is EffectKind.PUBLISH), len(effects)) + 0.1
+    return len(effects) + 1 if step.has_begun or step is CrashStep.RUNNING else -1
+
+
+def _fold_harmless(rows: Sequence[CrashRow]) -> Item:
+    steps = dict.fromkeys(_name_step(row) for row in rows)
+    held = max(row.held for row in rows)
+    delay = [_("el mensaje espera hasta {time}", time=spoken(held))] if held else []
+    return Item(_("sin daño"), [join(" · ", steps), *delay], Tone.GOOD)
+
+
+def _describe_crash(row: CrashRow) -> Item:
+    dead = _("muere el {process}", process=list_point_cells(row.point)[2])
+    victim = "" if row.point.trial is Trial.DEPLOY else f" · {dead}"
+    details: list[Text] = [Untrusted(text, _LONGEST) for text in (*list_main_differences(row), *_list_accepted(row))]
+    details += [[_("Causa"), ": ", causes]] if (causes := _link_causes(row)) else []
+    outcome = replace(row, effects=(), is_compared=row.is_only_in_records)  # the effects have their own lines
+    title = Styled(Untrusted(format_outcome(outcome), _LONGEST), bold=True)
+    return Item([title, f" · {_name_step(row)}{victim}"], details, _choose_tone(row))
+
+
+def _name_step(row: CrashRow) -> str:
+    return _("durante un despliegue") if row.point.step is CrashStep.RUNNING else _(row.point.step.spec.title)
+
+
+def _describe_outcome(row: CrashRow) -> Text:
+    outcome = format_outcome(row, is_whole=True).replace("\n", " ")
+    return join(" · ", (Untrusted(text, _LONGEST) for text in (outcome, *_list_accepted(row))))
+
+
+def _link_causes(row: CrashRow) -> Text:
+    """Link to the element of the page that has the first cause's code as its id."""
+    causes = list(dict.fromkeys(finding.diagnosis for finding in row.findings))
+    titles = "; ".join(cause.title for cause in causes)
+    return Styled(titles, link=f"#{causes[0].value}") if causes else ""
+
+
+def _choose_tone(row: CrashRow) -> Tone:
+    harms = {finding.outcome for finding in row.findings} - {"incomplete", "under_way"}
+    if harms and not row.is_only_in_records:
+        return Tone.BAD if harms & {"lost", "failed"} else Tone.BROKEN
+    if _is_harmful(row) or _is_undecided(row):
+        return Tone.UNSURE
+    return Tone.NEUTRAL if row.accepted else Tone.GOOD
+
+
+def describe_consequences(rows: Sequence[CrashRow], cause: Diagnosis) -> Iterator[str]:
+    """Say what the crashes with one cause did to the request, as its customer would see it."""
+    own = [row for row in rows if any(finding.diagnosis is cause for finding in row.findings)]
+    outcomes = Counter(
+        "records" if row.is_only_in_records else "lost" if outcome == "failed" else outcome
+        for row in own
+        for outcome in {finding.outcome for finding in row.findings if finding.diagnosis is cause}
+    )
+    sentences = {
+        "lost": _("La petición queda sin terminar"),
+        "effect_twice": _("Un efecto ocurre dos veces"),
+        "under_way": _("La petición termina tarde"),
+        "records": _("Todos los efectos ocurren, pero Celery no registra el éxito de la tarea"),
+    }
+    for outcome, sentence in sentences.items():
+        if number := outcomes[outcome]:
+            yield ngettext("{harm} en {n} caída.", "{harm} en {n} caídas.", number, harm=sentence, n=count(number))
 
 
 def tabulate_changed_crashes(before: Sequence[CrashRow], after: Sequence[CrashRow]) -> Table:
@@ -98,11 +257,11 @@ def tabulate_changed_crashes(before: Sequence[CrashRow], after: Sequence[CrashRo
     earlier = {list_point_cells(row.point): format_outcome(row) for row in before}
     later = {list_point_cells(row.point): format_outcome(row) for row in after}
     rows: list[list[Text]] = [
-        [*map(Untrusted, point), earlier[point], outcome]
+        [*map(Untrusted, point), Untrusted(earlier[point], _LONGEST), Untrusted(outcome, _LONGEST)]
         for point, outcome in later.items()
         if earlier.get(point, outcome) != outcome
     ]
-    return Table((*_list_point_titles(), _("Antes"), _("Después")), rows)
+    return Table((*_list_point_titles(), _("Antes"), _("Después")), rows, is_prose=True, is_boxed=True)
 
 
 def list_crash_cases(rows: Sequence[CrashRow], names: Mapping[str, str]) -> Iterator[junit.Case]:

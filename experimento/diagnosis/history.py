@@ -20,7 +20,18 @@ _REPORT = TypeAdapter(DiagnosisReport)
 
 def write_report(folder: Path, report: DiagnosisReport) -> None:
     """Raises OSError."""
-    files.replace(folder / DOCUMENT, _REPORT.dump_json(report, indent=1).decode() + "\n")
+    files.replace(folder / DOCUMENT, render_json(report))
+
+
+def render_json(report: DiagnosisReport) -> str:
+    """Render a diagnosis as in `diagnosis.json`."""
+    return _REPORT.dump_json(report, indent=1).decode() + "\n"
+
+
+def find_latest_folder(out: Path) -> Path | None:
+    """Return the folder of the newest readable diagnosis in a runs folder, or None."""
+    times = {folder: report.time for folder, report in _read_reports(out)}
+    return max(times, key=times.__getitem__, default=None)
 
 
 def read_report(folder: Path) -> DiagnosisReport:
@@ -42,7 +53,8 @@ def find_earlier_report(out: Path, report: DiagnosisReport) -> DiagnosisReport |
     If the settings never changed, a proved diagnosis is compared with the previous proved one: the code may differ.
     A proof that lacks rows never hides a whole one.
     """
-    reports = sorted(_read_reports_of_file(out, report.file), key=lambda other: other.time, reverse=True)
+    reports = [other for _folder, other in _read_reports(out) if other.file == report.file and other.time < report.time]
+    reports.sort(key=lambda other: other.time, reverse=True)
     previous_settings = next((other.settings for other in reports if other.settings != report.settings), None)
     if previous_settings is None:
         candidates = [other for other in reports if report.is_proved and _has_faults(other)]
@@ -55,11 +67,10 @@ def _has_faults(report: DiagnosisReport) -> bool:
     return report.is_proved and all(note.code != "request_failed" for note in report.notes)
 
 
-def _read_reports_of_file(out: Path, file: str) -> Iterator[DiagnosisReport]:
+def _read_reports(out: Path) -> Iterator[tuple[Path, DiagnosisReport]]:
     for path in out.glob(f"*/{DOCUMENT}"):
         try:
             report = read_report(path.parent)
         except ConfigurationError:
             continue  # damaged, or from a newer release: `--before` would say so
-        if report.file == file:
-            yield report
+        yield path.parent, report

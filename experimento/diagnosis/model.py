@@ -9,7 +9,7 @@ from experimento.causes.findings import OUTCOMES, RETRIED, Finding
 from experimento.causes.model import Fact
 from experimento.diagnosis.patch import Patch
 from experimento.exits import Exit
-from experimento.proof.points import CrashRow
+from experimento.proof.points import CrashRow, RequestEffect
 from experimento.proof.under_load import Proof, summarize_crashes
 
 VERSION = 1
@@ -63,6 +63,7 @@ class DiagnosisReport:
     crashes: tuple[CrashRow, ...] = ()
     acceptances: tuple[Acceptance, ...] = ()
     effects: int = 0  # that the agent recorded in one request
+    request_effects: tuple[RequestEffect, ...] = ()  # the same effects in order, to draw the request
 
     @property
     def accepted_causes(self) -> set[Diagnosis]:
@@ -136,6 +137,11 @@ def choose_exit_code(report: DiagnosisReport) -> Exit:
         return Exit.NOT_MET
     is_undecided = any(proof.error or _is_undecided(proof) for proof in report.all_proofs)
     return Exit.INCONCLUSIVE if is_undecided or report.notes else Exit.MET
+
+
+def choose_command_exit_code(report: DiagnosisReport) -> Exit:
+    """Return the exit code of the `diagnose` that made the report."""
+    return Exit.INTERRUPTED if report.is_interrupted else choose_exit_code(report)
 
 
 def choose_risk(finding: Finding, risks: Sequence[Risk]) -> Risk | None:

@@ -3,9 +3,7 @@
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from rich.console import Console
-
-from comun.i18n.language import N_, _
+from comun.i18n.language import N_
 from experimento.causes.catalogue import SETTINGS, respell_settings
 from experimento.causes.model import Fact
 from experimento.diagnosis.model import ENDED_UNCOMMITTED, DiagnosisReport
@@ -132,6 +130,7 @@ SENTENCES = {
     ),
 }
 
+_NEGLIGIBLE_HOLD = 10  # seconds
 FactFormatter = Callable[[Fact, Mapping[str, str]], str]
 
 
@@ -147,10 +146,7 @@ class PatchText(NamedTuple):
 def describe_patch(report: DiagnosisReport, format_fact: FactFormatter) -> PatchText:
     """Return the sentences. `format_fact` fills in the sentence that a table has for a fact."""
     patch = report.patch
-    notes = [format_fact(note, SENTENCES) for note in patch.notes]
-    if patch.snippets and patch.remaining:
-        titles = "; ".join(diagnosis.title for diagnosis in patch.remaining)
-        notes.append(_("Estos cambios no resuelven: {risks}. Véase el remedio de cada uno.", risks=titles))
+    notes = [format_fact(note, SENTENCES) for note in patch.notes if not _is_negligible_hold(note)]
     return PatchText(
         [(format_fact(snippet.place, SENTENCES), "\n".join(snippet.lines)) for snippet in patch.snippets],
         [respell_settings(note, report.names) for note in notes],
@@ -159,16 +155,7 @@ def describe_patch(report: DiagnosisReport, format_fact: FactFormatter) -> Patch
     )
 
 
-def print_patch(screen: Console, text: PatchText) -> None:
-    """Print the text to paste without indentation or wrapping, between empty lines."""
-    if text.snippets or text.notes:
-        screen.print(f"\n{_('Qué cambiar')}", style="bold")
-    for instruction, code in text.snippets:
-        screen.print(f"{instruction}\n\n{code}\n", soft_wrap=True)
-    for note in text.notes:
-        screen.print(note, soft_wrap=True)
-    for title, lines in ((_("Límites nuevos tras estos cambios"), text.prices), (_("No se examinó"), text.unexamined)):
-        if lines:
-            screen.print(f"\n{title}", style="bold")
-        for line in lines:
-            screen.print(f"  - {line}", soft_wrap=True)
+def _is_negligible_hold(note: Fact) -> bool:
+    """A hold of a few seconds explains nothing, because the advised timeout is never below five minutes."""
+    total = note.values.get("total")
+    return note.code == "longest_hold" and isinstance(total, int | float) and total < _NEGLIGIBLE_HOLD

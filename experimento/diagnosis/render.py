@@ -1,8 +1,9 @@
-"""Render a diagnosis, and its comparison with an earlier one, for the terminal and as an HTML page."""
+"""Build the document of a diagnosis and of its comparison with an earlier one, and render it in each format."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from urllib.parse import quote
 
 from rich.console import Console
@@ -12,10 +13,10 @@ from comun.i18n.figures import count, figure
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
 from experimento.causes.catalogue import SETTINGS, Diagnosis, respell_settings
-from experimento.causes.findings import format_count, format_evidence, format_versions
+from experimento.causes.findings import Finding, format_count, format_evidence, format_versions
 from experimento.causes.model import Fact, Trial
-from experimento.diagnosis import crash_table
-from experimento.diagnosis.acceptance_text import describe_acceptances, print_acceptances
+from experimento.diagnosis import crash_table, history
+from experimento.diagnosis.acceptance_text import describe_acceptances
 from experimento.diagnosis.model import (
     ENDED_UNCOMMITTED,
     UNCRASHED,
@@ -27,17 +28,35 @@ from experimento.diagnosis.model import (
     judge_risks,
     judge_untriggered_cause,
 )
-from experimento.diagnosis.patch_text import describe_patch, print_patch
+from experimento.diagnosis.patch_text import describe_patch
 from experimento.exits import Exit
-from experimento.output import junit
-from experimento.output.document import Styled, Table, Text, Untrusted
-from experimento.output.terminal import to_rich_table, to_rich_text
-from experimento.proof.points import CrashOutcome
+from experimento.judgement.wording import capitalise_first
+from experimento.output import junit, markup_renderers, terminal
+from experimento.output.document import (
+    Answer,
+    Block,
+    Bullets,
+    Code,
+    Details,
+    Document,
+    Emphasis,
+    Item,
+    OnPage,
+    Paragraph,
+    Section,
+    Styled,
+    Table,
+    Text,
+    Tone,
+    Untrusted,
+)
+from experimento.proof.points import BASELINE, CrashOutcome, Deviation
 from experimento.proof.under_load import COUNTS, Proof
 from experimento.proof.wording import ABSENT
-from experimento.reports.page import make_environment
+from experimento.reports import page
 
-_PAGE_STATES = {Exit.MET: "met", Exit.NOT_MET: "not_met", Exit.INCONCLUSIVE: "inconclusive"}
+_TONES = {Exit.MET: Tone.GOOD, Exit.NOT_MET: Tone.BAD, Exit.INCONCLUSIVE: Tone.UNSURE}
+_LONGEST = 4_000  # characters of a sentence
 NOTES = {
     "no_worker": N_("No hay ningún trabajador en marcha: estos son los últimos ajustes registrados."),
     "broker_unread": N_("No se pudo leer el broker, así que no se conoce su persistencia: {why}"),
@@ -122,65 +141,191 @@ class VerdictText(NamedTuple):
     anchor: str = ""  # the id of its element on the page
 
 
+def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, is_brief: bool = True) -> Document:
+    """Return the report. With `is_brief`, the text formats leave the harmless crashes to the page."""
+    verdicts = [verdict for verdict in judge_risks(report) if verdict.counts or not verdict.risk]
+    counts = _tabulate_faults(report)
+    faults = Section(_("Peticiones durante cada fallo"), [counts] if counts.rows else [])
+    settings = _make_table((_("Ajuste"), _("Valor")), report.settings.items())
+    unexamined = Bullets([*map(_quote, describe_patch(report, format_setting).unexamined)])
+    return [
+        _build_answer(report, verdicts),
+        *_build_crashes(report, is_brief=is_brief),
+        *([_build_comparison(before, report, is_brief=is_brief)] if before else []),
+        OnPage([faults], [] if before else [faults]),  # the comparison has the same figures
+        Section(_("Detalle de cada riesgo"), list(_build_details(report, verdicts, is_brief=is_brief))),
+        _build_acceptances(report),
+        Section(_("Límites de estos ajustes"), _build_limits(report)),
+        Section(_("No se examinó"), [unexamined]),
+        OnPage([Details(_("Ajustes registrados"), [settings] if settings.rows else [])]),
+    ]
+
+
 def print_text(screen: Console, report: DiagnosisReport, before: DiagnosisReport | None) -> None:
-    screen.print(f"{clean(report.name)}: {format_headline(report)}", style="bold")
-    screen.print(format_versions(report.versions))
-    for note in _list_notes(report):
-        screen.print(_("Nota: {note}", note=note))
-    if report.crashes:
-        screen.print(f"\n{crash_table.summarize_crashes(report.crashes)}", style="bold")
-        screen.print(to_rich_table(crash_table.tabulate_crashes(report.crashes)))
-        for remark in _list_crash_remarks(report):
-            screen.print(remark, soft_wrap=True)
-    previous_advice: list[tuple[str, str]] = []
-    for entry in _describe_risks(report):
-        rows, advice = entry.rows[:-2], entry.rows[-2:]  # the last remedy and its price
-        rows += [(_("Remedio"), _("El mismo que el anterior."))] if advice == previous_advice else advice
-        previous_advice = advice
-        colour = "red" if entry.state in _SEEN else "yellow"
-        screen.print(
-            to_rich_text(["\n", Styled(entry.label, bold=True, colour=colour), " · ", Styled(entry.title, bold=True)])
-        )
-        for label, text in rows:
-            screen.print(f"  {label}: {text}", soft_wrap=True)
-    print_acceptances(screen, describe_acceptances(report))
-    if tradeoffs := _describe_tradeoffs(report):
-        screen.print(f"\n{_('Límites de estos ajustes')}", style="bold")
-        for entry in tradeoffs:
-            screen.print(f"  - {entry.rows[0][1]}", soft_wrap=True)
-    print_patch(screen, describe_patch(report, format_setting))
-    if before:
-        screen.print(f"\n{_('Antes y después')} · {_format_compared_with(before)}", style="bold")
-    for table in _tabulate_changes(before, report) if before else ():
-        screen.print(to_rich_table(table))
-    if not before and (table := _tabulate_faults(report)).rows:
-        screen.print()
-        screen.print(to_rich_table(table))
+    """Print the report, wrapped to the screen's width. A pipe gets whole lines and every crash."""
+    paint = terminal.make_painter() if screen.is_terminal else terminal.plain
+    screen.file.write(render_text(report, before, paint, screen.width))
+    screen.file.flush()
+
+
+def render_text(
+    report: DiagnosisReport,
+    before: DiagnosisReport | None,
+    paint: terminal.Paint = terminal.plain,
+    width: int = terminal.WIDE,
+) -> str:
+    return terminal.render(build_document(report, before, is_brief=width < terminal.WIDE), paint, width)
 
 
 def render_page(report: DiagnosisReport, before: DiagnosisReport | None) -> str:
     """Return the self-contained HTML page."""
-    values: dict[str, Any] = {
-        "name": report.name,
-        "headline": _format_verdict(report),
-        "coverage": crash_table.describe_coverage(report.crashes, report.effects, report.unexamined),
-        "state": _PAGE_STATES[choose_exit_code(report)],
-        "made": _format_time(report),
-        "versions": format_versions(report.versions),
-        "notes": _list_notes(report),
-        "entries": _describe_risks(report),
-        "tradeoffs": _describe_tradeoffs(report),
-        "accepted": describe_acceptances(report),
-        "patch": describe_patch(report, format_setting),
-        "compared_with": _format_compared_with(before) if before else "",
-        "comparison": _tabulate_changes(before, report) if before else [],
-        "crash_summary": crash_table.summarize_crashes(report.crashes),
-        "crashes": crash_table.tabulate_crashes(report.crashes),
-        "crash_remarks": _list_crash_remarks(report),
-        "faults": _tabulate_faults(report),
-        "settings": _make_table((_("Ajuste"), _("Valor")), report.settings.items()),
-    }
-    return make_environment().get_template("diagnosis.html").render(values)
+    kind, name = _("Diagnóstico de una aplicación de Celery"), f"{clean(report.name)} · {_format_time(report)}"
+    return page.render_page(build_document(report, before, is_brief=False), kind, name)
+
+
+FORMATS: dict[str, Callable[[DiagnosisReport, DiagnosisReport | None], str]] = {
+    "text": render_text,
+    "html": render_page,
+    **markup_renderers(build_document),
+    "junit": lambda report, _before: render_junit(report),
+    "json": lambda report, _before: history.render_json(report),
+}
+
+
+def _quote(sentence: str) -> Text:
+    """Return one of our sentences, which may hold the application's names and messages."""
+    return Untrusted(sentence, _LONGEST, has_code=True)
+
+
+def _label(rows: Iterable[tuple[str, str]]) -> list[Text]:
+    return [[Styled(f"{label}:", bold=True), " ", _quote(text)] for label, text in rows]
+
+
+def _build_answer(report: DiagnosisReport, verdicts: Sequence[RiskVerdict]) -> Answer:
+    """Return what can go wrong, what to change, and the next step."""
+    coverage = crash_table.describe_coverage(report.crashes, report.effects, report.unexamined)
+    notes = [_quote(_("Nota: {note}", note=note)) for note in _list_notes(report)]
+    blocks: Document = [
+        Paragraph([*map(Untrusted, filter(None, (coverage, format_versions(report.versions))))], Emphasis.NOTE),
+        Paragraph(notes, Emphasis.WARNING),
+        Section(_("Qué puede salir mal"), [Bullets([_summarize_verdict(report, one) for one in verdicts])]),
+        Section(_("Qué cambiar"), list(_build_changes(report, verdicts))),
+        Paragraph(_label([(_("Siguiente paso"), _choose_next_step(report))])),
+    ]
+    headline = Untrusted(_format_verdict(report), _LONGEST)
+    return Answer(_TONES[choose_exit_code(report)], headline, blocks, f"{clean(report.name)}: ")
+
+
+def _summarize_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> Item:
+    """Return a risk's state and title, why it happens, and what it did to the request."""
+    sentences = [explain_risk(verdict.risk)] if verdict.risk else []
+    if verdict.findings:
+        sentences += crash_table.describe_consequences(report.crashes, verdict.diagnosis)
+    title: Text = [Styled(_(STATES[verdict.state]), bold=True), " · ", verdict.diagnosis.title]
+    tone = Tone.BAD if verdict.state in _SEEN else Tone.UNSURE
+    return Item(title, [_quote(" ".join(sentences))] if sentences else [], tone)
+
+
+def _is_patched(report: DiagnosisReport, verdict: RiskVerdict) -> bool:
+    """Return whether the text to paste removes a risk."""
+    is_setting = verdict.risk is not None and not (verdict.risk.is_tradeoff or verdict.diagnosis.cause.is_observed)
+    return is_setting and bool(report.patch.snippets) and verdict.diagnosis not in report.patch.remaining
+
+
+def _build_changes(report: DiagnosisReport, verdicts: Sequence[RiskVerdict]) -> Iterator[Block]:
+    """Yield the text to paste, and then the remedy of each risk that it does not remove."""
+    patch = describe_patch(report, format_setting)
+    for instruction, code in patch.snippets:
+        yield from (Paragraph([_quote(instruction)]), Code(code))
+    yield Paragraph([*map(_quote, patch.notes)])
+    titles: dict[tuple[tuple[str, str], ...], dict[str, None]] = {}  # several risks may share a remedy
+    for verdict in (verdict for verdict in verdicts if not _is_patched(report, verdict)):
+        titles.setdefault(tuple(_list_remedies(report, verdict)), {})[verdict.diagnosis.title] = None
+    for remedies, own_titles in titles.items():
+        yield Paragraph([Styled(_("Para «{risks}»:", risks="; ".join(own_titles)), bold=True), *_label(remedies)])
+
+
+def _choose_next_step(report: DiagnosisReport) -> str:
+    code = choose_exit_code(report)
+    if report.is_proved and code is Exit.MET:
+        return _("Ejecute `diagnose --prove` en la CI de la aplicación, para detectar el cambio que traiga un riesgo.")
+    if code is Exit.INCONCLUSIVE:
+        return _("Resuelva las notas y las caídas sin decidir de este informe, y repita el diagnóstico.")
+    if report.is_proved:
+        return _("Haga los cambios, reinicie la aplicación y repita `diagnose --prove`.")
+    if code is Exit.MET:
+        return _("Añada `--prove`, en un entorno de pruebas, para ver qué hace su código tras una caída.")
+    return _(
+        "Haga los cambios, reinicie la aplicación y repita `diagnose`. Añada `--prove`, en un entorno de pruebas, para "
+        "demostrar los riesgos con caídas reales."
+    )
+
+
+def _build_crashes(report: DiagnosisReport, *, is_brief: bool) -> Document:
+    """Return the request as a drawing for the page, and as a table for the text formats."""
+    if not (rows := report.crashes):
+        return []
+    table = crash_table.tabulate_crashes(rows)
+    remarks = Paragraph([*map(_quote, _list_crash_remarks(report))], Emphasis.NOTE)
+    drawing = crash_table.draw_request(rows, report.request_effects)
+    is_folded = all(row.outcome is CrashOutcome.ONCE for row in rows if row.point == BASELINE)
+    on_page = [*drawing, remarks, Details(_("Tabla de todas las caídas"), [table]) if drawing and is_folded else table]
+    as_text = [*(crash_table.tabulate_notable_crashes(rows) if is_brief else [table]), remarks]
+    return [Section(crash_table.summarize_crashes(rows), [OnPage(on_page, as_text)])]
+
+
+def _build_comparison(before: DiagnosisReport, report: DiagnosisReport, *, is_brief: bool) -> Section:
+    tables: list[Block] = [*_tabulate_changes(before, report)]
+    if (crashes := crash_table.tabulate_changed_crashes(before.crashes, report.crashes)).rows:
+        folded = Details(_("Caídas cuyo resultado cambió"), [crashes])
+        tables.append(OnPage([folded], [] if is_brief else [crashes]))
+    title = _("Antes y después · comparado con el diagnóstico del {time}", time=_format_time(before))
+    return Section(title, tables or [Paragraph([_("No cambió nada.")])])
+
+
+def _build_details(report: DiagnosisReport, verdicts: Sequence[RiskVerdict], *, is_brief: bool) -> Iterator[Section]:
+    """Yield what the answer leaves out about each risk. The first of each cause has the cause's code as its anchor."""
+    anchors = set()
+    for verdict in verdicts:
+        cause, is_patched = verdict.diagnosis, _is_patched(report, verdict)
+        remedies = list(_list_remedies(report, verdict)) if is_patched else []
+        if is_brief and not report.proofs:  # leave out what the table of crashes and the text to paste already say
+            findings = [pair for pair in verdict.findings if not (is_patched or _names_effects(pair[1]))]
+            rows = [*_list_evidence(report, replace(verdict, findings=findings)), *remedies[1::2]]  # only the prices
+        else:
+            rows = [*_list_evidence(report, verdict), *remedies]
+        link = Paragraph([Styled(_("Documentación de Celery"), link=cause.link)] if cause.link else [], Emphasis.NOTE)
+        yield Section(
+            capitalise_first(cause.title),
+            [Bullets(_label(rows)), OnPage([link])],
+            anchor="" if cause in anchors else cause.value,
+        )
+        anchors.add(cause)
+
+
+def _names_effects(finding: Finding) -> bool:
+    return any(fact.code.removeprefix("effect_") in tuple(Deviation) for fact in finding.evidence)
+
+
+def _build_acceptances(report: DiagnosisReport) -> Section:
+    text = describe_acceptances(report)
+    blocks: list[Block] = [Bullets([*map(_quote, text.tables)])]
+    for instruction, table in text.offers:
+        blocks += [Paragraph([_quote(instruction)]), Code(table, "toml")]
+    return Section(_("Resultados aceptados") if text.tables else _("Aceptar un resultado"), blocks)
+
+
+def _build_limits(report: DiagnosisReport) -> Document:
+    """Return each limit once. One that the text to paste changes is given only with its new value."""
+    changed = {fact.code for fact in report.patch.prices}
+    limits = [one for one in judge_risks(report) if one.risk and not one.counts and one.risk.fact.code not in changed]
+    items = [_quote(explain_risk(one.risk)) for one in limits if one.risk]
+    items += _label((_("Tras los cambios"), text) for text in describe_patch(report, format_setting).prices)
+    remedies = [
+        Item(one.diagnosis.title, _label([*_list_evidence(report, one), *_list_remedies(report, one)]))
+        for one in limits
+    ]
+    return [Bullets(items), OnPage([Details(_("Cómo reducir estos límites"), [Bullets(remedies)])])]
 
 
 def render_junit(report: DiagnosisReport) -> str:
@@ -219,35 +364,36 @@ def _list_notes(report: DiagnosisReport) -> list[str]:
     return [*(format_setting(note, NOTES) for note in report.notes), *errors]
 
 
-def _describe_risks(report: DiagnosisReport) -> list[VerdictText]:
-    return [_describe_verdict(report, verdict) for verdict in judge_risks(report) if verdict.counts or not verdict.risk]
-
-
-def _describe_tradeoffs(report: DiagnosisReport) -> list[VerdictText]:
-    return [
-        _describe_verdict(report, verdict) for verdict in judge_risks(report) if verdict.risk and not verdict.counts
-    ]
-
-
 def _describe_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> VerdictText:
     risk, cause = verdict.risk, verdict.diagnosis
     rows = [(_("Causa"), explain_risk(risk))] if risk else []
+    rows += [*_list_evidence(report, verdict), *_list_remedies(report, verdict)]
+    return VerdictText(verdict.state, _(STATES[verdict.state]), cause.title, rows, cause.link, cause.value)
+
+
+def _list_evidence(report: DiagnosisReport, verdict: RiskVerdict) -> Iterator[tuple[str, str]]:
+    """Yield labels and texts: the tasks that a risk concerns, and what each fault showed."""
+    risk = verdict.risk
     if risk and risk.tasks:
         harmed = {finding.task for _proof, finding in verdict.findings} if risk.is_tradeoff else set()
-        rows.append(
-            (_("Tareas expuestas"), format_task_names([one for one in risk.tasks if one in harmed] or risk.tasks))
-        )
+        yield _("Tareas expuestas"), format_task_names([one for one in risk.tasks if one in harmed] or risk.tasks)
     for proof, finding in verdict.findings:
         outcome = format_count(finding)
         if finding.task and not any(finding.task in fact.values.values() for fact in finding.evidence):
             outcome += f" · `{clean(finding.task, 200)}`"
-        rows.append((_("Prueba"), f"`{proof.fault}`: {outcome}. {format_evidence(finding)}".strip()))
+        yield _("Prueba"), f"`{proof.fault}`: {outcome}. {format_evidence(finding)}".strip()
     if risk and (outcome := explain_test_outcome(report, risk, verdict.state)):
-        rows.append((_("Prueba"), outcome))
-    remedies = [finding.remedy for _proof, finding in verdict.findings] or ([risk.remedy] if risk else [])
-    for remedy in [risk.remedy] if risk and cause.cause.is_observed else dict.fromkeys(remedies):
-        rows += [(_("Remedio"), respell_settings(remedy.text, report.names)), (_("Precio"), remedy.price)]
-    return VerdictText(verdict.state, _(STATES[verdict.state]), cause.title, rows, cause.link, cause.value)
+        yield _("Prueba"), outcome
+
+
+def _list_remedies(report: DiagnosisReport, verdict: RiskVerdict) -> Iterator[tuple[str, str]]:
+    """Yield the label and text of each remedy, and of its price."""
+    risk, remedies = verdict.risk, [finding.remedy for _proof, finding in verdict.findings]
+    if risk and (verdict.diagnosis.cause.is_observed or not remedies):
+        remedies = [risk.remedy]
+    for remedy in dict.fromkeys(remedies):
+        yield _("Remedio"), respell_settings(remedy.text, report.names)
+        yield _("Precio"), remedy.price
 
 
 def _tabulate_faults(report: DiagnosisReport) -> Table:
@@ -261,7 +407,7 @@ def _tabulate_faults(report: DiagnosisReport) -> Table:
         ]
         for proof in completed_proofs
     ]
-    return Table((_("Fallo"), *(_(COLUMNS[name]) for name in names)), rows)
+    return Table((_("Fallo"), *(_(COLUMNS[name]) for name in names)), rows, is_boxed=True)
 
 
 def _tabulate_changes(before: DiagnosisReport, after: DiagnosisReport) -> list[Table]:
@@ -281,12 +427,11 @@ def _tabulate_changes(before: DiagnosisReport, after: DiagnosisReport) -> list[T
     lines = [{proof.fault: format_proof(proof) for proof in report.proofs} for report in (before, after)]
     faults = [(fault, *(side.get(fault, ABSENT) for side in lines)) for fault in lines[1] | lines[0]]
     tables = ((_("Ajuste"), settings), (_("Riesgo"), risks), (_("Fallo"), faults))
-    crashes = crash_table.tabulate_changed_crashes(before.crashes, after.crashes)
-    return [table for table in (*(_make_table((title, *sides), rows) for title, rows in tables), crashes) if table.rows]
+    return [_make_table((title, *sides), rows) for title, rows in tables if rows]
 
 
 def _make_table(titles: Sequence[str], rows: Iterable[Iterable[str]]) -> Table:
-    return Table(titles, [[*map(Untrusted, row)] for row in rows])
+    return Table(titles, [[*map(Untrusted, row)] for row in rows], is_prose=True, is_boxed=True)
 
 
 def _format_state(report: DiagnosisReport, cause: Diagnosis, *, was_predicted: bool) -> str:
@@ -301,10 +446,6 @@ def _format_state(report: DiagnosisReport, cause: Diagnosis, *, was_predicted: b
     if was_predicted and (verdicts or all(note.code in UNCRASHED for note in report.notes)):
         return _("Solo un límite") if verdicts else _("Sin riesgo")
     return _(STATES[judge_untriggered_cause(report, cause)])
-
-
-def _format_compared_with(before: DiagnosisReport) -> str:
-    return _("comparado con el diagnóstico del {time}", time=_format_time(before))
 
 
 def _format_time(report: DiagnosisReport) -> str:

@@ -94,6 +94,10 @@ class GrowingLine:
     def __init__(self) -> None:
         self._text = ""
 
+    @property
+    def is_open(self) -> bool:
+        return bool(self._text)
+
     def add(self, piece: str) -> None:
         """Print the next words of the line, after a space."""
         text = f"{self._text} {piece}" if self._text else piece

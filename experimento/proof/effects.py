@@ -12,7 +12,7 @@ from experimento.causes.model import Trial
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
 from experimento.proof.comparison import RELAY, WEB, OwnedEffect, Recording, Reference
 from experimento.proof.outcome import Crash
-from experimento.proof.points import Deviation, EffectDifference, NextEffect
+from experimento.proof.points import Deviation, EffectDifference, NextEffect, RequestEffect
 from experimento.proof.probe import Probe
 from experimento.system.reading import System
 
@@ -65,6 +65,18 @@ class EffectJudge:
     def effect_count(self) -> int:
         """The number of effects of one request."""
         return self._baseline.recording.count_sites().total()
+
+    def list_effects(self) -> list[RequestEffect]:
+        """Return the effects of one request in order, without its writes to a cache."""
+        effects = (
+            RequestEffect(
+                self._web if owner == WEB else owner,
+                *(effect.kind, effect.target, effect.where, effect.site, self._reference.find_caller(effect)),
+            )
+            for owner, effect in self._baseline.recording.effects
+            if effect.action is not Action.CACHE
+        )
+        return list(dict.fromkeys(effects))
 
     @property
     def has_early_publication(self) -> bool:

@@ -76,6 +76,18 @@ class NextEffect:
 
 
 @dataclass(frozen=True, slots=True)
+class RequestEffect:
+    """An effect of the request without a crash. The passes of a loop are one."""
+
+    task: str  # as in `EffectDifference`
+    kind: EffectKind
+    target: str
+    where: str
+    site: str  # as in `Effect.site`
+    caller: str = ""  # as in `EffectDifference`
+
+
+@dataclass(frozen=True, slots=True)
 class CrashPoint:
     """One crash to make."""
 
@@ -117,6 +129,13 @@ class CrashRow:
     def was_made(self) -> bool:
         """Whether its crash took place. A request that got no response has no id."""
         return bool(self.point.task and (self.request or self.is_compared))
+
+    @property
+    def is_only_in_records(self) -> bool:
+        """Whether Celery lost or failed the task although the request had exactly its usual effects."""
+        is_gone = self.outcome in (CrashOutcome.LOST, CrashOutcome.FAILED)
+        has_other_harm = bool(self.effects or self.others or self.breaks_later_requests)
+        return is_gone and self.is_compared and self.point.step.has_begun and not has_other_harm
 
     @property
     def is_undecided(self) -> bool:

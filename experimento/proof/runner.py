@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from math import ceil
 from pathlib import Path
 from statistics import fmean
@@ -26,12 +27,13 @@ from experimento.faults.sandbox import READY, Sandbox, lock_faults, wait_until
 from experimento.faults.target import FaultScope
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import Worker, select_current_workers
+from experimento.output.terminal import GrowingLine, echo
 from experimento.proof import under_load
 from experimento.proof.crashes import ResponseWaits, TaskCrasher
 from experimento.proof.follower import Follower
 from experimento.proof.outcome import blame_later_failure
 from experimento.proof.pauses import PauseControl
-from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, name_effect
+from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, RequestEffect, name_effect
 from experimento.proof.restarter import Restarter
 from experimento.proof.services import RELAY_PROCESS, WEB_PROCESS, find_services, has_opt_in, is_serving
 from experimento.proof.steps import CrashStep
@@ -73,6 +75,7 @@ class ProofResults:
     notes: list[Fact] = field(default_factory=list)
     unexamined: list[Fact] = field(default_factory=list)
     effects: int = 0  # of one request; 0 also if they were not recorded
+    request_effects: Sequence[RequestEffect] = ()
     task_names: Collection[str] = ()  # of the request
     planned: frozenset[str] = frozenset()  # those that can be crashed
 
@@ -98,7 +101,7 @@ def recover(system: System) -> None:
     known = {worker.key for worker in read_workers(system.journals)}
     messages = rollback.replay(fault_history.folder(Settings.load().var_dir.resolve(), system.file), experiments=False)
     for message in messages:
-        click.echo(message)
+        echo(message)
 
     def are_ready() -> bool:
         tables = (table for table in system.tables.process if table.name != BROKER and table.part != "child")
@@ -120,9 +123,11 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
     history_folder = fault_history.create(settings.var_dir, system.file)
     with interrupt_on_signals(), lock_faults(history_folder):
         try:
-            restarter = Restarter(system, history_folder, click.echo)
+            restarter = Restarter(system, history_folder, echo)
             restarter.note_containers()
-            table = _CrashTable(Follower(system, settings, _announce_wait), restarter, request, results)
+            line = GrowingLine()
+            follower = Follower(system, settings, partial(_announce_wait, line))
+            table = _CrashTable(follower, restarter, request, results, line)
             has_table = bool(find_instances(system)) and table.make()
         except (SuiteError, OSError) as exc:
             if (note := Fact.of("proof_aborted", why=str(exc))) not in results.notes:  # restoring may fail alike
@@ -134,9 +139,12 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
 
 
 class _CrashTable:
-    """The making of the table of crashes. Methods raise SuiteError or OSError."""
+    """Plans the crashes, makes them and records their rows. Methods raise SuiteError or OSError."""
 
-    def __init__(self, follower: Follower, restarter: Restarter, request: ProofRequest, results: ProofResults) -> None:
+    def __init__(
+        self, follower: Follower, restarter: Restarter, request: ProofRequest, results: ProofResults, line: GrowingLine
+    ) -> None:
+        self._line = line  # of the crash in progress
         self._follower, self._restarter, self._request, self._results = follower, restarter, request, results
         self._system = follower.system
         self._start_seconds = 1.0  # of a worker; at least this
@@ -145,7 +153,7 @@ class _CrashTable:
     def make(self) -> bool:
         """Return False if the workers cannot be paused."""
         results = self._results
-        click.echo(_("Siguiendo una petición sin ninguna caída…"))
+        echo(_("Siguiendo una petición sin ninguna caída…"))
         baseline, points = self._follower.follow_request()
         self._request.on_request()
         services = [instance.process.name for instance in find_services(self._system)]
@@ -164,7 +172,7 @@ class _CrashTable:
             workers = [worker for instance in self._follower.list_instances() for worker in instance.workers]
             with PauseControl(self._system.journals, workers) as control:
                 if workers and all(worker.records_effects for worker in workers):
-                    click.echo(_("Registrando los efectos de unas peticiones sin ninguna caída…"))
+                    echo(_("Registrando los efectos de unas peticiones sin ninguna caída…"))
                     row, recorded = self._follower.record_effects(control.mark_request)
                     if points or not recorded:  # otherwise the request fails only now and then
                         baseline, points = row, recorded
@@ -189,7 +197,7 @@ class _CrashTable:
         if all(one.process.start and None not in (worker.can_pause for worker in one.workers) for one in instances):
             instances += [one for one in find_services(self._system) if one.process.start and not has_opt_in(one)]
             for instance in instances:
-                click.echo(_("Reiniciando «{name}» con pausas…", name=instance.process.name))
+                echo(_("Reiniciando «{name}» con pausas…", name=instance.process.name))
             self._restarter.stop(instances)
             began = time.monotonic()
             self._restarter.start_all()
@@ -210,6 +218,7 @@ class _CrashTable:
         results.points = _select_points(points, self._request.tasks)
         results.task_names = follower.task_names
         results.effects = follower.judge.effect_count if follower.judge else 0
+        results.request_effects = follower.judge.list_effects() if follower.judge else ()
         if not follower.judge:
             results.unexamined.append(Fact("no_effects"))
         elif not (follower.web or put.task):
@@ -257,13 +266,13 @@ class _CrashTable:
         web_points, web_rows = [point for point in points if point.trial is Trial.WEB_KILL], list[CrashRow]()
         for number, point in enumerate(points, 1):
             if len(web_points) > 1 and point == web_points[0]:
-                click.echo(
+                echo(
                     _(
                         "Provocando las {n} caídas del servidor web; sus resultados salen juntos.",
                         n=count(len(web_points)),
                     )
                 )
-            click.echo(f"[{number}/{len(points)}] {format_point(point)}: ", nl=False)
+            self._line.add(f"[{number}/{len(points)}] {format_point(point)}:")
             if point in web_points and follower.judge:
                 web = WebCrasher(follower, follower.judge, self._restarter, control)
                 web_rows = web_rows or web.crash_all(web_points, self._check_later_requests)
@@ -271,7 +280,7 @@ class _CrashTable:
             else:
                 row = self._check_later_requests(tasks.crash(point))
             results.rows.append(row)
-            click.echo(format_outcome(row))
+            self._line.end(format_outcome(row))
             self._request.on_row()
             if row.breaks_later_requests:
                 results.notes += [Fact("application_broken")] * (number < len(points))
@@ -288,7 +297,7 @@ class _CrashTable:
 
     def _announce_crashes(self, points: Sequence[CrashPoint]) -> None:
         seconds = self._estimate(points)
-        click.echo(
+        echo(
             _(
                 "Caídas: {n}, en los pasos de {tasks}. Reinicios: {restarts}. Duración estimada: {time}.",
                 n=count(len(points)),
@@ -304,7 +313,7 @@ class _CrashTable:
             return  # they have all been made
         seconds = self._estimate(points)
         if seconds and abs(time.monotonic() + seconds - self._end) > max(_NOTICEABLE, _DRIFT * seconds):
-            click.echo(_("Tiempo restante estimado: {time}.", time=spoken(ceil(seconds))))
+            echo(_("Tiempo restante estimado: {time}.", time=spoken(ceil(seconds))))
             self._end = time.monotonic() + seconds
 
     def _estimate(self, points: Sequence[CrashPoint]) -> float:
@@ -343,9 +352,10 @@ def estimate_seconds(points: Sequence[CrashPoint], rows: Sequence[CrashRow], req
     return sum(fmean(measured[point.trial] or [defaults.get(point.trial, restart + _SHUTDOWN)]) for point in points)
 
 
-def _announce_wait(tasks: Collection[str], seconds: float) -> None:
+def _announce_wait(line: GrowingLine, tasks: Collection[str], seconds: float) -> None:
     names = clean(", ".join(tasks), 200) or _("la aplicación")
-    click.echo(_("(esperando a {tasks}, hasta {time}) ", tasks=names, time=spoken(seconds)), nl=False)
+    announce = line.add if line.is_open else echo
+    announce(_("(esperando a {tasks}, hasta {time})", tasks=names, time=spoken(seconds)))
 
 
 def _kill_under_load(
@@ -363,15 +373,15 @@ def _kill_under_load(
     load = under_load.make_load(request.rate, seconds, settle)
     for trial, fault in steps:
         title = _("carga sin ningún fallo") if trial is Trial.BASELINE else fault.title
-        click.echo(_("{name}: {title}…", name=fault.name, title=title))
+        echo(_("{name}: {title}…", name=fault.name, title=title))
         results.proofs.append(
             under_load.summarize_proof(trial, run_fault(fault, load, sandbox, folder / fault.name), folder)
         )
-        click.echo(f"  {request.format_proof(results.proofs[-1])}")
+        echo(f"  {request.format_proof(results.proofs[-1])}")
 
 
 def _announce_plan(steps: Sequence[under_load.ProofStep], rate: float, seconds: float, settle: float) -> None:
-    click.echo(
+    echo(
         _(
             "Se ejecutarán: {faults}. Cada uno lleva unas {n} peticiones en {seconds}, y hasta {settle} de espera.",
             faults=", ".join(step.fault.name for step in steps),

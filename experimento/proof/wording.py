@@ -6,7 +6,15 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from comun.text import clean
 from experimento.causes.model import Trial
-from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, Deviation, EffectDifference
+from experimento.proof.points import (
+    CrashOutcome,
+    CrashPoint,
+    CrashRow,
+    Deviation,
+    EffectDifference,
+    NextEffect,
+    RequestEffect,
+)
 
 ABSENT = "—"
 _VICTIMS = {
@@ -54,6 +62,8 @@ def format_outcome(row: CrashRow, *, is_whole: bool = False) -> str:
     parts = [] if row.outcome is CrashOutcome.HELD else [_(OUTCOME_TITLES[row.outcome])]
     if row.outcome is CrashOutcome.RAN_TWICE:
         parts.append(_("un solo efecto") if row.is_counted else _("sin decidir"))
+    if row.is_only_in_records:
+        parts.append(_("solo en los registros de Celery"))
     if row.is_stranded:
         parts.append(_("retenida {time} o más", time=spoken(row.held)))
     elif row.held:
@@ -61,15 +71,15 @@ def format_outcome(row: CrashRow, *, is_whole: bool = False) -> str:
     if row.breaks_later_requests:
         parts.append(_("y fallan las peticiones siguientes"))
     others = "; ".join(f"{clean(name, 200)}: {_(OUTCOME_TITLES[outcome])}" for name, outcome in row.others.items())
-    texts = _list_telling_differences(row)
+    texts = list_main_differences(row)
     if not is_whole and (rest := len(texts) - _MAX_DIFFERENCES) > 0:
         texts = [*texts[:_MAX_DIFFERENCES], _("y {n} más", n=count(rest))]
     effects = ";".join(("\n" if is_whole else " ") + text for text in texts)
     return ", ".join(parts) + (f" ({others})" if others else "") + (f":{effects}" if effects else "")
 
 
-def _list_telling_differences(row: CrashRow) -> list[str]:
-    """Name the harms, and then the doubts. A missing publication stands for the effects of its task."""
+def list_main_differences(row: CrashRow) -> list[str]:
+    """Name the missing and repeated effects, then the doubtful ones. An unpublished task's effects are left out."""
     unpublished = {one.target for one in row.effects if one.kind is EffectKind.PUBLISH and not one.count}
     harms = [one for one in row.effects if one.deviation.is_harm]
     doubts = [one for one in row.effects if not one.deviation.is_harm]
@@ -97,6 +107,11 @@ def format_difference(difference: EffectDifference) -> str:
     return f"{text}, {_name_line(difference.where, difference.caller) or clean(difference.task, 200)}"
 
 
+def format_effect(effect: NextEffect | RequestEffect) -> str:
+    """Return an effect and its line, such as "write to orders, shop/tasks.py:41"."""
+    return ", ".join(filter(None, (_name_effect(effect.kind, effect.target), _name_line(effect.where, effect.caller))))
+
+
 def _name_line(where: str, caller: str) -> str:
     return clean(_("{where} desde {caller}", where=where, caller=caller) if caller else where, 300)
 
@@ -111,8 +126,5 @@ def list_point_cells(point: CrashPoint) -> tuple[str, str, str]:
     task = _("{task} (llamada {n})", task=task, n=point.call) if point.call > 1 else task
     step = _(point.step.spec.title)
     if effect := point.effect:
-        name = ", ".join(
-            filter(None, (_name_effect(effect.kind, effect.target), _name_line(effect.where, effect.caller)))
-        )
-        step = _("antes del efecto {n}: {effect}", n=effect.number, effect=name)
+        step = _("antes del efecto {n}: {effect}", n=effect.number, effect=format_effect(effect))
     return task or ABSENT, step, _(_VICTIMS[point.trial]) if point.trial in _VICTIMS else ABSENT

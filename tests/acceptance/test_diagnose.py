@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shlex
 import signal
 import sys
@@ -123,7 +124,7 @@ def test_the_losses_are_demonstrated_and_the_advised_change_removes_them(app):
     assert {row.outcome.value for row in after.crashes} == {"once", "held", "ran_twice"}
     assert "[[witness]]" in done.stdout  # only one could tell whether a second run repeats the effect
     assert [proof.counts["done"] for proof in after.proofs] == [20, 20, 20, 20]
-    page = max(app.folder.glob(f"runs/*/{history.PAGE}")).read_text("utf-8")
+    page = re.sub(r"<td [^>]*>", "<td>", max(app.folder.glob(f"runs/*/{history.PAGE}")).read_text("utf-8"))
     assert '<th scope="row">task_acks_late</th><td>False</td><td>True</td>' in page
     assert "<td>Demostrado</td><td>Sin riesgo</td>" in page
     assert "<td>empezada</td><td>trabajador</td><td>perdida</td><td>retenida 15 s</td>" in page

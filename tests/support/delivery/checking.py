@@ -15,7 +15,7 @@ from comun.config.settings import variable
 from experimento.diagnosis import render
 from experimento.diagnosis.inspection import inspect_settings, read_current_workers
 from experimento.diagnosis.patch_text import SENTENCES
-from experimento.output.terminal import make_literal_console
+from experimento.output.terminal import WIDE, make_literal_console
 from experimento.system.reading import read_system
 from tests.support.delivery.deployment import Deployment, RabbitBroker, RedisBroker
 from tests.support.delivery.scenarios import ACCEPTABLE_HOLD, DIMENSIONS, LONG
@@ -126,7 +126,7 @@ def _read(deployment):
 
 def _diagnose(deployment, name):
     report = inspect_settings(*_read(deployment), long_hold=ACCEPTABLE_HOLD)
-    screen = make_literal_console(file=io.StringIO(), width=60)
+    screen = make_literal_console(file=io.StringIO(), width=WIDE)
     render.print_text(screen, report, None)
     (deployment.folder / f"{name}.txt").write_text(screen.file.getvalue(), "utf-8")
     return report

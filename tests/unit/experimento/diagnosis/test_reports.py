@@ -4,17 +4,21 @@ import io
 import json
 from dataclasses import replace
 
+import click
 import pytest
+from click.testing import CliRunner
 
 from comun.errors import ConfigurationError
 from experimento.causes.catalogue import SETTINGS, Diagnosis, Remedy
 from experimento.causes.findings import Finding, to_document
 from experimento.causes.model import Fact, Trial
+from experimento.cli import report as report_cli
 from experimento.diagnosis import history, render
 from experimento.diagnosis import render as wording
 from experimento.diagnosis.model import DiagnosisReport, Risk, RiskState, choose_exit_code, judge_risks
+from experimento.diagnosis.patch import Patch, Snippet
 from experimento.exits import Exit
-from experimento.output.terminal import make_literal_console
+from experimento.output.terminal import WIDE, make_literal_console
 from experimento.proof.under_load import Proof
 
 EARLY = Risk(Diagnosis.EARLY_ACK, Diagnosis.EARLY_ACK.remedy, Fact("early_ack"), ("work",))
@@ -36,7 +40,7 @@ def report(risks=(EARLY,), *proofs, late="False", time=1.0):
 
 
 def text_of(after, before=None):
-    screen = make_literal_console(file=io.StringIO(), width=200)
+    screen = make_literal_console(file=io.StringIO(), width=WIDE)
     render.print_text(screen, after, before)
     return screen.file.getvalue()
 
@@ -217,3 +221,55 @@ def test_an_observed_risk_decides_among_the_candidates_of_a_finding():
 def test_a_request_that_a_retry_saved_is_no_harm_of_a_fault():
     saved = finding(Diagnosis.UNDECIDED) | {"outcome": "retried"}
     assert choose_exit_code(report((), kill(saved))) is Exit.MET
+
+
+LONG_ETA = Risk(Diagnosis.HELD, Diagnosis.HELD.remedy, Fact.of("held", timeout=3_600), is_tradeoff=True)
+PATCH = Patch((Snippet(Fact("in_app"), ("app.conf.task_acks_late = True",)),), prices=(Fact.of("held", timeout=300),))
+PATCHED = replace(report((EARLY, LONG_ETA, GAP), kill(finding(Diagnosis.EARLY_ACK))), patch=PATCH)
+
+
+def test_a_narrow_terminal_breaks_no_word_and_ends_with_the_answer_and_the_next_step():
+    text = render.render_text(PATCHED, None, width=80)
+    assert max(map(len, text.splitlines())) <= 80
+    assert set(text.split()) <= set(text_of(PATCHED).split())
+    parts = ("Límites de estos", "app: 1 riesgo", "Qué puede salir mal", "task_acks_late = True", "Siguiente paso")
+    assert sorted(parts, key=text.index) == list(parts)
+
+
+def test_a_limit_that_the_text_to_paste_changes_is_given_once_with_its_new_value():
+    text = text_of(PATCHED)
+    assert (text.count("5 min"), "1 h" in text) == (1, False)
+
+
+def test_the_page_opens_with_what_can_go_wrong_and_the_text_to_paste():
+    opening = render.render_page(PATCHED, None).partition("<main>")[2].partition('class="card')[0]
+    assert all(part in opening for part in (Diagnosis.EARLY_ACK.title, "task_acks_late = True", "Siguiente paso"))
+
+
+def run_report(*words):
+    result = CliRunner().invoke(report_cli.command, list(map(str, words)), standalone_mode=False)
+    return result.exception or result.return_value, result.stdout
+
+
+@pytest.mark.parametrize("form", render.FORMATS)
+def test_report_renders_a_diagnosis_with_its_exit_code(tmp_path, form):
+    before, after = report(), report((), late="True", time=2.0)
+    store(tmp_path, before, after)
+    expected = (Exit.NOT_MET, render.FORMATS[form](before, None))  # never compared with a later one
+    assert run_report(tmp_path / "0", "--format", form) == expected
+    assert run_report("--runs", tmp_path, "--format", form) == (Exit.MET, render.FORMATS[form](after, before))
+
+
+def test_report_prefers_the_latest_run_unless_it_is_asked_for_a_diagnosis(tmp_path):
+    assert "ningún diagnóstico" in str(run_report("--runs", tmp_path, "--diagnosis")[0])
+    store(tmp_path, interrupted())
+    (tmp_path / "latest").write_text("gone")
+    assert "gone" in str(run_report("--runs", tmp_path)[0])
+    assert run_report("--runs", tmp_path, "--diagnosis", "--out", tmp_path / "out.md") == (Exit.INTERRUPTED, "")
+    assert (tmp_path / "out.md").read_text().count("1 riesgo, 0 demostrados") == 1
+
+
+@pytest.mark.parametrize("options", [("--format", "csv"), ("--require", "lost==0")])
+def test_report_refuses_the_options_of_a_load_run_for_a_diagnosis(tmp_path, options):
+    store(tmp_path, report())
+    assert isinstance(run_report(tmp_path / "0", *options)[0], click.UsageError)

@@ -16,9 +16,19 @@ from experimento.diagnosis import crash_table, history, render
 from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
 from experimento.exits import Exit
 from experimento.journal.workers import Worker
-from experimento.output.terminal import make_literal_console
+from experimento.output.document import Tone, to_plain
+from experimento.output.terminal import WIDE, make_literal_console
 from experimento.proof.outcome import Aftermath, explain_effects
-from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, Deviation, EffectDifference, plan_crashes
+from experimento.proof.points import (
+    CrashOutcome,
+    CrashPoint,
+    CrashRow,
+    Deviation,
+    EffectDifference,
+    NextEffect,
+    RequestEffect,
+    plan_crashes,
+)
 from experimento.proof.steps import CrashStep
 
 
@@ -114,7 +124,49 @@ def test_a_body_that_ran_twice_is_never_called_harmless():
 
 
 def test_before_and_after_show_the_rows_that_changed():
-    screen = make_literal_console(file=io.StringIO(), width=200)
+    screen = make_literal_console(file=io.StringIO(), width=WIDE)
     render.print_text(screen, replace(make_report(CrashOutcome.ONCE), time=2.0), TWICE)
     rows = [[cell.strip() for cell in line.split("│")[1:-1]] for line in screen.file.getvalue().splitlines()]
     assert ["<b>", "cuerpo terminado", "trabajador", "efecto doble", "una sola vez"] in rows
+
+
+WRITE, MAIL = (RequestEffect("<b>", kind, "orders", "tasks.py:7", kind) for kind in (EffectKind.SQL, EffectKind.MAIL))
+UNSENT = EffectDifference(Deviation.MISSING, "<b>", EffectKind.MAIL, "", "tasks.py:7", expected=1)
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_only_in_records"),
+    [
+        ({"is_compared": True}, True),
+        ({"is_compared": True, "effects": (UNSENT,)}, False),
+        ({"is_compared": True, "effects": (replace(UNSENT, deviation=Deviation.UNSEEN),)}, False),
+        ({}, False),  # without recorded effects, nobody knows
+    ],
+)
+def test_a_loss_with_all_its_effects_is_said_to_be_only_in_celerys_records(fields, is_only_in_records):
+    report = make_report(CrashOutcome.LOST, Diagnosis.EARLY_ACK, "lost", **fields)
+    text = render.render_text(report, None)
+    assert ("perdida, solo en los registros de Celery" in text) is is_only_in_records
+    assert ("La petición queda sin terminar" in text) is not is_only_in_records
+    assert choose_exit_code(report) is Exit.NOT_MET
+
+
+def test_the_drawing_has_each_crash_between_its_effects_and_folds_the_harmless_ones():
+    (lost,) = make_report(CrashOutcome.LOST, Diagnosis.EARLY_ACK, "lost", effects=(UNSENT,)).crashes
+    gap = NextEffect(MAIL.kind, MAIL.target, MAIL.where, MAIL.site, number=2)
+    once = [CrashRow(replace(lost.point, step=step), CrashOutcome.ONCE) for step in CrashStep]
+    by_step = {row.point.step: row for row in once}
+    rows = [
+        by_step[CrashStep.RESERVED],
+        by_step[CrashStep.STARTED],
+        replace(lost, point=replace(lost.point, step=CrashStep.EFFECT, effect=gap)),
+        by_step[CrashStep.FINISHED],
+    ]
+    _legend, columns = crash_table.draw_request(rows, [WRITE, MAIL])
+    assert [(item.tone, to_plain(item.text)) for item in columns.sections[0].blocks[0].items] == [
+        (Tone.GOOD, "sin daño"),
+        (None, "escritura en orders, tasks.py:7"),
+        (Tone.BAD, "perdida · entre dos efectos · muere el trabajador"),
+        (None, "correo, tasks.py:7"),
+        (Tone.GOOD, "sin daño"),
+    ]
