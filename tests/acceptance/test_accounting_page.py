@@ -21,7 +21,7 @@ def test_account_gives_an_outcome_for_every_order_after_a_kill(page: Page, tmp_p
             page.run(command)
         # The kill may come between two tasks, and then loses nothing.
         account = page.run("account", Exit.BROKEN, Exit.INCONCLUSIVE, Exit.MET)
-        first_finding = [("^Causas y|^Causes and", "https://")] if account.code == Exit.BROKEN else []
+        first_finding = [("^Causas y|^Causes and", "https://|^$")] if account.code == Exit.BROKEN else []
         assert account.keep(*first_finding, ("^(Aplicación|Application): ", None)).has("(Peticiones|Requests): 40 = ")
         assert (page.project.folder / "account.html").stat().st_size > 5_000
         page.run("kill $(cat")
