@@ -78,7 +78,7 @@ class Prober:
         if capacity.proven is not None:
             yield _("cumple con {load}", load=count(capacity.proven))
         if capacity.refuted is not None:
-            yield _("no cumple con {load}", load=count(capacity.refuted))
+            yield _("sin demostrar con {load}", load=count(capacity.refuted))
 
     def _run_load(self, load: int, name: str) -> FinishedRun:
         run = self._make_run(load)

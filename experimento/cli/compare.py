@@ -21,7 +21,7 @@ from experimento.comparison.two_runs import Change, compare_two_runs, find_undec
 from experimento.exits import Exit
 from experimento.judgement.measures import measure_run
 from experimento.judgement.summary import has_unknowns
-from experimento.output.terminal import make_painter
+from experimento.output.terminal import make_painter, measure_width
 from experimento.reports import formats as report
 from experimento.runs import records, run_folder
 from experimento.runs.run_folder import Run
@@ -154,7 +154,7 @@ def _write_report(formats: Mapping[str, Callable[..., str]], form: str, out: Pat
     if out is not None:
         report.write_report(out, formats[form](*arguments))
     else:
-        click.echo(formats[form](*arguments, *([make_painter()] if form == "text" else [])), nl=False)
+        click.echo(formats[form](*arguments, *([make_painter(), measure_width()] if form == "text" else [])), nl=False)
 
 
 def _report_differences(runs: Sequence[Run]) -> set[Aspect]:
@@ -178,7 +178,10 @@ def _warn_abandoned(runs: Sequence[Run]) -> bool:
 
 def _warn_unknown(runs: Sequence[Run]) -> None:
     if unknown := comparability.find_unrecorded(runs):
-        parts = "; ".join(f"{aspect.text} ({', '.join(names)})" for aspect, names in unknown.items())
+        parts = "; ".join(
+            aspect.text if len(names) == len(runs) else f"{aspect.text} ({', '.join(names)})"
+            for aspect, names in unknown.items()
+        )
         click.echo(clean(_("Sin comprobar, porque no consta del todo: {parts}.", parts=parts), _LONGEST), err=True)
 
 

@@ -29,12 +29,12 @@ _FIGURES = {
 _CHANGES = {Change.WORSE: N_("{figure} es {amount} peor"), Change.BETTER: N_("{figure} es {amount} mejor")}
 
 
-def render_text(runs: Sequence[Run], found: Sequence[Stretch], paint: Paint = plain) -> str:
+def render_text(runs: Sequence[Run], found: Sequence[Stretch], paint: Paint = plain, width: int = terminal.WIDE) -> str:
     """Return the table of stretches and one sentence per change, with the last sentence coloured."""
     *earlier, last = _describe_changes(runs, found)
     titles, *rows = _iter_rows(runs, found)
     sentences = Paragraph([_describe_scope(runs), *earlier, Styled(last, colour=_choose_colour(found))])
-    return terminal.render([Table(titles, rows, "<<>"), sentences], paint)
+    return terminal.render([Table(titles, rows, "<<>"), sentences], paint, width)
 
 
 def build_document(runs: Sequence[Run], found: Sequence[Stretch]) -> Document:

@@ -24,11 +24,10 @@ from experimento.output.document import (
     to_plain,
 )
 from experimento.output.terminal import Paint, plain
-from experimento.runs.latency import END_TO_END
+from experimento.runs.latency import END_TO_END, GET
 from experimento.stats.formatting import format_duration
 
 _TITLES = {"service": N_("Disponibilidad del servicio"), "reported": N_("Disponible, según el receptor")}
-_PRIMARY_SUBJECTS = ("service", END_TO_END)
 SIGNS = {Change.NONE: "=", Change.BETTER: "✓", Change.WORSE: "✕", Change.SHIFTED: "≠", Change.UNKNOWN: "?"}
 _WORDS = {
     Change.BETTER: N_("mejor"),
@@ -43,14 +42,16 @@ _CONCLUSIONS = {
 }
 
 
-def render_text(before: str, after: str, figures: Sequence[Figure], paint: Paint = plain) -> str:
+def render_text(
+    before: str, after: str, figures: Sequence[Figure], paint: Paint = plain, width: int = terminal.WIDE
+) -> str:
     """Return the table for a terminal, the conclusion last; `paint` colours that."""
     document: Document = [
         Paragraph([["A: ", Untrusted(before)], ["B: ", Untrusted(after)]]),
         _build_table(figures, _("intervalo"), "<<>>>><"),
         Paragraph([_describe_scope(figures), Styled(_summarize_changes(figures), colour=_choose_colour(figures))]),
     ]
-    return terminal.render(document, paint)
+    return terminal.render(document, paint, width)
 
 
 def build_document(before: str, after: str, figures: Sequence[Figure]) -> Document:
@@ -121,6 +122,13 @@ def _choose_colour(figures: Sequence[Figure]) -> str:
 
 
 def _describe_scope(figures: Sequence[Figure]) -> Text:
+    """Say how the figures were compared and, if nothing changed, what that does not rule out."""
+    if not figures or find_undecided(figures) or any(figure.change.is_real for figure in figures):
+        return _describe_method(figures)
+    return [_describe_method(figures), " ", _("Un cambio que quede dentro de su intervalo no se puede descartar.")]
+
+
+def _describe_method(figures: Sequence[Figure]) -> Text:
     if all(figure.detectable is None for figure in figures):
         return _(
             "Intervalos conjuntos del {sure} sobre {figures}. Dos ejecuciones sueltas no dicen cuánto cambia la "
@@ -129,8 +137,9 @@ def _describe_scope(figures: Sequence[Figure]) -> Text:
             sure=percent(0.95),
             figures=_format_figure_count(figures),
         )
+    stage = END_TO_END if any(figure.subject == END_TO_END for figure in figures) else GET
     leaders = [
-        figure for figure in figures if figure.rank in (None, "p50", "p99") and figure.subject in _PRIMARY_SUBJECTS
+        figure for figure in figures if figure.rank in (None, "p50", "p99") and figure.subject in ("service", stage)
     ]
     parts = [
         (_label(leader), f" ±{_format_difference(leader, leader.detectable or inf).lstrip('+')}") for leader in leaders
