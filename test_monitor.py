@@ -25,7 +25,7 @@ from experimento.cli.options import system as system_options
 from experimento.cli.options.requirements import outage, parse_requirements
 from experimento.exits import Exit
 from experimento.output.progress import ProgressBar
-from experimento.output.terminal import make_painter
+from experimento.output.terminal import echo, make_painter
 from experimento.reports.text import list_brief_lines
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.outage import DeclaredOutage
@@ -112,12 +112,12 @@ def command(
     print()
     if made := done.attack.records:
         print("\n".join(closing_lines(threads, requests, made)), end="\n\n")
-    print("\n".join(list_brief_lines(done.summary, make_painter())))
+    echo("\n".join(list_brief_lines(done.summary, make_painter())))
     print(_("Informe: {path}", path=done.folder / "report.html"))
     code, meaning = int(done.exit), MEANINGS[done.exit]
-    print(_("El porcentaje por sí solo no decide. Código de salida {code}: {meaning}.", code=code, meaning=meaning))
+    echo(_("El porcentaje por sí solo no decide. Código de salida {code}: {meaning}.", code=code, meaning=meaning))
     if step := describe_next_step(done.summary, order, "python test_monitor.py", sys.argv[1:]):
-        print(step)
+        echo(step)
     return done.exit
 
 

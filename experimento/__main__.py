@@ -148,6 +148,12 @@ def main() -> None:
     """Dispatch to a subcommand."""
 
 
+def _print_error(message: str) -> None:
+    from experimento.output.terminal import echo  # noqa: PLC0415 `--help` and `--version` start faster without rich
+
+    echo(clean_lines(message), err=True)
+
+
 def run(command: Callable[..., Any] = main) -> int:
     """Run a command and return its exit code. Errors are printed and mapped to an `Exit` code."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:  # set by environment.enter()
@@ -160,17 +166,17 @@ def run(command: Callable[..., Any] = main) -> int:
     except click.ClickException as exc:
         output = io.StringIO()
         exc.show(output)
-        click.echo(clean_lines(output.getvalue()), err=True, nl=False)
+        _print_error(output.getvalue().removesuffix("\n"))
         return Exit.USAGE
     except (click.Abort, KeyboardInterrupt, SystemExit) as exc:
         if isinstance(exc, SystemExit) and exc.code != 1:
             raise  # click exits with 1 on a broken pipe (`| head`), which would mean "not met"
         return Exit.INTERRUPTED
     except ConfigurationError as exc:
-        click.echo(clean_lines(_("Configuración: {why}", why=exc)), err=True)
+        _print_error(_("Configuración: {why}", why=exc))
         return Exit.USAGE
     except SuiteError as exc:
-        click.echo(clean_lines(str(exc)), err=True)
+        _print_error(str(exc))
         return Exit.DENIED if isinstance(exc, AccessDenied) else Exit.UNAVAILABLE
     except Exception as exc:
         code = Exit.INTERNAL  # an uncaught error would exit with 1, which means "not met"

@@ -5,8 +5,6 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-import click
-
 from comun import files
 from comun.config.durations import spoken
 from comun.i18n.figures import count, percent
@@ -15,7 +13,7 @@ from experimento.capacity.report import describe_outcome, format_load, format_p9
 from experimento.capacity.search import MAX_PROBES, Capacity, LoadProbe
 from experimento.exits import Exit
 from experimento.judgement.measures import compute_hop_medians, measure_run
-from experimento.output.terminal import Paint, plain
+from experimento.output.terminal import Paint, echo, plain
 from experimento.reports.text import EXIT_COLOURS
 from experimento.runs import run_folder
 from experimento.runs.latency import GET
@@ -49,7 +47,7 @@ class Prober:
     def __call__(self, load: int) -> LoadProbe:
         """Probe one load. Raises Stopped, and propagates errors from starting the run."""
         number = len(self.probes) + 1
-        click.echo(
+        echo(
             _(
                 "Prueba {number} de {most} como mucho: {load} ({known})",
                 number=number,
@@ -68,7 +66,7 @@ class Prober:
 
     def warm_up(self, load: int) -> None:
         """Run a load and discard the result, because a cold system answers slowly at first. Raises Stopped."""
-        click.echo(_("Calentamiento, que no cuenta: {load}", load=format_load(self._unit, load)))
+        echo(_("Calentamiento, que no cuenta: {load}", load=format_load(self._unit, load)))
         name = _("calentamiento")
         self._run_load(load, f"00-{load}-{name}")
 
@@ -86,7 +84,7 @@ class Prober:
         folder.mkdir(files.OWN_DIRECTORY)
         result = run.carry_out(folder)
         verdict = self._paint(describe_outcome(result), EXIT_COLOURS.get(result.exit, "yellow"))
-        click.echo(f"  {verdict}: {_format_figures(result)}")
+        echo(f"  {verdict}: {_format_figures(result)}")
         if result.exit in (Exit.INTERRUPTED, Exit.BROKEN):
             raise SearchStopped(result.exit)
         return result

@@ -30,7 +30,7 @@ from experimento.cli.options.requirements import outage, parse_requirements, req
 from experimento.exits import Exit
 from experimento.judgement.requirements import Requirement
 from experimento.output.progress import make_console
-from experimento.output.terminal import make_painter, print_document
+from experimento.output.terminal import echo, make_painter, print_document
 from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs import records
 from experimento.runs.latency import HOPS
@@ -140,7 +140,7 @@ def command(
     PreparedRun(build_spec(start), settings, console)  # fails before the folder is created if the system is unreachable
     folder = records.make_folder(out, _("capacidad"), datetime.now().astimezone(), is_run=False)
     prober = Prober(lambda load: PreparedRun(build_spec(load), settings, console), folder, by, probes, make_painter())
-    click.echo(_describe_forecast(probe_seconds, probes, format_load(by, start)))
+    echo(_describe_forecast(probe_seconds, probes, format_load(by, start)))
     capacity = None
     try:
         prober.warm_up(start)

@@ -16,7 +16,7 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from comun.text import clean
 from experimento.exits import Exit
-from experimento.output.terminal import Paint, make_painter, plain
+from experimento.output.terminal import Paint, echo, make_painter, plain
 from experimento.stats.formatting import format_duration
 from receptor_de_callcenter.once import CheckOutcome, check_once
 
@@ -31,9 +31,9 @@ def check_targets(file: Path, names: Sequence[str], *, is_liveness: bool = False
     """Print a line for each target. Raises ConfigurationError."""
     targets, outcomes = _try_targets(file, names)
     for line in _describe_targets(targets, outcomes, make_painter()):
-        click.echo(line)
+        echo(line)
     if len(targets) > 1:
-        click.echo(_summarise(outcomes))
+        echo(_summarise(outcomes))
     if not is_liveness:
         return _choose_exit(outcomes)
     causes = [outcome.cause for outcome in outcomes.values() if outcome.is_up is False]
@@ -60,7 +60,7 @@ def check_as_nagios_plugin(file: Path, names: Sequence[str]) -> int:
     figures += [f"'{name} length'={found.length}" for name, found in outcomes.items() if found.length is not None]
     click.echo(f"{NAGIOS_STATES[code]} - {status}" + (f" | {' '.join(figures)}" if figures else ""))
     for line in lines:
-        click.echo(line)
+        echo(line)
     return code
 
 

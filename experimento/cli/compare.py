@@ -21,7 +21,7 @@ from experimento.comparison.two_runs import Change, compare_two_runs, find_undec
 from experimento.exits import Exit
 from experimento.judgement.measures import measure_run
 from experimento.judgement.summary import has_unknowns
-from experimento.output.terminal import make_painter, measure_width
+from experimento.output.terminal import echo, make_painter, measure_width
 from experimento.reports import formats as report
 from experimento.runs import records, run_folder
 from experimento.runs.run_folder import Run
@@ -129,7 +129,7 @@ def command(
             "No concluyente: de algunas peticiones no se sabe cómo o cuándo terminaron en {names}.",
             names=", ".join(names),
         )
-        click.echo(clean(message, _LONGEST), err=True)
+        echo(clean(message, _LONGEST), err=True)
         return Exit.INCONCLUSIVE
     if any(figure.change is Change.WORSE for figure in figures):
         return Exit.NOT_MET
@@ -143,7 +143,7 @@ def _report_history(paths: Sequence[Path], changed: set[Aspect], form: str, out:
     _warn_unknown(runs)
     if not changes:
         message = _("Hacen falta al menos {n} ejecuciones comparables, y hay {found}.", n=MIN_HISTORY, found=len(runs))
-        click.echo(message, err=True)
+        echo(message, err=True)
         return Exit.INCOMPARABLE
     _write_report(history_report.FORMATS, form, out, runs, changes)
     return Exit.NOT_MET if Change.WORSE in get_latest_changes(changes).values() else Exit.MET
@@ -161,7 +161,7 @@ def _report_differences(runs: Sequence[Run]) -> set[Aspect]:
     """Print the known and possible differences between the runs' conditions; return the aspects that differ."""
     differences = comparability.find_differences(runs)
     for aspect, values in differences.items():
-        click.echo(clean(f"{aspect.differs}: {'; '.join(values)}.", _LONGEST), err=True)
+        echo(clean(f"{aspect.differs}: {'; '.join(values)}.", _LONGEST), err=True)
     _warn_unknown(runs)
     return set(differences)
 
@@ -172,7 +172,7 @@ def _warn_abandoned(runs: Sequence[Run]) -> bool:
         message = _(
             "La carga no ha llegado a su final, y faltan las peticiones en curso: {names}.", names=", ".join(names)
         )
-        click.echo(clean(message, _LONGEST), err=True)
+        echo(clean(message, _LONGEST), err=True)
     return bool(names)
 
 
@@ -182,13 +182,13 @@ def _warn_unknown(runs: Sequence[Run]) -> None:
             aspect.text if len(names) == len(runs) else f"{aspect.text} ({', '.join(names)})"
             for aspect, names in unknown.items()
         )
-        click.echo(clean(_("Sin comprobar, porque no consta del todo: {parts}.", parts=parts), _LONGEST), err=True)
+        echo(clean(_("Sin comprobar, porque no consta del todo: {parts}.", parts=parts), _LONGEST), err=True)
 
 
 def _suggest_overrides(blocking: set[Aspect]) -> None:
     options = " ".join(f"--changed {aspect.text}" for aspect in Aspect if aspect in blocking)
     message = _("No se comparan. Si eso se cambió adrede: {options}. De todos modos: --anyway", options=options)
-    click.echo(message, err=True)
+    echo(message, err=True)
 
 
 def _expand_folders(paths: tuple[Path, ...]) -> list[Path]:

@@ -23,7 +23,7 @@ from experimento.cli import localized
 from experimento.cli.options.output import json_or_text
 from experimento.exits import Exit
 from experimento.output.document import Styled, Table, Text
-from experimento.output.terminal import make_screen, to_rich_table
+from experimento.output.terminal import echo, make_screen, to_rich_table
 from experimento.runs.legacy_messages import translate_stored_reason
 from experimento.supervision.running import explain_store_errors, find
 
@@ -71,11 +71,11 @@ def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
             others,
             n=count(others),
         )
-        click.echo(message, err=True)
+        echo(message, err=True)
     if as_json:
         click.echo(json.dumps([*map(export_letter, letters)], indent=1))  # ASCII only: escapes terminal control codes
     elif not letters and not (dropping and unreadable):
-        click.echo(_("No hay mensajes inválidos."))
+        echo(_("No hay mensajes inválidos."))
     elif replaying:
         _replay(queues.connect(suite.broker_url, client), letters, dead_letters, yes)
     elif dropping:
@@ -90,7 +90,7 @@ def _replay(queues: Queues, letters: list[Letter], box: DeadLetters, yes: bool) 
     replayable = [letter for letter in oldest_first if _find_obstacle(letter) is None]
     for letter in oldest_first:
         if reason := _find_obstacle(letter):
-            click.echo(
+            echo(
                 _(
                     "Se conserva el de las {time} (cola «{queue}»): {reason}.",
                     time=_format_time(letter),
@@ -107,7 +107,7 @@ def _replay(queues: Queues, letters: list[Letter], box: DeadLetters, yes: bool) 
                 box.put_back(letter, queues)
                 sent_count += 1
         finally:
-            click.echo(_("Reenviados: {sent} de {all}.", sent=count(sent_count), all=count(len(letters))))
+            echo(_("Reenviados: {sent} de {all}.", sent=count(sent_count), all=count(len(letters))))
 
 
 def _find_obstacle(letter: Letter) -> str | None:
@@ -133,7 +133,7 @@ def _drop(letters: list[Letter], box: DeadLetters, yes: bool, unreadable: int) -
         for letter in reversed(letters):  # only those listed: later arrivals are kept
             box.remove(letter)
         dropped = len(letters) + (box.drop_unreadable() if unreadable else 0)
-        click.echo(_("Eliminados: {n}.", n=count(dropped)))
+        echo(_("Eliminados: {n}.", n=count(dropped)))
 
 
 def _ask_confirmation(question: str, yes: bool) -> bool:

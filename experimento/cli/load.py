@@ -16,6 +16,7 @@ from experimento.cli.options.load import build_load_model, choose_arrival_option
 from experimento.cli.options.quantities import Seconds
 from experimento.cli.options.requirements import METRICS, get_sequential_target, parse_requirements
 from experimento.exits import Exit
+from experimento.output.terminal import echo
 from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs.latency import HOPS
 from experimento.stats.outage import DeclaredOutage
@@ -99,5 +100,5 @@ def command(
     )
     done = run_and_report(spec, settings, out=out, name=name, told=told)
     if not told and (step := describe_next_step(done.summary, spec, language.command(), sys.argv[1:])):
-        click.echo(step)
+        echo(step)
     return done.exit

@@ -21,6 +21,7 @@ from comun.text import clean
 from experimento.cli import localized
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
+from experimento.output.terminal import echo
 from experimento.supervision import running
 
 LONGEST = 30 * 86_400.0  # seconds
@@ -111,7 +112,7 @@ def _show_windows(client: redis.Redis, now: float) -> Exit:
     ends = {name: period.end for name, period in maintenance.read_started(client).items() if now < period.end}
     for name, end in sorted(ends.items()):
         subject = _("Todos los destinos") if name == maintenance.ALL else clean(name, 64)
-        click.echo(_("{name}: en mantenimiento hasta {time}", name=subject, time=format_local_time(end)))
+        echo(_("{name}: en mantenimiento hasta {time}", name=subject, time=format_local_time(end)))
     if not ends:
-        click.echo(_("No hay ningún mantenimiento iniciado."))
+        echo(_("No hay ningún mantenimiento iniciado."))
     return Exit.MET

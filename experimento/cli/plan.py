@@ -21,7 +21,7 @@ from experimento.cli.options.requirements import outage
 from experimento.exits import Exit
 from experimento.judgement.requirements import parse_requirement
 from experimento.output.document import Table
-from experimento.output.terminal import make_screen, to_rich_table
+from experimento.output.terminal import echo, make_screen, to_rich_table
 from experimento.stats.outage import DeclaredOutage
 from experimento.stats.planning import PlanningGoal, make_goal
 from experimento.system.reading import System
@@ -116,7 +116,7 @@ def command(
     if _is_given(ctx, "threads") or _is_given(ctx, "pause"):
         rate = None  # ignore the file's rate
     elif not _is_given(ctx, "rate") and {"shape", "replay"} & set(ctx.default_map or ()):
-        click.echo(_("Aviso: este plan no vale para el perfil o la carga grabada del archivo."), err=True)
+        echo(_("Aviso: este plan no vale para el perfil o la carga grabada del archivo."), err=True)
     if _is_given(ctx, "arrivals") and not rate:
         raise click.UsageError(_("--arrivals necesita --rate."))
     pace = rate or (threads / pause if pause else None)
@@ -138,7 +138,7 @@ def command(
         words += ["--require", f"service>={spelled(round(100 * target, 9))}%"]
         words += ["--outage", outage.text] if outage else []
         words += ["--experiment", str(described.file)] if described else []
-        click.echo("\n" + _("Para ejecutarlo: python -m experimento load {options}", options=shell_join(*words)))
+        echo("\n" + _("Para ejecutarlo: python -m experimento load {options}", options=shell_join(*words)))
     return Exit.MET
 
 
@@ -197,7 +197,7 @@ def _print_provable_targets(goal: PlanningGoal, load: Mapping[str, Any], request
 
 
 def _print_table(goal: PlanningGoal, purpose: str, titles: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    click.echo(
+    echo(
         ngettext(
             "{purpose}, con un {sure} de confianza, si los fallos llegan sueltos:",
             "{purpose}, con un {sure} de confianza y frente a cortes de hasta {n} peticiones:",
@@ -229,9 +229,7 @@ def _format_duration(requests: int, pace: float | None) -> str:
 def _plot_power(goal: PlanningGoal, requests: int) -> None:
     """Plot the power curve: the probability of a "met" verdict against the true availability."""
     values = {"n": count(requests), "target": percent(goal.target, _DIGITS)}
-    click.echo(
-        _("\nProbabilidad de que {n} peticiones demuestren el {target}, según la disponibilidad real:", **values)
-    )
+    echo(_("\nProbabilidad de que {n} peticiones demuestren el {target}, según la disponibilidad real:", **values))
     for part in _PARTS:
         real = 1 - part * (1 - goal.target)
         chance = goal.chance(requests, real)

@@ -16,6 +16,7 @@ from comun.store import receptor_choice
 from comun.text import clean
 from experimento.cli import localized
 from experimento.exits import Exit
+from experimento.output.terminal import echo
 from experimento.supervision import running
 
 _NOTICE_TIMEOUT = 2.0  # seconds to wait for a receptor to notice a change
@@ -67,7 +68,7 @@ def set_command(model: str | None) -> Exit:
         else:
             receptor_choice.forget(client)
     message = _("El receptor es ahora: {model}", model=chosen.shown) if chosen else ""
-    click.echo(message or _("El receptor vuelve a ser el de la configuración (RECEPTOR_MODEL)."))
+    echo(message or _("El receptor vuelve a ser el de la configuración (RECEPTOR_MODEL)."))
     return Exit.MET
 
 
@@ -82,9 +83,9 @@ def show(settings: Settings) -> Exit:
     if choice is None:
         raise SuiteError(_("Aún no ha arrancado ningún receptor."))
     ago = spoken(time.time() - choice.since)
-    click.echo(_("Receptor: {model}, desde hace {time}.", model=clean(choice.shown, MAX_MODEL_LENGTH), time=ago))
+    echo(_("Receptor: {model}, desde hace {time}.", model=clean(choice.shown, MAX_MODEL_LENGTH), time=ago))
     if choice.expected is not None:
-        click.echo(_("Está disponible el {share} de las veces.", share=percent(choice.expected)))
+        echo(_("Está disponible el {share} de las veces.", share=percent(choice.expected)))
     return Exit.MET
 
 

@@ -12,10 +12,10 @@ from experimento.cli.options.requirements import METRICS, outage, parse_requirem
 from experimento.diagnosis import history, render
 from experimento.diagnosis.model import choose_command_exit_code
 from experimento.exits import Exit
-from experimento.output.terminal import make_painter, make_screen
+from experimento.output.terminal import make_screen
 from experimento.reports import formats
 from experimento.reports.judge_folder import judge_folder
-from experimento.reports.text import render_text
+from experimento.reports.text import print_report
 from experimento.runs import records
 from experimento.runs.latency import HOPS
 from experimento.runs.records import RUNS
@@ -72,8 +72,10 @@ def command(
     summary = judge_folder(folder, required, outage)
     if out is not None:
         formats.write_report(out, formats.render(summary, form))
+    elif form == "text":
+        print_report(summary)
     else:
-        click.echo(render_text(summary, make_painter()) if form == "text" else formats.render(summary, form), nl=False)
+        click.echo(formats.render(summary, form), nl=False)
     return Exit(summary["exit"])
 
 

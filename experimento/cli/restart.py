@@ -11,6 +11,7 @@ from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.cli.status import require_running_suite
 from experimento.exits import Exit
+from experimento.output.terminal import echo
 from experimento.supervision.restart import KILL_TIMEOUT, READY_TIMEOUT, send_signal, wait_for_replacement
 
 __all__ = ["KILL_TIMEOUT", "READY_TIMEOUT", "command", "wait_for_replacement"]
@@ -35,7 +36,7 @@ def command(name: str) -> Exit:
     if old is not None:  # otherwise it is already waiting to be restarted
         send_signal(old, signal.SIGTERM)
     pid = wait_for_replacement(settings.var_dir, name, old, restarts=before.restarts)
-    click.echo(
+    echo(
         _(
             "«{name}» está listo de nuevo en {seconds} s: proceso {pid}, antes {old}.",
             name=name,

@@ -2,8 +2,6 @@
 
 from collections.abc import Iterable
 
-import click
-
 from comun.alerts.channels import channels
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
@@ -11,6 +9,7 @@ from comun.i18n.language import N_, _
 from comun.messages import Role
 from experimento.cli import localized
 from experimento.exits import Exit
+from experimento.output.terminal import echo
 from experimento.supervision.alert_trial import Delivery, ask_suite, send_test_alert
 from experimento.supervision.running import read_supervised
 
@@ -26,9 +25,9 @@ def command() -> Exit:
     code = Exit.MET
     for name, failure in _try_channels(Settings.load()):
         if failure is None:
-            click.echo(_("{channel}: entregada", channel=name))
+            echo(_("{channel}: entregada", channel=name))
         else:
-            click.echo(_("{channel}: no se entregó ({why})", channel=name, why=failure))
+            echo(_("{channel}: no se entregó ({why})", channel=name, why=failure))
             code = Exit.UNAVAILABLE
     return code
 
@@ -48,5 +47,5 @@ def _try_channels(settings: Settings) -> Iterable[Delivery]:
                 "ALERT_WEBHOOK o ALERT_COMMAND"
             )
         )
-    click.echo(_("Canales de la suite que está en marcha:"))
+    echo(_("Canales de la suite que está en marcha:"))
     return deliveries

@@ -2,15 +2,13 @@
 
 import time
 
-import click
-
 from comun import store
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.exits import Exit
-from experimento.output.terminal import make_screen
+from experimento.output.terminal import echo, make_screen
 from experimento.supervision import external_workers, storage, target_status
 from experimento.supervision.running import Running, find, read_supervised
 from experimento.supervision.table import build_process_table
@@ -30,14 +28,14 @@ def command() -> Exit:
     if suite.pid is None and not processes:
         raise _make_not_running_error(settings)
     for line in _describe_targets(suite, has_file=bool(suite.receptor.get("TARGETS") or settings.targets)):
-        click.echo(line)
+        echo(line)
     make_screen().print(build_process_table(processes, now=time.time()))
     url = external_workers.find_monitor_url(suite)
     monitor = f"{url}/" if url else _("no se sabe (la API dice dónde está con su primera petición)")
-    click.echo(_("Monitor: {told}   Archivos: {logs_dir}", told=monitor, logs_dir=suite.logs_dir))
+    echo(_("Monitor: {told}   Archivos: {logs_dir}", told=monitor, logs_dir=suite.logs_dir))
     if targets := suite.receptor.get("TARGETS"):
-        click.echo(_("Destinos: {file}", file=targets))
-    click.echo(storage.describe_size(settings.var_dir, storage.measure_directory(settings.var_dir)))
+        echo(_("Destinos: {file}", file=targets))
+    echo(storage.describe_size(settings.var_dir, storage.measure_directory(settings.var_dir)))
     has_given_up = any(process.state == "given up" for process in processes.values())
     return Exit.UNAVAILABLE if has_given_up else Exit.MET
 

@@ -4,14 +4,13 @@ import signal
 import sys
 import time
 
-import click
-
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
+from experimento.output.terminal import echo
 from experimento.supervision.last_run import describe_restart
 from experimento.supervision.restart import send_signal
 from experimento.supervision.running import is_alive, read_supervised
@@ -30,7 +29,7 @@ def command(wait: float) -> Exit:
     settings = Settings.load()
     suite = read_supervised(settings.var_dir)
     if suite is None or suite.pid is None:
-        click.echo(_("No hay ninguna suite en marcha con VAR_DIR={var_dir}.", var_dir=settings.var_dir))
+        echo(_("No hay ninguna suite en marcha con VAR_DIR={var_dir}.", var_dir=settings.var_dir))
         return Exit.MET
     if sys.platform == "win32":  # where a signal would kill the supervisor and leave its processes
         raise SuiteError(_("En Windows, pulse Ctrl-C en la terminal de la suite."))
@@ -42,5 +41,5 @@ def command(wait: float) -> Exit:
                 _("La suite (PID {pid}) sigue deteniéndose. Otro «stop» la corta en el acto.", pid=suite.pid)
             )
         time.sleep(0.1)
-    click.echo(describe_restart(settings.var_dir, suite))
+    echo(describe_restart(settings.var_dir, suite))
     return Exit.MET

@@ -22,7 +22,7 @@ from experimento.cli.options.common import logs_dir_option
 from experimento.cli.options.output import json_or_text
 from experimento.exits import Exit
 from experimento.output.document import Table
-from experimento.output.terminal import make_screen, to_rich_table
+from experimento.output.terminal import echo, make_screen, to_rich_table
 from experimento.reconciliation import one_check
 from experimento.reconciliation.one_check import RecordedCheck
 from experimento.supervision.running import Running, find
@@ -88,7 +88,7 @@ def _print_check(check_id: str, check: RecordedCheck) -> None:
     for step in check.steps:
         click.echo(step.line)  # not through rich, which would wrap it
     if not all(step.file for step in check.steps):
-        click.echo(_("Las líneas con «—» ya no están en {name}; se reconstruyen del libro de registro.", name=LOGS))
+        echo(_("Las líneas con «—» ya no están en {name}; se reconstruyen del libro de registro.", name=LOGS))
 
 
 def _build_document(check_id: str, check: RecordedCheck) -> dict[str, Any]:

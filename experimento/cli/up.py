@@ -23,7 +23,7 @@ from experimento.cli import localized
 from experimento.cli.options.common import targets_option
 from experimento.cli.options.quantities import Choice, Count
 from experimento.exits import Exit
-from experimento.output.terminal import shorten_path
+from experimento.output.terminal import echo, shorten_path
 from experimento.supervision import broker as embedded
 from experimento.supervision import provenance, rollback, target_checks
 from experimento.supervision.foreground import LOG_DIRECTORY, build_welcome, supervise
@@ -108,7 +108,7 @@ def command(
     _plan_services(services_file, settings)  # refuses an invalid file before anything starts
     settings = apply_overrides(settings, port, host, logs=Role.LOGS in roles)
     for message in rollback.replay(settings.var_dir):
-        click.echo(message)
+        echo(message)
     lock = claim_var_dir(settings)
     if Role.API in roles:
         claim_port(settings)

@@ -19,7 +19,7 @@ from experimento.cli.options.common import logs_dir_option
 from experimento.cli.options.ids import IdsFile
 from experimento.cli.options.output import json_or_text
 from experimento.exits import Exit
-from experimento.output.terminal import make_screen
+from experimento.output.terminal import echo, make_screen
 from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES, Kind, ReconciliationReport
 from experimento.reconciliation.verify import reconcile_suite
 from experimento.supervision.running import explain_store_errors, find
@@ -82,7 +82,7 @@ def _print_report(report: ReconciliationReport, console: Console) -> None:
     else:
         console.print(Text.from_markup(_("[bold red]No cuadra:[/] {counts}.", counts=report.told())))
         if ids := next((finding.ids for finding in report.findings if finding.ids), ()):
-            click.echo(_("Para seguir una consulta: python -m experimento trail {id}", id=ids[0]))
+            echo(_("Para seguir una consulta: python -m experimento trail {id}", id=ids[0]))
 
 
 def _tabulate_counts(report: ReconciliationReport) -> Table:

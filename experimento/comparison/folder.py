@@ -4,8 +4,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-import click
-
 from comun.i18n.language import _
 from comun.text import clean
 from experimento.comparison import comparability
@@ -14,6 +12,7 @@ from experimento.comparison.history import MIN_HISTORY, Stretch, split_history
 from experimento.comparison.repetition import Key, collect_figures, select_common_figures
 from experimento.judgement.measures import measure_run
 from experimento.judgement.summary import has_unknowns
+from experimento.output.terminal import echo
 from experimento.runs import records, run_folder
 from experimento.runs.run_folder import Run
 
@@ -40,13 +39,13 @@ def read_history(folders: Iterable[Path], changed: set[Aspect]) -> tuple[list[Ru
             "Fuera de la comparación: {names}. Nadie preguntó, no se dejó entrar a nadie o la carga se abandonó.",
             names=", ".join(unusable),
         )
-        click.echo(clean(warning, _LONGEST), err=True)
+        echo(clean(warning, _LONGEST), err=True)
     if doubtful := [name for name, entry in entries_by_name if entry and entry.has_unknowns]:
         warning = _(
             "Fuera de la comparación: {names}. De algunas peticiones no se sabe cómo o cuándo terminaron.",
             names=", ".join(doubtful),
         )
-        click.echo(clean(warning, _LONGEST), err=True)
+        echo(clean(warning, _LONGEST), err=True)
     entries = sorted(
         (entry for _name, entry in entries_by_name if entry and not entry.has_unknowns), key=lambda entry: entry.started
     )
@@ -61,7 +60,7 @@ def read_history(folders: Iterable[Path], changed: set[Aspect]) -> tuple[list[Ru
         warning = _(
             "Fuera de la comparación: {names}. {why} que la última.", names=", ".join(names), why=aspect.differs
         )
-        click.echo(clean(warning, _LONGEST), err=True)
+        echo(clean(warning, _LONGEST), err=True)
     runs = [entry.run for entry in comparable]
     return runs, split_history(select_common_figures([entry.figures for entry in comparable])) if len(
         comparable

@@ -12,8 +12,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-import click
-
 from comun import files
 from comun.config.durations import spoken
 from comun.config.settings import Settings
@@ -42,6 +40,7 @@ from experimento.journal.reader import read_deliveries
 from experimento.journal.rotation import pin_segments
 from experimento.judgement.detection import count_sightings
 from experimento.output.progress import ProgressBar, make_console
+from experimento.output.terminal import echo
 from experimento.runs import detection, records, run_folder, trails
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
@@ -136,7 +135,7 @@ def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -
         messages = rollback.replay(sandbox.var_dir, experiments=False)
         events.record_missing_ends(sandbox.var_dir)  # before printing, which fails on a closed terminal
         for message in messages:
-            click.echo(message)
+            echo(message)
     try:
         entries: Mapping[str, Any] = json.loads(files.read_text(journal))
     except (OSError, ValueError):

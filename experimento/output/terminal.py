@@ -33,7 +33,8 @@ Paint = Callable[[str, str], str]  # (text, colour name) -> styled text
 _JUSTIFY: dict[str, Literal["left", "right", "center"]] = {"<": "left", ">": "right", "^": "center"}
 _GAP = "  "  # between the columns of a table
 # A short quotation stays on one line. So does a command at the end of a sentence, so that it can be copied.
-_WORD = re.compile(r"( *)((?<=: )(?:\S*python\S* (?:-m|\S+\.py)|experimento) .*|(?:`[^`]{1,40}`|«[^»]{1,40}»|[^ ])+)")
+_COMMAND = r"(?:\S*python\S* (?:-m|\S+\.py)|experimento) .*"
+_WORD = re.compile(rf"( *)((?<=: ){_COMMAND}|(?:`[^`]{{1,40}}`|«[^»]{{1,40}}»|[^ ])+)")
 _RESET = "\x1b[0m"
 _OPEN_COLOUR = re.compile(r"((?:\x1b\[[1-9]\d*m)+)[^\x1b]*$")
 _LINE_START = re.compile(r" *(?:[-✓✕≈!·│] )?")  # continuation lines are indented past it
@@ -114,7 +115,7 @@ class GrowingLine:
 
 def wrap(line: str, width: int) -> list[str]:
     """Break a line between words, and indent its continuation. A word that is longer than `width` is left whole."""
-    if width >= WIDE or _measure(line) <= width:
+    if width >= WIDE or _measure(line) <= width or re.fullmatch(_COMMAND, line.strip()):
         return [line]
     start = _LINE_START.match(click.unstyle(line))
     indent = " " * (len(start[0]) if start and start[0].strip() else len(line) - len(line.lstrip(" ")) + 2)

@@ -15,6 +15,7 @@ from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.reasons import reason
+from experimento.output.terminal import echo
 from experimento.supervision import orphans
 from experimento.supervision.broker import is_port_free
 from experimento.supervision.running import LOCK, list_orphaned, read_supervised, take_lock
@@ -83,7 +84,7 @@ def claim_var_dir(settings: Settings, *, patience: float = ORPHAN_TIMEOUT) -> in
             )
         if elapsed > 1 and not has_announced:
             has_announced = True
-            click.echo(
+            echo(
                 _(
                     "Se espera a que terminen los procesos de una suite anterior que usan {var_dir}…",
                     var_dir=settings.var_dir,

@@ -23,6 +23,7 @@ from experimento.judgement.models import Summary
 from experimento.judgement.requirements import MetricKind, Requirement
 from experimento.judgement.wording import format_setting
 from experimento.output.progress import make_console
+from experimento.output.terminal import echo
 from experimento.reports.judge_folder import get_default_requirements, judge_folder
 from experimento.reports.text import print_report
 from experimento.runs import detection, events, records
@@ -184,14 +185,14 @@ def run_and_report(
     """
     run = PreparedRun(order, settings, make_console())
     if warning := warn_if_too_short(order):
-        click.echo(warning, err=True)
+        echo(warning, err=True)
     folder = records.make_folder(out, name, datetime.now().astimezone())
     if told is not None:
         files.replace(told, str(folder))
     try:
         result = run.carry_out(folder, show)
     except KeyboardInterrupt:
-        click.echo(
+        echo(
             _("Abandonado. Lo que se hizo se puede juzgar con: python -m experimento report {path}", path=folder),
             err=True,
         )

@@ -96,6 +96,7 @@ class Page:
         self.name, self.language, self.project, self.ports = name, language, project, ports
         self.replacements: dict[str, str] = {}
         self.directory = project.folder
+        self.is_written = False  # whether the output goes into the page, so that it must fit the page's text
         self._text = find_page(name, language).read_text()
         self._pending = dict(enumerate(match[1] for match in _find_commands(self._text)))
         self._outputs: list[tuple[str, int, Output]] = []  # page, number of the command in it, output
@@ -246,6 +247,7 @@ def open_page(name: str, language: str, folder: Path, *, write: bool, ports: Ite
         project.env |= {"no_proxy": "127.0.0.1,localhost", "PYTHONUNBUFFERED": "1"}
         project.env |= {"TERM": "dumb", "NO_COLOR": "1", "COLUMNS": str(COLUMNS)}
         page = Page(name, language, project, real_ports)
+        page.is_written = write
         stack.callback(page.close)
         yield page
 

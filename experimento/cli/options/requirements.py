@@ -8,6 +8,7 @@ from click.core import ParameterSource
 from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.judgement.requirements import MetricKind, Requirement, parse_requirement
+from experimento.output.terminal import echo
 from experimento.runs.latency import HOPS
 from experimento.stats.outage import parse_outage
 
@@ -59,7 +60,7 @@ def parse_requirements(
     ctx = click.get_current_context(silent=True)
     if ctx is None or ctx.get_parameter_source("texts") is not ParameterSource.DEFAULT_MAP:
         raise click.UsageError(message)
-    click.echo(_("Aviso: {warning}", warning=message), err=True)
+    echo(_("Aviso: {warning}", warning=message), err=True)
     return tuple(requirement for requirement in parsed if not requirement.needs_fault)
 
 

@@ -115,6 +115,8 @@ def test_a_narrow_terminal_gets_every_word_whole_and_no_line_too_long(seed):
 def test_a_command_to_copy_is_never_wrapped():
     command = "experimento faults run crash " + "--require 'masked>=99%' " * 4 + "--repeat 9"
     assert terminal.render([Code(command)], width=40) == command + "\n"
+    assert terminal.wrap(f"  {command}", 40) == [f"  {command}"]
+    assert terminal.wrap(f"To run it: python -m {command}", 40) == ["To run it:", f"  python -m {command}"]
 
 
 def test_a_sentence_keeps_its_code_spans_and_escapes_the_rest():

@@ -58,7 +58,7 @@ def test_each_probe_says_how_far_the_search_has_come(tmp_path: Path, capsys: pyt
     assert [re.sub(r"van \d+ s", "van", line) for line in told] == [
         "Prueba 1 de 7 como mucho: 10 hilos a la vez (van)",
         "Prueba 2 de 7 como mucho: 40 hilos a la vez (van, cumple con 10)",
-        "Prueba 3 de 7 como mucho: 20 hilos a la vez (van, cumple con 10, no cumple con 40)",
+        "Prueba 3 de 7 como mucho: 20 hilos a la vez (van, cumple con 10, sin demostrar con 40)",
     ]
 
 
