@@ -352,7 +352,7 @@ def build_answer(fault_runs: Sequence[FaultRun], path: str = "") -> Answer:
 
 def _name_verdict(fault_runs: Sequence[FaultRun], code: Exit) -> str:
     if code is Exit.UNAVAILABLE:
-        return _("No se pudo inyectar el fallo")
+        return _("No se pudo inyectar un fallo")
     if code is Exit.BROKEN:
         return capitalise_first(_name_accounting_problem(next(run for run in fault_runs if run.exit is code)))
     return _(HEADLINES[code])
@@ -380,7 +380,7 @@ def build_progress(fault_run: FaultRun) -> Document:
 def _build_fault_section(fault_run: FaultRun) -> Section:
     summary, fault = _get_summary(fault_run), fault_run.fault
     link: Text = [" · ", Styled(_("Informe de la ejecución"), link=quote(fault_run.report))] if fault_run.report else ""
-    blocks: list[Block] = [Paragraph([[_quote(capitalise_first(fault.title)), link]], Emphasis.NOTE)]
+    blocks: list[Block] = [Paragraph([[_quote(fault.title), link]], Emphasis.NOTE)]
     if detection_plot := build_detection_plot(summary):
         blocks.append(page.draw("plots.html", "detection_times", detection_plot))
     if timeline := build_timeline(fault_run):
