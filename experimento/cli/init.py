@@ -35,7 +35,7 @@ from experimento.discovery.from_curl import DiscoveryRequest, Reporter, discover
 from experimento.discovery.paths import PathSpeller
 from experimento.discovery.queue_targets import describe_queue_targets
 from experimento.exits import Exit
-from experimento.output.terminal import make_painter
+from experimento.output.terminal import echo, make_painter
 from experimento.runs.records import NAME
 from experimento.system.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
 from experimento.system.suite import OWN, is_own_suite, split_url_option
@@ -130,9 +130,9 @@ def command(
     else:
         paint = make_painter()
         report = Reporter(
-            click.echo,
-            lambda text: click.echo(f"{paint('✓', 'green')} {text}"),
-            lambda text: click.echo(f"{paint('!', 'yellow')} {text}"),
+            _print_message,
+            lambda text: _print_message(f"{paint('✓', 'green')} {text}"),
+            lambda text: _print_message(f"{paint('!', 'yellow')} {text}"),
         )
         text, secrets = discover(replace(order, commands=[_read_curl_argument(curl) for curl in curls]), report)
         if secrets:
@@ -145,6 +145,14 @@ def command(
         click.echo(targets)
     click.echo(_("Escrito: {path}. Lo comprueba, con una petición: python -m experimento check {path}", path=out))
     return Exit.MET
+
+
+def _print_message(text: str) -> None:
+    """Wrap a message's first line between words. Its other lines are commands to copy, and stay whole."""
+    sentences, *commands = text.split("\n")
+    echo(sentences)
+    for line in commands:
+        click.echo(line)
 
 
 def _read_curl_argument(argument: str) -> str:
