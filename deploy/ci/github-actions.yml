@@ -1,7 +1,7 @@
-# GitHub Actions: test an application's availability on each pull request.
+# GitHub Actions: on each pull request, crash a Celery application's request at every step, and fail if that does harm.
 # Copy this file to .github/workflows/availability.yml in the application's repository and set SUITE_GIT_URL.
 # The steps fit a repository with the files of examples/store: adapt the installation and the start to your application.
-# `experimento faults list` shows more faults. The example loses tasks under worker-kill, which fails the job.
+# That example fails the job until you fix it as docs/tutorial-celery.md shows.
 name: availability
 on: pull_request
 permissions:
@@ -10,14 +10,16 @@ permissions:
 jobs:
   availability:
     runs-on: ubuntu-latest
-    timeout-minutes: 15
+    timeout-minutes: 30
     services:
-      broker:
+      broker: # the job cannot kill it, so the experiment file must have no [[process]] named "broker"
         image: valkey/valkey:9
         ports: ["6379:6379"]
+        env: { VALKEY_EXTRA_FLAGS: --appendonly yes } # as in production: diagnose fails a broker without persistence
     env:
       SUITE_GIT_URL: https://github.com/OWNER/REPOSITORY # the suite's repository; append @TAG to pin a version
-      BROKER_URL: redis://127.0.0.1:6379/0
+      BROKER_URL: redis://127.0.0.1:6379/0 # for the application
+      APP_BROKER_URL: redis://127.0.0.1:6379/0 # for an experiment file that init wrote
       EXPERIMENT: experiment.toml
       LANG: en_US.UTF-8
     steps:
@@ -36,15 +38,18 @@ jobs:
         run: sh start.sh
       - name: Check the experiment file
         run: experimento check "$EXPERIMENT"
-      - name: Load the application, and restart a worker
-        run: |
-          experimento load
-          experimento faults run worker-restart
-      - name: Report
+      # To also judge the file's requirements under load and during a worker's restart, uncomment this step.
+      # - name: Load the application, and restart a worker
+      #   run: |
+      #     experimento load
+      #     experimento faults run worker-restart
+      - name: Crash the request at every step
+        run: experimento diagnose --prove
+      - name: Report # report repeats the exit code of diagnose, which has already failed the job if it had to
         if: always()
         run: |
-          experimento report --format junit --out availability.xml
-          experimento report --format markdown --out availability.md
+          experimento report --diagnosis --out availability.xml || true
+          experimento report --diagnosis --out availability.md || true
       - name: Comment
         if: always()
         run: gh pr comment ${{ github.event.number }} --edit-last --create-if-none --body-file availability.md

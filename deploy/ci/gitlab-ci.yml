@@ -1,16 +1,19 @@
-# GitLab CI: test an application's availability. GitLab shows the JUnit report in the merge request.
+# GitLab CI: crash a Celery application's request at every step, and fail if that does harm.
+# GitLab shows each crash as a test in the merge request.
 # Copy this job to .gitlab-ci.yml in the application's repository and set SUITE_GIT_URL.
 # The steps fit a repository with the files of examples/store: adapt the installation and the start to your application.
-# `experimento faults list` shows more faults. The example loses tasks under worker-kill, which fails the job.
+# That example fails the job until you fix it as docs/tutorial-celery.md shows.
 availability:
   image: python:3.13
   services:
-    - name: valkey/valkey:9
+    - name: valkey/valkey:9 # the job cannot kill it, so the experiment file must have no [[process]] named "broker"
       alias: valkey # unlike any of our variables: some runners derive VALKEY_PORT and others from it
+      command: [valkey-server, --appendonly, "yes"] # as in production: diagnose fails a broker without persistence
   variables:
     SUITE_GIT_URL: https://github.com/OWNER/REPOSITORY # the suite's repository; append @TAG to pin a version
     UV_TOOL_BIN_DIR: /usr/local/bin # on the path
-    BROKER_URL: redis://valkey:6379/0
+    BROKER_URL: redis://valkey:6379/0 # for the application
+    APP_BROKER_URL: redis://valkey:6379/0 # for an experiment file that init wrote
     EXPERIMENT: experiment.toml
     LANG: en_US.UTF-8
   before_script:
@@ -21,11 +24,13 @@ availability:
     - sh start.sh
   script:
     - experimento check "$EXPERIMENT"
-    - experimento load
-    - experimento faults run worker-restart
-  after_script:
-    - experimento report --format junit --out availability.xml
-    - experimento report --format markdown --out availability.md
+    # To also judge the file's requirements under load and during a worker's restart, uncomment these lines.
+    # - experimento load
+    # - experimento faults run worker-restart
+    - experimento diagnose --prove
+  after_script: # report repeats the exit code of diagnose, which has already failed the job if it had to
+    - experimento report --diagnosis --out availability.xml || true
+    - experimento report --diagnosis --out availability.md || true
   artifacts:
     when: always
     paths: [runs/, availability.md]

@@ -7,9 +7,8 @@ import sys
 from xml.etree import ElementTree
 
 import pytest
-import yaml
 
-from comun.installation import ROOT
+from tests.support.ci_templates import read_github_job, read_gitlab_job
 from tests.support.packaging import UV, git_repository, locked_versions, run, user_environment
 from tests.support.servers import redis_server
 from tests.support.waiting import free_port, running_for
@@ -17,35 +16,27 @@ from tests.support.waiting import free_port, running_for
 pytestmark = pytest.mark.elsewhere
 
 
-def github():
-    job = yaml.safe_load((ROOT / "deploy/ci/github-actions.yml").read_text())["jobs"]["availability"]
-    lines = [line for step in job["steps"] for line in step.get("run", "").splitlines()]
-    return job["env"], [line for line in lines if not line.startswith("gh ")]
-
-
-def gitlab():
-    job = yaml.safe_load((ROOT / "deploy/ci/gitlab-ci.yml").read_text())["availability"]
-    return job["variables"], [*job["before_script"], *job["script"], *job["after_script"]]
-
-
 def test_both_templates_run_the_same_commands():
-    (github_variables, github_steps), (gitlab_variables, gitlab_steps) = github(), gitlab()
+    github_variables, github_steps = read_github_job(with_load=True)
+    gitlab_variables, gitlab_steps = read_gitlab_job(with_load=True)
     assert github_steps == gitlab_steps
     assert github_variables.keys() <= gitlab_variables.keys()
     assert github_variables["EXPERIMENT"] == gitlab_variables["EXPERIMENT"]
 
 
 def test_the_steps_install_from_a_git_url_and_end_with_a_report(tmp_path):
-    variables, steps = gitlab()
+    variables, steps = read_gitlab_job(with_load=True)
     # On a busy machine the example can miss its requirements. Any verdict will do; a loss or an error will not.
-    judged = ("experimento load", "experimento faults", "experimento report")
+    judged = ("experimento load", "experimento faults")
     steps = [f"{step} || test $? -le 2" if step.startswith(judged) else step for step in steps]
+    # The example loses tasks, which the crashes of one task show. The tutorial's test runs a whole proof that passes.
+    steps[steps.index("experimento diagnose --prove")] += " --task tell || test $? = 1"
     repository, runner = tmp_path / "application", tmp_path / "runner"
     url = git_repository(tmp_path / "suite")
     shutil.copytree(tmp_path / "suite" / "examples" / "store", repository)
     run(UV, "venv", "--seed", "--python", sys.executable, runner)  # the runner's own Python
     constraints = locked_versions(tmp_path)
-    with redis_server(tmp_path) as port, (tmp_path / "job.txt").open("w+") as output:
+    with redis_server(tmp_path, "--appendonly", "yes") as port, (tmp_path / "job.txt").open("w+") as output:
         env = user_environment(**variables) | {
             "SUITE_GIT_URL": url,
             "BROKER_URL": f"redis://127.0.0.1:{port}/0",
@@ -69,8 +60,9 @@ def test_the_steps_install_from_a_git_url_and_end_with_a_report(tmp_path):
         output.seek(0)
         assert job.returncode == 0, output.read()
     cases = ElementTree.parse(repository / "availability.xml").findall(".//testcase")  # noqa: S314 our own report
-    assert "lost==0" in [case.get("name") for case in cases]
-    assert "lost==0" in (repository / "availability.md").read_text()
+    assert "store.tell · started · worker" in [case.get("name") for case in cases if case.find("failure") is not None]
+    assert "app.conf.task_acks_late = True" in (repository / "availability.md").read_text()
+    assert "python -m experimento" not in (tmp_path / "job.txt").read_text()
     (fault,) = json.loads(next(repository.glob("runs/*/faults.json")).read_text())["faults"]
     assert (fault["fault"], fault["accepted"] > 0, fault["lost"]) == ("worker-restart", True, 0)
     installed = run(runner / "bin" / "pip", "freeze")

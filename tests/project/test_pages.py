@@ -59,7 +59,8 @@ def test_every_module_and_what_a_page_names_in_it_exists(page: Path, modules: di
     assert [
         f"{path}: {name}"
         for path, name in named
-        if not any(f"/{each}".endswith(f"/{path}") and re.search(rf"\b{name}", modules[each]) for each in modules)
+        if not path.startswith(READERS)
+        and not any(f"/{each}".endswith(f"/{path}") and re.search(rf"\b{name}", modules[each]) for each in modules)
     ] == []
 
 
