@@ -188,7 +188,8 @@ def test_a_fault_under_load_does_not_clear_a_run_that_lost_an_independent_task(a
     output = " ".join(done.stdout.split())
     assert "se publicó shop.follower sin el id de ninguna petición" in output, done.stdout + done.stderr
     assert "lost==0: cumple" not in output
-    assert "se perdió alguna tarea que no lleva el id" in output
+    # If the kill also catches the task that has the request's id, that loss is counted and reported instead.
+    assert "se perdió alguna tarea que no lleva el id" in output or "hay peticiones perdidas" in output
 
 
 def test_a_proof_that_is_killed_while_its_worker_starts_leaves_no_pauses_for_good(app):
