@@ -114,5 +114,5 @@ def _show_windows(client: redis.Redis, now: float) -> Exit:
         subject = _("Todos los destinos") if name == maintenance.ALL else clean(name, 64)
         echo(_("{name}: en mantenimiento hasta {time}", name=subject, time=format_local_time(end)))
     if not ends:
-        echo(_("No hay ningún mantenimiento iniciado."))
+        echo(_("No hay ningún mantenimiento en curso, aparte de los que programe el archivo de destinos."))
     return Exit.MET

@@ -158,7 +158,7 @@ class Table:
     widths: Sequence[int] = ()  # fixed terminal widths, including the gaps; empty: fit the content
     is_prose: bool = False  # cells hold sentences: they wrap, and a phone shows each row as a list
     is_boxed: bool = False  # a pipe gets it with a frame, as in a release whose output scripts may read
-    minor: Collection[int] = ()  # indexes of the columns that a phone hides
+    minor: Collection[int] = ()  # indexes of the columns that a phone hides, and a terminal if they do not fit
 
     @property
     def alignments(self) -> str:

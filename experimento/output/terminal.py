@@ -212,7 +212,7 @@ def _render_container(block: Block, paint: Paint, width: int) -> list[str]:
 
 
 def _render_table(table: Table, paint: Paint, width: int) -> list[str]:
-    """Align the columns, wrapping the widest cells if needed. If even their words do not fit, list each row's cells."""
+    """Align the columns, wrapping the widest cells if needed. If that is not enough, list each row's cells."""
     if table.is_boxed and width >= WIDE:
         return _draw_boxed_table(table)
     rows = [[render_text(cell, paint) for cell in row] for row in (table.titles, *table.rows)]
@@ -225,6 +225,8 @@ def _render_table(table: Table, paint: Paint, width: int) -> list[str]:
     ]
     while width < WIDE and sum(widths) + len(_GAP) * (len(widths) - 1) > width:
         if not (shrinkable := [index for index, least in enumerate(longest_words) if widths[index] > least]):
+            if table.minor:
+                return _render_table(_drop_minor_columns(table), paint, width)
             return [part for line in _list_cells(*rows) for part in wrap(line, width)]
         widths[max(shrinkable, key=widths.__getitem__)] -= 1
     return [
@@ -239,6 +241,12 @@ def _draw_boxed_table(table: Table) -> list[str]:
     with screen.capture() as capture:
         screen.print(to_rich_table(table))
     return capture.get().splitlines()
+
+
+def _drop_minor_columns(table: Table) -> Table:
+    kept = [index for index in range(len(table.titles)) if index not in table.minor]
+    titles, *rows = ([row[index] for index in kept] for row in (table.titles, *table.rows))
+    return Table(titles, rows, "".join(table.alignments[index] for index in kept))
 
 
 def _list_cells(titles: Sequence[str], *rows: Sequence[str]) -> Iterator[str]:

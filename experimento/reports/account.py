@@ -297,7 +297,7 @@ def format_hop_row(hop: Hop) -> tuple[str, ...]:
 
 def tabulate_hops(graph: TaskGraph) -> Table:
     """Return a row of counts for each task."""
-    return Table(list_hop_columns(), [[*map(Untrusted, format_hop_row(hop))] for hop in graph.hops], "<<>")
+    return Table(list_hop_columns(), [[*map(Untrusted, format_hop_row(hop))] for hop in graph.hops], "<<>", minor=[1])
 
 
 def build_report(account: Account, path: TaskGraph, unreadable: int = 0) -> Document:

@@ -40,7 +40,7 @@ from tests.support.edited_project import Project, copied
 from tests.support.waiting import free_port, wait_until
 
 COLUMNS = 80
-SHOWN_FOLDER = "/home/ana/suite"
+SHOWN_FOLDER = "/home/you/suite"
 MONITOR_PORT = 5000
 _BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)  # and the output below it
@@ -219,7 +219,7 @@ class Page:
         text = _replace_ports(text, {real: shown for shown, real in self.ports.items()})
         text = _replace(text, {real: shown for shown, real in self.replacements.items()})
         folders = {str(self.project.folder): SHOWN_FOLDER, sys.prefix: f"{SHOWN_FOLDER}/venv", str(ROOT): SHOWN_FOLDER}
-        text = _replace(text, folders | {f"{Path.home()}/": "/home/ana/", f"{getpass.getuser()}@": "ana@"})
+        text = _replace(text, folders | {f"{Path.home()}/": "/home/you/", f"{getpass.getuser()}@": "you@"})
         host = socket.gethostname()
         return re.sub(rf"\b{re.escape(host)}\b", "laptop", text) if host != "localhost" else text
 

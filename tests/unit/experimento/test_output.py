@@ -138,3 +138,9 @@ def test_a_growing_line_wraps_between_words(monkeypatch, capsys):
     line.end("publishes it")
     line.end("next")
     assert capsys.readouterr().out == "one two:\n  publishes\n  it\nnext\n"
+
+
+def test_a_table_that_does_not_fit_loses_its_minor_columns_before_its_shape():
+    table = Table(["task", "queue", "lost"], [["shop.ship", "deliveries", "3"]], "<<>", minor=[1])
+    assert terminal.render([table], width=20) == "task       lost\nshop.ship     3\n"
+    assert "deliveries" in terminal.render([table], width=40)
