@@ -43,7 +43,15 @@ from experimento.faults.runner import FaultRun, interrupt_on_signals, make_unsup
 from experimento.faults.sandbox import Sandbox, open_sandbox
 from experimento.faults.target import STOCK, FaultScope, describe_missing_fault, list_faults
 from experimento.output.document import Table
-from experimento.output.terminal import echo, make_screen, print_document, shorten_path, to_rich_table
+from experimento.output.terminal import (
+    WIDE,
+    echo,
+    make_screen,
+    measure_width,
+    print_document,
+    shorten_path,
+    to_rich_table,
+)
 from experimento.runs import records
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.running import is_alive, read_supervised
@@ -278,7 +286,7 @@ def _run_faults(
                         fault, load, box, folder / (fault.name if times == 1 else f"{fault.name}-{times}")
                     )
                     results.append(fault_run)
-                    print_document(report.build_progress(fault_run))
+                    print_document(report.build_progress(fault_run, for_programs=measure_width() >= WIDE))
                     _write_reports(results, load, folder, system)
     echo()
     print_document([report.build_answer(results, str(shorten_path(folder / "faults.html")))])

@@ -4,7 +4,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import NamedTuple
-from urllib.parse import quote
 
 from rich.console import Console
 
@@ -402,7 +401,7 @@ def _tabulate_faults(report: DiagnosisReport) -> Table:
     names = [name for name in COUNTS if name == "lost" or any(proof.counts.get(name) for proof in completed_proofs)]
     rows: list[list[Text]] = [
         [
-            Styled(Untrusted(proof.fault), link=quote(proof.report)),
+            Styled(Untrusted(proof.fault), link=page.link_to(proof.report)),
             *(count(proof.counts.get(name, 0)) for name in names),
         ]
         for proof in completed_proofs

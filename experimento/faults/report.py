@@ -3,7 +3,6 @@
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, cast
-from urllib.parse import quote
 
 import numpy as np
 
@@ -185,10 +184,11 @@ def format_summary_line(played: FaultRun) -> str:
     )
 
 
-def list_detection_lines(played: FaultRun) -> list[str]:
+def list_detection_lines(played: FaultRun, *, for_programs: bool = True) -> list[str]:
     """Return the lines on detection that follow `format_summary_line`, and on masking if a requirement names it."""
     summary = _get_summary(played)
-    return [f"{title}: {text}" for title, text in list_measured_rows(summary)] if _has_own_figures(summary) else []
+    rows = list_measured_rows(summary, for_programs=for_programs) if _has_own_figures(summary) else []
+    return [f"{title}: {text}" for title, text in rows]
 
 
 def _has_own_figures(summary: Summary) -> bool:
@@ -371,15 +371,20 @@ def _describe_injection(fault_run: FaultRun) -> str:
     )
 
 
-def build_progress(fault_run: FaultRun) -> Document:
-    """Return what a terminal shows as soon as a fault has ended."""
-    details = [*list_detection_lines(fault_run), *finding_texts.format_findings(get_diagnoses(fault_run))]
+def build_progress(fault_run: FaultRun, *, for_programs: bool) -> Document:
+    """Return what is printed as soon as a fault has ended. With `for_programs`, it has the lines that scripts parse."""
+    details = [
+        *list_detection_lines(fault_run, for_programs=for_programs),
+        *finding_texts.format_findings(get_diagnoses(fault_run)),
+    ]
     return [Bullets([Item(format_summary_line(fault_run), details)])]
 
 
 def _build_fault_section(fault_run: FaultRun) -> Section:
     summary, fault = _get_summary(fault_run), fault_run.fault
-    link: Text = [" · ", Styled(_("Informe de la ejecución"), link=quote(fault_run.report))] if fault_run.report else ""
+    link: Text = (
+        [" · ", Styled(_("Informe de la ejecución"), link=page.link_to(fault_run.report))] if fault_run.report else ""
+    )
     blocks: list[Block] = [Paragraph([[_quote(fault.title), link]], Emphasis.NOTE)]
     if detection_plot := build_detection_plot(summary):
         blocks.append(page.draw("plots.html", "detection_times", detection_plot))

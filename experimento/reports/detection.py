@@ -10,7 +10,7 @@ from experimento.judgement.detection_verdicts import describe_false_alarms, desc
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.models import Detection, IncidentEntry, Incidents, Percentile, ReportTimes, Summary
 from experimento.judgement.requirements import MASKED
-from experimento.judgement.wording import describe_interval, describe_served_counts
+from experimento.judgement.wording import describe_interval, describe_served_counts, format_latency
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import count_flawless_needed
 
@@ -23,13 +23,13 @@ _SOURCES = {
 }
 
 
-def list_detection_rows(summary: Summary) -> list[tuple[str, str]]:
+def list_detection_rows(summary: Summary, *, for_programs: bool = False) -> list[tuple[str, str]]:
     """Return the title and text of each figure on masking and detection; empty for a run without a fault."""
-    return [*list_measured_rows(summary), *list_method_rows(summary)]
+    return [*list_measured_rows(summary, for_programs=for_programs), *list_method_rows(summary)]
 
 
-def list_measured_rows(summary: Summary) -> list[tuple[str, str]]:
-    """Return what was observed, without statistics."""
+def list_measured_rows(summary: Summary, *, for_programs: bool = False) -> list[tuple[str, str]]:
+    """Return what was observed. With `for_programs`, times and misses have their intervals, as scripts parse them."""
     rows = []
     if masked := summary.get("masked"):
         served = describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0))
@@ -37,7 +37,7 @@ def list_measured_rows(summary: Summary) -> list[tuple[str, str]]:
         notes = "; ".join(filter(None, (served, "" if is_refuted else masked.get("doubt"))))
         rows.append((_("Enmascaramiento"), f"{percent(masked['ratio'])} ({notes})"))
     if detection := summary.get("detection"):
-        rows += _iter_detection_rows(detection)
+        rows += _iter_detection_rows(detection, for_programs=for_programs)
     return rows
 
 
@@ -61,17 +61,19 @@ def list_method_rows(summary: Summary) -> list[tuple[str, str]]:
     return [*rows, (_("Observador"), _describe_observer(detection)), (_("Fases"), _describe_phases(detection))]
 
 
-def _iter_detection_rows(detection: Detection) -> Iterator[tuple[str, str]]:
+def _iter_detection_rows(detection: Detection, *, for_programs: bool) -> Iterator[tuple[str, str]]:
     failures, misses, alarms = detection["failures"], detection["misses"], detection["false_alarms"]
+    format_times = _format_times_with_intervals if for_programs else _format_report_times
     if detection["stopped"]:
         yield _("Experimento incompleto"), detection["stopped"]
     if failures["percentiles"]:
-        yield _("Tiempo de detección"), _format_report_times(failures)
+        yield _("Tiempo de detección"), format_times(failures)
     if detection["recoveries"]["percentiles"]:
-        yield _("Detección de la recuperación"), _format_report_times(detection["recoveries"])
+        yield _("Detección de la recuperación"), format_times(detection["recoveries"])
     if misses["ratio"] is not None:
         of_total = _("{n} de {total}", n=count(misses["count"]), total=count(len(detection["repetitions"])))
-        yield _("Fallos no detectados"), of_total
+        interval = f" ({describe_interval(misses['low'], misses['high'])})" if for_programs else ""
+        yield _("Fallos no detectados"), of_total + interval
     if alarms["per_hour"] is not None:
         yield _("Falsas alarmas"), describe_false_alarms(alarms["count"], alarms["healthy"])
     if detection["causes"]:
@@ -86,6 +88,18 @@ def _format_report_times(times: ReportTimes) -> str:
     extremes = {"shortest": format_duration(times["shortest"]), "longest": format_duration(times["longest"])}
     percentiles = (f"{rank} {format_percentile(figures)}" for rank, figures in times["percentiles"].items())
     return " · ".join([_("de {shortest} a {longest}", **extremes), *percentiles])
+
+
+def _format_times_with_intervals(times: ReportTimes) -> str:
+    parts = [
+        f"{rank} {format_latency(figures['value'])} "
+        f"[{'0' if figures['low'] == 0 else format_latency(figures['low'])}; {format_latency(figures['high'])}]"
+        for rank, figures in times["percentiles"].items()
+    ]
+    if times["seen"]:
+        longest = format_latency(None if times["missed"] else times["longest"])
+        parts.append(_("de {shortest} a {longest}", shortest=format_duration(times["shortest"]), longest=longest))
+    return " · ".join(parts)
 
 
 def format_percentile(figures: Percentile) -> str:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from pathlib import Path
+from urllib.parse import quote
 
 from jinja2 import Environment, FileSystemBytecodeCache, FileSystemLoader, StrictUndefined
 from jinja2.bccache import Bucket
@@ -57,6 +58,11 @@ def _find_headline(document: Document) -> str:
     if isinstance(first, OnPage):
         return _find_headline(first.blocks)
     return to_plain(first.headline) if isinstance(first, Answer) else ""
+
+
+def link_to(path: str) -> str:
+    """Return the address of a file, given its path from the page's folder."""
+    return quote(path)
 
 
 def draw(template: str, macro: str, *arguments: object) -> Drawing:

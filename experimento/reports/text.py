@@ -52,7 +52,7 @@ _quote = partial(Untrusted, limit=MAX_MESSAGE_LENGTH)
 
 
 def build_document(summary: Summary, *, for_programs: bool = False) -> Document:
-    """Return the report. With `for_programs`, each requirement is the single line that scripts may parse."""
+    """Return the report. With `for_programs`, requirements and detection times are the lines that scripts parse."""
     findings = finding_texts.list_finding_items(finding_texts.get_run_findings(summary))
     caveats = _build_caveats(summary)
     provenance = [(_("Ejecución"), summary["name"]), *list_provenance_rows(summary["run"])]
@@ -62,7 +62,7 @@ def build_document(summary: Summary, *, for_programs: bool = False) -> Document:
     return [
         _build_answer(summary, caveats, for_programs=for_programs),
         Section(_("Causas y remedios"), [Bullets(findings)]),
-        _build_detection(summary),
+        _build_detection(summary, for_programs=for_programs),
         OnPage(availability, [Paragraph([*_describe_accounting(summary), *_describe_availability(summary)])]),
         _build_timeline(summary),
         _build_latencies(summary),
@@ -154,10 +154,10 @@ def _list_alarms(summary: Summary) -> list[str]:
     ]
 
 
-def _build_detection(summary: Summary) -> Section:
+def _build_detection(summary: Summary, *, for_programs: bool) -> Section:
     detection = summary.get("detection")
     title = _quote(_("Detección del fallo «{name}»", name=detection["fault"])) if detection else _("Durante el fallo")
-    rows = [(name, _quote(text)) for name, text in list_detection_rows(summary)]
+    rows = [(name, _quote(text)) for name, text in list_detection_rows(summary, for_programs=for_programs)]
     return Section(title, [Facts(rows), OnPage(run_page.build_detection_chart(summary))])
 
 

@@ -8,7 +8,6 @@ import shutil
 import sys
 import tomllib
 from contextlib import suppress
-from functools import cache
 from itertools import takewhile
 from pathlib import Path
 
@@ -27,26 +26,14 @@ from experimento.runs.latency import HOPS
 from experimento.supervision import services
 from experimento.system.reading import read_system
 from test_monitor import command as load_script
-from tests.support import forks, releases
-from tests.support.releases import DOCUMENTED, FIXTURES, LAST
+from tests.support import forks
+from tests.support.releases import DOCUMENTED, FIXTURES, LAST, assert_shows, read_documented
 from tests.support.waiting import free_port, wait_until
 
 each_release = pytest.mark.parametrize("release", DOCUMENTED)
 each_language = pytest.mark.parametrize("language", ["es", "en"])
 SAMPLES = sorted(path.relative_to(FIXTURES) for path in FIXTURES.glob("*/samples/**/*.toml"))
 EXAMPLE = "examples/store/experiment.toml"
-
-
-@cache
-def read_documented(release):
-    return releases.document(release, "documented.json")
-
-
-def assert_shows(output, release, language, command):
-    """Check that the output has each line that the README showed after a command, whatever its figures and paths."""
-    for line in read_documented(release)["output"][language][command]:
-        parts = re.split(r"\S*runs/\S+|\d(?:[\d.,\s]*\d)?", line)
-        assert re.search("^" + r"(?:[\d.,\s]+|\S+)".join(map(re.escape, parts)) + "$", output, re.MULTILINE), line
 
 
 @pytest.fixture(scope="module")

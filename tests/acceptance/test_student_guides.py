@@ -17,15 +17,9 @@ ANY_VERDICT = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE)  # a saturated machine
 
 
 @pytest.fixture
-def is_writing(request: pytest.FixtureRequest) -> bool:
-    """Whether the output goes into the manual. Only then are the experiments run at their full length."""
-    return bool(request.config.getoption("write_docs"))
-
-
-@pytest.fixture
-def replicas(page: Page, is_writing: bool) -> Iterator[None]:
+def replicas(page: Page) -> Iterator[None]:
     """Give the example its five ports, and stop its services afterwards."""
-    if not is_writing:
+    if not page.is_written:
         page.ports = {**page.ports, 5200: consecutive_ports(5)[0]}
     page.project.env["PORT"] = str(page.ports[5200])
     yield
@@ -44,20 +38,21 @@ def read_verdicts(page: Page) -> dict[str, str]:
 @pytest.mark.timeout(1_500)  # writing the page takes two runs of up to 72 crashes
 @pytest.mark.page("tutorial-student", ports=[5200])
 @pytest.mark.usefixtures("replicas")
-def test_only_the_system_that_detects_and_masks_a_crash_passes(page: Page, is_writing: bool) -> None:
-    if not is_writing:
+def test_only_the_system_that_detects_and_masks_a_crash_passes(page: Page) -> None:
+    if not page.is_written:
         page.replacements |= {'period = "0.5s"': 'period = "0.5s"\nrepeat = 2', "LATE_EVERY=6": "LATE_EVERY=2"}
     page.run("replicas.py start")
     page.save("experiment.toml", "[[fault]]")
     assert page.run("check").has("faults run crash --experiment experiment.toml")
 
-    good = page.run("faults run crash", *([Exit.MET] if is_writing else ANY_VERDICT)).keep(ANSWER)
+    good = page.run("faults run crash", *([Exit.MET] if page.is_written else ANY_VERDICT)).keep(ANSWER)
+    page.copy(good, "README").keep(("^Veredicto|^Verdict", "^Tabla|^Table"))
     assert good.has(r"detection_p95<5s: .* false_alarms==0: .* masked>=99%: .*/faults\.html")
 
     page.run("stop monitor")
     page.run("LATE_EVERY")
-    page.run("faults run crash", Exit.NOT_MET, *([] if is_writing else [Exit.INCONCLUSIVE])).keep(ANSWER)
-    assert read_verdicts(page)["detection"] in (("not_met",) if is_writing else ("not_met", "inconclusive"))
+    page.run("faults run crash", Exit.NOT_MET, *([] if page.is_written else [Exit.INCONCLUSIVE])).keep(ANSWER)
+    assert read_verdicts(page)["detection"] in (("not_met",) if page.is_written else ("not_met", "inconclusive"))
 
     page.replacements.clear()
     page.save("experiment.toml", "[[fault]]")
@@ -73,22 +68,24 @@ def test_only_the_system_that_detects_and_masks_a_crash_passes(page: Page, is_wr
 
 @pytest.mark.page("detection", ports=[5200])
 @pytest.mark.usefixtures("replicas")
-def test_a_monitor_is_timed_through_its_log(page: Page, is_writing: bool) -> None:
-    if not is_writing:
+def test_a_monitor_is_timed_through_its_log(page: Page) -> None:
+    if not page.is_written:
         page.replacements["--repeat 5"] = "--repeat 2"
     page.run("replicas.py start")
     page.run("cat ", until="replica-2 is UP")
     page.save("experiment.toml", "[monitor]")
-    page.run("faults run", Exit.INCONCLUSIVE, *([] if is_writing else [Exit.NOT_MET])).keep(("^  (no|incon)", None))
+    page.run("faults run", Exit.INCONCLUSIVE, *([] if page.is_written else [Exit.NOT_MET])).keep(
+        ("^  (no|incon)", None)
+    )
     assert read_verdicts(page)["misses"] == "met"
     page.run("replicas.py stop")
 
 
 @pytest.mark.page("faults")
-def test_a_fault_of_the_suite_ends_with_its_verdict(page: Page, is_writing: bool) -> None:
-    if not is_writing:
+def test_a_fault_of_the_suite_ends_with_its_verdict(page: Page) -> None:
+    if not page.is_written:
         page.replacements["platform-kill"] = "platform-kill --duration 10s --threads 10"
-    output = page.run("faults run", *([Exit.MET] if is_writing else ANY_VERDICT)).keep(("^platform-kill:", None))
+    output = page.run("faults run", *([Exit.MET] if page.is_written else ANY_VERDICT)).keep(("^platform-kill:", None))
     assert output.has("lost==0: .* Tabla: runs/|Table: runs/")
 
 
@@ -101,8 +98,8 @@ def test_the_receptor_is_replaced_while_the_suite_runs(page: Page) -> None:
 
 
 @pytest.mark.page("your-own-system", ports=[8000])
-def test_two_curl_lines_describe_an_api_with_a_login(page: Page, is_writing: bool) -> None:
-    if not is_writing:
+def test_two_curl_lines_describe_an_api_with_a_login(page: Page) -> None:
+    if not page.is_written:
         page.replacements["5s, 50/s 10s"] = "2s"
     with serving(Portal()) as portal:
         portal.password = "correct-horse"  # noqa: S105 - the page's
@@ -111,5 +108,5 @@ def test_two_curl_lines_describe_an_api_with_a_login(page: Page, is_writing: boo
         page.save("job.txt", "/api/jobs")
         page.run("init")
         assert not page.run("cat ").keep(("^env_file", None)).has(portal.password)
-        page.run("load", *([Exit.MET] if is_writing else ANY_VERDICT)).keep(ANSWER)
+        page.run("load", *([Exit.MET] if page.is_written else ANY_VERDICT)).keep(ANSWER)
         assert len(portal.jobs) > 1

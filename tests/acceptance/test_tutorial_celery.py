@@ -58,9 +58,7 @@ def test_the_engineer_gets_the_lines_to_paste(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(3_600)
 @pytest.mark.page("tutorial-celery", ports=PORTS)
-def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(
-    page: Page, pytestconfig: pytest.Config, tmp_path: Path
-) -> None:
+def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page, tmp_path: Path) -> None:
     diagnosis = start_and_diagnose(page)
     losses = page.run("--prove", Exit.NOT_MET).keep((CRASHES, HARMLESS), OFFER, HEADLINE, REPORT)
     assert losses.has(r"store\.ship (empezada trabajador ✕ perdida|started worker ✕ lost)")
@@ -88,7 +86,7 @@ def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(
     page.copy(losses, "crash-proof").keep(progress, (CRASHES, HARMLESS), (HEADLINE, "^$"), REPORT)
     for guide in ("crash-proof", "remedies"):
         page.copy(repeats, guide).keep((CRASHES, HARMLESS))
-    if not pytestconfig.getoption("write_docs"):
+    if not page.is_written:
         run_ci_job(page, tmp_path / "runner" / "checkout")
 
 

@@ -2,8 +2,10 @@
 
 import base64
 import json
+import re
 import shutil
 import zlib
+from functools import cache
 from pathlib import Path
 
 import redis
@@ -36,3 +38,26 @@ def fill_broker(release, url):
         }
         for key, stored in document(release, "broker.json").items():
             writers[stored["type"]](key, stored["value"])
+
+
+@cache
+def read_documented(release):
+    return document(release, "documented.json")
+
+
+def assert_shows(output, release, language, command):
+    """Check that the output has each line that the README showed after a command, whatever its figures and paths."""
+    for line in read_documented(release)["output"][language][command]:
+        parts = re.split(r"\S*runs/\S+|\d(?:[\d.,\s]*\d)?", line)
+        assert re.search("^" + r"(?:[\d.,\s]+|\S+)".join(map(re.escape, parts)) + "$", output, re.MULTILINE), line
+
+
+def list_documented_shapes(release, command_part):
+    """Return the shapes of the Spanish lines that a release's README showed after a command."""
+    (lines,) = (lines for command, lines in read_documented(release)["output"]["es"].items() if command_part in command)
+    return [to_shape(line) for line in lines]
+
+
+def to_shape(line):
+    """Return a line without its figures, their units and a table's padding."""
+    return re.sub(r"(?<=\S) +|━+", " ", re.sub(r"∞|\d[\d,]*(\s(µs|ms|s|min)\b)?", "#", line))

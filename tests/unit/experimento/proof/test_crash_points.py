@@ -30,6 +30,7 @@ from experimento.proof.points import (
     plan_crashes,
 )
 from experimento.proof.steps import CrashStep
+from tests.support.releases import list_documented_shapes, to_shape
 
 
 def plan(*lines, pool="solo", has_broker=False):
@@ -121,6 +122,13 @@ def test_the_headline_names_other_content_and_no_remark_asks_for_a_witness():
 
 def test_a_body_that_ran_twice_is_never_called_harmless():
     assert "repiten una tarea" in render.format_headline(make_report(CrashOutcome.RAN_TWICE, is_counted=True))
+
+
+def test_a_pipe_gets_the_table_of_crashes_that_the_last_release_documented():
+    _headline, _totals, *frame = list_documented_shapes("853cafe3", "--prove")[:5]
+    lines = [to_shape(line) for line in render.render_text(TWICE, None).splitlines()]
+    assert lines[:4] == ["# caída (efecto doble: #)", *frame]
+    assert f"{TWICE.name}: # riesgo, # demostrado" in lines
 
 
 def test_before_and_after_show_the_rows_that_changed():
