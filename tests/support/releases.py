@@ -60,4 +60,4 @@ def list_documented_shapes(release, command_part):
 
 def to_shape(line):
     """Return a line without its figures, their units and a table's padding."""
-    return re.sub(r"(?<=\S) +|━+", " ", re.sub(r"∞|\d[\d,]*(\s(µs|ms|s|min)\b)?", "#", line))
+    return re.sub(r"(?<=\S)\s+|━+", " ", re.sub(r"∞|\d[\d,]*(\s(µs|ms|s|min)\b)?", "#", line))
