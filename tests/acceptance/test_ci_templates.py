@@ -24,6 +24,7 @@ def test_both_templates_run_the_same_commands():
     assert github_variables["EXPERIMENT"] == gitlab_variables["EXPERIMENT"]
 
 
+@pytest.mark.timeout(1_200)
 def test_the_steps_install_from_a_git_url_and_end_with_a_report(tmp_path):
     variables, steps = read_gitlab_job(with_load=True)
     # On a busy machine the example can miss its requirements. Any verdict will do; a loss or an error will not.
@@ -40,6 +41,8 @@ def test_the_steps_install_from_a_git_url_and_end_with_a_report(tmp_path):
         env = user_environment(**variables) | {
             "SUITE_GIT_URL": url,
             "BROKER_URL": f"redis://127.0.0.1:{port}/0",
+            "APP_BROKER_URL": f"redis://127.0.0.1:{port}/0",
+            "LANGUAGE": "en",  # the tests' own language would override the template's LANG
             "PORT": str(free_port()),
             "UV_TOOL_DIR": str(tmp_path / "tools"),
             "UV_TOOL_BIN_DIR": str(tmp_path / "bin"),
