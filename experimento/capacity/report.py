@@ -25,12 +25,14 @@ from experimento.output.document import (
     Text,
     Tone,
     Untrusted,
+    join,
 )
 from experimento.reports.page import draw
 from experimento.reports.page import render_page as render_document
 from experimento.reports.text import EXIT_TONES
 from experimento.reports.text import get_headline as run_headline
 from experimento.runs.latency import END_TO_END, GET
+from experimento.stats.verdict import Verdict
 from experimento.workload.run import FinishedRun
 
 _POINTS = 120  # points of the plotted curve
@@ -111,10 +113,14 @@ def build_report(done: Sequence[FinishedRun], found: Capacity, law: Scalability 
         "requisito la que queda entera por encima de la línea.",
         sure=percent(0.95),
     )
+    missing = _(
+        "Una prueba que queda por debajo del eje se dibuja en su borde. Una cuyos fallos llegan todos juntos no tiene "
+        "intervalo, ni barra: vea la tabla."
+    )
     intervals = [
         Section(
             [_("Requisito"), " ", Styled(requirement["text"], code=True)],
-            [Paragraph([bars], Emphasis.NOTE), draw(_CHARTS, "intervals", index, requirement["target"], axis)],
+            [Paragraph([bars, missing], Emphasis.NOTE), draw(_CHARTS, "intervals", index, requirement["target"], axis)],
         )
         for index, requirement in enumerate(_collect_intervals(done))
     ]
@@ -149,8 +155,24 @@ def _tabulate_probes(probes: Sequence[tuple[LoadProbe, FinishedRun]]) -> Table:
     for probe, run in probes:
         load, verdict, *figures = _format_cells(probe, run)
         tone = EXIT_TONES.get(run.exit, Tone.UNSURE)
-        rows.append([Styled(load, link=f"{run.folder.name}/report.html"), Marked(tone, verdict), *figures])
-    return Table(_list_column_titles(), rows, "<<>")
+        rows.append(
+            [Styled(load, link=f"{run.folder.name}/report.html"), Marked(tone, verdict), *figures, _name_unmet(run)]
+        )
+    # A narrow screen can do without the p99s, because the last column has the figure that decided.
+    return Table((*_list_column_titles(), _("Sin demostrar")), rows, "<<>>>>><", minor=[3, 4])
+
+
+def _name_unmet(run: FinishedRun) -> Text:
+    """Name the requirements that a probe did not prove, with the observed time of those on latency."""
+    names: list[Text] = [
+        [
+            Styled(item["text"], code=True),
+            f" ({format_latency(item['observed'])})" if item["limit"] and item["effect"] else "",
+        ]
+        for item in run.summary["requirements"]
+        if item["verdict"] != Verdict.MET
+    ]
+    return join(", ", names)
 
 
 def _find_knee(found: Capacity, law: Scalability | None) -> float | None:
@@ -160,12 +182,7 @@ def _find_knee(found: Capacity, law: Scalability | None) -> float | None:
 
 def _explain_curve(law: Scalability | None, knee: float | None, by: str) -> list[str]:
     if by == "rate":
-        return [
-            _(
-                "Sin curva: la ley universal de escalabilidad habla de usuarios a la vez (--by threads), no de un "
-                "ritmo de llegada."
-            )
-        ]
+        return [_("Cuando el servicio llega a su límite, los puntos dejan de subir.")]
     if law is None:
         return [
             _("Sin curva: hacen falta al menos {n} cargas distintas, y que el rendimiento siga esa ley.", n=MIN_LOADS)

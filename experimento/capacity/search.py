@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import cached_property
+from math import inf
 
 import numpy as np
 
@@ -147,7 +148,12 @@ class Capacity:
     def generator_limited(self) -> bool:
         """Whether the load generator may have been the bottleneck, so that the true limit may be higher."""
         last = {probe.load: probe for probe in self.probes}  # a repeated load counts by its latest probe
-        return any(probe.generator_limited for load, probe in last.items() if load >= (self.proven or 0))
+        relevant = [probe for load, probe in last.items() if load >= (self.proven or 0)]
+        # Above a load at which the system failed by itself, the generator hides nothing.
+        ceiling = min(
+            (one.load for one in relevant if one.outcome == "failed" and not one.generator_limited), default=inf
+        )
+        return any(probe.generator_limited and probe.load < ceiling for probe in relevant)
 
     @property
     def is_unknown(self) -> bool:

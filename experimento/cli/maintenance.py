@@ -90,7 +90,11 @@ def _connect(names: Sequence[str]) -> Iterator[tuple[redis.Redis, float]]:
     with running.explain_store_errors(suite, settings), store.translate_errors():
         client = store.connect(suite.store)
         seconds, microseconds = client.time()
-        _check_names(names, replace(settings, targets=suite.receptor.get("TARGETS", settings.targets)))
+        started = maintenance.read_started(client)  # such a target may have left the file since
+        _check_names(
+            [name for name in names if name not in started],
+            replace(settings, targets=suite.receptor.get("TARGETS", settings.targets)),
+        )
         yield client, seconds + microseconds / 1e6
 
 

@@ -1,5 +1,6 @@
 """`python -m experimento plan`: compute the sample size for a target, or the targets a sample size can prove."""
 
+import re
 from collections.abc import Mapping, Sequence
 from math import ceil
 from typing import Any
@@ -42,6 +43,8 @@ class ShareParam(click.ParamType[float]):
         try:
             return value if isinstance(value, float) else parse_requirement(f"service>={value}").value
         except ConfigurationError:
+            if re.fullmatch(r"\d{1,2}([.,]\d+)?", value) and float(value.replace(",", ".")) > 1:
+                self.fail(_("a «{value}» le falta el signo de porcentaje: escriba {value}%.", value=value))
             self.fail(_("«{value}» debe ser un porcentaje mayor que 0 y menor que 100, como 99%.", value=value))
 
 

@@ -117,7 +117,7 @@ _NEXT_STEPS = {
     ),
     Exit.BROKEN: N_("Siguiente paso: busque las peticiones afectadas en el informe de la ejecución de ese fallo."),
     Exit.NOT_MET: N_("Siguiente paso: corrija en el sistema lo que lleva ✕ y repita la orden."),
-    Exit.INCONCLUSIVE: N_("Siguiente paso: reúna las pruebas que le faltan a lo que lleva ≈ y repita la orden."),
+    Exit.INCONCLUSIVE: N_("Siguiente paso: cada línea con ≈ dice qué falta para decidir. Añádalo y repita la orden."),
     Exit.MET: N_("Siguiente paso: guarde o entregue faults.html, que se abre en cualquier navegador."),
 }
 SHORTFALLS = {

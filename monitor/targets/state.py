@@ -100,7 +100,9 @@ def apply_check(
     is_success = status is Status.AVAILABLE
     state = _record_answer(_add_gap(state, check, at, longest_gap, pause), check, at)
     if state.status is None or (state.is_unconfirmed and state.failing == 1):
-        state = replace(state, status=status, since=at, unobserved=0, against_unobserved=0)
+        # After a maintenance, a success continues the uptime that began at the last recovery.
+        earlier_gaps = state.unobserved + state.against_unobserved if is_success else 0
+        state = replace(state, status=status, since=at, unobserved=earlier_gaps, against_unobserved=0)
     if is_success != state.is_down:
         unobserved = state.unobserved + state.against_unobserved
         state = replace(state, against=0, unobserved=unobserved, against_unobserved=0)
@@ -153,6 +155,7 @@ def apply_named_answers(
             continue
         state = state if is_overtaken else replace(state, last=check.id)
         if check.status is not Status.AVAILABLE and state.label != "down" and is_in_maintenance(check):
+            state = _add_gap(state, check, check.trail[-1], min(normal_gap, longest_gap), pause)
             state = _record_answer(replace(state, status=None, against=0, said=0.0), check, check.trail[-1])
             continue
         state, flip = apply_check(state, check, thresholds, min(normal_gap, longest_gap), pause)
@@ -169,10 +172,9 @@ def apply_flip(state: TargetState, target: str, flip: Flip, now: float) -> Targe
             return state
         closed = replace(previous, recovered=at, closed=now, unobserved=unobserved if is_measured else None)
         return replace(state, incident=closed)
-    uptime = None
-    if previous and previous.recovered is not None and previous.closed is not None:
+    uptime, was_up = None, flip.before is not None  # after a time in an unknown state, the uptime is unknown too
+    if was_up and previous and previous.recovered is not None and previous.closed is not None:
         uptime = measure_interval(previous.recovered + unobserved, at)
-    was_up = flip.before is not None
     opened = Incident(target, flip.after, at, flip.cause, detected=now, uptime_before=uptime, was_up=was_up)
     return replace(state, incident=opened, incidents=state.incidents + 1)
 

@@ -32,6 +32,11 @@ def test_the_operator_learns_which_target_is_down_and_why(page: Page) -> None:
     down = page.run("status", until="site: (conexión rechazada|connection refused).*backup: ")
     assert down.keep((TARGETS, "backup: ")).has(r"backup: (el trabajo falló|the job failed)")
     assert page.run("maintenance start").has("site")
+
+    page.start("http.server", "Serving", terminal="site").keep("Serving")
+    page.run("maintenance stop")
+    page.run("heartbeat/backup")
+    page.run("status", until="2 (de|of) 2").keep(TARGETS)
     page.run("stop")
     assert page.project.terminals["up"].wait(60) == 0
 
@@ -74,6 +79,7 @@ def test_a_failed_condition_and_a_failed_job_are_named(page: Page) -> None:
     page.run("false; curl")
     page.run("status", until="shop: .*nightly-export: ").keep((TARGETS, "nightly-export: "))
     page.run("maintenance start")
+    (page.directory / "targets.toml").write_text(page.block('name = "orders"'))  # the window outlasts its target
     page.run("maintenance stop")
 
 

@@ -32,13 +32,19 @@ def answer(letter, second, took=0):
     return Check(check_id, Status.AVAILABLE if letter == "A" else Status.UNANSWERED, trail)
 
 
-def watch(answers):
+def watch(answers, maintenance=()):
     """Follow answers, given as checks or as one letter a second with `.` for none. Return the state and incidents."""
     if isinstance(answers, str):
         answers = [answer(letter, second) for second, letter in enumerate(answers) if letter != "."]
     state, incidents = TargetState(), {}
     for check in answers:
-        state, flips = apply_named_answers(state, [check], Thresholds(3, 2), GAP)
+        state, flips = apply_named_answers(
+            state,
+            [check],
+            Thresholds(3, 2),
+            GAP,
+            is_in_maintenance=lambda one: one.trail[0] / 1e6 - START in maintenance,
+        )
         for flip in flips:
             state = apply_flip(state, "api", flip, check.trail[-1] / 1e6 + 0.5)
             incidents[state.incident.first_failure] = state.incident
@@ -170,3 +176,15 @@ def test_any_range_of_a_named_targets_buckets_counts_each_second_at_most_once():
         sums = sum_counters(spans, {chunk: read(chunk) for chunk in list_chunks(spans)})
         expected = sum(second >= (now + 1 - length) // resolution * resolution for second in seconds)
         assert sums == [0 if counter is Count.WATCHED else expected for counter in Count]
+
+
+@pytest.mark.parametrize(
+    ("after_the_pause", "uptime"),
+    [
+        ("uuuuu", None),  # it failed from the maintenance on, so nobody knows when it last worked
+        ("uuAAuuu", 5),  # one second before the pause, and four after it
+    ],
+)
+def test_a_maintenance_does_not_turn_unwatched_time_into_uptime(after_the_pause, uptime):
+    _state, (_first, second) = watch("uuuAA" + "." * 60 + after_the_pause, maintenance=(65, 66))
+    assert second.uptime_before == uptime

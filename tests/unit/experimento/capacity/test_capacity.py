@@ -125,6 +125,14 @@ def test_a_refuted_load_that_the_generator_could_not_put_on_leaves_the_limit_ope
     assert found.generator_limited
 
 
+def test_a_generator_that_saturates_far_above_the_systems_limit_hides_nothing() -> None:
+    found = search_capacity(
+        lambda load: LoadProbe(load, load <= 80, generator_limited=load > 150), start=25, highest=5_000
+    )
+    assert any(probe.generator_limited for probe in found.probes)
+    assert not found.generator_limited
+
+
 def test_the_saturated_hop_is_the_one_that_grew_most() -> None:
     def probe(load: int) -> LoadProbe:
         return LoadProbe(

@@ -55,7 +55,7 @@ def test_it_speaks_english() -> None:
 @pytest.mark.parametrize(
     ("words", "says"),
     [
-        (["--target", "99"], "«99» debe ser un porcentaje mayor que 0 y menor que 100"),
+        (["--target", "99"], "a «99» le falta el signo de porcentaje: escriba 99%"),
         (["--target", "100%"], "mayor que 0 y menor que 100"),
         (["--expected", "98%"], "no hay cantidad razonable"),
         (["--outage", "5s", "--pause", "0"], "necesita un ritmo"),
