@@ -107,5 +107,5 @@ def test_the_page_of_a_search_draws_every_probe_and_says_why_it_ended(tmp_path: 
 def test_a_search_by_rate_or_one_that_was_stopped_at_once_has_a_page_too(tmp_path: Path) -> None:
     done, found = searched(tmp_path)
     assert fit_probes(done, found, "rate") is None
-    assert "no de un ritmo de llegada" in render_page("capacidad", done, found, None, "rate")
+    assert "los puntos dejan de subir" in render_page("capacidad", done, found, None, "rate")
     assert "no se completó ninguna prueba" in render_page("capacidad", [], Capacity(), None, "threads")
