@@ -36,7 +36,7 @@ from comun.i18n import language
 from comun.i18n.language import _
 from experimento.exits import Exit
 from experimento.output.progress import make_console
-from experimento.reports.text import print_report
+from experimento.reports.run_report import print_report
 from experimento.runs import records
 from experimento.runs.records import RUNS, Record, RequestOutcome
 from experimento.system.answers import Answer, read_answer

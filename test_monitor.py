@@ -26,7 +26,7 @@ from experimento.cli.options.requirements import outage, parse_requirements
 from experimento.exits import Exit
 from experimento.output.progress import ProgressBar
 from experimento.output.terminal import echo, make_painter
-from experimento.reports.text import list_brief_lines
+from experimento.reports.run_report import list_brief_lines
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.outage import DeclaredOutage
 from experimento.system.reading import System

@@ -14,7 +14,7 @@ from experimento.capacity.search import MAX_PROBES, Capacity, LoadProbe
 from experimento.exits import Exit
 from experimento.judgement.measures import compute_hop_medians, measure_run
 from experimento.output.terminal import Paint, echo, plain
-from experimento.reports.text import EXIT_COLOURS
+from experimento.reports.run_report import EXIT_COLOURS
 from experimento.runs import run_folder
 from experimento.runs.latency import GET
 from experimento.stats.verdict import Verdict

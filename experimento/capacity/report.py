@@ -29,8 +29,8 @@ from experimento.output.document import (
 )
 from experimento.reports.page import draw
 from experimento.reports.page import render_page as render_document
-from experimento.reports.text import EXIT_TONES
-from experimento.reports.text import get_headline as run_headline
+from experimento.reports.run_report import EXIT_TONES
+from experimento.reports.run_report import get_headline as run_headline
 from experimento.runs.latency import END_TO_END, GET
 from experimento.stats.verdict import Verdict
 from experimento.workload.run import FinishedRun

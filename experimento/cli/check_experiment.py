@@ -6,7 +6,6 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
-import click
 from rich.console import Console
 
 from comun.config.durations import spoken
@@ -57,26 +56,26 @@ def check_experiment(file: Path, wait: float) -> Exit:
         echo(f"{paint('✓', 'green') if passed else paint('✕', 'red')} {clean(message, 1_000)}")
     name, faults = shell_join(str(file)), _list_declared_faults(system)
     if not all_passed:
-        click.echo(
+        echo(
             _(
                 "El archivo no coincide con el sistema. Corríjalo y repita: python -m experimento check {file}",
                 file=name,
             )
         )
     elif system.journals:
-        click.echo(
+        echo(
             _(
                 "El archivo funciona. Para ver sus riesgos: python -m experimento diagnose --experiment {file}",
                 file=name,
             )
         )
     elif not faults:
-        click.echo(_("El archivo funciona. Para medirlo: python -m experimento load --experiment {file}", file=name))
+        echo(_("El archivo funciona. Para medirlo: python -m experimento load --experiment {file}", file=name))
     else:
-        click.echo(_("El archivo funciona."))
+        echo(_("El archivo funciona."))
     if all_passed and faults:
         arguments = shell_join(*faults, "--experiment", str(file))
-        click.echo(_("Para inyectar sus fallos:\npython -m experimento faults run {arguments}", arguments=arguments))
+        echo(_("Para inyectar sus fallos:\npython -m experimento faults run {arguments}", arguments=arguments))
     return Exit.MET if all_passed else Exit.NOT_MET
 
 

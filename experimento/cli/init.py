@@ -137,13 +137,13 @@ def command(
         text, secrets = discover(replace(order, commands=[_read_curl_argument(curl) for curl in curls]), report)
         if secrets:
             _write(order.env_file, secrets)
-            click.echo(
+            echo(
                 _("Los secretos están en {path}, que solo usted puede leer: añádalo a .gitignore.", path=order.env_file)
             )
         _write(out, text)
     if targets := describe_queue_targets(out):
         click.echo(targets)
-    click.echo(_("Escrito: {path}. Lo comprueba, con una petición: python -m experimento check {path}", path=out))
+    echo(_("Escrito: {path}. Lo comprueba, con una petición: python -m experimento check {path}", path=out))
     return Exit.MET
 
 
@@ -161,7 +161,7 @@ def _read_curl_argument(argument: str) -> str:
         if argument == "-":
             if sys.stdin.isatty():
                 keys = "Ctrl-Z, Enter" if sys.platform == "win32" else "Ctrl-D"
-                click.echo(_("Pegue el comando curl y termine con {keys} en una línea vacía:", keys=keys), err=True)
+                echo(_("Pegue el comando curl y termine con {keys} en una línea vacía:", keys=keys), err=True)
                 return _read_pasted_text()
             return "\n".join(text_reader.stream_lines(sys.stdin.buffer, "--curl -", text_reader.DOCUMENT_LIMIT))
         if argument.startswith("@") or os.path.isfile(argument):  # noqa: PTH113 - Path raises for a long name
@@ -223,7 +223,7 @@ def _fetch_operation(url: str) -> Operation | None:
 
 
 def _warn(text: str) -> None:
-    click.echo(_("Nota: {note}", note=text), err=True)
+    echo(_("Nota: {note}", note=text), err=True)
 
 
 def _find_workers(broker: BrokerAddress, folder: Path) -> Iterator[RunningWorker]:

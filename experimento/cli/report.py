@@ -15,7 +15,7 @@ from experimento.exits import Exit
 from experimento.output.terminal import make_screen
 from experimento.reports import formats
 from experimento.reports.judge_folder import judge_folder
-from experimento.reports.text import print_report
+from experimento.reports.run_report import print_report
 from experimento.runs import records
 from experimento.runs.latency import HOPS
 from experimento.runs.records import RUNS

@@ -49,7 +49,7 @@ from experimento.output.terminal import Paint, plain, render_items
 from experimento.reports import page
 from experimento.reports.detection import format_percentile, list_measured_rows, list_method_rows
 from experimento.reports.plots import build_detection_plot, choose_ticks, scale_to_axis
-from experimento.reports.text import get_headline
+from experimento.reports.run_report import get_headline
 from experimento.stats.formatting import format_duration
 from experimento.stats.verdict import Verdict
 

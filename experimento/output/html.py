@@ -48,7 +48,7 @@ def render_text(text: Text) -> Markup:
     return _wrap("a", markup, href=text.link, rel="noreferrer") if text.link else markup
 
 
-def render_table(table: Table) -> Markup:
+def _render_table(table: Table) -> Markup:
     """Return a table whose first column names the rows."""
     classes = [
         f"{_ALIGNMENTS[alignment]} {'minor' * (index in table.minor)}".strip()
@@ -84,8 +84,8 @@ def _render_block(block: Block, level: int) -> Markup:
         case Table(titles):
             label = ", ".join(filter(None, map(to_plain, titles)))
             if not label:  # pairs of a name and a value need no scrolling
-                return render_table(block)
-            return _wrap("div", render_table(block), class_="scroll", tabindex="0", role="group", aria_label=label)
+                return _render_table(block)
+            return _wrap("div", _render_table(block), class_="scroll", tabindex="0", role="group", aria_label=label)
     return _render_container(block, level)
 
 

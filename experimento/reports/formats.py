@@ -11,7 +11,7 @@ from experimento.judgement.models import Summary
 from experimento.reports.csv_rows import render_csv
 from experimento.reports.html import render_html
 from experimento.reports.junit import render_junit
-from experimento.reports.text import MARKUP_RENDERERS, render_text
+from experimento.reports.run_report import MARKUP_RENDERERS, render_text
 
 SUMMARY = "summary.json"
 

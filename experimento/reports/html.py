@@ -4,7 +4,7 @@ from comun.i18n.language import _
 from experimento.judgement.models import Summary
 from experimento.reports import run_page
 from experimento.reports.page import render_page
-from experimento.reports.text import build_document, get_service_target
+from experimento.reports.run_report import build_document, get_service_target
 
 
 def render_html(summary: Summary) -> str:

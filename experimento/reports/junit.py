@@ -9,7 +9,7 @@ from experimento.judgement.wording import describe_requirement_verdict
 from experimento.output import junit
 from experimento.output.junit import Case
 from experimento.reconciliation.findings import FINDING_TITLES
-from experimento.reports.text import get_headline, is_answers_only, is_contradictory
+from experimento.reports.run_report import get_headline, is_answers_only, is_contradictory
 from experimento.runs.run_folder import FINDINGS
 from experimento.stats.verdict import Verdict
 

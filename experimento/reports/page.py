@@ -49,7 +49,7 @@ def render_page(
         _page_environment.reset(token)
     headline = _find_headline(document) or kind
     drawing = {"drawing": script, "chart_data": data} if script else {}
-    template = environment.get_template("document.html")
+    template = environment.get_template("page.html")
     return template.render(drawing, content=content, headline=headline, kind=kind, name=name, footer=footer)
 
 
@@ -86,7 +86,7 @@ class _BytecodeCache(FileSystemBytecodeCache):
 
 
 def make_environment() -> Environment:
-    """Return the Jinja environment for templates that extend page.html."""
+    """Return the Jinja environment of the page's frame and of the charts."""
     environment = Environment(
         loader=FileSystemLoader(_TEMPLATES),
         bytecode_cache=None if IS_INSTALLED else _BytecodeCache(),  # an installed package is never written to
@@ -101,7 +101,7 @@ def make_environment() -> Environment:
         tenths=detection.format_time_with_tenths,
     )  # fmt: skip
     environment.globals.update(_=_, ngettext=ngettext, language=current(), decimal=decimal)
-    environment.globals.update(render_table=html.render_table, inlined=_read_asset, placed=_PositionRules())
+    environment.globals.update(inlined=_read_asset, placed=_PositionRules())
     return environment
 
 

@@ -25,7 +25,7 @@ from experimento.judgement.wording import format_setting
 from experimento.output.progress import make_console
 from experimento.output.terminal import echo
 from experimento.reports.judge_folder import get_default_requirements, judge_folder
-from experimento.reports.text import print_report
+from experimento.reports.run_report import print_report
 from experimento.runs import detection, events, records
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import RECONCILIATION

@@ -22,7 +22,7 @@ from experimento.comparison.two_runs import compare_two_runs as compare_figures
 from experimento.exits import Exit
 from experimento.judgement.measures import measure_run
 from experimento.reports.formats import SUMMARY, ReportUnwritable
-from experimento.reports.text import render_text
+from experimento.reports.run_report import render_text
 from experimento.runs import events, records, run_folder, trails
 from experimento.runs.records import RequestOutcome, UnreadableRun
 from tests.support.made_run import START, make_run, write_run

@@ -11,7 +11,7 @@ from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.outcome import measure_result
 from experimento.reports import formats
-from experimento.reports.text import list_brief_lines
+from experimento.reports.run_report import list_brief_lines
 from experimento.runs.events import Event, EventKind
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run

@@ -20,7 +20,7 @@ from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.judgement.wording import format_setting
 from experimento.reports.formats import FORMATS, render
-from experimento.reports.text import render_text
+from experimento.reports.run_report import render_text
 from experimento.runs.events import Event, EventKind
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
