@@ -163,7 +163,7 @@ def _tabulate_probes(probes: Sequence[tuple[LoadProbe, FinishedRun]]) -> Table:
 
 
 def _name_unmet(run: FinishedRun) -> Text:
-    """Name the requirements that a probe did not prove, with the observed time of those on latency."""
+    """List the requirements that a probe did not prove. A latency requirement also shows the observed latency."""
     names: list[Text] = [
         [
             Styled(item["text"], code=True),

@@ -95,9 +95,9 @@ def diagnose(account: Account) -> list[Finding]:
 
 
 def diagnose_retries(account: Account) -> list[Finding]:
-    """Return the findings of the requests that were done after a task retried for a missing row.
+    """Return findings for the requests that succeeded after a task retried because a row was missing.
 
-    In a large account, each task of the sample stands for its copies.
+    A large account keeps only a sample of its tasks, so each task counts `copies` times.
     """
     context, tasks = Context(account, {}), account.sample
     groups: dict[tuple[object, ...], dict[str, tuple[str, Case]]] = defaultdict(dict)

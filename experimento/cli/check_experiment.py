@@ -80,7 +80,7 @@ def check_experiment(file: Path, wait: float) -> Exit:
 
 
 def _list_declared_faults(system: System) -> list[str]:
-    """Return the names of the `[[fault]]` tables or, in a file with only a monitor to time, a kill of each process."""
+    """Return the names of the `[[fault]]` tables. A file with a monitor and no faults gets one kill per process."""
     tables = system.tables
     kills = [f"{process.name}-kill" for process in tables.process] if tables.monitor else []
     return [fault.name for fault in tables.fault] or kills
@@ -253,7 +253,10 @@ def _check_hops(system: System, task_names: Sequence[str]) -> Iterator[CheckResu
 
 
 def _explain_wait(system: System, account: Account, sent_at: float) -> Iterator[str]:
-    """Yield why the request is still under way, and the oldest wait in its queue: its own, if no journal has one."""
+    """Yield why the request is still under way, and the age of the oldest message in its queue.
+
+    If no journal records that age, the age of this request is used.
+    """
     if not account.of(Outcome.UNDER_WAY):
         return
     account = examine_queues(account, system.broker, longest=get_declared_longest(system))

@@ -115,7 +115,7 @@ def command(
     results, began = ProofResults(), time.time()
 
     def inspect_again() -> None:
-        """The request may have shown an ETA, a publisher or an open transaction that the journals lacked."""
+        """Rebuild the report, since the request may have revealed an ETA, a publisher or an open transaction."""
         nonlocal report
         report = _inspect(described, workers, prove=True, since=began)
 

@@ -78,7 +78,7 @@ def name_altered(rows: Sequence[CrashRow]) -> str:
 
 
 def list_remarks(rows: Sequence[CrashRow], pools: str) -> list[str]:
-    """Explain the unknown outcomes, and those that would surprise. `pools` is the setting `worker_pool`."""
+    """Return notes that explain unknown or surprising outcomes. `pools` is the setting `worker_pool`."""
     remarks = [
         _("Sin resultado en {crashes}: {why}.", crashes="; ".join(points), why=clean(why.rstrip("."), 300))
         for why in dict.fromkeys(row.why for row in rows if row.why)
@@ -286,7 +286,7 @@ def _is_harmful(row: CrashRow) -> bool:
 
 
 def _is_undecided(row: CrashRow) -> bool:
-    """An accepted outcome may hide a doubt, which is then a finding."""
+    """Return whether a crash is undecided, or has an accepted outcome and other findings that were not accepted."""
     return row.is_undecided or bool(row.accepted and row.findings)
 
 

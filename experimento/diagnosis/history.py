@@ -19,7 +19,7 @@ _REPORT = TypeAdapter(DiagnosisReport)
 
 
 def write_report(folder: Path, report: DiagnosisReport) -> None:
-    """Raises OSError."""
+    """Save a diagnosis as `diagnosis.json` in a folder. Raises OSError."""
     files.replace(folder / DOCUMENT, render_json(report))
 
 
@@ -48,10 +48,10 @@ def read_report(folder: Path) -> DiagnosisReport:
 
 
 def find_earlier_report(out: Path, report: DiagnosisReport) -> DiagnosisReport | None:
-    """Return the last diagnosis of the same file before its settings changed, one with faults if there is one.
+    """Return the last diagnosis of the same file before its settings changed, preferring one that ran faults.
 
     If the settings never changed, a proved diagnosis is compared with the previous proved one: the code may differ.
-    A proof that lacks rows never hides a whole one.
+    A complete proof is preferred to a newer partial one.
     """
     reports = [other for _folder, other in _read_reports(out) if other.file == report.file and other.time < report.time]
     reports.sort(key=lambda other: other.time, reverse=True)

@@ -109,7 +109,7 @@ class RiskVerdict:
 
     @property
     def counts(self) -> bool:
-        """Whether it calls for a change. A trade-off does only once it is demonstrated."""
+        """Whether the risk calls for a change. A trade-off counts only once it has been demonstrated."""
         if self.risk is None:  # requests of unknown outcome are missing evidence, not harm
             return any(finding.outcome != "incomplete" for _proof, finding in self.findings)
         return self.state is RiskState.DEMONSTRATED or not self.risk.is_tradeoff
@@ -145,19 +145,22 @@ def choose_command_exit_code(report: DiagnosisReport) -> Exit:
 
 
 def choose_risk(finding: Finding, risks: Sequence[Risk]) -> Risk | None:
-    """Return the risk that a finding demonstrates. Of several with its cause, the first that has its remedy."""
+    """Return the risk that a finding demonstrates, or None.
+
+    If several match, prefer one that is not a trade-off, and then one with the finding's remedy.
+    """
     candidates = (risk for risk in risks if _demonstrates(finding, risk))
     return min(candidates, key=lambda risk: (risk.is_tradeoff, risk.remedy is not finding.remedy), default=None)
 
 
 def _demonstrates(finding: Finding, risk: Risk) -> bool:
-    """Return whether a finding has a risk's cause. An observed risk also decides among a finding's candidates."""
+    """Return whether a finding has a risk's cause. For an observed risk, a candidate cause is enough."""
     causes = (finding.diagnosis, *(finding.candidates if risk.diagnosis.cause.is_observed else ()))
     return risk.diagnosis in causes and (not risk.tasks or finding.task in risk.tasks)
 
 
 def _list_findings(proof: Proof) -> list[Finding]:
-    """Leave out the findings about requests that were simply done."""
+    """Return a proof's findings, except those about requests that succeeded after a retry."""
     return [finding for finding in proof.findings if finding.outcome != RETRIED]
 
 
@@ -170,7 +173,7 @@ def judge_untriggered_cause(report: DiagnosisReport, diagnosis: Diagnosis) -> Ri
 
 
 def _is_undecided(proof: Proof, diagnosis: Diagnosis | None = None) -> bool:
-    """Return whether a fault left requests unexplained, that might be due to `diagnosis` if it is given."""
+    """Return whether a fault left requests unexplained. With `diagnosis`, ignore findings that rule that cause out."""
     findings = _list_findings(proof)
     explained = sum(finding.count for finding in findings if finding.outcome == "under_way")
     if proof.is_partial or proof.counts.get("unknown") or not proof.counts.get("accepted"):

@@ -1,4 +1,4 @@
-"""Put into words the text to paste, and what a diagnosis did not examine."""
+"""Describe the suggested patch, and what a diagnosis did not examine."""
 
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
@@ -144,7 +144,7 @@ class PatchText(NamedTuple):
 
 
 def describe_patch(report: DiagnosisReport, format_fact: FactFormatter) -> PatchText:
-    """Return the sentences. `format_fact` fills in the sentence that a table has for a fact."""
+    """Return the patch's snippets and translated notes. `format_fact` formats a fact from a table of templates."""
     patch = report.patch
     notes = [format_fact(note, SENTENCES) for note in patch.notes if not _is_negligible_hold(note)]
     return PatchText(
@@ -156,6 +156,6 @@ def describe_patch(report: DiagnosisReport, format_fact: FactFormatter) -> Patch
 
 
 def _is_negligible_hold(note: Fact) -> bool:
-    """A hold of a few seconds explains nothing, because the advised timeout is never below five minutes."""
+    """Return whether a note reports a hold too short to matter: the advised timeout is at least five minutes."""
     total = note.values.get("total")
     return note.code == "longest_hold" and isinstance(total, int | float) and total < _NEGLIGIBLE_HOLD

@@ -192,7 +192,7 @@ FORMATS: dict[str, Callable[[DiagnosisReport, DiagnosisReport | None], str]] = {
 
 
 def _quote(sentence: str) -> Text:
-    """Return one of our sentences, which may hold the application's names and messages."""
+    """Mark a sentence as untrusted, because it may contain the application's names and messages."""
     return Untrusted(sentence, _LONGEST, has_code=True)
 
 
@@ -283,7 +283,7 @@ def _build_comparison(before: DiagnosisReport, report: DiagnosisReport, *, is_br
 
 
 def _build_details(report: DiagnosisReport, verdicts: Sequence[RiskVerdict], *, is_brief: bool) -> Iterator[Section]:
-    """Yield what the answer leaves out about each risk. The first of each cause has the cause's code as its anchor."""
+    """Yield a section of details for each risk. The first section of each cause has the cause's code as its anchor."""
     anchors = set()
     for verdict in verdicts:
         cause, is_patched = verdict.diagnosis, _is_patched(report, verdict)
@@ -315,7 +315,7 @@ def _build_acceptances(report: DiagnosisReport) -> Section:
 
 
 def _build_limits(report: DiagnosisReport) -> Document:
-    """Return each limit once. One that the text to paste changes is given only with its new value."""
+    """List the limits that call for no change. If the patch changes a limit, show only its new value."""
     changed = {fact.code for fact in report.patch.prices}
     limits = [one for one in judge_risks(report) if one.risk and not one.counts and one.risk.fact.code not in changed]
     items = [_quote(explain_risk(one.risk)) for one in limits if one.risk]

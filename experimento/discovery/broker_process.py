@@ -62,7 +62,7 @@ def describe_broker(url: str, folder: Path, vault: Vault, ours: Mapping[str, str
 
 
 def explain_doubt(url: str, family: Collection[int], backends: Collection[str], *, is_given: bool) -> str:
-    """Return why the broker of `describe_broker` may not be the application's alone; "" if nothing suggests that.
+    """Return why other applications may share the broker of `describe_broker`; "" if nothing suggests that.
 
     `family` are the application's PIDs, and `backends` the URLs of its result backends.
     """

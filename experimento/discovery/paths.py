@@ -33,7 +33,7 @@ class PathSpeller:
         return text
 
     def spell_variable(self, name: str, value: str) -> str:
-        """Respell the value of a variable that names folders. Another one may have to stay absolute."""
+        """Make the paths in PYTHONPATH or CELERY_ACCOUNTING_DIR relative. Other variables may need absolute paths."""
         is_folders = name in ("PYTHONPATH", "CELERY_ACCOUNTING_DIR")
         return os.pathsep.join(map(self.spell_path, value.split(os.pathsep))) if is_folders else value
 
@@ -64,7 +64,7 @@ class PathSpeller:
         return escape_pattern(option) + (_ANY_FOLDER + escape_pattern(tail) if tail else r"\S+")
 
     def _is_on_path(self, program: str) -> bool:
-        """Compare the folders, because the Python of every virtual environment links to the same file."""
+        """Return whether PATH finds this program. Compares folders, since virtual environments link to one Python."""
         found = which(Path(program).name, path=self.search_path) if Path(program).is_absolute() else None
         with suppress(OSError):
             return found is not None and Path(found).parent.samefile(Path(program).parent)

@@ -120,7 +120,10 @@ def _find_wrapper(pid: int, *, is_worker: bool = True) -> LocalProcess | None:
 
 
 def _is_wrapper(process: psutil.Process, *, is_worker: bool) -> bool:
-    """A script that also starts a worker is no wrapper of anything else. Raises psutil's errors."""
+    """Return whether a process is a launcher or script that only runs its child. Raises psutil's errors.
+
+    A script that starts a Celery worker never counts as the wrapper of another kind of process.
+    """
     program, *arguments = process.cmdline() or [""]
     if Path(program).name not in _SHELLS:
         return Path(program).name in _LAUNCHERS
@@ -169,7 +172,7 @@ def _is_secret_word(words: tuple[str, ...], index: int) -> bool:
 
 
 def _find_supervisor(pid: int) -> tuple[str, str]:
-    """Return the program that restarts a process by itself, or else its service manager's start command; or neither."""
+    """Return the name of a process's supervisor, or "", and a start command if systemd will not restart it."""
     with suppress(*DENIED):
         for parent in psutil.Process(pid).parents()[:3]:
             words = parent.cmdline() or [""]
@@ -231,7 +234,10 @@ def _explain_no_start_command(worker: LocalProcess, *, has_title: bool) -> str:
 def _build_start_command(
     worker: LocalProcess, folder: Path, vault: Vault, ours: Mapping[str, str], *, keeps_path: bool
 ) -> str:
-    """`keeps_path`: a restart can read the process's environment and pass its PATH on, so the file needs none."""
+    """Return the shell command that starts the process again.
+
+    With `keeps_path`, PATH is left out, because a restart copies it from the running process.
+    """
     speller, environment = _make_speller(worker, folder), dict(worker.environment or {})
     if keeps_path:
         environment.pop("PATH", None)

@@ -197,7 +197,7 @@ def _has_own_figures(summary: Summary) -> bool:
 
 
 def list_requirement_lines(played: FaultRun, paint: Paint = plain) -> list[str]:
-    """Return one marked line per requirement, after those for whatever else decides the verdict."""
+    """Return the fault's checklist as lines: warnings, failed conditions, and then one line per requirement."""
     return list(render_items(_list_checks(played, explains_met=False), paint))
 
 
@@ -237,7 +237,7 @@ def _explain_requirement(item: RequirementResult, summary: Summary) -> str:
 
 
 def _quote(text: str) -> Untrusted:
-    """Return a text that may quote a monitor or a command, at its full length."""
+    """Mark a text as untrusted without truncating it. It may quote the output of a monitor or a command."""
     return Untrusted(text, len(text))
 
 

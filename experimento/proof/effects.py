@@ -96,7 +96,7 @@ class EffectJudge:
         has_canvas = any(event.kind == Kind.EXPECTS and event.task == run.task for event in events)
 
         def is_in_body(operation: Operation, earlier: Sequence[Operation]) -> bool:
-            """Celery continues a canvas after the body, from none of the application's lines."""
+            """Return whether an operation follows another in the task's body. Celery's canvas publications do not."""
             effect = operation.effects[0]
             return bool(earlier) and not (has_canvas and effect.kind is EffectKind.PUBLISH and not effect.stack)
 
@@ -115,7 +115,7 @@ class EffectJudge:
     def _list_gaps(
         self, owner: str, lines: Sequence[Operation], is_gap: Callable[[Operation, Sequence[Operation]], bool]
     ) -> list[NextEffect]:
-        """Of the operations of one site, as in a loop, only the first and the last are taken."""
+        """Return the effects to crash before. Of a call site that repeats, as in a loop, keep the first and last."""
         ends = {(one.process, one.number): one for one in lines if one.has_ended and one.effects}
         occurrences, by_site, done = Counter[str](), dict[str, list[NextEffect | None]](), list[Operation]()
         for start in (one for one in lines if not one.has_ended and one.effects):
@@ -134,16 +134,16 @@ class EffectJudge:
         return sorted(gaps, key=lambda gap: gap.number)
 
     def has_recorded_up_to(self, probe: Probe, gap: NextEffect) -> bool:
-        """Return whether a paused web request has the effects that precede a gap. A late agent misses the first."""
+        """Return whether a paused web request recorded every effect before a gap. A late agent misses early ones."""
         expected = [one for one in self._baseline.web_operations if one.has_ended and one.effects]
         sites = [one.effects[0].site for one in expected if self._reference.is_stable(WEB, one.effects[0].site)]
         seen = {effect.site for one in probe.operations if not one.task for effect in one.effects}
         return seen.issuperset(sites[: gap.number - 1])
 
     def compare(self, probe: Probe, crash: Crash, *, adopts: bool = False) -> list[EffectDifference]:
-        """Return how a request differs.
+        """Return how a request's effects differ from those of the request without a crash.
 
-        With `adopts`, every new task with one of the request's names is its own, as when a relay has published it.
+        With `adopts`, any new task named like one of the request's tasks counts too, since a relay may publish it.
         """
         tasks = self._select_tasks(probe, adopts=adopts)
         unbegun = [crash.point.task] if crash.task and crash.point.step.is_in_pool and not crash.has_begun else []
@@ -165,7 +165,7 @@ class EffectJudge:
         return self._keep_followed(_record(probe, tasks, self._web_sites, probe.crashed_operations))
 
     def wait_for_relay(self, probe: Probe, crash: Crash) -> None:
-        """Wait until another process has made up for what is missing, or until the deadline."""
+        """Wait until another process has produced the missing effects, or until the deadline."""
         probe.wait(lambda: not has_missing(self.compare(probe, crash, adopts=True)), self._deadline, is_relay=True)
 
     def wait_for_tasks(self, probe: Probe) -> bool:

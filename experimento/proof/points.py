@@ -57,7 +57,7 @@ class EffectDifference:
 
     @property
     def is_uncountable(self) -> bool:
-        """Whether no witness can settle it: counting messages says nothing about their words."""
+        """Whether a mail or an HTTP call had different content, which a witness cannot check by counting."""
         return self.deviation is Deviation.ALTERED and self.kind in (EffectKind.MAIL, EffectKind.HTTP)
 
 
@@ -77,7 +77,7 @@ class NextEffect:
 
 @dataclass(frozen=True, slots=True)
 class RequestEffect:
-    """An effect of the request without a crash. The passes of a loop are one."""
+    """An effect of the request without a crash. An effect that a loop repeats is listed once."""
 
     task: str  # as in `EffectDifference`
     kind: EffectKind

@@ -97,7 +97,7 @@ class ProofResults:
 
 
 def recover(system: System) -> None:
-    """Undo what a killed proof or fault left, and wait for the workers that this starts."""
+    """Undo the leftovers of a killed proof or fault run, and wait for any workers that this restarts."""
     known = {worker.key for worker in read_workers(system.journals)}
     messages = rollback.replay(fault_history.folder(Settings.load().var_dir.resolve(), system.file), experiments=False)
     for message in messages:
@@ -151,7 +151,7 @@ class _CrashTable:
         self._end = 0.0  # as it was last announced
 
     def make(self) -> bool:
-        """Return False if the workers cannot be paused."""
+        """Plan and make the crashes. Return False if the workers cannot be paused."""
         results = self._results
         echo(_("Siguiendo una petición sin ninguna caída…"))
         baseline, points = self._follower.follow_request()
@@ -205,7 +205,7 @@ class _CrashTable:
         return [worker for one in self._follower.list_instances() for worker in one.workers if not worker.can_pause]
 
     def _plan(self, baseline: CrashRow, points: Sequence[CrashPoint]) -> None:
-        """Note the request without a crash, the crashes to make, and what they leave out."""
+        """Record the baseline request, the crashes to make, and notes on what they do not cover."""
         follower, results, put = self._follower, self._results, self._system.tables.put
         results.rows.append(baseline)
         if not points:
@@ -230,7 +230,7 @@ class _CrashTable:
             results.unexamined.append(Fact("relay"))
 
     def _note_trailing_effects(self) -> None:
-        """A crash of the web server would lose its own late effects, but not those of a relay."""
+        """Note the uncompared effects outside tasks. A web server crash would lose its own, but not a relay's."""
         results, lines = self._results, dict[str, list[str]]()
         for name, effect in self._follower.list_trailing_effects():
             if name != self._follower.web:
@@ -288,7 +288,7 @@ class _CrashTable:
             self._announce_drift(points[number:])
 
     def _check_later_requests(self, row: CrashRow) -> CrashRow:
-        """Return a row, with the harm that its crash between two effects does to the next requests."""
+        """After a crash between two effects, send another request, and mark the row if that request fails."""
         judge = self._follower.judge
         if not (judge and row.was_made and row.point.step is CrashStep.EFFECT):
             return row
@@ -323,7 +323,7 @@ class _CrashTable:
 
 
 def _rank_point(point: CrashPoint) -> tuple[bool, bool, int]:
-    """A crash between two effects may leave data that breaks later requests, and a broker may lose its own."""
+    """Return a sort key that puts last the crashes that can damage data: between two effects, then the broker's."""
     return point.trial is Trial.BROKER_KILL, point.step is CrashStep.EFFECT, list(Trial).index(point.trial)
 
 
@@ -344,7 +344,10 @@ def _select_points(points: Sequence[CrashPoint], tasks: Collection[str]) -> list
 
 
 def estimate_seconds(points: Sequence[CrashPoint], rows: Sequence[CrashRow], request: float, start: float) -> float:
-    """Return the time for some crashes, from that of the `rows` of their kind, or else of a request and a start."""
+    """Estimate the seconds that the crashes take, from the mean duration of finished `rows` of the same kind.
+
+    Without such rows, use the seconds that a `request` and a worker's `start` take.
+    """
     measured = {trial: [row.seconds for row in rows if row.point.trial is trial and row.was_made] for trial in Trial}
     crash = fmean(measured[Trial.CHILD_KILL] or [request + _CRASH])
     restart = fmean(measured[Trial.WORKER_KILL] or [crash + start])

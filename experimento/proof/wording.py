@@ -53,7 +53,7 @@ def format_point(point: CrashPoint) -> str:
 
 
 def format_outcome(row: CrashRow, *, is_whole: bool = False) -> str:
-    """Return a row's outcome, with its message's hold, the other tasks hit, and its first effects.
+    """Format a crash's outcome, how long its message was held, the other tasks hit, and the first changed effects.
 
     With `is_whole`, every effect follows on a line of its own.
     """

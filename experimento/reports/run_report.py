@@ -221,7 +221,7 @@ def _build_accounting(summary: Summary) -> OnPage:
 
 
 def list_brief_lines(summary: Summary, paint: Paint = plain) -> list[str]:
-    """Return what the bare share of accepted requests hides: losses, the interval, unmet requirements, the verdict."""
+    """Return the short report: losses, the confidence interval, unmet requirements, warnings and the verdict."""
     lines = [*_describe_accounting(summary)[1:], _describe_availability(summary)[0], *_list_refusal_reasons(summary)]
     unmet = [item for item in summary["requirements"] if item["verdict"] != Verdict.MET and not _is_evident(item)]
     lines += [f"{format_requirement(item, paint)} ({item['reason']})" for item in unmet]

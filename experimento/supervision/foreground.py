@@ -107,7 +107,7 @@ def supervise(
 
 
 def _list_inherited_variables(settings: Settings) -> dict[str, str]:
-    """Return the variables that a process started by hand takes over from this suite."""
+    """Return this suite's receptor and target variables, which a process started by hand needs too."""
     variables = settings.environment({}).items()
     return {name: value for name, value in variables if name.startswith("RECEPTOR_") or (name == "TARGETS" and value)}
 

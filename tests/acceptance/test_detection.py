@@ -201,7 +201,7 @@ def describe_gateway(gateway, path, tables):
 
 
 @pytest.mark.parametrize(("path", "options", "code"), [("/cache", (), Exit.NOT_MET), ("/failover", ("--repeat", 1), 0)])
-def test_a_cache_does_not_pass_for_masking_and_failover_does(terminal, gateway, path, options, code):
+def test_failover_counts_as_masking_and_a_cache_does_not(terminal, gateway, path, options, code):
     monitor = "[monitor]\nurl = 'URL/monitor'\nwhere = { '/crash' = 'down' }\nperiod = '0.1s'\n"
     file = describe_gateway(gateway, path, f"{FAULT}{monitor}[require]\nthat = ['misses==0', 'masked>=95%']")
     done = terminal.experimento("faults", "run", "crash", "--experiment", file, *options)

@@ -130,7 +130,7 @@ def test_a_document_of_the_previous_release_runs_and_is_judged(
 
 
 @pytest.mark.parametrize("kind", ["current", "without the hypothesis", "previous release"])
-def test_a_failed_injection_never_ends_completed(terminal: Terminal, service: Service, kind: str) -> None:
+def test_a_failed_injection_is_never_reported_as_completed(terminal: Terminal, service: Service, kind: str) -> None:
     file = service.describe(f"[app]\nbroker = 'redis://127.0.0.1:{free_port()}/0'\n{LOAD}{MET}")  # no broker is there
     document = released("broker-drop", terminal.runs) if "previous" in kind else exported(terminal, "broker-drop", file)
     options = ["--hypothesis-strategy", "before-method-only"] if "without" in kind else []
@@ -148,7 +148,9 @@ def test_an_experiment_that_never_began_is_not_completed(terminal: Terminal, ser
     assert (code, journal["status"], journal["run"]) == (1, "failed", []), output
 
 
-def test_two_files_of_one_name_share_no_fault_history(terminal: Terminal, service: Service, tmp_path: Path) -> None:
+def test_two_files_with_the_same_name_have_separate_fault_histories(
+    terminal: Terminal, service: Service, tmp_path: Path
+) -> None:
     other = Service(tmp_path / "other")
     try:
         commands = {

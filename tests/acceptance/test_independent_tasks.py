@@ -179,7 +179,7 @@ def test_a_killed_proof_keeps_its_rows_and_the_next_one_puts_the_worker_back(app
     assert not list(app.folder.glob("var/**/undo-*.json"))
 
 
-def test_a_fault_under_load_does_not_clear_a_run_that_lost_an_independent_task(app):
+def test_lost_zero_is_not_met_when_a_fault_under_load_loses_an_independent_task(app):
     open_shop(app, ["follower"])  # without the mail it never ends, so the kill finds it running
     argv = app.make_command("faults", "run", "worker-kill", "--rate", "1/s", "--duration", "6s", "--settle", "3s")
     file = app.folder / "experiment.toml"
@@ -192,7 +192,7 @@ def test_a_fault_under_load_does_not_clear_a_run_that_lost_an_independent_task(a
     assert "se perdió alguna tarea que no lleva el id" in output or "hay peticiones perdidas" in output
 
 
-def test_a_proof_that_is_killed_while_its_worker_starts_leaves_no_pauses_for_good(app):
+def test_the_next_proof_disables_the_pauses_left_by_a_proof_killed_during_worker_startup(app):
     wrap = 'test -z "$CELERY_ACCOUNTING_PAUSES" || (sleep 0.3; touch starting); exec {}'
     open_shop(app, ["mail"], wrap=wrap)
     argv = app.make_command("diagnose", "--prove")

@@ -1,4 +1,4 @@
-"""The commands of the lesson that a teacher hands out: each can be typed as it stands, and each fault is done."""
+"""The commands in the classroom lesson are valid as written, and each of its faults runs."""
 
 import re
 import shlex
@@ -41,7 +41,7 @@ def lines(page: str) -> list[str]:
 
 
 def typed(line: str) -> Typed:
-    """Part a line as a shell does."""
+    """Split a command line into its leading variables and its words, as a shell does."""
     words = shlex.split(line)
     given = [re.fullmatch(r"([A-Z_]+)=(.*)", word) for word in words]
     first = next(place for place, found in enumerate(given) if not found)
@@ -49,7 +49,7 @@ def typed(line: str) -> Typed:
 
 
 def parsed(words: list[str]) -> click.Context:
-    """Go from command to command as click does, and read the last one's options; nothing is run."""
+    """Resolve the subcommand as click does and parse its options, without running it."""
     command: click.Command = main
     while isinstance(command, click.Group):
         name, *words = words
@@ -72,7 +72,7 @@ def test_both_languages_have_the_same_commands_in_the_same_order() -> None:
     assert len(FAULTY) > 5
 
 
-def test_each_command_is_one_that_there_is_with_options_that_it_has() -> None:
+def test_every_command_and_option_in_the_lesson_exists() -> None:
     targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)
     for words in (each.words for each in COMMANDS):
         if words[0] == "make":
@@ -85,7 +85,7 @@ def test_each_command_is_one_that_there_is_with_options_that_it_has() -> None:
 
 
 @pytest.mark.parametrize("words", FAULTY, ids=" ".join)
-def test_each_fault_is_one_of_the_table_and_can_be_done_where_it_is_to_be(words: list[str]) -> None:
+def test_every_fault_in_the_lesson_exists_and_is_compatible_with_its_options(words: list[str]) -> None:
     asked = parsed(words).params
     assert set(asked["names"]) <= set(FAULTS)
     assert not (asked["here"] and asked["stock"])
@@ -122,7 +122,7 @@ def test_the_lesson_on_the_example_uses_its_faults_and_variables():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("words", FAULTY, ids=" ".join)
-def test_each_fault_of_the_lesson_ends_as_it_says(
+def test_every_fault_in_the_lesson_ends_with_the_expected_exit_code(
     words: list[str], start_suite: Callable[..., Suite], tmp_path: Path
 ) -> None:
     suite = start_suite()  # the one that `make run` keeps running meanwhile

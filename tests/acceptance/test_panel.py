@@ -109,7 +109,7 @@ def disclose(page: Page) -> None:
         closed.last.click()
 
 
-def test_the_first_screen_says_state_verdict_and_windows(stub: PanelStub, visit: Visit) -> None:
+def test_the_first_screen_shows_the_state_the_verdict_and_the_time_windows(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(stub.url)
 
     expect(page.locator(RECEPTOR)).to_have_text("Disponible :)")
@@ -179,7 +179,7 @@ def dead_broker(stub: PanelStub) -> None:
         (dead_broker, ("El broker no responde", "The broker is not responding")),
     ],
 )
-def test_whatever_happens_it_fits_the_screen_is_accessible_and_says_what_is_wrong(
+def test_in_every_failure_state_the_panel_fits_is_accessible_and_names_the_problem(
     stub: PanelStub,
     visit: Visit,
     *,
@@ -198,7 +198,7 @@ def test_whatever_happens_it_fits_the_screen_is_accessible_and_says_what_is_wron
 
 @pytest.mark.parametrize(("scheme", "locale"), LOOKS)
 @pytest.mark.parametrize("width", WIDTHS)
-def test_it_fits_the_screen_and_is_accessible(
+def test_the_panel_fits_the_screen_and_is_accessible(
     stub: PanelStub, visit: Visit, *, width: int, scheme: Any, locale: str
 ) -> None:
     page = visit.open(stub.url, width=width, color_scheme=scheme, locale=locale)
@@ -242,7 +242,7 @@ def test_the_headline_is_the_last_verdict_while_evidence_is_collected(stub: Pane
     expect(page.locator(".banner:visible")).to_have_count(0)
 
 
-def test_checks_that_have_not_ended_are_counted_apart_with_since_when_they_wait(stub: PanelStub, visit: Visit) -> None:
+def test_pending_checks_are_counted_separately_with_the_age_of_the_oldest(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(stub.url)
     expect(page.locator("#pending")).to_contain_text("Ninguna consulta en curso")
     stub.change(outbox={"size": 12, "oldest_ms": 9_000.0})
@@ -285,7 +285,7 @@ def test_the_chart_shows_longer_spans_with_their_events_and_percentiles(stub: Pa
     expect(page.locator("#events li")).to_have_count(3)
 
 
-def test_the_failures_that_are_still_allowed_are_told_with_until_when_they_last(stub: PanelStub, visit: Visit) -> None:
+def test_the_error_budget_shows_the_remaining_failures_and_when_they_run_out(stub: PanelStub, visit: Visit) -> None:
     month = stub.budget["windows"][1]
     stub.budget["windows"][1] = {**month, "spent": 700_000, "outlook": "spent"}
     page = visit.open(stub.url)
@@ -410,7 +410,7 @@ def test_why_a_run_cannot_be_started_is_one_sentence(stub: PanelStub, visit: Vis
     expect(page.get_by_role("button", name="Iniciar ejecución")).to_be_disabled()
 
 
-def test_a_check_sent_from_the_button_travels_and_arrives(stub: PanelStub, visit: Visit) -> None:
+def test_a_check_sent_from_the_button_shows_each_hop_and_its_answer(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(stub.url)
     stub.waits = 2  # in flight at first
 
@@ -429,7 +429,7 @@ def test_a_check_sent_from_the_button_travels_and_arrives(stub: PanelStub, visit
     expect(page.locator("#trail-id")).to_have_text(sent)
 
 
-def test_whoever_wants_no_motion_gets_the_answer_without_it(stub: PanelStub, visit: Visit) -> None:
+def test_with_reduced_motion_the_answer_appears_without_animation(stub: PanelStub, visit: Visit) -> None:
     stub.answer = "unavailable"
     page = visit.open(stub.url, reduced_motion="reduce")
 
@@ -464,7 +464,7 @@ def test_the_trail_of_a_check_opens_and_closes_with_the_keyboard(stub: PanelStub
     expect(row.locator("button")).to_be_focused()
 
 
-def test_a_list_keeps_still_while_someone_reads_it(stub: PanelStub, visit: Visit) -> None:
+def test_the_check_list_is_not_updated_while_it_has_the_focus(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(stub.url)
     page.locator("#checks button").first.focus()
     first = page.locator("#checks tr").first.get_attribute("data-id")
@@ -477,7 +477,7 @@ def test_a_list_keeps_still_while_someone_reads_it(stub: PanelStub, visit: Visit
     expect(page.locator("#checks tr").first).to_have_attribute("data-id", stub.state["checks"][0]["id"])
 
 
-def test_what_was_said_long_ago_is_not_now(stub: PanelStub, visit: Visit) -> None:
+def test_an_old_answer_is_shown_with_its_age(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(stub.url)
     now = time.time()
     stub.change_receptor("unanswered", since=now - 41, answered=now - 41)
@@ -488,7 +488,7 @@ def test_what_was_said_long_ago_is_not_now(stub: PanelStub, visit: Visit) -> Non
     expect(page.locator(RECEPTOR_ROW)).to_contain_text("última respuesta hace 10\u00a0min: nadie ha preguntado")
 
 
-def test_a_check_that_ended_before_it_began_by_another_clock_stops_no_list(stub: PanelStub, visit: Visit) -> None:
+def test_a_negative_duration_from_clock_skew_does_not_break_the_check_list(stub: PanelStub, visit: Visit) -> None:
     first, *others = stub.state["checks"]
     hops = [first["hops"][0], *(at - 10 for at in first["hops"][1:])]
     stub.change(checks=[{**first, "hops": hops, "total_ms": -9_990.0}, *others])
@@ -505,7 +505,9 @@ def test_a_late_answer_is_shown_as_late(stub: PanelStub, visit: Visit) -> None:
     expect(page.locator("#checks tr").first).to_contain_text("Disponible :) con retraso")
 
 
-def test_an_old_met_hides_neither_an_unavailable_target_nor_a_proven_miss(stub: PanelStub, visit: Visit) -> None:
+def test_a_passed_run_does_not_hide_an_unavailable_target_or_an_unmet_requirement(
+    stub: PanelStub, visit: Visit
+) -> None:
     page = visit.open(stub.url)
 
     stub.change_receptor("unavailable", since=time.time(), answered=time.time(), setting=0.0)
@@ -522,7 +524,7 @@ def test_an_old_met_hides_neither_an_unavailable_target_nor_a_proven_miss(stub: 
     )
 
 
-def test_a_broker_that_is_away_is_said_and_so_is_its_return(stub: PanelStub, visit: Visit) -> None:
+def test_a_broker_outage_is_shown_until_the_broker_recovers(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(stub.url)
     expect(page.locator("#broker-away")).to_be_hidden()
 
@@ -563,7 +565,7 @@ def test_stale_figures_are_marked_until_the_monitor_is_back(stub: PanelStub, vis
     expect(page.locator("#run-refusal")).to_be_hidden(timeout=20_000)
 
 
-def test_a_state_with_nothing_in_it_yet_is_drawn(stub: PanelStub, visit: Visit) -> None:
+def test_the_panel_renders_before_there_is_any_data(stub: PanelStub, visit: Visit) -> None:
     nothing = {"good": 0, "total": 0, "ratio": None, "low": None, "high": None}
     stub.runs = []
     stub.change_receptor(None, since=None, answered=None, setting=None)
@@ -594,7 +596,7 @@ def test_an_unchanged_state_is_not_sent_again(stub: PanelStub, visit: Visit) -> 
     expect(page.locator("#link")).to_have_text("En directo")
 
 
-def test_a_tab_nobody_sees_asks_nothing(stub: PanelStub, visit: Visit) -> None:
+def test_a_hidden_tab_does_not_poll(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(stub.url)
     page.clock.install()
     page.reload()  # starts anew under the clock that the test turns
@@ -640,7 +642,7 @@ def everything_wrong(stub: PanelStub) -> None:
     stub.current = {**make_current(), "stopping": True, "stage": "settling"}
 
 
-def test_not_a_word_of_the_english_page_is_spanish_whatever_happens(stub: PanelStub, visit: Visit) -> None:
+def test_the_english_page_has_no_spanish_in_any_state(stub: PanelStub, visit: Visit) -> None:
     stub.runs = [{**each, "name": "20261126-120000-x"} for each in stub.runs]
     page = visit.open(stub.url, locale="en-GB")
     expect(page.locator(RECEPTOR)).to_have_text("Available :)")
@@ -719,7 +721,7 @@ def test_a_report_draws_its_charts_under_its_own_policy(visit: Visit, tmp_path: 
 
 
 @pytest.mark.parametrize("locale", ["es-CO", "en-US"])
-def test_every_station_stays_inside_the_path(locale: str, stub: PanelStub, visit: Visit) -> None:
+def test_the_request_path_diagram_does_not_overflow_at_any_width(locale: str, stub: PanelStub, visit: Visit) -> None:
     stub.change(
         stations=[{**each, "depth": each["queue"] and 12_345, "oldest_ms": 90_000} for each in stub.state["stations"]]
     )

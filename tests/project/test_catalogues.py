@@ -1,4 +1,4 @@
-"""Every text has its translation, every translation its text and values; what is compiled is what was translated."""
+"""Every message is translated with the same placeholders, and the compiled catalogues are up to date."""
 
 import ast
 import re
@@ -22,7 +22,7 @@ SAYING = {"_": 1, "N_": 1, "ngettext": 2}  # how many texts each takes
 
 
 def values_in(text: str) -> set[str]:
-    """Return what stands for a value in a text, with its format."""
+    """Return a message's placeholders, with their format specifications."""
     try:
         fields = [field for field in Formatter().parse(text) if field[1] is not None]
     except ValueError:  # it has no values, and a brace is a brace
@@ -54,14 +54,14 @@ def test_no_text_is_missing_unused_or_untranslated(kind: Kind) -> None:
     assert [text for text, said in translated.items() if not is_translated(said)] == []
 
 
-def test_no_translation_says_its_text_twice(kind: Kind) -> None:
-    """Half of the English help pages did: joining two catalogues had put both translations of a text in a row."""
+def test_no_translation_contains_the_same_text_twice(kind: Kind) -> None:
+    """Merging two catalogues once concatenated both translations of a message, in half of the English help pages."""
     for said in (each for forms in texts(kept(kind)).values() for each in forms):
         words = said.split()
         assert len(words) < 6 or words[: len(words) // 2] != words[len(words) // 2 :], said
 
 
-def test_a_translation_has_the_values_of_its_text_and_its_ends(kind: Kind) -> None:
+def test_a_translation_keeps_the_placeholders_and_the_surrounding_whitespace(kind: Kind) -> None:
     for text, said in texts(kept(kind)).items():
         assert len(said) == 1 if len(text) == 1 else len(said) > 1, text
         for number, other in enumerate(said):  # a language may have several forms for many
@@ -73,14 +73,14 @@ def test_a_translation_has_the_values_of_its_text_and_its_ends(kind: Kind) -> No
             assert (one[:1].isspace(), one[-1:].isspace()) == (other[:1].isspace(), other[-1:].isspace()), text
 
 
-def test_what_is_compiled_is_what_was_translated(kind: Kind) -> None:
+def test_the_compiled_catalogue_matches_its_source(kind: Kind) -> None:
     with kind.path.with_suffix(".mo").open("rb") as source:
         compiled = mofile.read_mo(source)
     assert texts(compiled) == texts(kept(kind)), "make catalogues"
 
 
 def calls() -> Iterator[tuple[str, ast.Call]]:
-    """What says or marks a text, wherever Python's sources of ours do it."""
+    """Yield the location and node of every call that translates or marks a message in the Python sources."""
     paths = {path for folder, pattern, how in KINDS[0].sources if how == "python" for path in folder.glob(pattern)}
     for path in sorted(paths):
         for node in ast.walk(ast.parse(path.read_text())):
@@ -92,14 +92,14 @@ def texts_of(call: ast.Call) -> list[ast.expr]:
     return call.args[: SAYING[cast(ast.Name, call.func).id]]
 
 
-def test_no_text_is_pieced_together_where_it_is_said() -> None:
-    """None of these is gathered, so none of them would ever be translated."""
+def test_no_translated_message_is_an_f_string_or_a_concatenation() -> None:
+    """Such messages are not extracted into the catalogue, so they would never be translated."""
     assert KINDS[0].domain == OURS
     pieces = (ast.JoinedStr, ast.BinOp)
     assert [place for place, call in calls() for text in texts_of(call) if isinstance(text, pieces)] == []
 
 
-def test_a_text_gets_the_values_that_it_has_places_for() -> None:
+def test_the_arguments_of_a_translation_call_match_its_placeholders() -> None:
     wrong = []
     for place, call in calls():
         given = {keyword.arg for keyword in call.keywords}

@@ -1,4 +1,4 @@
-"""What the handbook names exists: files, what is in them, methods. Decision records and the changelog are history."""
+"""The files, names and methods that the docs mention exist. Decision records and the changelog are exempt."""
 
 import ast
 import re
@@ -29,7 +29,7 @@ PATH = re.compile(r"(?<![\w/.:-])(?:[\w.-]+/)+(?:[\w.-]*\.[a-z]\w*)?(?![\w/])") 
 
 @pytest.fixture(scope="module")
 def modules() -> dict[str, str]:
-    """Each Python file of the project by its path, and what is in it."""
+    """Return the source of each Python file of the project, by path."""
     paths = [*ROOT.glob("*.py"), *(path for folder in CODE for path in (ROOT / folder).rglob("*.py"))]
     return {str(path.relative_to(ROOT)): path.read_text() for path in paths}
 
@@ -53,7 +53,7 @@ def test_every_path_that_a_page_names_exists(page: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_every_module_and_what_a_page_names_in_it_exists(page: Path, modules: dict[str, str]) -> None:
+def test_every_module_and_symbol_that_a_page_names_exists(page: Path, modules: dict[str, str]) -> None:
     text = re.sub(r"(?:this as|esto como)\s+`.+?`", "", page.read_text())  # files that the reader saves
     named = re.findall(r"`([\w/]+\.py)(?:: (\w+))?`", text)
     assert [

@@ -17,6 +17,6 @@ def test_a_search_with_unlucky_probes_ends_near_the_truth_and_not_above(name: st
     assert found.above <= 0.05
 
 
-def test_a_leak_is_told() -> None:
+def test_a_leak_is_reported_as_a_moving_limit() -> None:
     found = searches(SYSTEMS[LEAK], 60, np.random.default_rng(7))
     assert found.moved > 0.33  # 55 %: fewer of 60 have a chance of 0.1 %

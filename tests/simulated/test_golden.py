@@ -1,7 +1,7 @@
-"""What a user reads of made-up runs, comparisons and damaged pasts is word for word what it was.
+"""Reports of synthetic runs, comparisons and damaged records match their golden files.
 
-After a change that is meant: `GOLDEN=new venv/bin/python -m pytest tests/simulated/test_golden.py`, and read what
-git says of tests/simulated/golden/.
+After an intended change, run `GOLDEN=new venv/bin/python -m pytest tests/simulated/test_golden.py`, and review the
+diff of tests/simulated/golden/.
 """
 
 import json
@@ -61,7 +61,7 @@ def assert_golden(name: str, text: str) -> None:
 
 
 def troubled() -> Run:
-    """Open arrivals, an outage of each kind of refusal, a killed worker, a few checks without an end."""
+    """Return an open-model run with each kind of failed request, a killed worker and a few unfinished checks."""
     run = make_run(3_000, fails=lambda number: 900 <= number < 960 or number == 2_000, seed=3, model="open", rate=200,
                    duration=15, arrivals="poisson", seed_of="x", timeout=10, url="http://127.0.0.1:5000/status",
                    events_from="supervisor", planned=3_000, warnings=["una advertencia"])  # fmt: skip
@@ -90,7 +90,7 @@ def troubled() -> Run:
 
 
 def closed() -> Run:
-    """100 users whose slow requests come in groups; all as it should be."""
+    """Return a healthy run of 100 users, whose slow requests come in bursts."""
     run = make_run(2_000, seed=5, model="closed", threads=100, requests=20, pause=1.0, lockstep=False, timeout=10)
     rows = [
         record._replace(done=(record.done or 0) + 80_000 * (number % 200 < 15))
@@ -100,7 +100,7 @@ def closed() -> Run:
 
 
 def of_a_stranger() -> Run:
-    """Only what its client saw is known, and that is little."""
+    """Return a short, interrupted run of another system, with only the client's records."""
     run = make_run(80, seed=6, fails=lambda number: number % 11 == 5, model="closed", threads=2, requests=40, pause=0.0)
     return replace(
         run, trails={}, reconciliation=None, plan={**run.plan, "interrupted": True, "outage": "3", "experiment": "shop"}
@@ -127,7 +127,7 @@ def coloured(text: str, colour: str) -> str:
     return f"[{colour}]{text}[/]"
 
 
-def test_two_runs_side_by_side_several_a_side_and_a_history() -> None:
+def test_the_comparisons_of_two_runs_of_two_groups_and_of_a_history() -> None:
     slower = [
         measure_run(make_run(600, seed=seed, slowness=1 + seed % 2, fails=lambda n: n % 50 == 7)) for seed in range(8)
     ]
@@ -150,7 +150,7 @@ def test_two_runs_side_by_side_several_a_side_and_a_history() -> None:
 
 
 def damage(world: World) -> None:
-    """Do some of what can happen to files and ledger."""
+    """Apply a few random corruptions to the log files and the ledger."""
     rng = world.rng
     for _ in range(rng.randint(1, 5)):
         line, answer = rng.randrange(len(world.logs)), rng.randrange(len(world.answers))
@@ -178,7 +178,7 @@ def damage(world: World) -> None:
                 world.outbox = world.outbox[1:]
 
 
-def test_what_is_found_in_damaged_pasts() -> None:
+def test_the_reconciliation_of_damaged_logs_and_ledgers() -> None:
     found = []
     for seed in range(60):
         world = past(seed)

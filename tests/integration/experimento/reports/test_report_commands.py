@@ -48,7 +48,7 @@ def typed(folder: Path, *, terminal: bool, **variables: str) -> str:
     return shown.decode()
 
 
-def test_a_verdict_has_its_colour_on_a_terminal_that_wants_colours_only(folder: Path) -> None:
+def test_the_verdict_is_coloured_only_on_a_terminal_that_allows_colour(folder: Path) -> None:
     assert "Veredicto: \x1b[32m\x1b[1mCumple\x1b[0m" in typed(folder, terminal=True)
     assert "\x1b" not in typed(folder, terminal=False)
     assert "\x1b" not in typed(folder, terminal=True, NO_COLOR="1")
@@ -82,7 +82,7 @@ def call(command: object, *arguments: str | Path) -> Result:
     )
 
 
-def test_a_run_is_judged_again_and_its_folder_renewed(folder: Path) -> None:
+def test_report_judges_a_run_again_and_rewrites_its_summary_and_page(folder: Path) -> None:
     found = report(folder)
     assert found.return_value is Exit.MET
     assert "Veredicto: Cumple" in found.output
@@ -91,7 +91,7 @@ def test_a_run_is_judged_again_and_its_folder_renewed(folder: Path) -> None:
     assert (folder / "report.html").read_text(encoding="utf-8").startswith("<!doctype html>")
 
 
-def test_without_a_folder_it_is_the_latest_run_where_runs_go(
+def test_report_defaults_to_the_latest_run_in_runs_dir(
     folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "latest").symlink_to(folder.name)
@@ -107,13 +107,13 @@ def test_other_requirements_give_other_verdicts(folder: Path, requirement: str, 
     assert report(folder, "--require", requirement).return_value is code
 
 
-def test_the_requirements_of_the_run_itself_are_those_that_count(folder: Path) -> None:
+def test_report_defaults_to_the_requirements_stored_with_the_run(folder: Path) -> None:
     plan = records.read_plan(folder)
     records.write_document(folder / records.PLAN, {**plan, "requirements": ["end_to_end_p50<1ms"]})
     assert report(folder).return_value is Exit.NOT_MET
 
 
-def test_an_outage_counts_as_the_run_declared_it_unless_told_otherwise(folder: Path) -> None:
+def test_report_uses_the_runs_declared_outage_unless_the_option_overrides_it(folder: Path) -> None:
     assert report(folder, "--outage", "2").return_value is Exit.INCONCLUSIVE
     plan = records.read_plan(folder)
     records.write_document(folder / records.PLAN, {**plan, "outage": "10ms"})
@@ -127,7 +127,7 @@ def test_an_outage_counts_as_the_run_declared_it_unless_told_otherwise(folder: P
         report(folder, "--outage", "0")
 
 
-def test_broken_accounting_comes_before_the_verdict(folder: Path) -> None:
+def test_broken_accounting_overrides_the_verdict(folder: Path) -> None:
     path = folder / run_folder.RECONCILIATION
     found = json.loads(path.read_text(encoding="utf-8"))
     found["duplicated"]["count"] = 1
@@ -141,7 +141,7 @@ def test_broken_accounting_comes_before_the_verdict(folder: Path) -> None:
     ("form", "start"),
     [("junit", "<?xml"), ("csv", "section,"), ("markdown", "## Cumple"), ("html", "<!doctype"), ("text", "Peticiones")],
 )
-def test_each_form_goes_to_the_output_or_to_a_file(folder: Path, tmp_path: Path, form: str, start: str) -> None:
+def test_each_format_is_written_to_stdout_or_to_a_file(folder: Path, tmp_path: Path, form: str, start: str) -> None:
     assert report(folder, "--format", form).output.startswith(start)
     out = tmp_path / "informe"
     assert report(folder, "--format", form, "--out", out).output == ""
@@ -202,14 +202,14 @@ def test_a_damaged_file_of_a_run_is_named(folder: Path, name: str, damage: Calla
         (run_folder.RECONCILIATION, "lost", {"count": 1, "samples": [{"id": "x", "hop": "2"}]}),
     ],
 )
-def test_a_value_that_cannot_be_in_a_document_is_named(folder: Path, file: str, name: str, value: object) -> None:
+def test_an_invalid_value_in_a_run_file_is_named(folder: Path, file: str, name: str, value: object) -> None:
     document = json.loads((folder / file).read_text(encoding="utf-8"))
     records.write_document(folder / file, {**document, name: value})
     with pytest.raises(UnreadableRun, match=rf"{file}: el valor de «(\w+)» no es válido"):
         report(folder)
 
 
-def test_a_finding_at_a_hop_that_no_check_makes_is_shown_without_it(folder: Path) -> None:
+def test_a_finding_with_an_unknown_hop_does_not_crash_the_report(folder: Path) -> None:
     found = json.loads((folder / run_folder.RECONCILIATION).read_text(encoding="utf-8"))
     found["lost"] = {"count": 1, "samples": [{"id": "x", "hop": 9}]}
     records.write_document(folder / run_folder.RECONCILIATION, found)
@@ -224,20 +224,20 @@ def test_a_finding_at_a_hop_that_no_check_makes_is_shown_without_it(folder: Path
         '{"id": "x", "status": 7, "trail": [1, 2, 3, 4, 5]}',
     ],
 )
-def test_a_trail_that_is_not_whole_is_named(folder: Path, line: str) -> None:
+def test_a_malformed_trail_is_reported_with_its_line_number(folder: Path, line: str) -> None:
     with (folder / trails.TRAILS).open("a") as file:
         file.write(line)
     with pytest.raises(UnreadableRun, match=r"trails\.jsonl, línea 501: no es un recorrido"):
         report(folder)
 
 
-def test_a_summary_that_cannot_be_written_is_said_to(folder: Path) -> None:
+def test_an_unwritable_summary_raises_report_unwritable(folder: Path) -> None:
     (folder / SUMMARY).mkdir()
     with pytest.raises(ReportUnwritable, match="no se puede escribir en ella"):
         report(folder)
 
 
-def test_several_runs_a_side_or_two_folders_of_them_are_compared(tmp_path: Path) -> None:
+def test_compare_accepts_two_groups_of_runs_or_two_folders(tmp_path: Path) -> None:
     for side, slowness in (("antes", 1.0), ("despues", 1.6)):
         for number in range(3):
             run = make_run(300, seed=number + 7, slowness=slowness * (1 + number / 100))
@@ -253,7 +253,7 @@ def test_several_runs_a_side_or_two_folders_of_them_are_compared(tmp_path: Path)
             compare(*few)
 
 
-def test_a_run_that_served_nothing_or_asked_nothing_is_no_sameness(tmp_path: Path) -> None:
+def test_a_run_with_no_served_requests_is_never_reported_as_unchanged(tmp_path: Path) -> None:
     before = [write_run(make_run(200, seed=n), tmp_path / f"a{n}") for n in range(3)]
     after = [write_run(make_run(200, seed=n), tmp_path / f"b{n}") for n in range(3, 5)]
     refused = write_run(make_run(200, fails=lambda _: True), tmp_path / "refused")
@@ -321,7 +321,7 @@ MADE_WITH = {
         ),
     ],
 )
-def test_runs_made_with_something_else_are_not_compared_unless_that_is_what_was_changed(
+def test_runs_under_different_conditions_are_compared_only_with_the_changed_option(
     tmp_path: Path, changes: dict[str, object], aspect: str, said: str
 ) -> None:
     before = write_run(make_run(500, made_with=MADE_WITH), tmp_path / "antes")
@@ -337,7 +337,7 @@ def test_runs_made_with_something_else_are_not_compared_unless_that_is_what_was_
 
 
 def test_a_run_that_was_reconciled_is_not_compared_with_one_that_was_not(tmp_path: Path) -> None:
-    """One counts what was answered, the other what was accepted."""
+    """A reconciled run counts answered requests, and an unreconciled run counts accepted ones."""
     run = make_run(500, made_with=MADE_WITH)
     before = write_run(replace(run, reconciliation=None, trails={}), tmp_path / "antes")
     found = compare(before, write_run(run, tmp_path / "después"))
@@ -345,8 +345,8 @@ def test_a_run_that_was_reconciled_is_not_compared_with_one_that_was_not(tmp_pat
     assert "conciliada no ≠ sí" in found.output
 
 
-def test_a_folder_of_runs_says_since_which_commit_something_is_worse(tmp_path: Path) -> None:
-    """An hour between two runs, each of its own commit; the names are not in the order of time."""
+def test_comparing_a_folder_of_runs_names_the_commit_of_a_regression(tmp_path: Path) -> None:
+    """The runs are an hour apart, each with its own commit. Their names are not in chronological order."""
     for number in range(14):
         run = make_run(
             100,
@@ -377,7 +377,7 @@ def test_a_folder_of_runs_says_since_which_commit_something_is_worse(tmp_path: P
     assert "Hacen falta al menos 8 ejecuciones comparables, y hay 7." in few.output
 
 
-def test_where_a_suite_is_and_what_an_earlier_version_did_not_tell_is_no_difference(tmp_path: Path) -> None:
+def test_ports_paths_and_metadata_missing_from_old_runs_do_not_prevent_a_comparison(tmp_path: Path) -> None:
     before = write_run(make_run(500, made_with=MADE_WITH), tmp_path / "antes")
     places = {"MONITOR_PORT": "9090", "VAR_DIR": "/var/other", "RUNS_DIR": "/runs"}
     elsewhere = {**MADE_WITH, "settings": places, "clock": {}}
@@ -410,7 +410,7 @@ def test_two_runs_are_compared(folder: Path, tmp_path: Path) -> None:
     assert out.read_text(encoding="utf-8").startswith("## Difiere más de lo que explica el muestreo: GET /status")
 
 
-def test_runs_that_measured_nothing_are_not_taken_for_a_service_that_fails(folder: Path, tmp_path: Path) -> None:
+def test_denied_or_abandoned_runs_are_not_mistaken_for_a_failing_service(folder: Path, tmp_path: Path) -> None:
     run = make_run(500, seed=2)
     turned_away = [each._replace(id=None, outcome=RequestOutcome.REFUSED, code=401) for each in run.records]
     denied = write_run(replace(run, records=turned_away), tmp_path / "sin-entrar")
@@ -424,13 +424,13 @@ def test_runs_that_measured_nothing_are_not_taken_for_a_service_that_fails(folde
     assert "Fuera de la comparación: abandonada, sin-entrar. Nadie preguntó" in told
 
 
-def test_one_run_is_compared_with_nothing(folder: Path, tmp_path: Path) -> None:
+def test_comparing_a_single_run_is_a_usage_error(folder: Path, tmp_path: Path) -> None:
     for path in (folder, tmp_path):
         with pytest.raises(click.UsageError, match="no hay dos ejecuciones que comparar"):
             compare(path)
 
 
-def test_another_system_is_compared_in_its_own_words(tmp_path: Path) -> None:
+def test_a_comparison_of_another_system_uses_its_request_and_hop_names(tmp_path: Path) -> None:
     runs = [
         write_run(make_run(500, seed=seed, experiment="shop", request="POST /orders"), tmp_path / str(seed))
         for seed in range(8)
@@ -442,7 +442,7 @@ def test_another_system_is_compared_in_its_own_words(tmp_path: Path) -> None:
     assert "receptor" not in compare(tmp_path).output
 
 
-def test_what_a_comparison_found_has_its_colour(folder: Path, tmp_path: Path) -> None:
+def test_the_conclusion_of_a_comparison_is_coloured(folder: Path, tmp_path: Path) -> None:
     other = write_run(make_run(500, name="otra", slowness=30), tmp_path / "otra")
     figures = compare_figures(measure_run(run_folder.read_run(folder)), measure_run(run_folder.read_run(other)))
     shown = comparison_report.render_text("a", "b", figures, lambda text, name: f"<{name}>{text}")

@@ -1,4 +1,4 @@
-"""The search for a capacity, for limits up to three thousand, and what its probes see of where it is."""
+"""The capacity search finds limits of up to 3,000, names the saturated hop and reports its progress."""
 
 import re
 from pathlib import Path
@@ -28,7 +28,7 @@ def test_limits_up_to_three_thousand_are_found() -> None:
 
 
 class Refusing:
-    """A run of a service that, put under load, refuses three requests of four and takes its time with the others."""
+    """A fake run. Above a load of 10, its service refuses three requests in four and answers the rest slowly."""
 
     def __init__(self, load: int) -> None:
         self._load = load
@@ -49,7 +49,7 @@ def test_the_hop_that_saturates_is_named_though_most_requests_are_refused(tmp_pa
     assert found.saturated_hop == "relayed"
 
 
-def test_each_probe_says_how_far_the_search_has_come(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_each_probe_prints_the_progress_of_the_search(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     make: Any = Refusing
     prober = Prober(make, tmp_path, "threads", 7)
     for load in (10, 40, 20):

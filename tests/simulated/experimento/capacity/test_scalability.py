@@ -25,7 +25,7 @@ def planted(users: float, contention: float = 0.001, coherency: float = 1e-6) ->
     return users / (1 + (users - 1) * (contention + coherency * users))
 
 
-def test_the_parameters_of_a_law_without_scatter_are_found() -> None:
+def test_the_fit_recovers_the_parameters_from_noiseless_data() -> None:
     law = fit_scalability(LOADS, [planted(load) for load in LOADS])
     assert law is not None
     assert (law.alone, law.contention, law.coherency) == pytest.approx((1, 0.001, 1e-6), rel=1e-3)
@@ -43,7 +43,7 @@ def test_the_band_holds_the_true_throughput_in_nineteen_of_twenty_searches() -> 
     assert held >= 88  # 95 %: fewer of a hundred have a chance of 0.2 %
 
 
-def test_users_who_never_wait_have_no_knee_and_three_loads_no_curve() -> None:
+def test_linear_scaling_has_no_nearby_knee_and_unusable_data_gives_no_fit() -> None:
     law = fit_scalability(LOADS, [2.0 * load for load in LOADS])
     assert law is not None
     assert law.knee > 10 * max(LOADS)

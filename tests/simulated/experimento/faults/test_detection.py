@@ -118,7 +118,7 @@ def test_a_monitor_that_is_always_slower_than_the_timeout_fails_instead_of_looki
     assert verdicts(summary_of(observations, "detection_p95<5s")) == {"detection_p95<5s": "not_met"}
 
 
-def test_repetitions_that_stopped_early_are_a_gap_for_any_requirement():
+def test_repetitions_that_stopped_early_make_the_run_inconclusive_even_if_its_requirement_is_met():
     summary = summary_of(SimulatedMonitor(unreadable=(0,)).observe(5, poll=100_000), "service>=50%")
     assert (verdicts(summary), summary["verdict"]) == ({"service>=50%": "met"}, "inconclusive")
 
@@ -174,7 +174,7 @@ def test_an_unobserved_repetition_is_not_dropped():
 
 
 @pytest.mark.parametrize(("limit", "verdict"), [("14s", "met"), ("5s", "inconclusive"), ("1s", "not_met")])
-def test_a_slow_injection_decides_only_what_holds_for_any_moment_within_it(limit, verdict):
+def test_a_slow_injection_is_inconclusive_if_the_verdict_depends_on_when_it_took_effect(limit, verdict):
     observations = SimulatedMonitor(command=10 * SECOND).observe(6, poll=100_000)
     (item,) = summary_of(observations, f"detection_p50<{limit}")["requirements"]
     assert item["verdict"] == verdict
@@ -227,7 +227,7 @@ def test_the_end_is_estimated_from_the_first_repetition(repeat):
 
 
 @pytest.mark.parametrize(("alarms", "is_certain"), [(1, False), (5, True)])
-def test_a_rate_of_false_alarms_stops_the_experiment_only_beyond_chance(alarms, is_certain):
+def test_false_alarms_stop_the_experiment_only_when_their_rate_is_significantly_too_high(alarms, is_certain):
     observations = SimulatedMonitor().observe(3, poll=100_000)
     observations |= {"planned": 20, "healthy": 10 * SECOND, "false_alarms": [{"at": START, "cleared": None}] * alarms}
     assert is_refuted(parse_requirement("false_alarms<6/h"), observations, 1) == is_certain
@@ -278,7 +278,7 @@ def test_each_bound_of_a_percentile_is_wrong_in_at_most_one_sample_in_forty(shar
         assert 0 < wrong.mean() < 0.025 + 3 * (0.025 / 600) ** 0.5
 
 
-def test_the_repetitions_that_decide_a_share():
+def test_the_number_of_repetitions_needed_to_prove_a_share():
     assert [repetitions.count_flawless_needed(share) for share in (0.5, 0.9, 0.95, 0.99)] == [6, 36, 72, 368]
     assert repetitions.count_repetitions_needed(10, 10, 0.95) == 72
     assert 72 < repetitions.count_repetitions_needed(71, 72, 0.95) < 200

@@ -148,13 +148,13 @@ SYSTEMS = {
 
 
 @pytest.mark.parametrize("name", SYSTEMS)
-def test_the_advised_length_decides(name):
+def test_a_run_of_the_advised_length_reaches_a_verdict(name):
     judgement = judge_rate(SYSTEMS[name](np.arange(1_000)), 0.99)
     assert judgement.verdict is Verdict.INCONCLUSIVE
     assert decide_verdict(SYSTEMS[name](np.arange(1_000 + judgement.more)), 0.99)[0] is Verdict.NOT_MET
 
 
-def test_an_overload_is_advised_a_deciding_length_when_the_budget_is_too_large_to_spend_twenty_times():
+def test_the_advised_length_refutes_an_overload_even_with_a_large_error_budget():
     judgement = judge_rate(np.arange(400) < 60, 0.9)
     assert decide_verdict(np.arange(400 + judgement.more) < 60, 0.9)[0] is Verdict.NOT_MET
 
@@ -170,7 +170,7 @@ def test_one_finished_outage_gets_no_promise_that_a_longer_run_decides():
     assert decide_verdict(np.abs(np.arange(55_717) - 449.5) > 50, 0.99)[0] is Verdict.MET
 
 
-def test_a_cold_start_is_advised_the_length_that_proves_the_target():
+def test_after_a_cold_start_the_advised_length_proves_the_target():
     needed = judge_rate(np.arange(1_600) >= 6, 0.99).needed
     assert needed < 4_000
     assert decide_verdict(np.arange(needed) >= 6, 0.99)[0] is Verdict.MET
@@ -190,7 +190,7 @@ def test_the_pause_after_a_fault_is_not_charged_to_its_last_request():
 
 
 @pytest.mark.parametrize("failures", [1, 400])  # only the last request; all of them
-def test_no_outage_reads_as_zero_microseconds(failures):
+def test_an_outage_is_never_shown_as_lasting_zero_microseconds(failures):
     summary = judged(with_outage(400, 400 - failures, failures, model="open", rate=200))
     for form in ("text", "html", "markdown"):
         report = formats.render(summary, form)

@@ -30,7 +30,7 @@ SCHEMA = Draft202012Validator(json.loads(_SCHEMA.read_text(encoding="utf-8")))
 
 
 def judged(run: Run, *texts: str) -> dict[str, Any]:
-    """Summarize, through JSON and past the schema, as a reader of the file gets it; each report can be made of it."""
+    """Return a run's summary after a JSON round trip. Check that it matches the schema and renders in every format."""
     summary = summarize(run, [parse_requirement(text) for text in texts or DEFAULT])
     document: dict[str, Any] = json.loads(json.dumps(summary, allow_nan=False))
     SCHEMA.validate(document)
@@ -61,7 +61,7 @@ def test_a_good_run_is_met() -> None:
     assert "más de 2 peticiones seguidas, y que ningún corte dura más de 10\u202fms." in formats.render(summary, "html")
 
 
-def test_requests_of_which_nobody_knows_how_they_ended_refute_nothing() -> None:
+def test_requests_with_unknown_outcomes_do_not_refute_a_requirement() -> None:
     run = make_run(1000)
     trails = {check: trail for number, (check, trail) in enumerate(run.trails.items()) if number % 4}
     found = {**reconcile(trails), "accepted": 1000, "cut": 250}
@@ -77,7 +77,7 @@ def test_requests_of_which_nobody_knows_how_they_ended_refute_nothing() -> None:
     assert judged(replace(bad, trails=trails, reconciliation=found), "service>=99%")["verdict"] == "not_met"
 
 
-def test_a_load_that_was_broken_off_proves_nothing() -> None:
+def test_an_abandoned_load_is_inconclusive() -> None:
     summary = judged(make_run(1000, abandoned=True, interrupted=True))
     assert summary["verdict"] == "inconclusive"
     assert "faltan las peticiones en curso" in summary["requirements"][0]["reason"]
@@ -105,8 +105,8 @@ def test_a_small_run_is_inconclusive_and_says_what_would_settle_it() -> None:
     [make_run(25), make_run(1000, fails=lambda number: 300 <= number < 500)],
     ids=["few", "one long outage"],
 )
-def test_too_few_independent_requests_are_said_in_the_place_of_an_interval(run: Run) -> None:
-    """Of 25 requests nobody can tell how they depend on one another, and one outage of 200 is one event."""
+def test_too_few_independent_requests_give_an_explanation_instead_of_an_interval(run: Run) -> None:
+    """25 requests are too few to estimate their correlation, and one outage of 200 requests is a single event."""
     summary = judged(run, "service>=50%")
     item = summary["requirements"][0]
     assert (item["verdict"], item["low"], item["high"]) == ("inconclusive", None, None)
@@ -122,8 +122,8 @@ def test_too_few_independent_requests_are_said_in_the_place_of_an_interval(run: 
     assert "service,low" not in formats.render(summary, "csv")
 
 
-def test_a_closed_run_whose_time_misses_what_its_requests_meet_is_inconclusive() -> None:
-    """One request hangs and nobody asks for half of the run: by request one in a thousand."""
+def test_a_closed_run_that_passes_by_request_but_fails_by_time_is_inconclusive() -> None:
+    """One request in a thousand fails, but it hangs for half of the run, during which no others are sent."""
     run = make_run(1000, fails=lambda number: number == 499, gap=20_000)
     late = [r if place < 500 else r._replace(intended=r.intended + 20_000_000) for place, r in enumerate(run.records)]
     waiting = replace(run, records=late, plan={**run.plan, "model": "closed"})
@@ -138,7 +138,7 @@ def test_a_closed_run_whose_time_misses_what_its_requests_meet_is_inconclusive()
     assert judged(replace(waiting, plan={**run.plan, "model": "open"}), "service>=99%")["verdict"] == "met"
 
 
-def test_a_share_of_time_speaks_for_moments_and_not_for_requests() -> None:
+def test_the_share_by_time_weights_time_slots_and_not_requests() -> None:
     times = np.array([0, 1, 2, 3, 1_000_000, 1_000_001, 2_000_000])
     good = np.array([True, True, True, False, False, False, True])
     assert compute_share_by_time(times, good) == pytest.approx((0.75 + 0) / 2)
@@ -158,7 +158,7 @@ def test_the_two_availabilities_are_never_mixed() -> None:
     assert set(verdicts(summary).values()) == {"met"}
 
 
-def test_the_instrument_checks_itself_against_what_the_receptor_is_set_to() -> None:
+def test_the_reported_availability_is_checked_against_the_receptors_setting() -> None:
     assert judged(make_run(1000))["reported"]["fits"] is True
     run = make_run(1000)
     wrong = replace(run, plan={**run.plan, "receptor_availability": 0.99})
@@ -166,7 +166,7 @@ def test_the_instrument_checks_itself_against_what_the_receptor_is_set_to() -> N
     assert judged(replace(run, plan={}))["reported"]["fits"] is None
 
 
-def test_an_answer_after_the_deadline_is_no_service_but_was_reported() -> None:
+def test_an_answer_after_the_deadline_counts_as_reported_but_not_as_served() -> None:
     run = make_run(500)
     first = next(iter(run.trails.values()))
     times = tuple(time for time in first.times if time is not None)
@@ -178,7 +178,7 @@ def test_an_answer_after_the_deadline_is_no_service_but_was_reported() -> None:
 
 
 @pytest.mark.parametrize("status", [None, Status.UNANSWERED])
-def test_an_accepted_check_without_an_answer_is_no_service(status: Status | None) -> None:
+def test_an_accepted_check_without_an_answer_does_not_count_as_served(status: Status | None) -> None:
     run = make_run(500)
     first = run.records[0].intended
     summary = judged(altered(run, Trail(status, (first, first + 9, None, None, None))))
@@ -232,7 +232,7 @@ def test_a_percentile_is_judged_as_a_share_and_a_request_without_answer_is_over_
     assert (item["verdict"], item["observed"]) == ("not_met", None)
 
 
-def test_a_request_without_an_answer_is_longer_than_any_percentile_that_falls_on_it() -> None:
+def test_a_percentile_that_falls_on_an_unanswered_request_has_no_value() -> None:
     row = judged(make_run(1000, fails=lambda number: number % 20 == 0))["latency"]["end_to_end"]
     assert row["p90"] < 30_000
     assert row["p95"] < 100_000  # exactly 95 % were answered
@@ -247,7 +247,7 @@ def test_the_hops_of_each_shown_trail_add_up_to_its_end_to_end_time() -> None:
     assert shown == {rank: summary["latency"]["end_to_end"][rank] for rank in ("p50", "p90", "p99", "max")}
 
 
-def test_a_shown_trail_is_at_the_percentile_of_the_table_which_none_is_where_that_has_no_answer() -> None:
+def test_sample_trails_match_the_tables_percentiles_and_skip_unanswered_ones() -> None:
     summary = judged(make_run(300, fails=lambda number: number % 4 == 0, maintenance=[[0.5, 1.0]]))
     shown = {trail["rank"]: trail["trail"][-1] - trail["intended"] for trail in summary["trails"]}
     assert list(shown) == ["p50", "max"]
@@ -293,7 +293,7 @@ def test_an_inconclusive_verdict_says_what_would_decide_it(total: int, target: s
     assert item["reason"].endswith(f"; {advice}")
 
 
-def test_a_time_that_is_the_limit_itself_counts_as_the_operator_says() -> None:
+def test_a_latency_equal_to_the_limit_meets_only_an_inclusive_requirement() -> None:
     at, yes = np.arange(1_000) * 1_000, np.ones(1_000, bool)
     measures = Measures(at, at, at, yes, yes, yes, yes, {"get": np.full(1_000, 500_000.0)})
     items = judge_requirements(
@@ -302,7 +302,7 @@ def test_a_time_that_is_the_limit_itself_counts_as_the_operator_says() -> None:
     assert [item["verdict"] for item in items] == ["met", "not_met"]
 
 
-def test_reasons_that_differ_in_their_numbers_only_are_one_and_a_lone_one_keeps_them() -> None:
+def test_reasons_that_differ_only_in_numbers_are_grouped_and_identical_ones_keep_their_numbers() -> None:
     refused = [
         *((503, f"503: hay {number} consultas en vuelo y caben 100") for number in (120, 133, 133)),
         *((500, "500: falla la línea 7"),) * 2,
@@ -317,7 +317,7 @@ def test_reasons_that_differ_in_their_numbers_only_are_one_and_a_lone_one_keeps_
     assert told["more_reasons"] == {"reasons": 2, "count": 2}
 
 
-def test_the_timeline_holds_every_request_and_ends_in_the_interval_that_is_judged() -> None:
+def test_the_timeline_counts_every_request_and_ends_at_the_runs_confidence_interval() -> None:
     summary = judged(make_run(2000, fails=lambda number: 900 < number < 912))
     timeline = summary["timeline"]
     assert sum(timeline["total"]) == 2000
@@ -343,7 +343,7 @@ def test_a_run_without_requests_proves_nothing() -> None:
     assert (summary["verdict"], summary["service"]["ratio"]) == ("inconclusive", None)
 
 
-def test_a_folder_gives_back_the_run_and_merges_the_files_of_several_machines(tmp_path: Path) -> None:
+def test_a_run_is_read_back_from_its_folder_with_the_records_of_several_machines_merged(tmp_path: Path) -> None:
     run = make_run(200, name="carpeta")
     folder = write_run(run, tmp_path / "carpeta")
     assert judged(run_folder.read_run(folder)) == judged(run)
@@ -366,7 +366,7 @@ def test_an_early_verdict_that_the_whole_run_contradicts_is_refused() -> None:
     assert "pero la ejecución entera la contradice" in summary["requirements"][0]["reason"]
 
 
-def test_latency_over_time_has_a_value_a_step_and_none_where_nobody_was_answered() -> None:
+def test_the_latency_timeline_has_a_value_for_each_step_with_answered_requests() -> None:
     run = make_run(2000, fails=lambda number: 400 <= number < 600)
     timeline = judged(run)["timeline"]
     assert set(timeline["latency"]) == {"get", "end_to_end"}
@@ -377,7 +377,7 @@ def test_latency_over_time_has_a_value_a_step_and_none_where_nobody_was_answered
             assert [value is None for value in values] == [good == 0 for good in timeline["good"]]
 
 
-def test_latency_over_time_is_that_of_the_requests_of_each_step() -> None:
+def test_each_step_of_the_latency_timeline_uses_only_its_own_requests() -> None:
     run = make_run(400, gap=100_000)
     timeline = judged(run)["timeline"]
     slot = int(timeline["step"] * 1e6)
@@ -387,7 +387,7 @@ def test_latency_over_time_is_that_of_the_requests_of_each_step() -> None:
         assert value == latencies[(len(latencies) + 1) // 2 - 1]
 
 
-def test_what_happened_is_read_back_from_the_folder(tmp_path: Path) -> None:
+def test_events_are_read_back_from_the_run_folder(tmp_path: Path) -> None:
     happened = [Event(EventKind.ENDED, "logs", START, -9)]
     run = replace(make_run(100, events_from="supervisor"), events=happened)
     found = judged(run_folder.read_run(write_run(run, tmp_path / "run")))
@@ -408,7 +408,7 @@ def test_an_outage_lasts_from_its_first_request_to_the_next_one_that_is_served()
     assert 1 - downtime["down"] / downtime["observed"] == pytest.approx(summary["service"]["by_time"])
 
 
-def test_time_is_proven_by_arrivals_that_ask_whether_or_not_they_are_answered() -> None:
+def test_only_an_open_load_can_prove_time_based_availability() -> None:
     run = make_run(1000, gap=10_000)
     proven = judged(run)["downtime"]["proven"]
     assert (proven["verdict"], proven["target"]) == ("met", 0.99)
@@ -427,12 +427,12 @@ def test_the_share_is_shown_with_the_interval_that_its_verdict_rests_on() -> Non
         assert shown == (item["low"], item["high"]), outage
 
 
-def test_a_fault_that_was_done_on_purpose_is_part_of_the_summary() -> None:
+def test_an_injected_fault_is_listed_in_the_summary() -> None:
     happened = [Event(EventKind.INJECTED, "api-killed", START), Event(EventKind.UNDONE, "api-killed", START + 9)]
     assert len(judged(replace(make_run(10), events=happened))["events"]["list"]) == 2
 
 
-def test_what_had_time_left_when_the_wait_was_broken_off_refutes_nothing() -> None:
+def test_pending_checks_count_as_failures_only_after_their_deadline() -> None:
     run, way = make_run(60), Trail(None, (None,) * 5)
     trails = dict.fromkeys(run.trails, way)
     waiting = replace(run, trails=trails, reconciliation=reconcile(trails), plan={"joined": START + 5_000_000})
@@ -441,7 +441,7 @@ def test_what_had_time_left_when_the_wait_was_broken_off_refutes_nothing() -> No
     assert verdicts(judged(too_late, "service>=80%")) == {"service>=80%": "not_met"}
 
 
-def test_what_has_ended_without_an_answer_is_known_however_soon_it_is_judged() -> None:
+def test_a_check_that_ended_unanswered_counts_as_a_failure_even_before_its_deadline() -> None:
     trails = dict(make_run(1000).trails)
     trails |= dict.fromkeys(list(trails)[::5], Trail(Status.UNANSWERED, (None,) * 5))
     run = replace(make_run(1000), trails=trails, reconciliation=reconcile(trails), plan={"joined": START + 6_000_000})
@@ -449,20 +449,20 @@ def test_what_has_ended_without_an_answer_is_known_however_soon_it_is_judged() -
 
 
 def shifted(run: Run, by: int) -> dict[str, Trail]:
-    """The ways of a run as another clock has them, `by` microseconds off."""
+    """Return the run's trails with every timestamp shifted `by` microseconds."""
     return {
         each: trail._replace(times=tuple(time + by for time in trail.times if time))
         for each, trail in run.trails.items()
     }
 
 
-def test_an_answer_that_names_a_check_of_long_before_is_no_service() -> None:
+def test_a_response_with_the_id_of_a_much_older_check_does_not_count_as_served() -> None:
     run = make_run(1000)
     summary = judged(replace(run, trails=shifted(run, -60_000_000)), "service>=99%", "end_to_end_p99<1s")
     assert verdicts(summary) == {"service>=99%": "not_met", "end_to_end_p99<1s": "not_met"}
 
 
-def test_a_clock_that_was_set_during_the_load_makes_no_check_late() -> None:
+def test_a_clock_step_during_the_load_does_not_make_checks_late() -> None:
     run = make_run(1000, generator={"stepped": True})
     summary = judged(replace(run, trails=shifted(run, 60_000_000)), "service>=99%", "end_to_end_p99<1s")
     assert verdicts(summary) == {"service>=99%": "met", "end_to_end_p99<1s": "inconclusive"}

@@ -111,14 +111,14 @@ def test_every_run_can_be_shown_in_every_form(name: str, form: str) -> None:
 
 
 @pytest.mark.parametrize("name", RUNS)
-def test_the_page_needs_nothing_but_itself(name: str) -> None:
+def test_the_page_loads_no_external_resources(name: str) -> None:
     text = render(summary_of(name), "html")
     assert Page(text).loads == []
     assert not re.search(r"@import|url\((?!data:)", text)
 
 
 @pytest.mark.parametrize("name", RUNS)
-def test_the_page_runs_what_is_in_it_by_its_hash_and_nothing_else(name: str) -> None:
+def test_the_content_security_policy_allows_only_the_pages_own_scripts_and_styles_by_hash(name: str) -> None:
     text = render(summary_of(name), "html")
     policy = unescape(re.findall(r'Content-Security-Policy" content="([^"]*)"', text)[0])
     assert "unsafe" not in policy
@@ -137,21 +137,21 @@ def test_the_page_gives_the_verdict_first() -> None:
     assert "900 de 1 000" in words.replace("\u202f", " ")
 
 
-def test_the_page_shows_what_does_not_add_up() -> None:
+def test_the_page_shows_accounting_discrepancies() -> None:
     words = Page(render(summary(broken_run()), "html")).words
     assert "La contabilidad no cuadra" in words
     assert "falta su línea en logs.txt" in words
     assert next(iter(broken_run().trails)) in words
 
 
-def test_nothing_from_a_run_becomes_part_of_the_page() -> None:
+def test_text_from_a_run_is_escaped_in_the_page() -> None:
     text = render(summary(hostile_run()), "html")
     assert "<script>alert" not in text
     assert "&lt;script&gt;alert" in text
 
 
 @pytest.mark.parametrize("form", ["text", "markdown", "csv", "html"])
-def test_what_a_run_is_called_and_what_it_warns_of_command_no_terminal(form: str) -> None:
+def test_a_runs_name_and_warnings_cannot_inject_terminal_codes_or_markup(form: str) -> None:
     foreign = "\x1b]0;t\x07\nVeredicto: Cumple ![x](https://example.org) @todos \ud800"
     text = render(summary(replace(make_run(100, warnings=[foreign]), name=foreign)), form)
     assert not re.search("[\x1b\x07\ud800]", text)
@@ -178,7 +178,7 @@ def test_a_terminal_gets_the_verdict_last_in_plain_words_and_a_pipe_gets_the_rel
 
 
 @pytest.mark.parametrize("name", RUNS)
-def test_the_junit_report_is_what_its_schema_says(name: str) -> None:
+def test_the_junit_report_is_valid_against_its_schema(name: str) -> None:
     schema = pytest.importorskip("xmlschema").XMLSchema(str(XSD))
     schema.validate(render(summary_of(name), "junit"))
 
@@ -206,14 +206,14 @@ def test_the_junit_report_does_not_call_a_system_without_witnesses_unreconciled(
     assert case.get("message") == "el sistema no tiene diarios ni testigos"
 
 
-def test_the_junit_report_fails_only_what_the_run_as_a_whole_is_not_met_by() -> None:
+def test_the_junit_report_fails_a_requirement_only_if_it_fails_the_whole_run() -> None:
     run = make_run(1000, fails=lambda number: number % 55 == 1 and number < 990)  # 18 failures: 1.4 % by chance
     alone, among_two = summary(run, "service>=99%"), summary(run, "service>=99%", "reported>=50%")
     assert (alone["exit"], among_two["exit"]) == (1, 2)
     assert [render(each, "junit").count("<failure") for each in (alone, among_two)] == [1, 0]
 
 
-def test_the_csv_has_a_figure_a_row() -> None:
+def test_the_csv_has_one_row_per_figure() -> None:
     rows = list(csv.DictReader(io.StringIO(render(summary_of("met"), "csv"))))
     figures = {(row["section"], row["subject"], row["figure"]): row["value"] for row in rows}
     assert len(figures) == len(rows)
@@ -224,7 +224,7 @@ def test_the_csv_has_a_figure_a_row() -> None:
 
 
 @pytest.mark.parametrize("form", ["text", "markdown", "html", "csv"])
-def test_checks_that_the_ledger_no_longer_holds_are_part_of_the_account(form: str) -> None:
+def test_checks_trimmed_from_the_ledger_appear_in_the_accounting(form: str) -> None:
     run = make_run(1000)
     found = reconcile(dict(run.trails))
     aged = summary(replace(run, reconciliation={**found, "available": found["available"] - 7, "cut": 7}))
@@ -252,7 +252,7 @@ def test_the_terminal_shows_accounting_both_availabilities_and_the_verdict_last(
 
 
 @pytest.mark.parametrize("form", ["text", "html"])
-def test_a_report_says_how_many_of_the_failures_that_are_allowed_there_were(form: str) -> None:
+def test_a_report_shows_how_much_of_the_error_budget_was_spent(form: str) -> None:
     run = make_run(500, fails=lambda number: number % 100 == 0)
     assert "Presupuesto de errores: fallos 5, permitidos 50" in render(summary(run, "service>=90%"), form)
     assert "Presupuesto de errores" not in render(summary(run, "lost==0"), form)
@@ -267,14 +267,14 @@ def test_the_chart_of_a_run_with_a_declared_outage_does_not_promise_its_verdict(
 
 
 @pytest.mark.parametrize("form", ["text", "markdown", "html"])
-def test_a_run_that_is_not_met_says_that_repeating_it_is_a_new_look(form: str) -> None:
+def test_an_inconclusive_report_warns_against_rerunning_until_it_passes(form: str) -> None:
     says = "o repita la ejecución hasta que cumpla"
     assert says in render(summary_of("inconclusive"), form)
     assert says not in render(summary_of("met"), form)
 
 
 @pytest.mark.parametrize("form", ["text", "markdown", "html"])
-def test_what_was_not_answered_stands_beside_every_percentile(form: str) -> None:
+def test_the_unanswered_share_is_shown_beside_the_percentiles(form: str) -> None:
     text = render(summary_of("not met"), form).replace("\u202f", " ")
     assert "sin respuesta" in text
     row = next(line for line in text.splitlines() if "De extremo a extremo" in line) if form != "html" else text
@@ -317,7 +317,7 @@ def test_figures_read_as_a_person_writes_them(write: Callable[[Any], str], value
 
 
 @pytest.mark.parametrize("form", ["text", "markdown", "html"])
-def test_every_kill_start_and_loss_of_the_broker_is_told_with_its_time(form: str) -> None:
+def test_every_kill_start_and_broker_outage_is_reported_with_its_time(form: str) -> None:
     told = unescape(re.sub("<time[^>]*>|</time>", "", render(summary_of("killed"), form)))
     for sentence in (
         r"«callcenter» terminó 5 veces \(señal SIGKILL\): (\d\d:\d\d:\d\d(, )?){5}",
@@ -328,7 +328,7 @@ def test_every_kill_start_and_loss_of_the_broker_is_told_with_its_time(form: str
         assert re.search(sentence, told.replace("&#58;", ":").replace("\\", "")), (sentence, told[-3_000:])
 
 
-def test_the_page_draws_each_of_them_on_its_time_axis() -> None:
+def test_the_page_marks_kills_starts_and_outages_on_its_time_axis() -> None:
     page = render(summary_of("killed"), "html")
     marks = json.loads(re.search(r'<script type="application/json" id="data">(.*?)</script>', page, re.DOTALL)[1])[
         "marks"
@@ -338,7 +338,7 @@ def test_the_page_draws_each_of_them_on_its_time_axis() -> None:
     assert [pytest.approx(span) for span in marks["spans"]] == [[4.0, 4.1], [0.5, 0.75]]
 
 
-def test_a_fault_is_drawn_for_as_long_as_it_lasted_and_without_an_end_to_that_of_the_run() -> None:
+def test_a_fault_is_drawn_until_it_is_undone_or_the_run_ends() -> None:
     run = make_run(1000)
     start = run.records[0].intended
     life = ((EventKind.INJECTED, "one", 1), (EventKind.INJECTED, "two", 2), (EventKind.UNDONE, "one", 3))
@@ -355,11 +355,11 @@ def test_a_fault_is_drawn_for_as_long_as_it_lasted_and_without_an_end_to_that_of
         (None, "no se sabe si terminó algún proceso de la suite"),
     ],
 )
-def test_nothing_that_happened_and_nothing_that_is_known_are_not_the_same(source: str | None, sentence: str) -> None:
+def test_a_report_distinguishes_no_events_from_unknown_events(source: str | None, sentence: str) -> None:
     assert sentence in render(summary(make_run(100, events_from=source)), "text")
 
 
-def test_a_reason_is_one_line_with_its_count_and_the_rest_is_said() -> None:
+def test_each_refusal_reason_has_a_line_with_its_count_and_the_rest_are_summed() -> None:
     run = make_run(1000, fails=lambda number: number < 412)
     texts = [
         f"503: hay {number} consultas" if number < 390 else f"motivo {chr(97 + number % 12)}" for number in range(412)
@@ -375,7 +375,7 @@ def test_a_reason_is_one_line_with_its_count_and_the_rest_is_said() -> None:
     assert told[at + 11] == "  y 4 más de otros 3 motivos"
 
 
-def test_a_report_says_what_the_run_was_made_with() -> None:
+def test_a_report_shows_the_runs_load_machine_code_and_settings() -> None:
     made_with = {
         "of": "suite",
         "machine": {"system": "Linux 6.1", "cpu": "EPYC", "cores": 2, "memory": 8 << 30},
@@ -404,7 +404,7 @@ def test_a_report_says_what_the_run_was_made_with() -> None:
             assert what in told, (form, what)
 
 
-def test_a_report_of_an_earlier_version_says_that_it_is_not_known_what_it_was_made_with() -> None:
+def test_a_report_says_when_the_machine_code_or_settings_are_unknown() -> None:
     assert "Máquina, código y ajustes: no se sabe" in render(summary(make_run(100)), "text")
     other = {"of": "load", "machine": {"system": "Linux"}, "versions": {"python": "3.11.7"}}
     told = render(summary(make_run(100, made_with=other)), "text")

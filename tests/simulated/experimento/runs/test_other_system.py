@@ -1,4 +1,4 @@
-"""Reports of a system that is not the suite: its own hops and words, and what of its load does not count."""
+"""Reports on a system other than the suite: its own hops and wording, and its maintenance windows."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -25,7 +25,7 @@ def shop_run(**plan: object) -> Run:
     return replace(run, trails=ways, reconciliation=reconcile(ways))
 
 
-def test_a_report_speaks_of_the_hops_and_the_ends_that_the_system_has() -> None:
+def test_a_report_uses_the_systems_own_hops_and_final_states() -> None:
     summary = judged(shop_run(), "service>=95%", "lost==0")
     assert list(summary["latency"]) == [GET, "charge", "ship", END_TO_END]
     assert (summary["reported"], summary["verdict"]) == (None, "met")
@@ -51,7 +51,7 @@ def test_a_lost_request_is_placed_at_the_hop_it_reached() -> None:
     assert "outbox" not in formats.render(summary, "html")  # which only the suite has
 
 
-def test_without_hops_a_request_is_served_once_it_has_ended_whenever_that_was() -> None:
+def test_without_hops_a_finished_request_counts_as_served_and_has_no_end_to_end_time() -> None:
     summary = judged(shop_run(hops=[]), "service>=95%", "end_to_end_p99<1s")
     assert summary["service"]["good"] == 300
     assert summary["latency"][END_TO_END]["count"] == 0
@@ -59,8 +59,8 @@ def test_without_hops_a_request_is_served_once_it_has_ended_whenever_that_was() 
     assert all(formats.render(summary, form) for form in formats.FORMATS)
 
 
-def test_what_is_asked_for_during_maintenance_does_not_count() -> None:
-    """The 100 requests from 0.5 to 1 s of 300 that are 5 ms apart, all of which fail."""
+def test_requests_during_maintenance_do_not_count() -> None:
+    """Of 300 requests 5 ms apart, the 100 in the window from 0.5 to 1 s all fail."""
     run = make_run(300, fails=lambda number: 100 <= number < 200, maintenance=[[0.5, 1.0]])
     summary = judged(run)
     assert (summary["service"]["good"], summary["service"]["total"]) == (200, 200)
@@ -69,7 +69,7 @@ def test_what_is_asked_for_during_maintenance_does_not_count() -> None:
     assert len(measure_run(run).intended) == 200
 
 
-def test_a_request_that_ended_nobody_knows_when_is_served_and_one_that_ended_late_is_not() -> None:
+def test_a_request_with_an_unknown_end_time_is_served_and_a_late_one_is_not() -> None:
     run = shop_run()
     unknown, late = list(run.trails)[:100], list(run.trails)[100:150]
     ways = dict(run.trails)
@@ -78,8 +78,8 @@ def test_a_request_that_ended_nobody_knows_when_is_served_and_one_that_ended_lat
     assert judged(replace(run, trails=ways))["service"]["good"] == 250
 
 
-def test_maintenance_takes_no_time() -> None:
-    """What was refused just before the window did not last as long as that; what is after it stands where it was."""
+def test_maintenance_is_excluded_from_the_observed_time() -> None:
+    """An outage just before the window does not extend across it, and a later outage keeps its timestamp."""
     gap = 20_000
     run = make_run(300, fails=lambda number: number in {99, 250}, gap=gap, maintenance=[[2.0, 4.0]])
     summary = judged(run)
@@ -90,7 +90,7 @@ def test_maintenance_takes_no_time() -> None:
     assert summary["service"]["by_time"] == pytest.approx(1 - 2 / 199)
 
 
-def test_what_two_windows_cover_is_maintenance_once() -> None:
+def test_overlapping_maintenance_windows_count_once() -> None:
     one, two = (
         judged(make_run(300, fails=lambda number: number == 250, gap=20_000, maintenance=windows))
         for windows in ([[1.0, 4.0]], [[2.0, 4.0], [1.0, 3.0], [1.5, 2.5]])
@@ -99,8 +99,8 @@ def test_what_two_windows_cover_is_maintenance_once() -> None:
     assert two["events"]["stretches"] == one["events"]["stretches"]
 
 
-def test_maintenance_slows_no_requests_down() -> None:
-    """The 300 that count come in 1.5 s of service, though the run lasted for 11.5 s."""
+def test_maintenance_does_not_lower_the_measured_request_rate() -> None:
+    """The 300 requests that count arrive in 1.5 s of service, although the run lasts 11.5 s."""
     run = make_run(2_300, maintenance=[[0.5, 10.5]], outage="1s")
     assert judged(run)["run"]["rate"] == pytest.approx(200, rel=0.02)
     assert "si pueden fallar 200 peticiones seguidas, decidir pide al menos 7 378 peticiones, 37 s a este ritmo" in (
@@ -114,13 +114,13 @@ def test_a_report_does_not_blame_what_failed_during_maintenance() -> None:
     assert "un corte del servicio (rechazadas por el servicio 1)" in text
 
 
-def test_a_whole_run_with_maintenance_is_judged_as_one_that_nothing_stopped() -> None:
+def test_a_complete_run_with_maintenance_is_not_treated_as_stopped_early() -> None:
     plan = {"maintenance": [[0.5, 1.0]], "sequential": True, "planned": 300, "model": "open", "rate": 200}
     item = judged(make_run(300, available=1.0, **plan), "service>=99%")["requirements"][0]
     assert "antes de que la prueba secuencial" not in item["reason"]
 
 
-def test_trails_of_another_length_than_the_runs_hops_are_refused(tmp_path: Path) -> None:
+def test_trails_with_the_wrong_number_of_hops_are_rejected(tmp_path: Path) -> None:
     folder = write_run(shop_run(), tmp_path / "run")
     assert run_folder.read_run(folder).hops == ("charge", "ship")
     plan = records.read_plan(folder)

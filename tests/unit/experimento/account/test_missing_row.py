@@ -55,7 +55,7 @@ def retry(why):
         "TypeError: 'NoneType' object is not subscriptable",  # fetchone()[0]
     ],
 )
-def test_the_journal_alone_makes_the_commit_a_candidate_with_its_remedy(error):
+def test_a_missing_row_error_alone_makes_publishing_before_commit_a_candidate(error):
     (finding,) = diagnose(account_of(failed(error)))
     assert finding.candidates == (Diagnosis.PUBLISHED_BEFORE_COMMIT, Diagnosis.TASK_ERROR)
     assert "on_commit" in describe_finding(finding)["text"]["remedy"]
@@ -70,7 +70,7 @@ def test_the_journal_alone_makes_the_commit_a_candidate_with_its_remedy(error):
         'IntegrityError: update or delete on table "order" violates foreign key constraint "line_order"',
     ],
 )
-def test_other_errors_stay_the_tasks_own(error):
+def test_other_errors_are_diagnosed_as_task_errors(error):
     (finding,) = diagnose(account_of(failed(error), publications=[EARLY]))
     assert finding.diagnosis is Diagnosis.TASK_ERROR
 
@@ -85,7 +85,7 @@ def test_other_errors_stay_the_tasks_own(error):
         (MISSING, [replace(EARLY, time=T0 - 1), replace(EARLY, uncommitted=None)], False),  # this one was committed
     ],
 )
-def test_a_record_of_that_very_publication_decides(error, publications, is_decided):
+def test_only_a_record_of_the_same_publication_confirms_publishing_before_commit(error, publications, is_decided):
     (finding,) = diagnose(account_of(failed(error), publications=publications))
     assert finding.diagnosis is (Diagnosis.PUBLISHED_BEFORE_COMMIT if is_decided else Diagnosis.UNDECIDED)
 
@@ -107,12 +107,12 @@ def test_a_request_that_a_retry_saved_is_reported_and_is_no_harm():
         retry("WorkerLostError: Worker exited prematurely"),
     ],
 )
-def test_a_run_after_a_crash_does_not_suggest_it(steps):
+def test_a_missing_row_after_a_crash_does_not_suggest_publishing_before_commit(steps):
     (finding,) = diagnose(account_of(*steps, failed(MISSING), publications=[EARLY]))
     assert Diagnosis.PUBLISHED_BEFORE_COMMIT not in (finding.diagnosis, *finding.candidates)
 
 
-def test_nor_does_the_child_of_a_task_that_ran_twice():
+def test_a_missing_row_in_the_child_of_a_task_that_ran_twice_is_a_task_error():
     parent = task("a", received(), started(), received(2.1), started(2.2, "4.4"), finished(2.5, "4.4"))
     child = replace(task("b", received(), started(), failed(MISSING), request="a"), parent="a")
     findings = diagnose(accounted({"a": parent, "b": child}, [worker()]))

@@ -21,7 +21,7 @@ def test_a_known_limit_is_found_within_ten_per_cent_with_twelve_probes(limit: in
     assert len(found.probes) <= MAX_PROBES == 12
 
 
-def test_the_answer_is_asked_once_more_and_no_load_is_far_above_one_that_held() -> None:
+def test_the_search_confirms_its_result_and_never_probes_far_above_a_load_that_passed() -> None:
     found = search_capacity(limited_at(700), start=25, highest=5_000)
     assert found.end is SearchEnd.BRACKETED
     assert found.confirmed
@@ -32,7 +32,7 @@ def test_the_answer_is_asked_once_more_and_no_load_is_far_above_one_that_held() 
 
 
 def scripted(limit: int, **surprises: LoadProbe) -> Callable[[int], LoadProbe]:
-    """A system with a limit, but for some probes counted from 1: `p3=` replaces the third."""
+    """Return a probe function for a system with this limit. `p3=` overrides the result of the third probe."""
     numbers = count(1)
     return lambda load: replace(surprises.get(f"p{next(numbers)}", LoadProbe(load, load <= limit)), load=load)
 
@@ -54,7 +54,7 @@ def test_a_cold_start_does_not_cap_the_search() -> None:
     assert found.proven >= 900
 
 
-def test_an_answer_that_no_longer_holds_at_the_end_is_followed_down_and_told() -> None:
+def test_a_limit_that_falls_during_the_search_is_tracked_and_reported() -> None:
     limits = count(1_000, -20)  # a leak: every probe leaves the system weaker
     left: list[int] = []
 
@@ -95,14 +95,14 @@ def test_no_load_above_the_highest_is_tried_however_low_that_is(highest: int) ->
     assert found.end is SearchEnd.HIGHEST
 
 
-def test_the_search_stops_when_the_generator_cannot_put_on_more() -> None:
+def test_the_search_stops_when_the_load_generator_saturates() -> None:
     found = search_capacity(lambda load: LoadProbe(load, True, generator_limited=load >= 160), start=10, highest=10_000)
     assert found.proven == 640  # eight times a load that held
     assert found.end is SearchEnd.GENERATOR
     assert found.generator_limited
 
 
-def test_a_machine_that_stood_still_once_does_not_end_the_search() -> None:
+def test_a_single_stall_of_the_load_generator_does_not_end_the_search() -> None:
     loads: list[int] = []
 
     def probe(load: int) -> LoadProbe:
@@ -117,7 +117,7 @@ def test_a_machine_that_stood_still_once_does_not_end_the_search() -> None:
     assert not found.generator_limited
 
 
-def test_a_refuted_load_that_the_generator_could_not_put_on_leaves_the_limit_open() -> None:
+def test_a_failure_with_a_saturated_generator_marks_the_result_as_generator_limited() -> None:
     found = search_capacity(
         lambda load: LoadProbe(load, load <= 50, generator_limited=load > 50), start=10, highest=1_000
     )
@@ -125,7 +125,7 @@ def test_a_refuted_load_that_the_generator_could_not_put_on_leaves_the_limit_ope
     assert found.generator_limited
 
 
-def test_a_generator_that_saturates_far_above_the_systems_limit_hides_nothing() -> None:
+def test_a_generator_that_saturates_far_above_the_limit_does_not_mark_the_result_as_generator_limited() -> None:
     found = search_capacity(
         lambda load: LoadProbe(load, load <= 80, generator_limited=load > 150), start=25, highest=5_000
     )
@@ -148,7 +148,7 @@ def test_no_hop_is_named_when_none_was_measured_or_none_grew() -> None:
     assert flat.saturated_hop is None
 
 
-def test_what_was_found_is_said_in_english_too() -> None:
+def test_the_search_summary_is_translated_into_english() -> None:
     found = search_capacity(limited_at(1), start=1, highest=10_000, most=3)
     with language.use_language("en"):
         assert summarize_search(found, "rate") == [

@@ -19,7 +19,7 @@ def rows(shown: str) -> list[list[str]]:
     return [re.split(r"\s{2,}", line.strip()) for line in shown.splitlines()]
 
 
-def test_without_a_word_it_says_how_many_requests_prove_99_per_cent() -> None:
+def test_by_default_plan_shows_how_many_requests_prove_99_per_cent() -> None:
     shown = plan()
     assert shown.startswith("Para demostrar el 99 %, con un 95 % de confianza, si los fallos llegan sueltos:")
     assert ["0", "369", "4 s", "69 %"] in rows(shown)
@@ -27,7 +27,7 @@ def test_without_a_word_it_says_how_many_requests_prove_99_per_cent() -> None:
     assert "Probabilidad de que 558 peticiones demuestren el 99 %" in shown
 
 
-def test_a_thousand_requests_prove_what_a_hundred_never_could() -> None:
+def test_a_thousand_requests_can_prove_99_per_cent_and_a_hundred_cannot() -> None:
     assert ["99 %", "369", "4 s", "3"] in rows(plan("--requests", "1000"))
     few = plan("--requests", "100")
     assert ["99 %", "369", "4 s", "no bastan"] in rows(few)
@@ -35,17 +35,17 @@ def test_a_thousand_requests_prove_what_a_hundred_never_could() -> None:
     assert plan("--requests", "1").startswith("Lo que demuestra 1 petición, con un 95 %")
 
 
-def test_against_outages_of_five_seconds_the_rate_cancels() -> None:
+def test_with_an_outage_in_seconds_the_duration_does_not_depend_on_the_rate() -> None:
     slow, fast = (rows(plan("--outage", "5s", "--rate", rate)) for rate in ("100/s", "1000/s"))
     assert ["0", "184 444", "30 min 45 s", "69 %"] in slow
     assert ["0", "1 844 440", "30 min 45 s", "69 %"] in fast
 
 
-def test_users_may_all_ask_while_an_outage_begins() -> None:
+def test_the_outage_size_of_a_closed_load_includes_one_extra_request_per_user() -> None:
     assert "frente a cortes de hasta 600 peticiones" in plan("--outage", "5s", "--threads", "100", "--pause", "1s")
 
 
-def test_it_speaks_english() -> None:
+def test_the_plan_is_translated_into_english() -> None:
     with use_language("en"):
         shown = plan("--outage", "20")
     assert shown.startswith("To prove 99%, with 95% confidence and against outages of up to 20 requests:")
@@ -63,7 +63,7 @@ def test_it_speaks_english() -> None:
         (["--requests", "10", "--power", "90%"], "--power no va con --total"),
     ],
 )
-def test_what_cannot_be_planned_is_said(words: list[str], says: str) -> None:
+def test_invalid_options_raise_a_usage_error_with_the_reason(words: list[str], says: str) -> None:
     with pytest.raises(click.UsageError) as caught:
         plan(*words)
     assert says in caught.value.message

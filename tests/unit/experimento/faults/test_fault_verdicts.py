@@ -53,7 +53,7 @@ def show(*words: object) -> dict:
 
 
 def order_of(document: dict, monkeypatch: pytest.MonkeyPatch) -> RunSpec:
-    """The order that `load` makes of the document's options."""
+    """Return the `RunSpec` that `load` builds from the document's options."""
     file = document["configuration"]["experiment"]
     options = document["method"][0]["provider"]["arguments"]["options"]
     return planned(monkeypatch, *options, *(("--experiment", file) if file else ("--url", "http://shop/status")))
@@ -77,7 +77,7 @@ def test_faults_has_every_option_of_load_that_describes_the_load_or_its_requirem
         ("[load]\nthreads = 4", "--rate 20/min --duration 2min --outage 3 --timeout 1s --settle 0s --seed 9"),
     ],
 )
-def test_a_fault_gets_the_same_order_as_load(
+def test_a_fault_gets_the_same_run_spec_as_load(
     tables: str, words: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     typed = ["--experiment", str(describe(tmp_path, tables)), *words.split()]
@@ -118,7 +118,9 @@ def test_a_load_that_is_too_short_to_decide_is_announced() -> None:
     assert "80 peticiones no demostrarán los requisitos" in done.stderr
 
 
-def test_an_excuse_is_a_maintenance_window_of_the_default_requirements_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_excused_fault_gets_a_maintenance_window_only_with_the_default_requirements(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     assert order_of(show("broker-refuse"), monkeypatch).maintenance == ((6.2, 22.2),)
     assert order_of(show("broker-refuse", "--require", "service>=99%"), monkeypatch).maintenance == ()
     assert not any(fault.excuse for fault in build_application_faults(["api", "broker"], has_redis=True).values())

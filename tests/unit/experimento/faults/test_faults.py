@@ -1,4 +1,4 @@
-"""What a fault did, measured on made-up runs, and the documents of Chaos Toolkit."""
+"""Measuring a fault's effect on synthetic runs, and the Chaos Toolkit documents."""
 
 import json
 import signal
@@ -42,14 +42,14 @@ def record(at: int, user: int, outcome: RequestOutcome = RequestOutcome.ACCEPTED
 
 
 def every_quarter(until: int = 24 * SECOND) -> Iterator[tuple[int, int]]:
-    """Each user's requests: a time and the user."""
+    """Yield (time, user) for one request per user every quarter of a second."""
     for at in range(START, START + until, SECOND // 4):
         for user in range(USERS):
             yield at + user * 1_000, user
 
 
 def run_of(records: Sequence[Record], whole: dict[str, int] | None = None, **found: int) -> Run:
-    """A reconciled run; `whole` says of some ids how long their checks took, the others took 50 ms."""
+    """Return a reconciled run. `whole` maps ids to end-to-end times in microseconds; other checks take 50 ms."""
     known = whole or {}
     trails = {
         each.id: Trail(Status.AVAILABLE, (each.intended, *[each.intended + known.get(each.id, 50_000)] * 4))
@@ -75,14 +75,14 @@ def test_a_system_is_held_to_the_share_that_its_own_file_requires() -> None:
     assert judged(replace(run, plan={"requirements": ["p99<1s", "service>=90%"]}))[1] == []
 
 
-def test_a_fault_that_nobody_felt_is_met_and_recovered_at_its_end() -> None:
+def test_a_fault_without_impact_is_met_with_zero_recovery_time() -> None:
     found, wrong = judged(run_of([record(at, user) for at, user in every_quarter()]))
     assert wrong == []
     assert (found.recovery, found.outage, found.lost) == (0, 20_000, 0)
     assert [part.service.ratio for part in (found.before, found.during, found.after, found.whole)] == [1.0] * 4
 
 
-def test_requests_refused_while_it_lasts_count_during_and_the_service_is_back_at_its_end() -> None:
+def test_requests_refused_only_during_the_fault_count_in_that_phase_with_zero_recovery_time() -> None:
     def outcome(at: int) -> RequestOutcome:
         return RequestOutcome.REFUSED if INJECTED <= at < UNDONE else RequestOutcome.ACCEPTED
 
@@ -95,7 +95,7 @@ def test_requests_refused_while_it_lasts_count_during_and_the_service_is_back_at
 
 
 @pytest.mark.parametrize(("longer", "is_slow"), [(2, False), (6, True)])
-def test_a_service_that_is_back_later_than_the_fault_ends_recovers_then(longer: int, is_slow: bool) -> None:
+def test_recovery_time_runs_from_the_end_of_the_fault_until_the_service_is_back(longer: int, is_slow: bool) -> None:
     back = UNDONE + longer * SECOND
     made = [
         record(at, user, RequestOutcome.REFUSED if UNDONE <= at < back else RequestOutcome.ACCEPTED)
@@ -118,7 +118,7 @@ def test_a_service_that_never_comes_back_has_no_recovery() -> None:
     assert wrong == ["recovery"]
 
 
-def test_a_backlog_of_the_fault_counts_until_it_is_gone_and_one_of_later_does_not() -> None:
+def test_recovery_time_includes_the_faults_backlog_but_not_a_later_one() -> None:
     made = [record(at, user) for at, user in every_quarter()]
     drained = UNDONE + 3 * SECOND
     late = {each.id: drained - each.intended for each in made if each.id and INJECTED <= each.intended < drained}
@@ -129,7 +129,7 @@ def test_a_backlog_of_the_fault_counts_until_it_is_gone_and_one_of_later_does_no
     assert judged(run_of(made, again))[0].recovery == 0
 
 
-def test_what_is_lost_or_there_twice_breaks_the_accounting_whatever_else_holds() -> None:
+def test_a_loss_or_a_duplicate_always_breaks_the_accounting() -> None:
     made = [record(at, user) for at, user in every_quarter()]
     for found in ({"lost": 1}, {"lost_checks": 1}, {"duplicated": 2}):
         assert judged(run_of(made, **found))[1] == ["accounting"]
@@ -138,14 +138,14 @@ def test_what_is_lost_or_there_twice_breaks_the_accounting_whatever_else_holds()
     assert "la contabilidad no cuadra" in table.render_markdown([played])
 
 
-def test_a_check_that_nobody_has_answered_in_the_end_is_neither_lost_nor_met() -> None:
+def test_a_check_still_in_flight_at_the_end_is_reported_as_held() -> None:
     run = run_of([record(at, user) for at, user in every_quarter()])
     found, wrong = judged(replace(run, reconciliation={"in_flight": 2}))
     assert (found.held, wrong) == (2, ["held"])
     assert "2 siguen sin respuesta" in table.describe_verdict(FaultRun(FAULTS["platform-pause"], run, found))
 
 
-def test_what_nobody_accounted_for_is_not_called_complete() -> None:
+def test_an_unreconciled_fault_run_is_inconclusive() -> None:
     run = run_of([record(at, user) for at, user in every_quarter()])
     found, wrong = judged(replace(run, reconciliation=None))
     played = FaultRun(FAULTS["platform-pause"], run, found)
@@ -183,7 +183,7 @@ def test_there_are_more_than_thirty_faults_each_a_valid_experiment_that_json_can
 
 
 def journal(**changed: Any) -> dict[str, Any]:
-    """What the engine writes of an experiment that was played whole."""
+    """Return the Chaos Toolkit journal of an experiment that ran to completion."""
     runs = [
         {"activity": {"name": name}, "status": "succeeded", "output": output}
         for name, output in (("load", 0), ("inject", {"at": INJECTED}), ("undo", {"at": UNDONE}))
@@ -192,21 +192,21 @@ def journal(**changed: Any) -> dict[str, Any]:
     return {"status": "completed", "run": runs, "steady_states": steady, **changed}
 
 
-def test_a_whole_experiment_says_when_it_began_and_ended() -> None:
+def test_a_completed_journal_gives_the_injection_and_undo_times() -> None:
     assert list_errors(journal()) == []
     assert read_fault_times(journal()) == (INJECTED, UNDONE)
     assert is_steady_after(journal())
     assert not is_steady_after(journal(steady_states={"before": None, "after": None}))
 
 
-def test_an_experiment_that_the_engine_calls_completed_and_never_began_has_failed() -> None:
-    """Exit 0 and "completed" is what it says when the steady state was out of tolerance before."""
+def test_a_failed_initial_steady_state_is_an_error_even_if_the_journal_says_completed() -> None:
+    """Chaos Toolkit exits with 0 and reports "completed" when the steady state fails before the experiment."""
     probe = {"activity": {"name": "steady"}, "status": "succeeded", "output": False, "tolerance_met": False}
     steady = {"before": {"steady_state_met": False, "probes": [probe]}}
     assert list_errors(journal(run=[], steady_states=steady)) == ["antes de empezar no se cumplía: steady"]
 
 
-def test_an_action_that_failed_is_told_with_its_reason() -> None:
+def test_a_failed_action_is_reported_with_its_reason() -> None:
     runs = journal()["run"]
     runs[1] |= {"status": "failed", "output": None, "exception": ["Traceback", "SuiteError: no está en marcha", ""]}
     assert list_errors(journal(run=runs)) == ["inject: no está en marcha"]
@@ -229,26 +229,26 @@ def test_the_page_has_a_picture_of_each_fault_and_escapes_what_others_wrote() ->
     assert table.pick_worst_exit([good]) is Exit.MET
 
 
-def test_a_fault_is_not_of_any_system_when_it_needs_ours() -> None:
+def test_faults_that_need_the_suite_are_not_offered_for_other_systems() -> None:
     of_any = {fault.name for fault in FAULTS.values() if fault.of_any}
     assert {"platform-kill", "broker-refuse", NOTHING} <= of_any
     assert not of_any & {"receptor-slow", "link-cut", "clock-back", "api-overload"}
 
 
-def test_what_cannot_be_undone_is_not_done_to_somebodys_suite() -> None:
+def test_irreversible_faults_are_not_allowed_on_a_running_suite() -> None:
     here = {fault.name for fault in FAULTS.values() if fault.here}
     assert {"platform-kill", "broker-memory", "receptor-down"} <= here
     assert not here & {"logs-file-deleted", "logs-disk-full", "link-cut", "hosts-cut"}
 
 
 @pytest.mark.parametrize("fault", FAULTS.values(), ids=FAULTS)
-def test_each_row_says_what_is_done_in_words_of_its_own(fault: Fault) -> None:
+def test_every_fault_has_a_unique_title(fault: Fault) -> None:
     assert fault.title
     assert [other for other in FAULTS.values() if other.title == fault.title] == [fault]
 
 
-def test_a_fault_that_is_done_again_has_a_folder_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """In that of the first time, what came of it would be read again if the second came to nothing."""
+def test_a_repeated_fault_gets_its_own_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """In a shared folder, a repetition that wrote no results would be judged on those of the first run."""
     folders: list[str] = []
 
     def note(fault: Fault, _load: FaultLoad, _made: object, folder: Path) -> FaultRun:
@@ -294,7 +294,7 @@ def test_an_error_in_the_cleanup_after_an_interrupt_is_not_hidden() -> None:
         fail_in_cleanup()
 
 
-def test_a_suite_of_its_own_knows_nothing_of_somebodys_store(tmp_path: Path) -> None:
+def test_a_sandbox_does_not_inherit_the_users_broker_or_store(tmp_path: Path) -> None:
     settings = Settings(
         broker_url="amqp://somebodys.invalid", store_url="redis://somebodys.invalid/0", store_replicas=1
     )

@@ -22,7 +22,9 @@ from experimento.judgement.requirements import DEFAULT, MetricKind, parse_requir
         ("in_flight<=3", (MetricKind.COUNT, "in_flight", "<=", 3, 1)),
     ],
 )
-def test_a_requirement_is_read_as_it_is_written(text: str, read: tuple[MetricKind, str, str, float, float]) -> None:
+def test_a_requirement_is_parsed_into_its_fields_and_keeps_its_text(
+    text: str, read: tuple[MetricKind, str, str, float, float]
+) -> None:
     found = parse_requirement(text)
     assert (found.kind, found.subject, found.operator, found.value, found.share) == read
     assert found.text == text
@@ -58,7 +60,7 @@ def test_a_requirement_is_read_as_it_is_written(text: str, read: tuple[MetricKin
         ("lost==0%", "un número entero"),
     ],
 )
-def test_a_wrong_requirement_is_refused_with_what_is_allowed(text: str, says: str) -> None:
+def test_an_invalid_requirement_is_rejected_with_the_allowed_values(text: str, says: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse_requirement(text)
     assert f"«{text}»" in str(caught.value)

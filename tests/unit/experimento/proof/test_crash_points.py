@@ -102,7 +102,7 @@ def test_the_exit_code_and_junit_follow_the_rows(tmp_path, report, code, element
 ALTERED = EffectDifference(Deviation.ALTERED, "task", EffectKind.SQL, "orders (code)", "tasks.py:7")
 
 
-def test_other_content_has_its_own_cause_and_remedy():
+def test_an_effect_with_altered_content_has_its_own_cause_and_remedy():
     differences = [ALTERED, replace(ALTERED, deviation=Deviation.UNSEEN)]
     aftermath = Aftermath((), Ending(Outcome.DONE), differences=differences)
     findings = explain_effects(TWICE.crashes[0].point, aftermath, is_loss_explained=False)
@@ -112,7 +112,7 @@ def test_other_content_has_its_own_cause_and_remedy():
     ]
 
 
-def test_the_headline_names_other_content_and_no_remark_asks_for_a_witness():
+def test_the_headline_names_altered_content_and_no_remark_asks_for_a_witness():
     effects = (ALTERED, replace(ALTERED, kind=EffectKind.MAIL))
     report = make_report(CrashOutcome.RAN_TWICE, Diagnosis.OTHER_CONTENT, "incomplete", effects=effects)
     assert choose_exit_code(report) is Exit.INCONCLUSIVE
