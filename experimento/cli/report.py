@@ -6,13 +6,14 @@ from pathlib import Path
 import click
 
 from comun.i18n.language import N_, _
+from comun.installation import shell_join
 from experimento.cli import localized
 from experimento.cli.options.output import file_option, format_option
 from experimento.cli.options.requirements import METRICS, outage, parse_requirements, require
 from experimento.diagnosis import history, render
 from experimento.diagnosis.model import choose_command_exit_code
 from experimento.exits import Exit
-from experimento.output.terminal import make_screen
+from experimento.output.terminal import echo, make_screen, shorten_path
 from experimento.reports import formats
 from experimento.reports.judge_folder import judge_folder
 from experimento.reports.run_report import print_report
@@ -76,6 +77,12 @@ def command(
         print_report(summary)
     else:
         click.echo(formats.render(summary, form), nl=False)
+    if texts or outage:
+        notice = _(
+            "El informe guardado tiene ahora este veredicto. Para restaurarlo: python -m experimento report {path}",
+            path=shell_join(str(shorten_path(folder))),
+        )
+        echo(notice, err=True)
     return Exit(summary["exit"])
 
 

@@ -218,8 +218,23 @@ def _list_checks(fault_run: FaultRun, *, explains_met: bool) -> list[Item]:
         reasons = [_explain_requirement(item, summary)] if explains_met or verdict is not Verdict.MET else []
         title: Text = [Styled(item["text"], code=True), ": ", Styled(verdict.text, bold=True)]
         checks.append(Item(title, [_quote(f"{capitalise_first(text)}.") for text in reasons if text], Tone(verdict)))
+    if _is_unconfirmed(fault_run):
+        warning = _(
+            "Aviso: nada confirma que «inject» rompiera algo, porque no falló ninguna petición y no se observó ningún "
+            "monitor. Compruébelo en su sistema, o exija también misses==0 para que lo confirme el [monitor]."
+        )
+        checks.append(Item(warning, tone=Tone.UNSURE))
     doubts = [Item(_quote(text), tone=Tone.UNSURE) for text in _iter_doubts(fault_run, fault_run.result)]
     return doubts + checks if tone is Tone.UNSURE else checks + doubts
+
+
+def _is_unconfirmed(fault_run: FaultRun) -> bool:
+    """Return whether a user's command was masked so well that it may have done nothing."""
+    summary = _get_summary(fault_run)
+    if fault_run.fault.action != "command" or fault_run.exit is not Exit.MET or "service" not in summary:
+        return False
+    was_detected = bool((detection := summary.get("detection")) and detection["failures"]["seen"])
+    return not was_detected and summary["service"]["good"] == summary["service"]["total"]
 
 
 def _explain_requirement(item: RequirementResult, summary: Summary) -> str:
@@ -232,6 +247,9 @@ def _explain_requirement(item: RequirementResult, summary: Summary) -> str:
         if item["verdict"] == Verdict.MET:
             return _("{served}; eso demuestra que al menos el {share} de las peticiones no lo nota", **values)
         return _("{served}; los clientes notan el fallo", **values)
+    if item["subject"] == MASKED and item["more"]:
+        remedy = _("para enviar más durante el fallo, aumente «lasts» en el archivo o --rate, o use --repeat")
+        return f"{item['reason']}; {remedy}"
     detection = summary.get("detection")
     return item["reason"].removesuffix(f"; {detection['stopped']}") if detection else item["reason"]
 
@@ -344,15 +362,27 @@ def build_answer(fault_runs: Sequence[FaultRun], path: str = "") -> Answer:
             )
             for fault_run in sorted(fault_runs, key=lambda fault_run: list(STATES).index(fault_run.exit))
         ]
-    blocks: list[Block] = [Paragraph([scope]), Bullets(checks)]
+    blocks: list[Block] = [Paragraph([scope]), OnPage([_describe_subject(fault_runs)]), Bullets(checks)]
     if path or code is not Exit.MET:
         blocks.append(Paragraph([*([_("Tabla: {path}", path=path)] if path else []), _(_NEXT_STEPS[code])]))
     return Answer(_TONES[code], _name_verdict(fault_runs, code), blocks, label=_("Veredicto") + ": ")
 
 
+def _describe_subject(fault_runs: Sequence[FaultRun]) -> Paragraph:
+    """Say what was tested and when: the request, its rate, and the component that a file's own commands broke."""
+    if not (run := next((summary["run"] for one in fault_runs if "run" in (summary := _get_summary(one))), None)):
+        return Paragraph([])
+    plan, commands = run["plan"], [one.fault for one in fault_runs if one.fault.action == "command"]
+    parts = [_("Petición: {request}", request=request)] if (request := plan.get("url") or plan.get("request")) else []
+    parts += [_("{n} peticiones/s", n=format_setting(round(rate, 1)))] if (rate := plan.get("rate")) else []
+    if components := dict.fromkeys(fault.component for fault in commands if fault.component != fault.name):
+        parts.append(_("componente: {name}", name=", ".join(components)))
+    return Paragraph([_quote(" · ".join([*parts, f"{page.format_timestamp(run['started'])[:16]} UTC"]))], Emphasis.NOTE)
+
+
 def _name_verdict(fault_runs: Sequence[FaultRun], code: Exit) -> str:
     if code is Exit.UNAVAILABLE:
-        return _("No se pudo inyectar un fallo")
+        return _("No se pudo inyectar o deshacer un fallo")
     if code is Exit.BROKEN:
         return capitalise_first(_name_accounting_problem(next(run for run in fault_runs if run.exit is code)))
     return _(HEADLINES[code])
@@ -411,7 +441,15 @@ def _build_tables(fault_runs: Sequence[FaultRun]) -> Document:
     parts = [select(_("Disponibilidad del servicio"), _SERVICE_COLUMNS), select(_("Peticiones"), _REQUEST_COLUMNS)]
     if ranks and len(fault_runs) > 1:
         parts.append(select(_("Detección"), [0, *range(max(_SERVICE_COLUMNS) + 1, len(titles) - 1)]))
-    note = Paragraph([_("«—» indica que la cifra no se midió o no se aplica a esta prueba.")], Emphasis.NOTE)
+    notes = [
+        _(
+            "«Durante» abarca al menos 5 s desde cada fallo. Si el fallo es más corto, incluye peticiones posteriores "
+            "a "
+            "él, que «masked» no cuenta. «Recuperación» es lo que tarda el servicio, y no el monitor, tras deshacerlo."
+        ),
+        _("«—» indica que la cifra no se midió o no se aplica a esta prueba."),
+    ]
+    note = Paragraph(notes, Emphasis.NOTE)
     # The verdict, in the last column, quotes error messages. A fault's name has only characters that are safe.
     return [OnPage([*parts, note], [Table(titles, [[*cells, _quote(verdict)] for *cells, verdict in rows])])]
 
@@ -438,7 +476,7 @@ def _build_method(fault_runs: Sequence[FaultRun], load: FaultLoad | None) -> Doc
 
 def _describe_load(load: FaultLoad) -> str:
     if load.repeat:
-        return _("Repeticiones de cada fallo, en fases aleatorias: {n}.", n=count(load.repeat.times))
+        return _("Repeticiones previstas de cada fallo, en fases aleatorias: {n}.", n=count(load.repeat.times))
     before = decimal(load.before, 1)
     if load.rate:
         rate = format_setting(round(load.rate, 2))

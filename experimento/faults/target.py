@@ -117,6 +117,9 @@ def describe_missing_fault(system: System | None, name: str) -> str:
             "[[fault]], por ejemplo con «docker compose pause» y «unpause».",
             name=name,
         )
+    if system and system.tables.fault:
+        own = ", ".join(fault.name for fault in system.tables.fault)
+        return _("No hay ningún fallo «{name}». El archivo declara: {names}.", name=name, names=own)
     return _("No hay ningún fallo «{name}»: véase «faults list».", name=name)
 
 

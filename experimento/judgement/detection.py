@@ -35,7 +35,11 @@ def describe_obstacle(obstacle: Obstacle | None) -> str:
     """Return an obstacle as a phrase; "" for None."""
     if obstacle is None:
         return ""
-    return _(_OBSTACLES[obstacle["code"]], detail=clean(obstacle["detail"], MAX_MESSAGE_LENGTH) or _("ninguna línea"))
+    detail = clean(obstacle["detail"], MAX_MESSAGE_LENGTH)
+    text = _(_OBSTACLES[obstacle["code"]], detail=detail or _("ninguna línea"))
+    if obstacle["code"] in ("unmatched", "unmatched_up") and set(detail) & set("(["):
+        text += "; " + _("«down» y «up» son expresiones regulares: escriba \\( y \\[ para un paréntesis o un corchete")
+    return text
 
 
 def select_sightings(observations: Observations, subject: str) -> list[Sighting]:

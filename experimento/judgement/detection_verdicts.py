@@ -196,7 +196,10 @@ def describe_false_alarms(number: int, healthy: int) -> str:
 def describe_hourly_interval(low: float, high: float) -> str:
     """Describe the confidence interval of an hourly rate. If it starts at 0, say only what it rules out."""
     if not low:
-        return _("solo se descarta que haya más de una cada {time}", time=format_duration(detection.HOUR / high))
+        return _(
+            "en un tiempo tan corto, aún podría haber hasta una cada {time}",
+            time=format_duration(detection.HOUR / high),
+        )
     bounds = {"low": _format_hourly_rate(low), "high": _format_hourly_rate(high)}
     return _("con un {sure} de confianza, entre {low} y {high} por hora", sure=percent(0.95), **bounds)
 

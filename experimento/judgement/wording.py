@@ -59,7 +59,8 @@ CLOSED = N_(
 )
 BY_TIME = N_("un corte dura hasta la siguiente petición servida; sin intervalo de confianza")
 NEW_LOOK = N_(
-    "no repita la ejecución hasta que cumpla: en diez intentos de {n} peticiones, un servicio justo en el límite "
+    "no repita la ejecución sin cambios para ver si cumple: en diez intentos de {n} peticiones, un servicio justo en "
+    "el límite "
     "consigue algún «cumple» el {often} de las veces; en uno solo, el {once}"
 )
 
@@ -158,19 +159,19 @@ def describe_requirement_verdict(item: RequirementResult) -> str:
 
 
 def explain_assumption(item: RequirementResult) -> str:
-    """Say in plain words which outages a met requirement allows for; "" if it assumes nothing."""
+    """Say in plain words which outages a met requirement does not rule out; "" if it assumes nothing."""
     if not (requests := item["groups"]):
         return ""
     if not item["groups_time"]:
         return ngettext(
-            "Supone que nunca fallan dos peticiones seguidas.",
-            "Supone que nunca fallan más de {n} peticiones seguidas.",
+            "No descarta cortes poco frecuentes de más de una petición.",
+            "No descarta cortes poco frecuentes de más de {n} peticiones seguidas.",
             requests,
             n=count(requests),
         )
     return ngettext(
-        "Supone que nunca fallan dos peticiones seguidas, y que ningún corte dura más de {time}.",
-        "Supone que nunca fallan más de {n} peticiones seguidas, y que ningún corte dura más de {time}.",
+        "No descarta cortes poco frecuentes de más de una petición, o de más de {time}.",
+        "No descarta cortes poco frecuentes de más de {n} peticiones seguidas, o de más de {time}.",
         requests,
         n=count(requests),
         time=duration(item["groups_time"]),

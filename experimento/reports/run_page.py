@@ -372,7 +372,7 @@ def describe_load(summary: Summary) -> Text:
         requests = ngettext("{n} petición", "{n} peticiones", per_user, n=count(per_user))
         parts.append(f"{threads} × {requests}")
     if rate is not None:
-        parts.append(_("{n} peticiones/s previstas", n=wording.format_setting(rate)))
+        parts.append(_("{n} peticiones/s previstas", n=wording.format_setting(round(rate, 2))))
     if run["rate"]:
         time = format_duration(run["seconds"] * 1e6)
         parts.append(

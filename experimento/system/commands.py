@@ -62,7 +62,7 @@ def run_fault_command(
                 code = process.wait(timeout)
         except subprocess.TimeoutExpired:
             message = (
-                _("{command} no terminó en {seconds} s; un servidor se arranca en segundo plano",
+                _("{command} no terminó en {seconds} s; para arrancar un servidor en segundo plano, añada &",
                   command=label, seconds=round(timeout))
                 if key in ("inject", "undo")
                 else _("{command} no terminó en {seconds} s", command=label, seconds=round(timeout))
@@ -73,7 +73,7 @@ def run_fault_command(
         text = read_output(output)
     if code:
         message = _("«{program}» terminó con el código {code}", program=label, code=code)
-        raise CommandFailed(message + quote_last_line(text))
+        raise CommandFailed(message + _quote_first_and_last_line(text))
     return text
 
 
@@ -87,6 +87,13 @@ def quote_last_line(output: str) -> str:
     """Return a colon and the end of a command's last line, or nothing. The output may begin inside a secret."""
     lines = mask(output[-65_536:]).strip().splitlines()
     return f": {clean(lines[-1][-SHOWN:])}" if lines else ""
+
+
+def _quote_first_and_last_line(output: str) -> str:
+    """In a short output, the first error is often the cause of the last, as when `kill $(cat x.pid)` finds no file."""
+    lines = mask(output).strip().splitlines()
+    is_short = len(lines) > 1 and len(output) < 2 * SHOWN  # and so is whole: no secret was cut at its start
+    return f": {clean(lines[0])} … {clean(lines[-1])}" if is_short else quote_last_line(output)
 
 
 class SimpleCommand(NamedTuple):

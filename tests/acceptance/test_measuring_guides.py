@@ -26,7 +26,7 @@ def test_one_run_is_judged_against_several_requirements(page):
     start_counter(page)
     assert page.run("load", *expect(page, Exit.MET)).keep(VERDICT).has("✓ service>=95%")
     judged_again = page.run("report", Exit.NOT_MET).keep((VERDICT[0], None))
-    assert judged_again.has("≈ service>=99%.* 369 .*✕ p90<20ms")
+    assert judged_again.has("≈ service>=99%.* 369 .*✕ p90<20ms.* report runs/")  # it says how to restore the page
 
 
 @pytest.mark.page("plan")

@@ -11,7 +11,7 @@ import numpy as np
 from click.core import ParameterSource
 
 from comun.i18n.figures import count
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.inputs.quantities import spelled
 from experimento.cli.options import load as load_options
 from experimento.cli.options.common import parse_window
@@ -40,6 +40,12 @@ _LONG_INTERVAL = 60.0  # seconds, assumed for that bound: only the running suite
 _MOST_SECONDS, _MOST_REQUESTS = 86_400, 10**6  # the limits of `load`
 _OF_REPEATED = ("misses==0", "false_alarms==0")  # the default requirements of a repeated fault
 _PASSED_ON = ("seed", "timeout", "settle")
+_TOO_FEW = N_("Aviso: {n} peticiones no demostrarán los requisitos aunque no falle ninguna: hacen falta unas {needed}.")
+_TOO_FEW_MASKED = N_(
+    "Aviso: durante el fallo se enviarán unas {n} peticiones, y demostrar «masked» pide unas {needed}; refutarlo, "
+    "menos. "
+    "Aumente «lasts» en el archivo o --rate, o use --repeat."
+)
 
 
 def plan_load(
@@ -107,7 +113,9 @@ def plan_load(
         _warn_if_too_few(counted, count_requests_to_prove(load_requirements, model, values["outage"]))
     if masked:
         active = min(fault.lasts or DEFAULT_DURATION for fault in faults) * (repeat.times if repeat else 1)
-        _warn_if_too_few(round(active * get_rate(model)), count_requests_to_prove(masked, model, values["outage"]))
+        _warn_if_too_few(
+            round(active * get_rate(model)), count_requests_to_prove(masked, model, values["outage"]), _TOO_FEW_MASKED
+        )
     return list(faults), load
 
 
@@ -126,14 +134,9 @@ def _choose_seconds(ctx: click.Context, arrival_option: str, length: str) -> flo
     return seconds
 
 
-def _warn_if_too_few(requests: int, needed: int) -> None:
+def _warn_if_too_few(requests: int, needed: int, warning: str = _TOO_FEW) -> None:
     if requests < needed:
-        warning = _(
-            "Aviso: {n} peticiones no demostrarán los requisitos aunque no falle ninguna: hacen falta unas {needed}.",
-            n=count(requests),
-            needed=count(needed),
-        )
-        echo(warning, err=True)
+        echo(_(warning, n=count(requests), needed=count(needed)), err=True)
 
 
 def _set_hold_time(

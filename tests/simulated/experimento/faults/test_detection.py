@@ -12,6 +12,7 @@ import scipy  # loads `stats` on first use
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.detection import estimate_end, estimate_min_seconds
 from experimento.faults.experiment import FaultLoad, RepeatPlan
+from experimento.judgement.detection import describe_obstacle
 from experimento.judgement.detection_verdicts import is_refuted
 from experimento.judgement.requirements import parse_requirement
 from experimento.reports import formats
@@ -283,3 +284,8 @@ def test_the_number_of_repetitions_needed_to_prove_a_share():
     assert repetitions.count_repetitions_needed(10, 10, 0.95) == 72
     assert 72 < repetitions.count_repetitions_needed(71, 72, 0.95) < 200
     assert repetitions.count_repetitions_needed(19, 20, 0.95) is None
+
+
+@pytest.mark.parametrize(("line", "has_hint"), [("a DOWN (no echo)", True), ("a DOWN", False)])
+def test_an_unmatched_line_with_parentheses_gets_a_hint_about_regular_expressions(line, has_hint):
+    assert ("expresiones regulares" in describe_obstacle({"code": "unmatched", "detail": line})) == has_hint

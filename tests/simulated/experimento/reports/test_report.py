@@ -172,7 +172,7 @@ def test_a_terminal_gets_the_verdict_last_in_plain_words_and_a_pipe_gets_the_rel
     assert max(map(len, screen.splitlines())) <= 80
     verdict = " ".join(screen[screen.index("Veredicto: Cumple") :].split())
     assert "✓ service>=99%: cumple 1 000 de 1 000 servidas" in verdict
-    assert "Supone que nunca fallan más de 2 peticiones seguidas" in verdict
+    assert "No descarta cortes poco frecuentes de más de 2 peticiones seguidas" in verdict
     assert verdict.endswith("✓ lost==0: cumple Ninguna, comprobado id por id.")
     assert "  ✓ service>=99%: cumple, frente a cortes de hasta 2 peticiones o 10" in render_text(result)
 
@@ -268,7 +268,7 @@ def test_the_chart_of_a_run_with_a_declared_outage_does_not_promise_its_verdict(
 
 @pytest.mark.parametrize("form", ["text", "markdown", "html"])
 def test_an_inconclusive_report_warns_against_rerunning_until_it_passes(form: str) -> None:
-    says = "o repita la ejecución hasta que cumpla"
+    says = "o repita la ejecución sin cambios"
     assert says in render(summary_of("inconclusive"), form)
     assert says not in render(summary_of("met"), form)
 

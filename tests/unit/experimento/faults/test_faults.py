@@ -222,7 +222,7 @@ def test_the_page_has_a_picture_of_each_fault_and_escapes_what_others_wrote() ->
     bad = FaultRun(replace(FAULTS[NOTHING], title="<b>"), failed=("<script>",))
     page = table.render_page([good, bad], FaultLoad(), "python -m experimento faults run platform-kill")
     assert page.count("<svg") == 1
-    assert page.index("No se pudo inyectar un fallo</span></h1>") < page.index("<svg") < page.index("<table")
+    assert page.index("No se pudo inyectar o deshacer un fallo</span></h1>") < page.index("<svg") < page.index("<table")
     assert "<script>" not in page
     assert explain_assumption(good.result.summary["requirements"][0]) in page.partition('id="method"')[2]
     assert "<b>&lt;" not in page

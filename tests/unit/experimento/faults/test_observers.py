@@ -193,10 +193,10 @@ def test_the_period_of_a_target_is_its_check_interval_or_its_heartbeat(row, peri
     assert SuiteTarget(SimpleNamespace(target=lambda _name: row), "backup").period() == period
 
 
-def test_a_failed_command_is_named_with_its_last_line_and_without_its_arguments(tmp_path):
+def test_a_failed_command_is_named_with_its_first_and_last_line_and_without_its_arguments(tmp_path):
     with pytest.raises(SuiteError) as raised:
         target.run_fault_command("echo first; echo no such service; exit 7 # secret", tmp_path, key="inject")
-    assert str(raised.value) == "«inject (echo)» terminó con el código 7: no such service"
+    assert str(raised.value) == "«inject (echo)» terminó con el código 7: first … no such service"
 
 
 def test_a_command_that_does_not_exit_is_an_error(tmp_path):
