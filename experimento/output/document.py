@@ -199,6 +199,7 @@ class Answer:
     headline: Text
     blocks: "Document" = ()
     label: str = ""  # precedes the headline in a terminal, such as "Verdict: "
+    subject: Text = ""  # follows the headline in Markdown, which has no header to name what was judged
 
 
 @dataclass(frozen=True, slots=True)

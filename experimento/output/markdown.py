@@ -42,8 +42,10 @@ def _render_block(block: Block, level: int) -> str:
 
 def _render_container(block: Block, level: int) -> str:
     match block:
-        case blocks.Answer(_tone, headline, content):
-            return _render_blocks([blocks.Heading(headline), *content], level)
+        case blocks.Answer(_tone, headline, content, _label, subject):
+            return _render_blocks(
+                [blocks.Heading([headline, " · ", subject] if subject else headline), *content], level
+            )
         case blocks.Section(title, content, tone) if body := _render_blocks(content, level + 1):
             return f"{'#' * level} {_render_text(mark(tone, title))}\n\n{body}"
         case blocks.Details(title, content) if body := _render_blocks(content, level + 1):

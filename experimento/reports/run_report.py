@@ -55,7 +55,7 @@ def build_document(summary: Summary, *, for_programs: bool = False) -> Document:
     """Return the report. With `for_programs`, requirements and detection times are the lines that scripts parse."""
     findings = finding_texts.list_finding_items(finding_texts.get_run_findings(summary))
     caveats = _build_caveats(summary)
-    provenance = [(_("Ejecución"), summary["name"]), *list_provenance_rows(summary["run"])]
+    provenance = list_provenance_rows(summary["run"])
     availability = run_page.build_availability(
         summary, get_service_target(summary), describe_error_budget(summary), is_answers_only=is_answers_only(summary)
     )
@@ -107,7 +107,11 @@ def _build_answer(summary: Summary, caveats: Document, *, for_programs: bool) ->
         OnPage(caveats),
     ]
     return Answer(
-        EXIT_TONES[Exit(summary["exit"])], get_headline(summary), content, _("Veredicto: {verdict}", verdict="")
+        EXIT_TONES[Exit(summary["exit"])],
+        get_headline(summary),
+        content,
+        _("Veredicto: {verdict}", verdict=""),
+        Untrusted(summary["name"]),
     )
 
 

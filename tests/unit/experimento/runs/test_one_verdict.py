@@ -4,6 +4,7 @@ import json
 import re
 from collections.abc import Callable
 from dataclasses import replace
+from html import unescape
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
@@ -114,7 +115,7 @@ def test_every_format_gives_the_same_verdict(run: Run, damage, expected: Exit, t
         **{f"exit code of {form}": code for form, (code, _output) in reports.items()},
         "terminal": HEADLINES[re.search(r"^Veredicto: (.+)$", text, re.MULTILINE)[1]],
         "markdown": HEADLINES[re.match(r"## (.+) · ", markdown)[1]],
-        "html headline": HEADLINES[re.search(r"</span>([^<]+)</h1>", html)[1]],
+        "html headline": HEADLINES[re.search(r"<span>([^<]+)</span></h1>", html)[1]],
         "html state": STATES[re.search(r'class="verdict" data-state="(\w+)"', html)[1]],
         "json": summary["exit"],
         "junit": exit_of_junit(junit, client_only=run.reconciliation is None),
@@ -123,7 +124,7 @@ def test_every_format_gives_the_same_verdict(run: Run, damage, expected: Exit, t
     assert verdicts == dict.fromkeys(verdicts, expected)
     assert expected is Exit.BROKEN or STATES[summary["verdict"]] == expected
     for gap in summary["gaps"]:
-        assert all(gap[1:] in output for output in (text, markdown, html, junit))
+        assert all(gap[1:] in unescape(output) for output in (text, markdown, html, junit))
 
 
 @pytest.mark.parametrize("end", ["cut", "in_flight"])
