@@ -46,9 +46,10 @@ UNIQUE_KEY = Advice(
         "Dé a la escritura una clave única, como el id del pedido, y use `get_or_create` o "
         "`INSERT … ON CONFLICT DO NOTHING`. Incremente un contador solo si esa inserción añadió su fila, y en su misma "
         "transacción. Cambie un estado solo desde el anterior, con `UPDATE … WHERE state = 'new'`. "
-        "En Redis o en un archivo, escriba bajo un nombre fijo en vez de añadir (docs/es/remedies.md)."
+        "En Redis o en un archivo, escriba bajo un nombre fijo en vez de añadir, o anote que el trabajo está hecho y "
+        "omítalo la segunda vez (docs/es/remedies.md)."
     ),
-    N_("Un índice único más, y una migración que antes debe quitar los duplicados."),
+    N_("En una tabla, un índice único más, y una migración que antes debe quitar los duplicados."),
 )
 REPAIR_LEFTOVERS = Advice(
     "repair_leftovers",

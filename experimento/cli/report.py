@@ -63,6 +63,8 @@ def command(
     out: Path | None,
     wants_diagnosis: bool = False,
 ) -> Exit:
+    if run and run.suffix == ".html" and os.path.isfile(run):  # noqa: PTH113 - the path that a command printed
+        run = run.parent
     if diagnosis := _find_diagnosis(run, runs, is_required=wants_diagnosis):
         if texts or outage:
             raise click.UsageError(_("--require y --outage juzgan una ejecución con carga, y no un diagnóstico."))

@@ -106,7 +106,7 @@ NOTES = {
         "datos que dejó, y repita la prueba."
     ),
     "proof_aborted": N_("La prueba no pudo seguir: {why}"),
-    "interrupted": N_("La prueba se interrumpió antes de terminar."),
+    "interrupted": N_("La prueba se interrumpió antes de terminar, o aún sigue en marcha."),
 }
 STATES = {
     RiskState.DEMONSTRATED: N_("Demostrado"),
@@ -319,7 +319,7 @@ def _build_limits(report: DiagnosisReport) -> Document:
     changed = {fact.code for fact in report.patch.prices}
     limits = [one for one in judge_risks(report) if one.risk and not one.counts and one.risk.fact.code not in changed]
     items = [_quote(explain_risk(one.risk)) for one in limits if one.risk]
-    items += _label((_("Tras los cambios"), text) for text in describe_patch(report, format_setting).prices)
+    items += _label((_("Con los ajustes nuevos"), text) for text in describe_patch(report, format_setting).prices)
     remedies = [
         Item(one.diagnosis.title, _label([*_list_evidence(report, one), *_list_remedies(report, one)]))
         for one in limits

@@ -257,6 +257,8 @@ def test_report_renders_a_diagnosis_with_its_exit_code(tmp_path, form):
     store(tmp_path, before, after)
     expected = (Exit.NOT_MET, render.FORMATS[form](before, None))  # never compared with a later one
     assert run_report(tmp_path / "0", "--format", form) == expected
+    (tmp_path / "0" / history.PAGE).touch()
+    assert run_report(tmp_path / "0" / history.PAGE, "--format", form) == expected
     assert run_report("--runs", tmp_path, "--format", form) == (Exit.MET, render.FORMATS[form](after, before))
 
 
