@@ -38,9 +38,7 @@ def test_plan_gives_the_size_of_a_run_and_its_command(page):
 
 @pytest.mark.page("capacity", ports=[5300])
 def test_the_search_proves_no_more_than_the_counter_can_serve(page):
-    assert page.block("[put]") == page.project.read("examples/counter/experiment.toml").replace(
-        "5300", str(page.ports[5300])
-    )
+    assert page.block("[put]") == page.project.read("examples/counter/experiment.toml")
     start_counter(page)
     page.run("capacity", *expect(page, Exit.MET)).keep(("^(Carga|Load) +Ver", None))
     (path,) = page.project.folder.glob("runs/*-capacity/capacity.json")
