@@ -76,9 +76,13 @@ def start_command(names: tuple[str, ...], duration: float) -> Exit:
 @localized.argument("names", metavar=N_("[DESTINO]..."), nargs=-1, type=compose_name)
 def stop_command(names: tuple[str, ...]) -> Exit:
     with _connect(names) as (client, now):
-        if names and (period := maintenance.read_started(client).get(maintenance.ALL)) and now < period.end:
+        open_names = sorted(name for name, period in maintenance.read_started(client).items() if now < period.end)
+        if names and maintenance.ALL in open_names:
             raise click.UsageError(_("El mantenimiento es de todos los destinos: se termina con «stop», sin nombres."))
         maintenance.stop(client, names, now)
+        for name in open_names:
+            if name in names or not names:
+                echo(_("{name}: mantenimiento terminado", name=_name_subject(name)))
         return _show_windows(client, now)
 
 
@@ -115,8 +119,11 @@ def _check_names(names: Sequence[str], settings: Settings) -> None:
 def _show_windows(client: redis.Redis, now: float) -> Exit:
     ends = {name: period.end for name, period in maintenance.read_started(client).items() if now < period.end}
     for name, end in sorted(ends.items()):
-        subject = _("Todos los destinos") if name == maintenance.ALL else clean(name, 64)
-        echo(_("{name}: en mantenimiento hasta {time}", name=subject, time=format_local_time(end)))
+        echo(_("{name}: en mantenimiento hasta {time}", name=_name_subject(name), time=format_local_time(end)))
     if not ends:
         echo(_("No hay ningún mantenimiento en curso, aparte de los que programe el archivo de destinos."))
     return Exit.MET
+
+
+def _name_subject(name: str) -> str:
+    return _("Todos los destinos") if name == maintenance.ALL else clean(name, 64)

@@ -14,10 +14,11 @@ from experimento.exits import Exit
 from experimento.faults.experiment import FaultLoad
 from experimento.faults.outcome import FaultResult, Phase, is_unobserved
 from experimento.faults.runner import FaultRun
+from experimento.judgement.detection_verdicts import advise_repetitions
 from experimento.judgement.masking import list_fault_spans
 from experimento.judgement.measures import measure_run
 from experimento.judgement.models import RequirementResult, Summary
-from experimento.judgement.requirements import MASKED
+from experimento.judgement.requirements import MASKED, parse_requirement
 from experimento.judgement.summary import list_caveats
 from experimento.judgement.wording import (
     HEADLINES,
@@ -305,8 +306,9 @@ def _iter_doubts(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
     if fault_run.exit is Exit.MET:
         return
     requirements = result.summary.get("requirements", ())
-    if fault_run.exit is Exit.INCONCLUSIVE and any(item["verdict"] == Verdict.NOT_MET for item in requirements):
-        yield _("con varios requisitos, fallar uno por tan poco puede ser azar: alargue la ejecución")
+    if fault_run.exit is Exit.INCONCLUSIVE:
+        unconfirmed = [item for item in requirements if item["verdict"] == Verdict.NOT_MET]
+        yield from (_advise_confirmation(item, _get_summary(fault_run)) for item in unconfirmed)
     gaps, stopped = result.summary.get("gaps", ()), result.summary.get("detection", {}).get("stopped")
     if stopped and not any(stopped in gap for gap in gaps):
         yield stopped
@@ -316,6 +318,15 @@ def _iter_doubts(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
         yield from (*gaps, *result.summary["run"]["warnings"])
     elif is_unobserved(fault_run.fault, result) and not result.held and _was_injected(fault_run):
         yield _("la carga terminó antes de que se viera la recuperación")
+
+
+def _advise_confirmation(item: RequirementResult, summary: Summary) -> str:
+    """Say how to confirm a requirement that fails by itself, but may be chance among several."""
+    advice = _("alargue la ejecución")
+    if item["more"] and parse_requirement(item["text"]).of_monitor:
+        done = len(summary["detection"]["repetitions"])
+        advice = advise_repetitions(done + item["more"], done)
+    return _("falta confirmar que {requirement} no cumple: {advice}", requirement=item["text"], advice=advice)
 
 
 def _name_accounting_problem(fault_run: FaultRun) -> str:
@@ -443,9 +454,9 @@ def _build_tables(fault_runs: Sequence[FaultRun]) -> Document:
         parts.append(select(_("Detección"), [0, *range(max(_SERVICE_COLUMNS) + 1, len(titles) - 1)]))
     notes = [
         _(
-            "«Durante» abarca al menos 5 s desde cada fallo. Si el fallo es más corto, incluye peticiones posteriores "
-            "a "
-            "él, que «masked» no cuenta. «Recuperación» es lo que tarda el servicio, y no el monitor, tras deshacerlo."
+            "«Durante» abarca al menos 5 s desde que empieza cada inyección, así que puede incluir peticiones "
+            "anteriores o posteriores al fallo. Para el enmascaramiento, cite la cifra de «masked», que no las cuenta. "
+            "«Recuperación» es lo que tarda el servicio, y no el monitor, tras deshacer el fallo."
         ),
         _("«—» indica que la cifra no se midió o no se aplica a esta prueba."),
     ]

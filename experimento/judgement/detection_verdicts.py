@@ -39,8 +39,8 @@ _MISS_CONCLUSIONS = {
 }
 
 
-def judge_detection(requirement: Requirement, observations: Observations | None) -> Item:
-    """Judge one requirement whose `of_monitor` is set."""
+def judge_detection(requirement: Requirement, observations: Observations | None, tested: int = 1) -> Item:
+    """Judge one requirement whose `of_monitor` is set; `tested` counts the run's statistical requirements."""
     if observations is None:
         why = _("esta ejecución no repitió ningún fallo: se mide con python -m experimento faults run")
         return make_result(requirement, Verdict.INCONCLUSIVE, why)
@@ -56,7 +56,7 @@ def judge_detection(requirement: Requirement, observations: Observations | None)
     elif requirement.kind is MetricKind.COUNT:
         item = _judge_miss_count(requirement, sightings)
     else:
-        item = _judge_share(requirement, sightings, is_complete=not stopped)
+        item = _judge_share(requirement, sightings, tested, is_complete=not stopped)
     if stopped and item["verdict"] != Verdict.NOT_MET:
         return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": f"{item['reason']}; {stopped}"}
     return item
@@ -95,7 +95,7 @@ def _count_successes(requirement: Requirement, sightings: Sequence[Sighting]) ->
     return certain, possible
 
 
-def _judge_share(requirement: Requirement, sightings: Sequence[Sighting], *, is_complete: bool) -> Item:
+def _judge_share(requirement: Requirement, sightings: Sequence[Sighting], tested: int, *, is_complete: bool) -> Item:
     """Judge a percentile or a share of misses, as the share of independent repetitions that comply."""
     total, (certain, possible) = len(sightings), _count_successes(requirement, sightings)
     interval = Interval(exact(certain, total).low, exact(possible, total).high)
@@ -114,17 +114,19 @@ def _judge_share(requirement: Requirement, sightings: Sequence[Sighting], *, is_
     parts += _describe_unobserved(sightings)
     if is_complete or verdict is Verdict.NOT_MET:  # a run that ended early can only refute
         parts.append(_(conclusions[verdict], share=percent(requirement.share)))
-    needed = None
-    if verdict is Verdict.INCONCLUSIVE:
+    needed, chance = None, intervals.binomial_p_value(possible, total, requirement.share)
+    if verdict is Verdict.NOT_MET and is_complete and chance > ALPHA / tested:
+        needed = intervals.count_repetitions_needed(possible, total, requirement.share, tested)
+    elif verdict is Verdict.INCONCLUSIVE:
         uncertain = possible - certain - detection.count_sightings(sightings, "unobserved")
         parts += [_describe_imprecision(uncertain, sightings)] if uncertain > 0 else []
-        needed = intervals.count_repetitions_needed(certain, total, requirement.share)
+        needed = intervals.count_repetitions_needed(certain, total, requirement.share, tested)
         if not is_complete:
             needed = None  # the reason for the early end is what stands in the way
         elif needed is not None and certain < possible and certain < requirement.share * total:
             needed = None  # the uncertain repetitions would never refute it
         else:
-            parts.append(_advise_repetitions(needed, total))
+            parts.append(advise_repetitions(needed, total))
     return make_result(
         requirement,
         verdict,
@@ -133,7 +135,7 @@ def _judge_share(requirement: Requirement, sightings: Sequence[Sighting], *, is_
         low=reported_interval.low,
         high=reported_interval.high,
         effect=1.0,
-        chance=intervals.binomial_p_value(possible, total, requirement.share),
+        chance=chance,
         more=needed and needed - total,
     )
 
@@ -244,7 +246,8 @@ def _describe_imprecision(number: int, sightings: Sequence[Sighting]) -> str:
     )
 
 
-def _advise_repetitions(needed: int | None, done: int) -> str:
+def advise_repetitions(needed: int | None, done: int) -> str:
+    """Say how many repetitions would decide a requirement."""
     if needed is None:
         return _("está tan cerca del límite que más repeticiones no lo decidirían")
     return _(

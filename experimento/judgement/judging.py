@@ -60,8 +60,9 @@ def judge_requirements(
     """Judge every requirement, and downgrade to INCONCLUSIVE the verdicts that missing evidence could change."""
     request_requirements = [requirement for requirement in requirements if not requirement.of_monitor]
     judged = iter(_judge_requests(run, measures, accounting, request_requirements))
+    tested = sum(requirement.kind is not MetricKind.COUNT for requirement in requirements)
     items = [
-        judge_detection(requirement, run.observations) if requirement.of_monitor else next(judged)
+        judge_detection(requirement, run.observations, tested) if requirement.of_monitor else next(judged)
         for requirement in requirements
     ]
     for item in items:

@@ -130,6 +130,7 @@ def _describe_observer(detection: Detection) -> str:
         parts.append(_("resolución medida: {time}", time=format_duration(reading)))
     if (action := detection["failures"]["action"]) is not None:
         parts.append(_("los tiempos incluyen la inyección, que tardó hasta {time}", time=format_duration(action)))
+        parts.append(_("el límite inferior de un intervalo la descuenta, y puede ser menor que todos los tiempos"))
     parts.append(_("plazo para avisar de cada fallo: {time}", time=format_duration(detection["timeout"])))
     return "; ".join(parts)
 

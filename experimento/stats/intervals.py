@@ -167,15 +167,20 @@ def count_flawless_needed(share: float) -> int:
     return max(1, ceil(log(ALPHA) / log(share)))
 
 
-def count_repetitions_needed(good: int, total: int, share: float) -> int | None:
-    """Return the total repetitions that give a verdict if the rate of failures stays as observed; None if too many."""
+def count_repetitions_needed(good: int, total: int, share: float, tested: int = 1) -> int | None:
+    """Return the total repetitions that give a verdict if the rate of failures stays as observed; None if too many.
+
+    With `tested` requirements, a "not met" must also stand the correction that makes it the verdict of the whole run.
+    """
+    from scipy.special import bdtr  # noqa: PLC0415
+
     if good == total:
         return max(total + 1, count_flawless_needed(share))
     sizes = np.unique(np.geomspace(total + 1, max(_MAX_REPETITIONS, total + 1), 1_000).round())
     successes = sizes * good / total
     is_met, is_not_met = (
         lower_bounds(np.floor(successes), sizes) >= share,
-        upper_bounds(np.ceil(successes), sizes) < share,
+        bdtr(np.ceil(successes), sizes.astype(int), share) < ALPHA / tested,
     )
     decided = sizes[is_met | is_not_met]
     return int(decided[0]) if len(decided) else None

@@ -34,7 +34,7 @@ def test_the_operator_learns_which_target_is_down_and_why(page: Page) -> None:
     assert page.run("maintenance start").has("site")
 
     page.start("http.server", "Serving", terminal="site").keep("Serving")
-    page.run("maintenance stop")
+    assert page.run("maintenance stop").has("mantenimiento terminado|maintenance ended")
     page.run("heartbeat/backup")
     page.run("status", until="2 (de|of) 2").keep(TARGETS)
     page.run("stop")
@@ -80,7 +80,7 @@ def test_a_failed_condition_and_a_failed_job_are_named(page: Page) -> None:
     page.run("status", until="shop: .*nightly-export: ").keep((TARGETS, "nightly-export: "))
     page.run("maintenance start")
     (page.directory / "targets.toml").write_text(page.block('name = "orders"'))  # the window outlasts its target
-    page.run("maintenance stop")
+    assert page.run("maintenance stop").has("mantenimiento terminado|maintenance ended")
 
 
 @pytest.mark.page("operations")

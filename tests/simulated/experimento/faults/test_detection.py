@@ -8,6 +8,7 @@ from itertools import pairwise
 import numpy as np
 import pytest
 import scipy  # loads `stats` on first use
+from scipy.stats import binom
 
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.detection import estimate_end, estimate_min_seconds
@@ -20,6 +21,7 @@ from experimento.reports.detection import list_detection_rows
 from experimento.runs import detection, run_folder
 from experimento.runs.events import Event, EventKind
 from experimento.stats import intervals as repetitions
+from experimento.stats.verdict import mark_refuting
 from tests.simulated.experimento.judgement.test_summary import judged, verdicts
 from tests.support.made_run import START, make_run, write_run
 from tests.support.simulated_monitor import SECOND, SimulatedMonitor
@@ -284,6 +286,16 @@ def test_the_number_of_repetitions_needed_to_prove_a_share():
     assert repetitions.count_repetitions_needed(10, 10, 0.95) == 72
     assert 72 < repetitions.count_repetitions_needed(71, 72, 0.95) < 200
     assert repetitions.count_repetitions_needed(19, 20, 0.95) is None
+
+
+@pytest.mark.parametrize("tested", [1, 2, 3, 5])
+@pytest.mark.parametrize(("good", "total"), [(20, 24), (10, 12), (25, 30), (17, 20)])
+def test_the_advised_repetitions_refute_the_whole_run(good, total, tested):
+    needed = repetitions.count_repetitions_needed(good, total, 0.95, tested)
+    chance = binom.cdf(-(-needed * good // total), needed, 0.95)
+    item = {"verdict": "not_met", "chance": chance, "reason": ""}
+    others = [{"verdict": "met", "chance": 1.0}] * (tested - 1)
+    assert mark_refuting([item, *others])[0]["refutes"]
 
 
 @pytest.mark.parametrize(("line", "has_hint"), [("a DOWN (no echo)", True), ("a DOWN", False)])
