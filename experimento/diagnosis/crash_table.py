@@ -250,6 +250,9 @@ def describe_consequences(rows: Sequence[CrashRow], cause: Diagnosis) -> Iterato
     for outcome, sentence in sentences.items():
         if number := outcomes[outcome]:
             yield ngettext("{harm} en {n} caída.", "{harm} en {n} caídas.", number, harm=sentence, n=count(number))
+    harmed = (row for row in own if len({finding.diagnosis for finding in row.findings}) == 1)
+    if example := next((text for row in harmed for text in list_main_differences(row)), None):
+        yield _("Por ejemplo: {difference}.", difference=example)
 
 
 def tabulate_changed_crashes(before: Sequence[CrashRow], after: Sequence[CrashRow]) -> Table:

@@ -79,7 +79,7 @@ NOTES = {
         "depende del azar."
     ),
     "request_failed": N_("La petición no termina bien ni sin caídas, así que no se ha provocado ninguna."),
-    "not_crashed": N_("Sin ninguna caída: {tasks}. Con `--task` se provocan las de una tarea."),
+    "not_crashed": N_("No se probaron las caídas de {tasks}."),
     "not_planned": N_(
         "Sin ninguna caída, porque no todas las peticiones la ejecutan a tiempo: {tasks}. Pruébela con una petición "
         "que lo haga, o póngala en `[app] ignore` si no es de esta."
@@ -248,6 +248,9 @@ def _choose_next_step(report: DiagnosisReport) -> str:
     code = choose_exit_code(report)
     if report.is_proved and code is Exit.MET:
         return _("Ejecute `diagnose --prove` en la CI de la aplicación, para detectar el cambio que traiga un riesgo.")
+    without_omissions = replace(report, notes=tuple(note for note in report.notes if note.code != "not_crashed"))
+    if code is Exit.INCONCLUSIVE and choose_exit_code(without_omissions) is Exit.MET:
+        return _("Para probar la petición entera, repita `diagnose --prove` sin `--task`.")
     if code is Exit.INCONCLUSIVE:
         return _("Resuelva las notas y las caídas sin decidir de este informe, y repita el diagnóstico.")
     if report.is_proved:
@@ -289,8 +292,8 @@ def _build_details(report: DiagnosisReport, verdicts: Sequence[RiskVerdict], *, 
         cause, is_patched = verdict.diagnosis, _is_patched(report, verdict)
         remedies = list(_list_remedies(report, verdict)) if is_patched else []
         if is_brief and not report.proofs:  # leave out what the table of crashes and the text to paste already say
-            findings = [pair for pair in verdict.findings if not (is_patched or _names_effects(pair[1]))]
-            rows = [*_list_evidence(report, replace(verdict, findings=findings)), *remedies[1::2]]  # only the prices
+            omitted = [finding for _proof, finding in verdict.findings if is_patched or _names_effects(finding)]
+            rows = [*_list_evidence(report, verdict, omitted), *remedies[1::2]]  # only the prices
         else:
             rows = [*_list_evidence(report, verdict), *remedies]
         link = Paragraph([Styled(_("Documentación de Celery"), link=cause.link)] if cause.link else [], Emphasis.NOTE)
@@ -370,13 +373,15 @@ def _describe_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> VerdictT
     return VerdictText(verdict.state, _(STATES[verdict.state]), cause.title, rows, cause.link, cause.value)
 
 
-def _list_evidence(report: DiagnosisReport, verdict: RiskVerdict) -> Iterator[tuple[str, str]]:
-    """Yield labels and texts: the tasks that a risk concerns, and what each fault showed."""
+def _list_evidence(
+    report: DiagnosisReport, verdict: RiskVerdict, omitted: Sequence[Finding] = ()
+) -> Iterator[tuple[str, str]]:
+    """Yield labels and texts: the tasks that a risk concerns, and what each fault showed, apart from `omitted`."""
     risk = verdict.risk
     if risk and risk.tasks:
         harmed = {finding.task for _proof, finding in verdict.findings} if risk.is_tradeoff else set()
         yield _("Tareas expuestas"), format_task_names([one for one in risk.tasks if one in harmed] or risk.tasks)
-    for proof, finding in verdict.findings:
+    for proof, finding in (pair for pair in verdict.findings if pair[1] not in omitted):
         outcome = format_count(finding)
         if finding.task and not any(finding.task in fact.values.values() for fact in finding.evidence):
             outcome += f" · `{clean(finding.task, 200)}`"

@@ -71,7 +71,7 @@ _REASONS: Mapping[Stage | Reason, str] = {
         "salió de la cola «{queue}» y no llegó a ningún trabajador: se perdió en la entrega del broker"
     ),
     Stage.DROPPED: N_("{process} terminó con ella en la mano, antes de empezarla"),
-    Stage.BROKEN_OFF: N_("{process} terminó mientras la hacía; si tuvo efecto, solo lo sabe un testigo"),
+    Stage.BROKEN_OFF: N_("{process} terminó mientras la hacía; los diarios no dicen si tuvo efecto"),
     Stage.FAILED: N_("falló: {why}"),
     Reason.NEVER_SENT: N_("se aceptó, y ningún diario la conoce"),
     Reason.NO_EFFECT: N_("terminó bien, y el testigo no la conoce"),

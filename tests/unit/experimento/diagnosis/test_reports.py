@@ -275,3 +275,18 @@ def test_report_prefers_the_latest_run_unless_it_is_asked_for_a_diagnosis(tmp_pa
 def test_report_refuses_the_options_of_a_load_run_for_a_diagnosis(tmp_path, options):
     store(tmp_path, report())
     assert isinstance(run_report(tmp_path / "0", *options)[0], click.UsageError)
+
+
+def test_a_narrow_terminal_names_only_the_task_that_a_repeat_harmed():
+    cause = Diagnosis.NOT_IDEMPOTENT
+    risk = Risk(cause, cause.remedy, Fact("must_be_idempotent"), ("charge", "tell"), is_tradeoff=True)
+    twice = Fact.of("effect_repeated", where="store.py:84", kind="file", target="mails.txt", n=2, expected=1)
+    harm = to_document(Finding(cause, "effect_twice", 1, cause.remedy, "tell", evidence=(twice,)))
+    diagnosis = report((risk,), kill(harm))
+    assert "Tareas expuestas: `tell`\n" in render.render_text(diagnosis, None, width=80)
+
+
+@pytest.mark.parametrize(("more", "is_only_omission"), [((), True), ((Fact("no_worker"),), False)])
+def test_a_proof_of_one_task_advises_the_whole_proof(more, is_only_omission):
+    partial = replace(report((), kill()), notes=(Fact.of("not_crashed", tasks="`web`"), *more))
+    assert ("sin `--task`" in text_of(partial)) == is_only_omission
