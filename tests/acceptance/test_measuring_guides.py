@@ -41,7 +41,7 @@ def test_the_search_proves_no_more_than_the_counter_can_serve(page):
     assert page.block("[put]") == page.project.read("examples/counter/experiment.toml")
     start_counter(page)
     page.run("capacity", *expect(page, Exit.MET)).keep(("^(Carga|Load) +Ver", None))
-    (path,) = page.project.folder.glob("runs/*-capacity/capacity.json")
+    (path,) = page.project.folder.glob("runs/*-capaci*/capacity.json")
     search = json.loads(path.read_text())
     assert len(search["probes"]) > 1
     assert (search["proven"] or 0) <= 84  # 80 a second, and the queue that 200 ms allow within five seconds
