@@ -30,7 +30,7 @@ from comun.installation import WORK_DIR
 from comun.messages import Reading
 from receptor_de_callcenter.failures import Failure
 from receptor_de_callcenter.probes.base import BlockingProbe, Probe, get_stuck_limit
-from receptor_de_callcenter.probes.queue_state import QueueHistory, StoredHistory
+from receptor_de_callcenter.probes.queue_state import QueueHistory, StoredHistory, refine_clock_offset
 from receptor_de_callcenter.probes.queue_task import (
     ProbeTask,
     QueueView,
@@ -395,7 +395,8 @@ class QueueProbe(BlockingProbe):
     @contextmanager
     def _hold_state(self) -> Iterator[None]:
         """Raises StoreUnavailable."""
-        with self._get_history().hold(self._target.timeout) as (self._state, self._clock_offset):
+        with self._get_history().hold(self._target.timeout) as (self._state, offset):
+            self._clock_offset = refine_clock_offset(self._clock_offset, offset)
             self._task = self._make_task()
             yield
 

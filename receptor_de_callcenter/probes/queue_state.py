@@ -12,6 +12,7 @@ from comun import store
 from comun.errors import StoreUnavailable
 
 _RETENTION = 30 * 86_400  # seconds
+_CLOCK_STEP = 1.0  # seconds
 
 
 @dataclass(slots=True)
@@ -73,3 +74,12 @@ class StoredHistory:
     def save(self, history: QueueHistory) -> None:
         with suppress(redis.RedisError):  # a store that is away is reported when the lock is released
             self._client.set(self._key, json.dumps(asdict(history)), ex=_RETENTION)
+
+
+def refine_clock_offset(known: float, measured: float) -> float:
+    """Return the better estimate of the store's clock minus the monotonic one.
+
+    A measurement is too low by the time that its reply took. Following that jitter would move a survey to before the
+    start of a wait and back, so that an outage would seem to end. Only a step of the store's clock lowers the estimate.
+    """
+    return known if known - _CLOCK_STEP < measured < known else measured

@@ -5,7 +5,7 @@ import signal
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from urllib.parse import urlsplit
 
 import pytest
@@ -17,6 +17,7 @@ from comun.brokers.survey import diagnose_queues
 from comun.causes import Cause, Code, Obstacle
 from comun.installation import ROOT
 from receptor_de_callcenter.once import check_once
+from receptor_de_callcenter.probes.queue_state import StoredHistory
 from tests.support import sentinels
 from tests.support.packaging import UV, run
 from tests.support.rabbitmq import rabbitmq
@@ -308,6 +309,22 @@ def test_other_clients_do_not_make_a_queue_without_workers_recover(redis_app, wa
         once = pool.submit(check_once, [target.target], tmp_path)
         assert target.check_for(15) == {Code.NO_CONSUMER}
         assert [(outcome.is_up, outcome.cause.code) for outcome in once.result().values()] == [(None, Code.NO_CONSUMER)]
+
+
+def test_slow_replies_of_the_store_do_not_end_an_outage(redis_app, watch, monkeypatch):
+    worker, target = redis_app.start_worker(), watch(redis_app, probe=False)
+    target.await_decision()
+    redis_app.kill(worker)
+    assert target.await_cause().code is Code.NO_CONSUMER
+    hold = StoredHistory.hold
+
+    @contextmanager
+    def hold_late(history, timeout):
+        with hold(history, timeout) as (state, offset):
+            yield state, offset - 0.9
+
+    monkeypatch.setattr(StoredHistory, "hold", hold_late)
+    assert target.check_for(1) == {Code.NO_CONSUMER}
 
 
 def test_the_documented_redis_permissions_are_enough(redis_app, watch):
