@@ -50,8 +50,8 @@ def test_an_outage_is_as_long_by_time_as_it_was(tmp_path: Path) -> None:
     assert closed["service"]["ratio"] > closed["service"]["by_time"] + 0.02
     assert arrivals["service"]["ratio"] == pytest.approx(arrivals["service"]["by_time"], abs=0.05)
     for form in ("text", "markdown", "html"):
-        assert "modelo cerrado: cada usuario espera" in formats.render(closed, form)
-        assert "modelo cerrado: cada usuario espera" not in formats.render(arrivals, form)
+        assert "cada usuario espera su respuesta" in formats.render(closed, form)
+        assert "cada usuario espera su respuesta" not in formats.render(arrivals, form)
         assert "por tiempo" in formats.render(arrivals, form)
     assert ",model,closed" in formats.render(closed, "csv")
     assert "availability,service,by_time,0." in formats.render(closed, "csv")
