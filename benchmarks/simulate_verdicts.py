@@ -32,6 +32,7 @@ from experimento.stats.sequential import OrderedTest, SequentialTest, make_order
 from experimento.stats.verdict import (
     PLAIN_FAILURE,
     Verdict,
+    WideMargin,
     compare_with_target,
     count_requests_needed,
     decide_verdict,
@@ -323,6 +324,40 @@ def _whole(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
             )
 
 
+_LOOSE_TARGETS = (0.98, 0.95, 0.9, 0.75, 0.5)
+_SHORT_RUN = 200  # requests
+_MARGINS = {
+    "2 budgets and a tenth, or 15 points": WideMargin(least=0.1, budgets=2, shortfall=0.15),
+    "2 budgets and a fifth, or 25 points": WideMargin(budgets=2),
+    "**3 budgets and a fifth, or 25 points**": WideMargin(),
+    "3 budgets and a fifth": WideMargin(shortfall=1),
+    "5 budgets and a fifth, or 40 points": WideMargin(budgets=5, shortfall=0.4),
+}
+
+
+def _wide(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
+    models = {"independent": independent, **{f"bursts of {size}": bursts_of(size) for size in (10, 100)}}
+    for name, model in models.items():
+        for requests in (_SHORT_RUN, 2_000):
+            cells = []
+            for target in _LOOSE_TARGETS:
+                at_limit = fixed(model(rng, _FEWER_RUNS, requests, 1 - target), target)
+                healthy = fixed(model(rng, _FEWER_RUNS, requests, (1 - target) / 5), target)
+                cells.append(f"{shown(at_limit.not_met, _FEWER_RUNS)} ({healthy.not_met:.1%})")
+            yield name, f"{requests:,}", *cells
+
+
+def _margins(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
+    model = bursts_of(10)
+    failed_shares = {target: model(rng, 20_000, _SHORT_RUN, 1 - target).mean(axis=1) for target in _LOOSE_TARGETS}
+    for name, margin in _MARGINS.items():
+        cells = []
+        for target, shares in failed_shares.items():
+            threshold = margin.compute_threshold(target)
+            cells.append(f"{np.mean(shares >= threshold):.1%} (from {threshold:.0%})")
+        yield name, *cells
+
+
 def _plain(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
     for seconds in (1, 10, 60, 300):
         model, runs = bursts_of(20 * seconds), 2_000
@@ -452,6 +487,16 @@ TABLES: dict[str, Table] = {
         "| **MET at 98.9 %** | no failure at all at 98.9 % | **MET at 99.9 %** | **NOT MET at 99 %** "
         "| **inconclusive at 99.99 %** | **at 99.9 %** | **at 90 %** | **at 73 %** |",
         _whole,
+    ),
+    "wide": (
+        "NOT MET for a service exactly at a requirement below 99 % (and for one that spends a fifth of its budget)",
+        "| failures | requests | 98 % | 95 % | 90 % | 75 % | 50 % |",
+        _wide,
+    ),
+    "margins": (
+        "Runs beyond each wide margin, for a service exactly at the requirement: 200 requests, bursts of 10",
+        "| margin | 98 % | 95 % | 90 % | 75 % | 50 % |",
+        _margins,
     ),
     "plain": (
         "Stopping on a plain failure, ten minutes planned at 20 requests a second",

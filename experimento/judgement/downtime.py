@@ -16,7 +16,7 @@ from experimento.judgement.models import OutageEntry, TimeAvailability
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.intervals import ALPHA, Flags, Floats, Interval
 from experimento.stats.time_claim import compute_gaps
-from experimento.stats.verdict import Verdict, compare_with_target, is_plain_failure
+from experimento.stats.verdict import Verdict, compare_with_target, is_plain_failure, is_wide_miss
 
 REPAIRS = 5  # minimum number of recoveries for a mean outage
 _LISTED = 100
@@ -96,19 +96,23 @@ def judge_time(outages: Outages, worth: float, target: float | None, progress: f
 
     Outages may begin at any time, so their count is Poisson. If none is longer than D, the downtime amounts to at least
     down / D outages. D is the longest outage seen or, if longer, the time per independent request; `worth` is the
-    effective sample size. A plain failure is NOT_MET whatever the bounds; `progress` is that of `is_plain_failure`.
+    effective sample size. A plain failure or a wide miss is NOT_MET whatever the bounds; `progress` is that of
+    `is_plain_failure`.
     """
     size = max(outages.observed / worth, outages.longest)
     up, count = outages.observed - outages.down, len(outages.lasted)
     interval = bound_availability(outages, size)
     verdict = None if target is None else compare_with_target(interval, target)
-    is_plain = target is not None and is_plain_failure(outages.down / outages.observed, target, progress)
+    down_share = outages.down / outages.observed
+    requests = round(worth) if outages.gaps is None else len(outages.gaps)
+    is_plain = target is not None and is_plain_failure(down_share, target, progress)
+    is_wide = target is not None and not is_plain and is_wide_miss(down_share, requests, target, progress)
     low_count, high_count = bound_poisson_mean(count)
-    return {
+    availability: TimeAvailability = {
         "low": interval.low,
         "high": interval.high,
         "target": target,
-        "verdict": Verdict.NOT_MET if is_plain else verdict,
+        "verdict": Verdict.NOT_MET if is_plain or is_wide else verdict,
         "holds": find_tolerated_duration(outages, size, target)
         if target is not None and verdict is Verdict.MET
         else None,
@@ -117,6 +121,9 @@ def judge_time(outages: Outages, worth: float, target: float | None, progress: f
         "mtbf_high": up / low_count if count else None,
         "mttr": outages.down / outages.repairs if outages.repairs >= REPAIRS else None,
     }
+    if is_wide:
+        availability["wide"] = True
+    return availability
 
 
 def bound_availability(outages: Outages, size: float) -> Interval:

@@ -8,8 +8,20 @@ from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from experimento.judgement.models import RequirementResult as Item
 from experimento.judgement.requirements import MetricKind, Requirement, make_result
-from experimento.judgement.wording import describe_interval, explain_plain_failure, explain_small_sample
-from experimento.stats.verdict import Judgement, Verdict, count_requests_needed, count_spent_budgets, is_plain_failure
+from experimento.judgement.wording import (
+    describe_interval,
+    explain_plain_failure,
+    explain_small_sample,
+    explain_wide_miss,
+)
+from experimento.stats.verdict import (
+    Judgement,
+    Verdict,
+    count_requests_needed,
+    count_spent_budgets,
+    is_plain_failure,
+    is_wide_miss,
+)
 
 
 class OutageAssumption(NamedTuple):
@@ -27,6 +39,8 @@ def explain_judgement(
     spent = count_spent_budgets(estimate.failed, requirement.share)
     if judgement.is_plain and estimate.interval.high >= requirement.share:  # the interval does not show it
         reason += f"; {explain_plain_failure(spent)}"
+    elif judgement.is_wide and estimate.interval.high >= requirement.share:
+        reason += f"; {explain_wide_miss(requirement.share)}"
     else:
         reason += _describe_uncertainty(requirement, judgement)
     item = make_result(
@@ -43,6 +57,8 @@ def explain_judgement(
         spent=spent,
         plain=judgement.is_plain,
     )
+    if judgement.is_wide:
+        item["wide"] = True
     if judgement.verdict is not Verdict.INCONCLUSIVE:
         return item
     is_flawless = 0 < estimate.good == estimate.total and judgement.needed is None and requirement.share < 1
@@ -76,7 +92,8 @@ def _describe_uncertainty(requirement: Requirement, judgement: Judgement) -> str
 
 def _advise_sample_size(judgement: Judgement, target: float, assumption: OutageAssumption) -> str:
     estimate = judgement.estimate
-    if assumption.progress < 1 and is_plain_failure(estimate.failed, target):
+    would_fail = is_plain_failure(estimate.failed, target) or is_wide_miss(estimate.failed, estimate.total, target)
+    if assumption.progress < 1 and would_fail:
         return _("la ejecución no llegó a su final; completa y con esta proporción de fallos, no cumpliría")
     if judgement.needed is not None:
         return _advise_against_outages(judgement.needed, judgement.outage, assumption)

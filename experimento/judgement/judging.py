@@ -28,12 +28,13 @@ from experimento.judgement.wording import (
     describe_interval,
     describe_served_counts,
     explain_plain_failure,
+    explain_wide_miss,
 )
 from experimento.runs.latency import GET
 from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
-from experimento.stats.intervals import ALPHA, Flags, Floats, binomial_p_value, longest_failure_run
+from experimento.stats.intervals import ALPHA, Flags, Floats, binomial_p_value, is_clustered, longest_failure_run
 from experimento.stats.outage import count_affected_requests, read_declared_outage
 from experimento.stats.sequential import bound_outage_requests, make_ordered_test
 from experimento.stats.time_claim import add_time_claim
@@ -42,6 +43,7 @@ from experimento.stats.verdict import (
     Verdict,
     compare_with_target,
     count_spent_budgets,
+    exceeds_wide_margin,
     find_unproven_outage,
     is_plain_failure,
     judge_rate,
@@ -69,6 +71,7 @@ def judge_requirements(
         item["groups_time"] = item["groups"] and item.get("groups_time")
         if item["verdict"] != Verdict.NOT_MET:
             item.pop("plain", None)
+            item.pop("wide", None)
         if "advice" in item:
             item["reason"] += f"; {item['advice']}"
     return cast("list[Item]", mark_refuting([dict(item) for item in items]))
@@ -184,7 +187,7 @@ def _judge_requirement(run: Run, measures: Measures, requirement: Requirement, a
         within = _flag_within_limit(requirement, measures)
         possible = within | flag_untimed(measures, requirement.subject)
         item = _judge_latency(requirement, measures, assumption)
-        item = _weigh_closed_load(item, run.plan, _measure_outage_share(measures, possible), assumption)
+        item = _weigh_closed_load(item, run.plan, measures, possible, assumption)
         return _attach_time_claim(item, measures.clock, within, run.plan, assumption.pace)
     if requirement.subject == "reported":
         available = measures.available[measures.answered]
@@ -195,7 +198,7 @@ def _judge_requirement(run: Run, measures: Measures, requirement: Requirement, a
         is_complete = len(run.records) >= (run.plan.get("planned") or 0)
         item = _judge_sequential(requirement, measures, run.plan, item, is_complete=is_complete)
     item["by_time"] = compute_share_by_time(measures.clock, measures.served)
-    item = _weigh_closed_load(item, run.plan, _measure_outage_share(measures, measures.served), assumption)
+    item = _weigh_closed_load(item, run.plan, measures, measures.served, assumption)
     return _attach_time_claim(item, measures.clock, measures.served, run.plan, assumption.pace)
 
 
@@ -237,9 +240,7 @@ def _judge_masked(run: Run, measures: Measures, requirement: Requirement, assump
     judgement = judge_rate(served, requirement.value, strict=requirement.strict, outage=assumption.outage, progress=0)
     item = explain_judgement(requirement, judgement, reason, assumption)
     item["by_time"] = by_time
-    item = _weigh_closed_load(
-        item, run.plan, _measure_outage_share(measures, measures.served, requests.during), assumption
-    )
+    item = _weigh_closed_load(item, run.plan, measures, measures.served, assumption, selection=requests.during)
     doubt = explain_masking_doubt(run, measures, requirement.value)
     return _downgrade_unproven(item, doubt) if doubt else item
 
@@ -263,23 +264,30 @@ def _measure_outage_share(measures: Measures, good: Flags, selection: Flags | No
     return 0.0 if share is None else 1 - share
 
 
-def _weigh_closed_load(item: Item, plan: RunPlan, outage_share: float, assumption: OutageAssumption) -> Item:
+def _weigh_closed_load(
+    item: Item,
+    plan: RunPlan,
+    measures: Measures,
+    good: Flags,
+    assumption: OutageAssumption,
+    *,
+    selection: Flags | None = None,
+) -> Item:
     """Correct the result of a closed load whose share weighted by time misses the target.
 
     Waiting users send fewer requests, so the share of requests understates outages, while the ASR asks for "99 % of the
-    time". The share by time has no confidence interval, so it gives NOT_MET only as a plain failure.
+    time". The share by time has no confidence interval, so it gives NOT_MET only as a plain failure or a wide miss.
     """
     by_time, target = item["by_time"], item["target"]
     if not is_closed_model(plan) or by_time is None or by_time >= target or item["verdict"] == Verdict.NOT_MET:
         return item
+    outage_share = _measure_outage_share(measures, good, selection)
     if is_plain_failure(outage_share, target, assumption.progress):
-        reason = _(
-            "{reason}; por tiempo es solo el {share}: {why}",
-            reason=item["reason"],
-            share=percent(by_time),
-            why=explain_plain_failure(count_spent_budgets(outage_share, target)),
-        )
-        return {**_withhold_verdict(item, reason), "verdict": Verdict.NOT_MET.value, "plain": True}
+        why = explain_plain_failure(count_spent_budgets(outage_share, target))
+        return {**_refute_by_time(item, why), "plain": True}
+    # Slow requests take most of a user's time, so two that are adjacent by chance must not count as an outage.
+    if exceeds_wide_margin(outage_share, target, assumption.progress) and is_clustered(~good):
+        return {**_refute_by_time(item, explain_wide_miss(target)), "wide": True}
     if item.get("spent", 0) > 1:  # more requests may refute it
         return item
     reason = _(
@@ -288,6 +296,12 @@ def _weigh_closed_load(item: Item, plan: RunPlan, outage_share: float, assumptio
         share=percent(by_time),
     )
     return _withhold_verdict(item, reason)
+
+
+def _refute_by_time(item: Item, why: str) -> Item:
+    share = percent(item["by_time"])
+    reason = _("{reason}; por tiempo es solo el {share}: {why}", reason=item["reason"], share=share, why=why)
+    return {**_withhold_verdict(item, reason), "verdict": Verdict.NOT_MET.value}
 
 
 def _judge_latency(requirement: Requirement, measures: Measures, assumption: OutageAssumption) -> Item:
@@ -358,7 +372,7 @@ def _judge_sequential(
     test = make_ordered_test(requirement.value, plan)
     ended = zip(measures.intended.tolist(), measures.served.tolist(), strict=True)
     verdict = test.update(ended, before=_END)
-    if item.get("plain") and verdict is not Verdict.NOT_MET:
+    if (item.get("plain") or item.get("wide")) and verdict is not Verdict.NOT_MET:
         return item
     if verdict:
         unproven_size = find_unproven_outage(measures.served, requirement.value, bound_outage_requests(plan))

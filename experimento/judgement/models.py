@@ -32,6 +32,7 @@ class RequirementResult(TypedDict):
     by_time: float | None  # the share weighted by time
     spent: NotRequired[float]  # the failed share as a multiple of the allowed one
     plain: NotRequired[bool]  # "not met" by the error budget, however the failures cluster
+    wide: NotRequired[bool]  # "not met" because this run missed by a wide margin, whatever its interval proves
     advice: NotRequired[str]  # what would decide an inconclusive result; `reason` ends with it
     # `judge_requirements` adds these two last.
     groups_time: NotRequired[int | None]  # a "met" holds against outages of up to this duration
@@ -132,6 +133,7 @@ class TimeAvailability(TypedDict):
     mtbf_low: float
     mtbf_high: float | None
     mttr: float | None
+    wide: NotRequired[bool]  # as in `RequirementResult`
 
 
 class Downtime(TypedDict):

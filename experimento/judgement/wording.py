@@ -224,6 +224,16 @@ def explain_plain_failure(spent: float) -> str:
     )
 
 
+def explain_wide_miss(target: float) -> str:
+    """Explain a "not met" that describes this run and proves nothing about others."""
+    return _(
+        "queda muy lejos del {share} exigido; es un hecho de esta ejecución, no una prueba sobre el sistema con un "
+        "{sure} de confianza",
+        share=percent(target),
+        sure=percent(0.95),
+    )
+
+
 def describe_outages(found: Downtime) -> str:
     """Describe the number and duration of the outages."""
     if not found["outages"]:
@@ -244,6 +254,8 @@ def describe_time_verdict(proven: TimeAvailability) -> str:
     """Describe the verdict on time-based availability, and the outage length that it holds against."""
     values = {"share": percent(proven["target"]), "verdict": Verdict(proven["verdict"] or "").text}
     if proven["verdict"] == Verdict.NOT_MET and proven["high"] >= (proven["target"] or 0):  # not by its interval
+        if proven.get("wide"):
+            return _("el {share} del tiempo: {verdict} en esta ejecución, por un margen amplio", **values)
         return _(
             "el {share} del tiempo: {verdict}, porque gastó al menos {least} veces su presupuesto de errores",
             least=PLAIN_FAILURE,

@@ -318,6 +318,7 @@ def explain_method(summary: Summary) -> Details:
             "debajo. En otro caso, no es concluyente. Cada extremo se equivoca como mucho {n} veces de cada 100.",
             n=decimal(2.5, 1),
         ),
+        _("Una ejecución que queda muy lejos del requisito no cumple, diga lo que diga su intervalo."),
         _(
             "Si los fallos llegan en grupos, las peticiones no son independientes y la muestra cuenta menos: tanto "
             "como "

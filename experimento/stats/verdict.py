@@ -18,6 +18,7 @@ from experimento.stats.intervals import (
     Flags,
     Floats,
     Interval,
+    binomial_p_value,
     binomial_quantile,
     bounds_against_outages,
     design_effect,
@@ -40,6 +41,21 @@ that meets its target spends that many in at most one run of twenty."""
 HORIZON = (
     300e6  # microseconds; a run that ends early is judged against the budget of at least this time, or of its plan
 )
+
+
+@dataclass(frozen=True, slots=True)
+class WideMargin:
+    """How far a run must miss its target to be NOT_MET without a proof. Decision 0039 compares other values."""
+
+    least: float = 0.2  # share that must fail in any case; at 99 % or more, that is a plain failure already
+    budgets: float = 3  # error budgets that the run must spend,
+    shortfall: float = 0.25  # or else its distance below the target: no run can spend three budgets of a median
+
+    def compute_threshold(self, target: float) -> float:
+        """Return the failed share from which a run misses this target widely."""
+        budget = 1 - target
+        threshold = min(self.budgets * budget, budget + self.shortfall, 1.0)
+        return round(max(self.least, threshold), 9)
 
 
 class Verdict(StrEnum):
@@ -105,6 +121,7 @@ class Judgement:
     is_plain: bool = False  # NOT_MET by the error budget, whatever the interval says
     is_ongoing: bool = False  # the run ended in its main outage, and `more` assumes that the outage continues
     lone_outage: int | None = None  # length of the one outage that makes the run miss the target, in requests
+    is_wide: bool = False  # NOT_MET by a wide margin, which by itself is a fact about this run and no proof
 
 
 def count_spent_budgets(failed: float, target: float) -> float:
@@ -120,6 +137,19 @@ def is_plain_failure(failed: float, target: float, progress: float = 1.0) -> boo
     `progress` comes from `measure_progress`; it is 1 for a completed run.
     """
     return count_spent_budgets(failed * progress, target) >= PLAIN_FAILURE
+
+
+def exceeds_wide_margin(failed: float, target: float, progress: float = 1.0) -> bool:
+    """Return whether a failed share is far beyond the allowed one. `progress` is that of `is_plain_failure`."""
+    return round(failed * progress, 9) >= WideMargin().compute_threshold(target)
+
+
+def is_wide_miss(failed: float, total: int, target: float, progress: float = 1.0) -> bool:
+    """Return whether a run of `total` requests misses the target widely, and not just because it has so few."""
+    if not exceeds_wide_margin(failed, target, progress):
+        return False
+    good = round((1 - failed) * total)
+    return binomial_p_value(good, total, target) <= ALPHA
 
 
 def measure_progress(requests: int, planned: int | None, elapsed: float) -> float:
@@ -169,7 +199,7 @@ def judge_rate(
     if verdict is Verdict.INCONCLUSIVE:
         return _size_longer_run(judgement, succeeded, target)
     if not is_plain_failure(rate.failed, target, progress):
-        return judgement
+        return replace(judgement, is_wide=is_wide_miss(rate.failed, rate.total, target, progress))
     return replace(judgement, is_plain=True, chance=min(judgement.chance, (1 - target) / rate.failed))
 
 
@@ -223,13 +253,13 @@ def decide_verdict(
     """Return the verdict, the estimate and the outage size used.
 
     The verdict is MET if the lower bound reaches the target. It is NOT_MET if the upper bound is below the target, or
-    the run is a plain failure. Any other sample that is too small for an interval is inconclusive.
+    the run is a plain failure or a wide miss. Any other sample that is too small for an interval is inconclusive.
 
     MET must also hold against the longest observed outage: five consecutive failures disprove a declared maximum of
     three. Otherwise the verdict is inconclusive, and the observed outage replaces the declared one.
     """
     rate = estimate_rate(succeeded, outage)
-    if is_plain_failure(rate.failed, target, progress):
+    if is_plain_failure(rate.failed, target, progress) or is_wide_miss(rate.failed, rate.total, target, progress):
         return Verdict.NOT_MET, rate, outage
     verdict = compare_with_target(rate.interval, target, strict=strict)
     if verdict is not Verdict.MET or not (observed := find_unproven_outage(succeeded, target, outage)):
@@ -334,7 +364,7 @@ def mark_refuting(items: Sequence[Item]) -> list[Item]:
     An overall MET needs no correction (intersection-union test). A false NOT_MET becomes more likely with each
     requirement, so Holm's method (1979) applies: the smallest of k p-values must be at most ALPHA / k, the next at most
     ALPHA / (k - 1), and so on. Requirements that are counted exactly, id by id, have no p-value and need no correction.
-    A plain failure is not corrected either: it refutes the run whatever else is required.
+    A plain failure or a wide miss is not corrected either: it refutes the run whatever else is required.
     """
     p_values = sorted(_get_p_value(item) for item in items if item["chance"] is not None)
     highest = 0.0
@@ -348,7 +378,7 @@ def mark_refuting(items: Sequence[Item]) -> list[Item]:
 
 
 def _is_exempt(item: Item) -> bool:
-    return item["chance"] is None or bool(item.get("plain"))
+    return item["chance"] is None or bool(item.get("plain") or item.get("wide"))
 
 
 def judge_together(items: Sequence[Item]) -> Verdict:

@@ -242,8 +242,8 @@ def test_one_outage_that_lasts_as_long_as_a_single_fault_refutes_masking():
         Event(EventKind.UNDONE, "crash", START + 7 * SECOND),
     ]
     run = replace(make_run(1_000, gap=10_000, fails=lambda number: 210 <= number < 690), events=fault)
-    summary = judged(run, "masked>=99%", "service>=99%", "service>=90%")
-    assert list(verdicts(summary).values()) == ["not_met", "not_met", "inconclusive"]
+    summary = judged(run, "masked>=99%", "service>=99%", "service>=90%", "service>=70%")
+    assert list(verdicts(summary).values()) == ["not_met", "not_met", "not_met", "inconclusive"]
     assert summary["masked"]["high"] == summary["requirements"][0]["high"] < 0.1
 
 

@@ -155,8 +155,8 @@ def test_a_run_of_the_advised_length_reaches_a_verdict(name):
 
 
 def test_the_advised_length_refutes_an_overload_even_with_a_large_error_budget():
-    judgement = judge_rate(np.arange(400) < 60, 0.9)
-    assert decide_verdict(np.arange(400 + judgement.more) < 60, 0.9)[0] is Verdict.NOT_MET
+    judgement = judge_rate(np.arange(400) < 320, 0.9)
+    assert decide_verdict(np.arange(400 + judgement.more) < 320, 0.9)[0] is Verdict.NOT_MET
 
 
 def test_one_finished_outage_gets_no_promise_that_a_longer_run_decides():

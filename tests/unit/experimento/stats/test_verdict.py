@@ -80,7 +80,7 @@ def test_a_bound_on_the_target_counts_as_the_operator_says(interval: Interval, s
         (outcomes(29), 0.5, INCONCLUSIVE),  # spotless, and the exact bound would be 88 %: their dependence is not known
         (outcomes(30), 0.5, MET),
         (outcomes(29, 3, 9, 15, 21), 0.99, INCONCLUSIVE),
-        (~outcomes(29), 0.9, INCONCLUSIVE),  # nothing was served, which one short outage explains
+        (outcomes(29, *range(8)), 0.9, INCONCLUSIVE),  # one short outage, just within the wide margin
         (~outcomes(30), 0.9, NOT_MET),
         (outcomes(1000, *range(300, 499)), 0.99, INCONCLUSIVE),  # one outage: worth some ten requests
     ],
@@ -115,12 +115,18 @@ def test_groups_of_failures_multiply_the_requests_that_are_missing() -> None:
     assert grouped > 4 * alone  # they are worth twenty
 
 
+def test_a_few_requests_that_all_failed_are_not_met_without_an_interval() -> None:
+    judgement = judge_rate(~outcomes(20), 0.9)
+    assert judgement.verdict is NOT_MET
+    assert not judgement.estimate.bounded
+
+
 def test_the_advice_is_never_to_stay_below_thirty_independent_requests() -> None:
     assert estimate_extra_requests(0, 10, 0.99) == 20
     assert estimate_extra_requests(578, 750, 0.99, effect=62) == 1200  # 1860 are worth thirty
 
 
-@pytest.mark.parametrize(("succeeded", "target"), [(outcomes(6), 0.5), (outcomes(29), 0.5), (~outcomes(20), 0.9)])
+@pytest.mark.parametrize(("succeeded", "target"), [(outcomes(6), 0.5), (outcomes(29), 0.5)])
 def test_so_few_requests_that_they_have_no_interval_are_told_how_many_it_takes(
     succeeded: np.ndarray, target: float
 ) -> None:
