@@ -55,7 +55,9 @@ from experimento.output.terminal import (
 from experimento.runs import records
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.running import is_alive, read_supervised
+from experimento.system.fault_tables import MOST_REPETITIONS
 from experimento.system.reading import System
+from experimento.workload.next_step import replace_option
 
 _LONG = 60  # a load longer than this many seconds has its duration announced
 PLACES = {
@@ -289,7 +291,8 @@ def _run_faults(
                     print_document(report.build_progress(fault_run, for_programs=measure_width() >= WIDE))
                     _write_reports(results, load, folder, system)
     echo()
-    print_document([report.build_answer(results, str(shorten_path(folder / "faults.html")))])
+    page = str(shorten_path(folder / "faults.html"))
+    print_document([report.build_answer(results, page, _build_rerun_command(results))])
     return report.pick_worst_exit(results)
 
 
@@ -329,12 +332,22 @@ def _remove_stale_sandboxes(settings: Settings) -> None:
             shutil.rmtree(folder, ignore_errors=True)
 
 
+def _build_rerun_command(results: Sequence[FaultRun]) -> str:
+    """Return this command with enough repetitions to decide; "" if more of them would not help."""
+    repetitions = report.count_deciding_repetitions(results)
+    if repetitions is None or repetitions > MOST_REPETITIONS:
+        return ""
+    return replace_option(language.command(), sys.argv[1:], "--repeat", str(repetitions))
+
+
 def _write_reports(results: Sequence[FaultRun], load: FaultLoad, folder: Path, system: System | None) -> None:
     command_line = mask(f"{language.command()} {shell_join(*sys.argv[1:])}")
     source = {"name": system.tables.name, "file": str(system.file.resolve())} if system else None
-    files.replace(folder / "faults.md", report.render_markdown(results, load))
+    rerun = _build_rerun_command(results)
+    files.replace(folder / "faults.md", report.render_markdown(results, load, rerun))
     files.replace(
-        folder / "faults.html", report.render_page(results, load, command_line, system.tables.name if system else "")
+        folder / "faults.html",
+        report.render_page(results, load, command_line, system.tables.name if system else "", rerun),
     )
     rows = [report.serialise_fault_run(fault_run) for fault_run in results]
     records.write_document(

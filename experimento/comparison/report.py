@@ -125,15 +125,15 @@ def _describe_scope(figures: Sequence[Figure]) -> Text:
     """Say how the figures were compared and, if nothing changed, what that does not rule out."""
     if not figures or find_undecided(figures) or any(figure.change.is_real for figure in figures):
         return _describe_method(figures)
-    return [_describe_method(figures), " ", _("Un cambio que quede dentro de su intervalo no se puede descartar.")]
+    return [_("Un cambio que quede dentro de su intervalo no se puede descartar."), " ", _describe_method(figures)]
 
 
 def _describe_method(figures: Sequence[Figure]) -> Text:
     if all(figure.detectable is None for figure in figures):
         return _(
             "Intervalos conjuntos del {sure} sobre {figures}. Dos ejecuciones sueltas no dicen cuánto cambia la "
-            "máquina de una a otra: para saber si es mejor o peor, compare tres o más por lado (compare A1 A2 A3 -- "
-            "B1 B2 B3).",
+            "máquina de una a otra. Para saber si es mejor o peor, compare tres o más por lado: "
+            "python -m experimento compare A1 A2 A3 -- B1 B2 B3",
             sure=percent(0.95),
             figures=_format_figure_count(figures),
         )

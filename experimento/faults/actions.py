@@ -22,6 +22,7 @@ from chaoslib.exceptions import InterruptExecution
 
 from comun import files, store
 from comun.clock import Clock
+from comun.config.durations import spoken
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import _
 from comun.ids import get_key
@@ -76,8 +77,11 @@ def steady(configuration: Configuration = None, judge: bool = True) -> bool:
         suite = get_running_suite(scope.settings)
         state.steady = wait_until(lambda: _is_steady(suite, scope.settings), QUIET)
     if configuration is not None and not state.steady and not state.has_begun:
-        what = _("todos los procesos listos, y nada en curso")
-        raise SuiteError(_("antes de empezar no se cumplía: {what}", what=what))
+        if scope.system:
+            raise SuiteError(
+                _("El sistema no estaba listo antes de empezar: falta un proceso, o no acepta peticiones.")
+            )
+        raise SuiteError(_("La suite no estaba lista antes de empezar: falta un proceso, o hay consultas en curso."))
     if not judge and not state.steady and state.is_over:
         verdict(configuration)  # Chaos Toolkit skips the probes after a failed one, and the verdict is to be printed
     return (not judge or verdict(configuration) == Exit.MET) and state.steady
@@ -121,7 +125,8 @@ def loading(seconds: float, told: str, configuration: Configuration = None) -> N
 
     with state.step():
         if not wait_until(lambda: bool(state.failure) or has_started(), _LOAD_START_TIMEOUT) or state.failure:
-            raise SuiteError(state.failure or _("La carga no ha empezado."))
+            silence = _("La carga no completó ninguna petición en {time}.", time=spoken(_LOAD_START_TIMEOUT))
+            raise SuiteError(state.failure or silence)
     time.sleep(seconds)
 
 

@@ -136,7 +136,10 @@ def list_errors(journal: Mapping[str, Any]) -> list[str]:
     for run in runs:
         if run.get("status") != "succeeded":
             errors.setdefault(_extract_error_message(run.get("exception")), run["activity"]["name"])
-    messages = [f"{name}: {error}" for error, name in errors.items()]
+    # The steps of the load are named by a phrase, and their errors already say that they are about the load.
+    messages = [
+        f"{name}: {error}" if name in (INJECT, END, REPEAT) else error or name for error, name in errors.items()
+    ]
     if not runs:
         before = (journal.get("steady_states") or {}).get("before") or {}
         messages += [

@@ -18,20 +18,23 @@ from experimento.judgement.detection_verdicts import advise_repetitions
 from experimento.judgement.masking import list_fault_spans
 from experimento.judgement.measures import measure_run
 from experimento.judgement.models import RequirementResult, Summary
-from experimento.judgement.requirements import MASKED, parse_requirement
+from experimento.judgement.requirements import MASKED, OF_MONITOR, parse_requirement
 from experimento.judgement.summary import list_caveats
 from experimento.judgement.wording import (
     HEADLINES,
     capitalise_first,
     describe_served_counts,
     explain_assumption,
+    format_sentences,
     format_setting,
+    list_quotations,
 )
 from experimento.output import markdown
 from experimento.output.document import (
     Answer,
     Block,
     Bullets,
+    Code,
     Document,
     Emphasis,
     Facts,
@@ -54,6 +57,7 @@ from experimento.reports.run_report import get_headline
 from experimento.stats.formatting import format_duration
 from experimento.stats.verdict import Verdict
 
+_LONGEST_ERROR = 600  # characters
 _SLOTS = 120  # most columns
 _PER_SLOT = 8  # least mean requests in a column, so that its height shows the rate and not the rounding
 
@@ -205,7 +209,8 @@ def list_requirement_lines(played: FaultRun, paint: Paint = plain) -> list[str]:
 def _list_checks(fault_run: FaultRun, *, explains_met: bool) -> list[Item]:
     """Return the checklist of a fault: its warnings, the conditions that it failed, and its requirements."""
     if fault_run.result is None:
-        return [Item(_quote(describe_verdict(fault_run)), tone=Tone.BAD)]
+        details = [_quote(_("Vea los detalles en {path}", path=fault_run.output))] if fault_run.output else []
+        return [Item(_quote(describe_verdict(fault_run)), details, Tone.BAD)]
     summary, tone = _get_summary(fault_run), _TONES[fault_run.exit]
     caveats = list_caveats(summary["run"]["plan"], summary["accounting"]) if "run" in summary else ()
     checks = [Item(_quote(_("Aviso: {warning}", warning=caveat)), tone=Tone.UNSURE) for caveat in caveats]
@@ -218,7 +223,8 @@ def _list_checks(fault_run: FaultRun, *, explains_met: bool) -> list[Item]:
         verdict = Verdict(item["verdict"])
         reasons = [_explain_requirement(item, summary)] if explains_met or verdict is not Verdict.MET else []
         title: Text = [Styled(item["text"], code=True), ": ", Styled(verdict.text, bold=True)]
-        checks.append(Item(title, [_quote(f"{capitalise_first(text)}.") for text in reasons if text], Tone(verdict)))
+        sentences = [_quote(format_sentences(text, list_quotations(summary))) for text in reasons if text]
+        checks.append(Item(title, sentences, Tone(verdict)))
     if _is_unconfirmed(fault_run):
         warning = _(
             "Aviso: nada confirma que «inject» rompiera algo, porque no falló ninguna petición y no se observó ningún "
@@ -268,7 +274,8 @@ def get_diagnoses(played: FaultRun) -> list[finding_texts.FindingDescription]:
 def describe_verdict(played: FaultRun) -> str:
     """Return the verdict, and the names of the conditions and requirements that it rests on."""
     if (result := played.result) is None:
-        return _("no se pudo hacer: {why}", why=clean("; ".join(played.failed), 200))
+        errors = "; ".join(error.removesuffix(".") for error in played.failed)
+        return _("no se pudo hacer: {why}", why=clean(errors, _LONGEST_ERROR))
     code, reasons = played.exit, list(_iter_shortfalls(played, result))
     if code in (Exit.NOT_MET, Exit.INCONCLUSIVE):
         unmet = [item for item in result.summary.get("requirements", ()) if item["verdict"] != Verdict.MET]
@@ -326,7 +333,11 @@ def _advise_confirmation(item: RequirementResult, summary: Summary) -> str:
     if item["more"] and parse_requirement(item["text"]).of_monitor:
         done = len(summary["detection"]["repetitions"])
         advice = advise_repetitions(done + item["more"], done)
-    return _("falta confirmar que {requirement} no cumple: {advice}", requirement=item["text"], advice=advice)
+    return _(
+        "falta confirmar que {requirement} no cumple. {advice}",
+        requirement=item["text"],
+        advice=capitalise_first(advice),
+    )
 
 
 def _name_accounting_problem(fault_run: FaultRun) -> str:
@@ -347,18 +358,32 @@ def pick_worst_exit(all_played: Sequence[FaultRun]) -> Exit:
     return next((code for code in STATES if code in codes), Exit.INCONCLUSIVE)
 
 
-def build_document(fault_runs: Sequence[FaultRun], load: FaultLoad | None = None) -> Document:
+def count_deciding_repetitions(fault_runs: Sequence[FaultRun]) -> int | None:
+    """Return the repetitions that the undecided requirements on a monitor ask for; None if none asks for more."""
+    totals = [
+        len(summary["detection"]["repetitions"]) + item["more"]
+        for summary in map(_get_summary, fault_runs)
+        for item in summary.get("requirements", ())
+        if item["subject"] in OF_MONITOR and item["more"]
+    ]
+    return max(totals, default=None)
+
+
+def build_document(fault_runs: Sequence[FaultRun], load: FaultLoad | None = None, rerun: str = "") -> Document:
     """Return the report: the answer, each fault's charts, the table of figures, and the intervals and method."""
     return [
-        build_answer(fault_runs),
+        build_answer(fault_runs, rerun=rerun),
         *map(_build_fault_section, fault_runs),
         Section(_("Tabla de fallos"), _build_tables(fault_runs), anchor="figures"),
         Section(_("Intervalos y método"), _build_method(fault_runs, load), anchor="method"),
     ]
 
 
-def build_answer(fault_runs: Sequence[FaultRun], path: str = "") -> Answer:
-    """Return the verdict, a line per requirement and the next step. A terminal also gives the `path` of the page."""
+def build_answer(fault_runs: Sequence[FaultRun], path: str = "", rerun: str = "") -> Answer:
+    """Return the verdict, a line per requirement and the next step. A terminal also gives the `path` of the page.
+
+    `rerun` is the command that would decide an inconclusive result.
+    """
     code = pick_worst_exit(fault_runs)
     if len(fault_runs) == 1:
         scope, checks = _describe_injection(fault_runs[0]), _list_checks(fault_runs[0], explains_met=True)
@@ -374,8 +399,11 @@ def build_answer(fault_runs: Sequence[FaultRun], path: str = "") -> Answer:
             for fault_run in sorted(fault_runs, key=lambda fault_run: list(STATES).index(fault_run.exit))
         ]
     blocks: list[Block] = [Paragraph([scope]), OnPage([_describe_subject(fault_runs)]), Bullets(checks)]
-    if path or code is not Exit.MET:
-        blocks.append(Paragraph([*([_("Tabla: {path}", path=path)] if path else []), _(_NEXT_STEPS[code])]))
+    location = [_("Tabla: {path}", path=path)] if path else []
+    if rerun and code is Exit.INCONCLUSIVE:
+        blocks += [Paragraph([*location, _("Siguiente paso: repita el fallo más veces.")]), Code(rerun)]
+    elif path or code is not Exit.MET:
+        blocks.append(Paragraph([*location, _(_NEXT_STEPS[code])]))
     return Answer(_TONES[code], _name_verdict(fault_runs, code), blocks, label=_("Veredicto") + ": ")
 
 
@@ -477,7 +505,7 @@ def _build_method(fault_runs: Sequence[FaultRun], load: FaultLoad | None) -> Doc
         rows = []
         for item in summary.get("requirements", ()):
             is_explained = len(fault_runs) == 1 or item["verdict"] != Verdict.MET  # by the answer
-            reason = "" if is_explained else f"{capitalise_first(_explain_requirement(item, summary))}."
+            reason = "" if is_explained else format_sentences(_explain_requirement(item, summary))
             if text := f"{reason} {explain_assumption(item)}".strip():
                 rows.append((item["text"], text))
         rows += list_method_rows(summary) if _has_own_figures(summary) else []
@@ -495,9 +523,9 @@ def _describe_load(load: FaultLoad) -> str:
     return _("{threads} usuarios a la vez; cada fallo empieza a los {before} s.", threads=load.threads, before=before)
 
 
-def render_markdown(all_played: Sequence[FaultRun], load: FaultLoad | None = None) -> str:
+def render_markdown(all_played: Sequence[FaultRun], load: FaultLoad | None = None, rerun: str = "") -> str:
     """Return faults.md."""
-    return markdown.render(build_document(all_played, load))
+    return markdown.render(build_document(all_played, load, rerun))
 
 
 def serialise_fault_run(played: FaultRun) -> dict[str, Any]:
@@ -515,9 +543,11 @@ def serialise_fault_run(played: FaultRun) -> dict[str, Any]:
     }
 
 
-def render_page(all_played: Sequence[FaultRun], load: FaultLoad, made: str, experiment: str = "") -> str:
+def render_page(
+    all_played: Sequence[FaultRun], load: FaultLoad, made: str, experiment: str = "", rerun: str = ""
+) -> str:
     """Return faults.html. Its links to the run reports hold while it stays beside the folders of the faults."""
-    return page.render_page(build_document(all_played, load), _("Fallos inyectados"), experiment, footer=made)
+    return page.render_page(build_document(all_played, load, rerun), _("Fallos inyectados"), experiment, footer=made)
 
 
 def _get_summary(fault_run: FaultRun) -> Summary:

@@ -66,6 +66,7 @@ class FaultRun:
     result: FaultResult | None = None
     failed: tuple[str, ...] = ()  # errors of the experiment; if there are any, there is no result
     report: str = ""  # the path of its run's report.html, relative to the parent of the fault's folder
+    output: str = ""  # after errors, the path of the file with what the engine and its load printed
 
     @property
     def shortfalls(self) -> list[str]:
@@ -139,9 +140,10 @@ def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -
     try:
         entries: Mapping[str, Any] = json.loads(files.read_text(journal))
     except (OSError, ValueError):
-        return FaultRun(fault, failed=(_("el motor terminó con el código {code}", code=engine.returncode),))
+        error = _("el motor terminó con el código {code}", code=engine.returncode)
+        return FaultRun(fault, failed=(error,), output=output.name)
     if errors := list_errors(entries):
-        return FaultRun(fault, failed=tuple(errors))
+        return FaultRun(fault, failed=tuple(errors), output=output.name)
     try:
         run = run_folder.read_run(Path(files.read_text(folder / "folder")))
         scope = FaultScope.of_file(sandbox.settings, path)

@@ -82,14 +82,19 @@ _RANKS = {name: PERCENTILES[name] for name in ("p50", "p90", "p99")}
 def account_for_requests(run: Run) -> Requests:
     """Count the intended requests by outcome, and group the unaccepted ones by reason."""
     outcomes = Counter(record.outcome for record in run.records)
-    return {
+    reasons = group_reasons(run.records)
+    requests: Requests = {
         "intended": len(run.records),
         "accepted": outcomes[RequestOutcome.ACCEPTED],
         "refused": outcomes[RequestOutcome.REFUSED],
         "failed": outcomes[RequestOutcome.FAILED],
         "unknown": outcomes[RequestOutcome.UNKNOWN],
-        **group_reasons(run.records),
+        "reasons": reasons["reasons"],
+        "more_reasons": reasons["more_reasons"],
     }
+    if unjudged := sum(record.client_limit and record.outcome is RequestOutcome.UNKNOWN for record in run.records):
+        requests["unjudged"] = unjudged
+    return requests
 
 
 def account_for_checks(run: Run) -> Accounting | None:

@@ -118,12 +118,13 @@ def estimate_percentile(sightings: Sequence[Sighting], share: float) -> Percenti
     """Return a percentile of the report times; None if no repetition was observed. A miss counts as infinite.
 
     The value leaves out the unobserved repetitions, and the interval allows for any time that they may have taken.
+    Both are about the times as measured, which include the injection. Only a verdict discounts it.
     """
-    lows, highs = bound_report_times(sightings)
+    _lows, highs = bound_report_times(sightings)
     outcomes = np.array([sighting["outcome"] for sighting in sightings], str)
     if not (observed := outcomes != "unobserved").any():
         return None
-    low, high = intervals.percentile_interval(np.where(outcomes == "missed", inf, lows), highs, share)
+    low, high = intervals.percentile_interval(np.where(observed, highs, 0.0), highs, share)
     return {
         "value": _round_finite(intervals.pick_nearest_rank(highs[observed], share)),
         "low": _round_finite(low),

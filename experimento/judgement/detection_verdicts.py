@@ -236,8 +236,8 @@ def _describe_unobserved(sightings: Sequence[Sighting]) -> list[str]:
 
 def _describe_imprecision(number: int, sightings: Sequence[Sighting]) -> str:
     return _(
-        "en {n} la medida no dice de qué lado del límite cae el tiempo: la acción tardó hasta {action} y el monitor se "
-        "observó hasta {watched} después",
+        "en {n} de las repeticiones, la medida no dice de qué lado del límite cae el tiempo; la acción "
+        "tardó hasta {action} y el monitor se observó hasta {watched} después",
         n=count(number),
         action=format_duration(max(sighting["end"] - sighting["start"] for sighting in sightings)),
         watched=format_duration(

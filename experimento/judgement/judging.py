@@ -291,7 +291,7 @@ def _weigh_closed_load(
     if item.get("spent", 0) > 1:  # more requests may refute it
         return item
     reason = _(
-        "{reason}; por tiempo es solo el {share}: las llegadas abiertas (--rate) lo aclaran",
+        "{reason}; por tiempo es solo el {share}; una carga abierta lo aclararía",
         reason=item["reason"],
         share=percent(by_time),
     )

@@ -82,6 +82,7 @@ class Requests(Reasons):
     refused: int
     failed: int
     unknown: int
+    unjudged: NotRequired[int]  # those of `unknown` that a client limit ended, and not the timeout
 
 
 class Share(TypedDict):
@@ -144,6 +145,7 @@ class Downtime(TypedDict):
     outages: int
     longest: int
     proven: TimeAvailability | None  # only for an open load
+    unjudged: NotRequired[int]  # requests that a client limit ended: they are neither served nor part of an outage
 
 
 class FindingSample(TypedDict):

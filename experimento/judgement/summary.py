@@ -113,6 +113,7 @@ _PLAN_KEYS = (  # plan keys copied to the summary
     *("model", "threads", "requests", "pause", "lockstep", "rate", "duration", "arrivals", "seed", "url", "timeout"),
     *("planned", "outage", "shape", "maintenance", "experiment", "request", "status_only"),
     "independent_tasks",
+    "system_options",
 )
 
 
@@ -149,9 +150,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
             **_serialise_share(service),
             "by_time": compute_share_by_time(measures.clock, measures.served),
         },
-        "downtime": _summarize_downtime(
-            run, outages, service.worth, [] if has_gaps else requirements, measure_run_progress(run, measures)
-        ),
+        "downtime": _summarize_downtime(run, measures, outages, service.worth, [] if has_gaps else requirements),
         "reported": _summarize_reported(run, measures),
         "accounting": accounting,
         "latency": {  # stages other than the GET need usable hop timestamps
@@ -279,18 +278,26 @@ def _serialise_share(share: Estimate) -> Share:
 
 
 def _summarize_downtime(
-    run: Run, outages: Outages, effective_size: float, requirements: Sequence[Requirement], progress: float
+    run: Run, measures: Measures, outages: Outages, effective_size: float, requirements: Sequence[Requirement]
 ) -> Downtime:
     """Summarise the outages. Only an open load, which does not wait for responses, gets an interval and verdict."""
     target = next((requirement.value for requirement in requirements if requirement.subject == "service"), None)
     can_prove = outages.observed and not is_closed_model(run.plan)
-    return {
+    progress = measure_run_progress(run, measures)
+    downtime: Downtime = {
         "observed": round(outages.observed),
         "down": round(outages.down),
         "outages": len(outages.lasted),
         "longest": round(outages.longest),
         "proven": judge_time(outages, effective_size, target, progress) if can_prove else None,
     }
+    if unjudged := int(flag_client_limited(run).sum()):
+        downtime["unjudged"] = unjudged
+        if proven := downtime["proven"]:
+            # These requests may hide an outage, and the share by time counts them as not served.
+            worst_case = judge_time(find_outages(measures.clock, measures.served), effective_size, None)
+            proven["low"] = min(proven["low"], worst_case["low"])
+    return downtime
 
 
 def _summarize_reported(run: Run, measures: Measures) -> ReportedShare | None:

@@ -1,5 +1,9 @@
 """Translated titles and phrases shared by all report formats."""
 
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any
+
 from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
 from comun.messages import Hop
@@ -39,6 +43,8 @@ OUTCOME_TITLES = {
     RequestOutcome.FAILED.value: N_("Sin conexión"),
     RequestOutcome.UNKNOWN.value: N_("Sin respuesta a tiempo"),
 }
+UNJUDGED_TITLE = N_("Sin juzgar por un límite del cliente")
+_LONG_SENTENCE = 20  # words
 _ENDS = {  # titles for systems other than the suite
     "available": N_("terminadas"),
     "unanswered": N_("fallidas"),
@@ -54,20 +60,20 @@ HEADLINES = {
 }
 
 CLOSED = N_(
-    "modelo cerrado: cada usuario espera su respuesta antes de volver a pedir, así que durante un corte se envían "
-    "menos peticiones y el corte parece menor. Para juzgar «el {share} del tiempo», use una carga con --rate"
+    "modelo cerrado: cada usuario espera su respuesta antes de volver a pedir. Durante un corte se envían "
+    "menos peticiones, y el corte parece menor. Una carga abierta sí juzga «el {share} del tiempo»"
 )
 BY_TIME = N_("un corte dura hasta la siguiente petición servida; sin intervalo de confianza")
 NEW_LOOK = N_(
-    "no repita la ejecución sin cambios para ver si cumple: en diez intentos de {n} peticiones, un servicio justo en "
+    "no repita la ejecución sin cambios para ver si cumple. En diez intentos de {n} peticiones, un servicio justo en "
     "el límite "
     "consigue algún «cumple» el {often} de las veces; en uno solo, el {once}"
 )
 
 
-def explain_closed_model() -> str:
+def explain_closed_model(target: float = 0.99) -> str:
     """Explain that a closed load counts by request, which understates outages."""
-    return _(CLOSED, share=percent(0.99))
+    return _(CLOSED, share=percent(target))
 
 
 def explain_status_only(example: str = "", *, checks_work: bool = False) -> str:
@@ -78,12 +84,12 @@ def explain_status_only(example: str = "", *, checks_work: bool = False) -> str:
     example = example or '{ "/ok" = true }'
     if checks_work:
         return _(
-            "se comprueban el código de estado y las tareas o los testigos, pero no el cuerpo de la respuesta; para "
+            "se comprueban el código de estado y las tareas o los testigos, pero no el cuerpo de la respuesta. Para "
             "comprobarlo, añada a [request] «text» o, por ejemplo, where = {example}",
             example=example,
         )
     return _(
-        "solo se comprueba el código de estado, así que una respuesta errónea con ese código cuenta como servida; para "
+        "solo se comprueba el código de estado, así que una respuesta errónea con ese código cuenta como servida. Para "
         "comprobar su contenido, añada a [request] «text» o, por ejemplo, where = {example}",
         example=example,
     )
@@ -122,6 +128,15 @@ def get_end_titles(summary: Summary) -> dict[str, str]:
     if "experiment" in summary["run"]["plan"]:
         return {name: _(title) for name, title in _ENDS.items()}
     return {name: _(END_TITLES[name]) for name in ENDS}
+
+
+def count_outcomes_by_title(requests: Mapping[str, Any]) -> dict[str, int]:
+    """Return a summary's requests by outcome. A response that the client could not judge is not a missing one."""
+    counts = {_(title): requests[name] for name, title in OUTCOME_TITLES.items()}
+    if unjudged := requests.get("unjudged"):
+        counts[_(OUTCOME_TITLES[RequestOutcome.UNKNOWN])] -= unjudged
+        counts[_(UNJUDGED_TITLE)] = unjudged
+    return counts
 
 
 def describe_more_reasons(more: MoreReasons) -> str:
@@ -179,10 +194,10 @@ def explain_assumption(item: RequirementResult) -> str:
 
 
 def explain_unseen_outages() -> str:
-    """Explain why a met requirement names an outage size, and how to cover longer outages."""
+    """Explain why a met requirement names an outage size."""
     return _(
         "Una ejecución corta puede no coincidir con un corte largo, así que «cumple» no dice nada de cortes mayores "
-        "que los que indica cada requisito. Para cubrirlos, declare el más largo con --outage, por ejemplo --outage 5s."
+        "que los que indica cada requisito."
     )
 
 
@@ -235,7 +250,19 @@ def explain_wide_miss(target: float) -> str:
 
 
 def describe_outages(found: Downtime) -> str:
-    """Describe the number and duration of the outages."""
+    """Describe the number and duration of the outages, and the requests that may hide others."""
+    if not (unjudged := found.get("unjudged")):
+        return _describe_known_outages(found)
+    doubt = ngettext(
+        "{n} petición sin juzgar cuenta como no servida",
+        "{n} peticiones sin juzgar cuentan como no servidas",
+        unjudged,
+        n=count(unjudged),
+    )
+    return f"{_describe_known_outages(found)}; {doubt}" if found["outages"] else doubt
+
+
+def _describe_known_outages(found: Downtime) -> str:
     if not found["outages"]:
         return _("ningún corte")
     if not found["longest"]:  # an outage is measured up to the next request
@@ -288,6 +315,21 @@ def format_latency(microseconds: float | None) -> str:
 def capitalise_first(text: str) -> str:
     """Capitalise the first letter."""
     return text[:1].upper() + text[1:]
+
+
+def format_sentences(reason: str, quotations: Iterable[str] = ()) -> str:
+    """Write a reason as a sentence or, if it is long, as one sentence per clause. The `quotations` stay whole."""
+    clauses = [reason]
+    if len(reason.split(" ")) > _LONG_SENTENCE:
+        pieces = [*(re.escape(text) for text in quotations if text), "."]
+        clauses = re.findall(f"((?:{'|'.join(pieces)})+?)(?:; |$)", reason, re.DOTALL)
+    return " ".join(f"{capitalise_first(clause).removesuffix('.')}." for clause in clauses)
+
+
+def list_quotations(summary: Summary) -> list[str]:
+    """Return the phrases of a run's reasons that may quote the output of a monitor."""
+    detection = summary.get("detection")
+    return [detection["stopped"], *detection["causes"]] if detection else []
 
 
 def format_setting(value: float) -> str:

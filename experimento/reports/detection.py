@@ -113,7 +113,9 @@ def _describe_percentile(rank: str, times: ReportTimes) -> str:
     if figures["value"] is None:
         return _("no tiene valor, porque demasiados avisos no llegaron")
     value, low, high = map(format_duration, (figures["value"], figures["low"], figures["high"]))
-    if figures["high"] is not None:
+    if figures["high"] is not None and not figures["low"]:
+        text = _("con un {sure} de confianza, como mucho {high}", sure=percent(0.95), high=high)
+    elif figures["high"] is not None:
         text = _("con un {sure} de confianza, entre {low} y {high}", sure=percent(0.95), low=low, high=high)
     elif times["missed"] or times["unobserved"]:
         text = _("el valor real puede ser mayor, porque faltan algunos avisos")
@@ -130,7 +132,6 @@ def _describe_observer(detection: Detection) -> str:
         parts.append(_("resolución medida: {time}", time=format_duration(reading)))
     if (action := detection["failures"]["action"]) is not None:
         parts.append(_("los tiempos incluyen la inyección, que tardó hasta {time}", time=format_duration(action)))
-        parts.append(_("el límite inferior de un intervalo la descuenta, y puede ser menor que todos los tiempos"))
     parts.append(_("plazo para avisar de cada fallo: {time}", time=format_duration(detection["timeout"])))
     return "; ".join(parts)
 

@@ -104,9 +104,10 @@ def _describe_outages(summary: Summary) -> Iterator[EventSummary]:
         for name, title in OUTCOME_TITLES.items()
         if name != RequestOutcome.ACCEPTED
     }
-    failed_by_title[_("Aceptadas sin respuesta a tiempo")] = max(
-        0, service["total"] - service["good"] - sum(failed_by_title.values())
-    )
+    if len(stretches) != number:
+        failed_by_title[_(OUTCOME_TITLES[RequestOutcome.UNKNOWN])] -= summary["requests"].get("unjudged", 0)
+    in_outages = service["total"] - service["good"] - summary["downtime"].get("unjudged", 0)
+    failed_by_title[_("Aceptadas sin respuesta a tiempo")] = max(0, in_outages - sum(failed_by_title.values()))
     parts = ", ".join(f"{title.lower()} {count(requests)}" for title, requests in failed_by_title.items() if requests)
     longest = sorted(stretches, key=lambda outage: outage["from"] - outage["to"])[:MAX_LISTED]
     listed_outages = sorted(longest, key=lambda outage: outage["from"])

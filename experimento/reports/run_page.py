@@ -75,7 +75,7 @@ def build_availability(
             _(
                 "Cuánto tiempo estuvo en servicio. Un corte empieza en la primera petición que no se sirve y acaba en "
                 "la "
-                "siguiente que sí. Solo puede demostrarla una carga con `--rate`, que sigue preguntando mientras nadie "
+                "siguiente que sí. Solo puede demostrarla una carga abierta, que sigue preguntando mientras nadie "
                 "contesta."
             ),
         ),
@@ -244,8 +244,8 @@ def build_trails(summary: Summary) -> Section:
 
 def tabulate_accounting(summary: Summary, headline: str) -> Columns:
     """Return what became of the requests, by the client and by the other sources, and where those disagree."""
-    requests: Mapping[str, Any] = summary["requests"]
-    outcomes = [(_(title), requests[name]) for name, title in wording.OUTCOME_TITLES.items()]
+    requests = summary["requests"]
+    outcomes = list(wording.count_outcomes_by_title(requests).items())
     tables = [
         _tabulate_total(_("Peticiones previstas, según el cliente"), outcomes, _("Previstas"), requests["intended"])
     ]

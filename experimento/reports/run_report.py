@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from comun.config.durations import spoken
 from comun.i18n.figures import count, percent
 from comun.i18n.language import _
 from experimento.causes import findings as finding_texts
@@ -14,11 +15,13 @@ from experimento.judgement import wording
 from experimento.judgement.accounting import explain_unchecked
 from experimento.judgement.judging import is_closed_model
 from experimento.judgement.models import Downtime, RequirementResult, Share, Summary
-from experimento.judgement.requirements import OF_MONITOR, MetricKind
+from experimento.judgement.requirements import MASKED, OF_MONITOR, MetricKind
 from experimento.output import markup_renderers, terminal
 from experimento.output.document import (
     Answer,
     Bullets,
+    Code,
+    Details,
     Document,
     Emphasis,
     Facts,
@@ -36,7 +39,7 @@ from experimento.output.document import (
 )
 from experimento.output.terminal import Paint, plain
 from experimento.reconciliation.findings import FINDING_TITLES
-from experimento.reports import run_page
+from experimento.reports import advice, run_page
 from experimento.reports.detection import describe_incidents, describe_reliability, list_detection_rows
 from experimento.reports.provenance import list_provenance_rows
 from experimento.reports.run_events import summarize_events
@@ -54,13 +57,12 @@ _quote = partial(Untrusted, limit=MAX_MESSAGE_LENGTH)
 def build_document(summary: Summary, *, for_programs: bool = False) -> Document:
     """Return the report. With `for_programs`, requirements and detection times are the lines that scripts parse."""
     findings = finding_texts.list_finding_items(finding_texts.get_run_findings(summary))
-    caveats = _build_caveats(summary)
     provenance = list_provenance_rows(summary["run"])
     availability = run_page.build_availability(
         summary, get_service_target(summary), describe_error_budget(summary), is_answers_only=is_answers_only(summary)
     )
     return [
-        _build_answer(summary, caveats, for_programs=for_programs),
+        _build_answer(summary, for_programs=for_programs),
         Section(_("Causas y remedios"), [Bullets(findings)]),
         _build_detection(summary, for_programs=for_programs),
         OnPage(availability, [Paragraph([*_describe_accounting(summary), *_describe_availability(summary)])]),
@@ -72,7 +74,8 @@ def build_document(summary: Summary, *, for_programs: bool = False) -> Document:
             _("Con qué se hizo"),
             [Facts([(title, _quote(text)) for title, text in provenance])],
         ),
-        OnPage([run_page.explain_method(summary)], caveats),  # so that a terminal ends with the requirements
+        # The caveats come here so that a terminal ends with the requirements.
+        OnPage([run_page.explain_method(summary)], [*_build_limits(summary), _build_warnings(summary)]),
     ]
 
 
@@ -90,9 +93,10 @@ def print_report(summary: Summary) -> None:
     click.echo(render_text(summary, terminal.make_painter(), terminal.measure_width()), nl=False)
 
 
-def _build_answer(summary: Summary, caveats: Document, *, for_programs: bool) -> Answer:
+def _build_answer(summary: Summary, *, for_programs: bool) -> Answer:
+    quotations = wording.list_quotations(summary)
     results = [
-        _format_requirement_line(item) if for_programs else build_requirement_item(item)
+        _format_requirement_line(item) if for_programs else build_requirement_item(item, quotations)
         for item in summary["requirements"]
     ]
     results += [Item(_quote(gap), tone=Tone.UNSURE) for gap in get_gaps(summary)]
@@ -103,8 +107,7 @@ def _build_answer(summary: Summary, caveats: Document, *, for_programs: bool) ->
                 Paragraph(_list_alarms(summary), Emphasis.ALARM),
             ]
         ),
-        Bullets(results),
-        OnPage(caveats),
+        OnPage(_build_page_checklist(summary, results), [Bullets(results)]),
     ]
     return Answer(
         EXIT_TONES[Exit(summary["exit"])],
@@ -115,23 +118,47 @@ def _build_answer(summary: Summary, caveats: Document, *, for_programs: bool) ->
     )
 
 
-def _build_caveats(summary: Summary) -> Document:
-    has_assumption = any(item["groups"] for item in summary["requirements"])
+def _build_page_checklist(summary: Summary, results: Sequence[Item]) -> Document:
+    """Return the requirements and this run's warnings. The first assumption is shown, and other limits are folded."""
+    checklist = list(results)
+    assuming = [(index, item) for index, item in enumerate(summary["requirements"]) if item["groups"]]
+    assumptions = []
+    for index, item in assuming[1:]:
+        checklist[index] = build_requirement_item({**item, "groups": None})
+        assumptions.append((Styled(item["text"], code=True), wording.explain_assumption(item)))
+    limits = Details(_("Qué no demuestra esta ejecución"), [Facts(assumptions), *_build_limits(summary)])
+    return [Bullets(checklist), _build_warnings(summary), limits]
+
+
+def _build_limits(summary: Summary) -> Document:
+    """Return what no run of this length or load model can show, each with the command that shows it."""
+    limits: list[Paragraph | Code] = []
+    if any(item["groups"] and item["subject"] != MASKED for item in summary["requirements"]):
+        outage, seconds, command = advice.plan_longer_outage(summary)
+        remedy = _("Cubrir cortes de {outage} pide una carga de {time}.", outage=spoken(outage), time=spoken(seconds))
+        limits.append(Paragraph([f"{wording.explain_unseen_outages()} {remedy}"], Emphasis.NOTE))
+        if seconds <= advice.LONGEST_ADVISED:
+            limits.append(Code(command))
+    if is_closed_model(summary["run"]["plan"]):
+        explanation = wording.explain_closed_model(get_service_target(summary) or 0.99)
+        warning = _("Aviso: {warning}", warning=explanation) + ":"
+        limits += [Paragraph([warning], Emphasis.NOTE), Code(advice.build_open_load_command(summary))]
+    return limits
+
+
+def _build_warnings(summary: Summary) -> Paragraph:
     warnings = [interpolate(_("Aviso: {warning}"), warning=_quote(warning)) for warning in _list_warnings(summary)]
-    return [
-        Paragraph([wording.explain_unseen_outages()] if has_assumption else [], Emphasis.NOTE),
-        Paragraph(warnings, Emphasis.WARNING),
-    ]
+    return Paragraph(warnings, Emphasis.WARNING)
 
 
-def build_requirement_item(item: RequirementResult) -> Item:
+def build_requirement_item(item: RequirementResult, quotations: Sequence[str] = ()) -> Item:
     """Return a requirement as a line of a checklist: its verdict, and under it the reason and what it assumes."""
     verdict = Verdict(item["verdict"])
     title: list[Text] = [Styled(item["text"], code=True), ": ", Styled(verdict.text, bold=True)]
     if item["effect"] is not None and item["kind"] == MetricKind.TIME.value:
-        time = _("sin respuesta") if item["observed"] is None else wording.format_latency(item["observed"])
+        time = _("sin respuesta válida") if item["observed"] is None else wording.format_latency(item["observed"])
         title += [" · ", _("observado: {time}", time=time)]
-    reason = _quote_reason(item, wording.capitalise_first(item["reason"]) + ".")
+    reason = _quote_reason(item, wording.format_sentences(item["reason"], quotations))
     return Item(title, [reason, *filter(None, [wording.explain_assumption(item)])], Tone(verdict.value))
 
 
@@ -187,6 +214,8 @@ def _build_timeline(summary: Summary) -> OnPage:
 def _build_latencies(summary: Summary) -> OnPage:
     titles = wording.get_stage_titles(summary)
     latencies: Mapping[str, Mapping[str, Any]] = summary["latency"]
+    has_other_answers = summary["requests"]["refused"] or summary["requests"].get("unjudged")
+    missing_title = _("no servidas") if has_other_answers else _("sin respuesta")
 
     def tabulate(ranks: Sequence[str], indent: str = "") -> Table:
         rows: list[list[Text]] = [
@@ -199,7 +228,7 @@ def _build_latencies(summary: Summary) -> OnPage:
             if row["unanswered"] is not None
         ]
         minor = [index for index, rank in enumerate(ranks, 1) if rank not in ("p50", "p99", "max")]
-        return Table((_("Latencia"), *ranks, _("sin respuesta")), rows, "<>", (36, *[11] * len(ranks), 16), minor=minor)
+        return Table((_("Latencia"), *ranks, missing_title), rows, "<>", (36, *[11] * len(ranks), 16), minor=minor)
 
     return OnPage(
         [Section(_("Latencia por salto"), [run_page.explain_latencies(summary), tabulate(list(PERCENTILES))])],
@@ -306,7 +335,7 @@ def describe_error_budget(summary: Summary) -> str | None:
 def _describe_accounting(summary: Summary) -> list[str]:
     requests: Mapping[str, Any] = summary["requests"]  # both are indexed by the keys of the title tables
     accounting: Mapping[str, Any] | None = summary["accounting"]
-    parts = [f"{_(title).lower()} {count(requests[name])}" for name, title in wording.OUTCOME_TITLES.items()]
+    parts = [f"{title.lower()} {count(number)}" for title, number in wording.count_outcomes_by_title(requests).items()]
     lines = [_("Peticiones: {total} = {parts}", total=count(requests["intended"]), parts=" + ".join(parts))]
     if is_answers_only(summary):
         return lines
@@ -395,8 +424,6 @@ def _list_warnings(summary: Summary) -> list[str]:
     warnings = list(summary["run"]["warnings"])
     if reported is not None and reported["fits"] is False:
         warnings.append(_("lo que informa el receptor no encaja con su configuración: revise el instrumento"))
-    if is_closed_model(summary["run"]["plan"]):
-        warnings.append(wording.explain_closed_model())
     if summary["run"]["interrupted"]:
         warnings.append(_("la ejecución no ha llegado a su final: se juzga lo que se hizo"))
     if wording.is_rerun_tempting(summary):

@@ -79,6 +79,7 @@ class RunPlan(TypedDict, total=False):
     # The system under test.
     experiment: Text | None  # the experiment's name; absent when the suite itself is tested
     request: Text | None
+    system_options: list[Text]  # the options of `load` that select this system, without secrets
     status_only: bool  # the content of the responses was not checked
     independent_tasks: list[Text]  # published during the load without a request's id, and not accounted for
     hops: list[Text]

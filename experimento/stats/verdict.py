@@ -398,7 +398,7 @@ def _set_refutes(item: Item, tested: int, *, certain: bool) -> Item:
     if item["verdict"] != Verdict.NOT_MET or certain:
         return {**item, "refutes": item["verdict"] == Verdict.NOT_MET}
     reason = _(
-        "{reason}; eso vale por separado, pero con {n} requisitos estadísticos puede ser azar, y no basta para que la "
+        "{reason}; eso vale por separado, pero con {n} requisitos estadísticos puede ser azar; no basta para que la "
         "ejecución entera no cumpla",
         reason=item["reason"],
         n=count(tested),

@@ -1,6 +1,6 @@
 """Say what to run after a load: the same command with enough requests to decide, or the one that looks further."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from math import ceil
 
 from comun.i18n.figures import count, percent
@@ -10,10 +10,13 @@ from comun.secrets import mask
 from experimento.exits import Exit
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.requirements import parse_requirement
+from experimento.reports.advice import build_open_load_command
 from experimento.stats.verdict import Verdict
 from experimento.workload.arrivals import LONGEST, MOST_PER_USER
 from experimento.workload.load import ClosedModel
 from experimento.workload.run import RunSpec, count_requests_to_prove
+
+_CAPACITY_OPTIONS = ("--url", "--require", "--timeout", "--settle", "--outage")  # it judges the same as the load did
 
 
 def describe_next_step(summary: Summary, order: RunSpec, program: str, words: Sequence[str]) -> str:
@@ -21,10 +24,10 @@ def describe_next_step(summary: Summary, order: RunSpec, program: str, words: Se
     if summary["run"]["interrupted"]:
         return ""
     if summary["exit"] == Exit.INCONCLUSIVE:
-        return _advise_longer_run(summary, order, program, words)
+        return _advise_longer_run(summary, order, program, words) or _advise_open_load(summary, order, words)
     file = "" if order.system.is_suite else f" --experiment {shell_join(str(order.system.file))}"
     if summary["exit"] == Exit.NOT_MET:
-        return _advise_after_failure(summary, order, file)
+        return _advise_after_failure(summary, order, file, words)
     if summary["exit"] == Exit.MET:
         return _("Para probarlo con fallos: python -m experimento faults list{options}", options=file)
     if order.system.is_suite:
@@ -32,7 +35,7 @@ def describe_next_step(summary: Summary, order: RunSpec, program: str, words: Se
     return _("Para ver cuáles: python -m experimento account{options}", options=file) if order.system.journals else ""
 
 
-def _advise_after_failure(summary: Summary, order: RunSpec, options: str) -> str:
+def _advise_after_failure(summary: Summary, order: RunSpec, options: str, words: Sequence[str]) -> str:
     """A smaller load cannot help if no request was accepted or ended well, or if the load is not the cause."""
     if all(item["subject"] in ("reported", "unexpected") for item in summary["requirements"] if item["refutes"]):
         return ""
@@ -43,6 +46,8 @@ def _advise_after_failure(summary: Summary, order: RunSpec, options: str) -> str
             options=options,
         )
     if summary["requests"]["accepted"]:
+        if criteria := _keep_options(words, _CAPACITY_OPTIONS):
+            options += f" {mask(shell_join(*criteria))}"
         return _("Para hallar la carga con la que cumple: python -m experimento capacity{options}", options=options)
     if not order.system.is_suite:
         return _(
@@ -65,7 +70,7 @@ def _advise_longer_run(summary: Summary, order: RunSpec, program: str, words: Se
     least, size = max(_count_deciding_requests(item, summary, order) for item in undecided)
     if not (option := _set_length(order, size)):
         return ""
-    command = mask(f"{program} {shell_join(*_drop_option(words, option[0]), *option)}")
+    command = replace_option(program, words, *option)
     if least == size:
         return _("Unas {n} peticiones probablemente lo decidirían: {command}", n=count(size), command=command)
     return _(
@@ -75,6 +80,20 @@ def _advise_longer_run(summary: Summary, order: RunSpec, program: str, words: Se
         n=count(size),
         command=command,
     )
+
+
+def _advise_open_load(summary: Summary, order: RunSpec, words: Sequence[str]) -> str:
+    """Advise open arrivals after a closed load that passes by request but not by time."""
+    misses_by_time = any(
+        item["by_time"] is not None and item["by_time"] < item["target"] and item.get("spent", 0) <= 1
+        for item in summary["requirements"]
+    )
+    if not misses_by_time or not isinstance(order.model, ClosedModel):
+        return ""
+    options = _keep_options(words, ("--url", "--timeout", "--settle"))
+    if not order.system.is_suite:
+        options += ["--experiment", str(order.system.file)]
+    return _("Para juzgarlo por tiempo: {command}", command=build_open_load_command(summary, options))
 
 
 def _count_deciding_requests(item: RequirementResult, summary: Summary, order: RunSpec) -> tuple[int, int]:
@@ -96,6 +115,16 @@ def _set_length(order: RunSpec, requests: int) -> tuple[str, str] | None:
         return ("--requests", str(each)) if each <= MOST_PER_USER else None
     seconds = ceil(1.1 * requests / model.rate)
     return None if model.is_uneven or seconds > LONGEST else ("--duration", f"{seconds}s")
+
+
+def replace_option(program: str, words: Sequence[str], option: str, value: str) -> str:
+    """Return the command that was started as `program` with the arguments `words`, with a new value for one option."""
+    return mask(f"{program} {shell_join(*_drop_option(words, option), option, value)}")
+
+
+def _keep_options(words: Sequence[str], options: Collection[str]) -> list[str]:
+    pairs = zip(["", *words], words, strict=False)
+    return [word for before, word in pairs if before in options or word.partition("=")[0] in options]
 
 
 def _drop_option(words: Sequence[str], option: str) -> list[str]:

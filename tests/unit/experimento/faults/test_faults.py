@@ -216,6 +216,17 @@ def test_a_failed_action_is_reported_with_its_reason() -> None:
     assert table.pick_worst_exit([played]) is Exit.UNAVAILABLE
 
 
+def test_an_error_of_the_load_is_said_once_and_points_to_its_output() -> None:
+    error = "SuiteError: La carga ha terminado con el código 69."
+    steps = build_experiment(FAULTS[NOTHING], FaultLoad(), "out")["method"][1:]
+    runs = [{"activity": step, "status": "failed", "exception": [error]} for step in steps]
+    fault_run = FaultRun(FAULTS[NOTHING], failed=tuple(list_errors(journal(run=runs))), output="out/output.txt")
+    assert table.list_requirement_lines(fault_run) == [
+        "✕ no se pudo hacer: La carga ha terminado con el código 69",
+        "  Vea los detalles en out/output.txt",
+    ]
+
+
 def test_the_page_has_a_picture_of_each_fault_and_escapes_what_others_wrote() -> None:
     made = run_of([record(at, user) for at, user in every_quarter()])
     good = FaultRun(FAULTS["platform-kill"], made, judged(made)[0])

@@ -1,0 +1,61 @@
+"""Whole commands that follow up on a stored run, whichever program made it."""
+
+from collections.abc import Sequence
+from math import ceil
+
+from comun.i18n import language
+from comun.i18n.language import _
+from comun.installation import shell_join
+from comun.text import clean
+from experimento.judgement.models import Summary
+from experimento.judgement.requirements import MASKED, OF_MONITOR
+from experimento.stats.intervals import ALPHA
+from experimento.stats.planning import make_goal
+
+_LONGEST_COMMAND = 2_000  # characters
+_EXAMPLE_OUTAGE = 5  # seconds
+LONGEST_ADVISED = 86_400  # seconds, the most that `load --duration` takes
+_MARGIN = 1.1  # of a run's length
+
+
+def build_open_load_command(summary: Summary, options: Sequence[str] = ()) -> str:
+    """Return the command that repeats a closed load as an open one, at its mean rate. `options` select the system."""
+    seconds = max(summary["run"]["seconds"], summary["requests"]["intended"] / _choose_rate(summary), 1)
+    return _build_load_command(summary, ceil(seconds), summary["run"]["plan"].get("outage"), options)
+
+
+def plan_longer_outage(summary: Summary) -> tuple[int, int, str]:
+    """Return an outage that a met run does not cover, the length of a load that does (seconds), and its command."""
+    results = [item for item in summary["requirements"] if item["groups"]]
+    covered = max(item.get("groups_time") or 0 for item in results) / 1e6
+    outage = max(_EXAMPLE_OUTAGE, ceil(2 * covered))
+    rate = _choose_rate(summary)
+    load = {"outage": f"{outage}s", "rate": rate, "arrivals": "constant"}
+    goal = make_goal(max(item["target"] for item in results), ALPHA, load)
+    seconds = ceil(_MARGIN * goal.needed(0) / rate)
+    return outage, seconds, _build_load_command(summary, seconds, f"{outage}s")
+
+
+def _choose_rate(summary: Summary) -> int:
+    return max(1, round(summary["run"]["plan"].get("rate") or summary["run"]["rate"] or 0))
+
+
+def _build_load_command(summary: Summary, seconds: int, outage: str | None, options: Sequence[str] = ()) -> str:
+    words = ["load", "--rate", f"{_choose_rate(summary)}/s", "--duration", f"{seconds}s"]
+    if outage:
+        words += ["--outage", outage]
+    for item in summary["requirements"]:
+        if item["subject"] not in (MASKED, *OF_MONITOR):  # only `faults run` takes these
+            words += ["--require", item["text"]]
+    words += options or _list_system_options(summary)
+    return clean(f"{language.command()} {shell_join(*words)}", _LONGEST_COMMAND)
+
+
+def _list_system_options(summary: Summary) -> list[str]:
+    plan = summary["run"]["plan"]
+    if "system_options" in plan:
+        return plan["system_options"]
+    if "experiment" in plan:  # the run did not store its file's path
+        return ["--experiment", _("ARCHIVO")]
+    url = plan.get("url")
+    return ["--url", url] if url else []

@@ -1,0 +1,65 @@
+"""The commands that a report advises work as printed."""
+
+import html
+import re
+import shlex
+import subprocess
+import sys
+
+import pytest
+
+from comun.config.settings import ROOT
+from experimento.cli import load
+from experimento.exits import Exit
+from experimento.reports import advice, formats
+from tests.simulated.experimento.judgement.test_summary import judged
+from tests.support.made_run import make_run
+from tests.support.stub import serving
+
+
+def list_commands(run, *requirements):
+    page = formats.render(judged(run, *requirements), "html")
+    return [html.unescape(command) for command in re.findall("<pre[^>]*><code>(.*?)</code>", page)]
+
+
+def read_arguments(command):
+    return shlex.split(command.rpartition("experimento ")[2])
+
+
+def run_command(arguments, folder):
+    argv = [sys.executable, "-m", "experimento", *arguments, "--runs", str(folder)]
+    return subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=False)
+
+
+@pytest.fixture
+def experiment(tmp_path):
+    with serving("ok") as stub:
+        file = tmp_path / "my shop.toml"
+        file.write_text(f'name = "shop"\n[put]\nurl = "{stub.url}"\n')
+        yield str(file)
+
+
+def test_the_open_load_of_a_closed_run_is_judged_by_time(experiment, tmp_path):
+    run = make_run(100, gap=9_000, model="closed", system_options=["--experiment", experiment])
+    result = run_command(read_arguments(list_commands(run, "service>=90%")[-1]), tmp_path)
+    assert result.returncode == Exit.MET, result.stderr
+    assert "del tiempo: cumple" in result.stdout
+
+
+def test_the_load_for_longer_outages_is_long_enough_to_prove_the_requirement():
+    (command,) = list_commands(make_run(100, gap=100_000, url="http://127.0.0.1:5001/status"), "service>=90%")
+    options = load.command.make_context("load", read_arguments(command)[1:]).params
+    assert options["url"] == "http://127.0.0.1:5001/status"
+    size = round(options["rate"] * options["duration"])
+    run = make_run(size, gap=round(1e6 / options["rate"]), model="open", outage=options["outage"].text)
+    assert judged(run, *options["texts"])["exit"] == Exit.MET
+
+
+def test_the_longest_advised_load_is_a_valid_one():
+    load.command.make_context("load", ["--rate", "1/s", "--duration", f"{advice.LONGEST_ADVISED}s"])
+
+
+def test_the_advised_capacity_search_keeps_the_requirement_that_failed(experiment, tmp_path):
+    options = ["--experiment", experiment, "--require", "p50<0.001ms"]
+    result = run_command(["load", "--rate", "50/s", "--duration", "1s", *options], tmp_path)
+    assert read_arguments(result.stdout.splitlines()[-1]) == ["capacity", *options]

@@ -1,0 +1,142 @@
+"""Every figure lies inside its own interval, and composed messages are short and true."""
+
+import random
+import re
+from dataclasses import replace
+from math import inf, isnan
+
+import pytest
+
+from comun.i18n import language
+from experimento.comparison.two_runs import compare_two_runs
+from experimento.faults import report as fault_report
+from experimento.faults.catalogue import FAULTS
+from experimento.faults.outcome import measure_result
+from experimento.faults.runner import FaultRun
+from experimento.judgement.measures import measure_run
+from experimento.judgement.wording import format_sentences
+from experimento.reports import formats
+from experimento.runs.events import Event, EventKind
+from experimento.runs.records import RequestOutcome
+from tests.simulated.experimento.judgement.test_summary import judged
+from tests.support.made_run import START, make_run
+from tests.support.simulated_monitor import SECOND, SimulatedMonitor
+
+FAULT = FAULTS["api-kill"]
+UNJUDGED = {"outcome": RequestOutcome.UNKNOWN, "code": 301, "client_limit": True}
+FAILURES = [
+    {},  # refused
+    UNJUDGED,
+    {"outcome": RequestOutcome.UNKNOWN, "code": None},
+    {"outcome": RequestOutcome.FAILED, "code": None, "client_limit": True},
+]
+
+
+def draw_run(rng):
+    size = rng.choice([1, 5, 40, 300, 1_000])
+    outage = range(rng.randrange(size), rng.randrange(size + 1))
+    noise = rng.choice([0, 0, 0.01, 0.3, 1])
+    run = make_run(
+        size,
+        seed=rng.random(),
+        fails=lambda number: number in outage or rng.random() < noise,
+        gap=rng.choice([1_000, 50_000, SECOND]),
+        model=rng.choice(["open", "open", "closed"]),
+        outage=rng.choice([None, None, "5", "1s"]),
+        maintenance=rng.choice([(), (), [(0.1, 0.2)]]),
+    )
+    kinds = rng.sample(FAILURES, rng.randint(1, 2))
+    records = [record if record.id else record._replace(**rng.choice(kinds)) for record in run.records]
+    return replace(run, records=records, events=[Event(EventKind.INJECTED, "x", START + 20_000)])
+
+
+def assert_inside(figure, bounds):
+    if figure is not None:
+        high = inf if bounds["high"] is None else bounds["high"]
+        assert (bounds["low"] or 0) - 1e-9 <= figure <= high + 1e-9, bounds
+
+
+def play_fault(run):
+    result = measure_result(FAULT, run, START + 20_000, START + SECOND, unknown=0, steady=True)
+    return FaultRun(FAULT, run, result)
+
+
+@pytest.mark.parametrize("seed", range(60))
+def test_every_figure_of_a_load_lies_inside_its_interval(seed):
+    run = draw_run(random.Random(seed))
+    summary = judged(run, "service>=99%", "reported>=80%", "masked>=90%")
+    for share in filter(None, map(summary.get, ("service", "reported", "masked"))):
+        assert_inside(share["ratio"], share)
+    for result in summary["requirements"]:
+        assert_inside(result["observed"], result)
+    timeline = summary["timeline"]
+    for ratio, low, high in zip(timeline["ratio"], timeline["low"], timeline["high"], strict=True):
+        assert low <= ratio <= high
+    if proven := summary["downtime"]["proven"]:
+        assert_inside(summary["service"]["by_time"], proven)
+        assert_inside(proven["mtbf"], {"low": proven["mtbf_low"], "high": proven["mtbf_high"]})
+    text = formats.render(summary, "text") + " ".join(fault_report.build_row(play_fault(run)))
+    for numbers in re.findall(r"([\d,]+)\s% [\[(]([\d,]+)\s%(?:; |–)([\d,]+)\s%", text):
+        figure, low, high = (float(number.replace(",", ".")) for number in numbers)
+        assert low <= figure <= high
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_every_difference_between_two_runs_lies_inside_its_interval(seed):
+    rng = random.Random(seed)
+    for figure in compare_two_runs(measure_run(draw_run(rng)), measure_run(draw_run(rng))):
+        if not isnan(change := figure.after - figure.before):
+            assert_inside(change, figure.difference._asdict())
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_detection_intervals_hold_their_figure_and_start_at_a_measured_time(seed):
+    rng = random.Random(seed)
+    monitor = SimulatedMonitor(
+        command=rng.choice([0, 300_000]),
+        ignores=rng.sample(range(2, 20), rng.choice([0, 4])),
+        unreadable=rng.sample(range(2, 20), rng.choice([0, 4])),
+        glitches=rng.sample(range(2, 20), rng.choice([0, 2])),
+    )
+    observations = monitor.observe(rng.choice([3, 8, 20]), seed=seed, poll=100_000)
+    detection = judged(replace(make_run(50), observations=observations), "detection_p90<5s")["detection"]
+    assert_inside(detection["misses"]["ratio"], detection["misses"])
+    assert_inside(detection["false_alarms"]["per_hour"], detection["false_alarms"])
+    for times in (detection["failures"], detection["recoveries"]):
+        for percentile in times["percentiles"].values():
+            assert_inside(percentile["value"], percentile)
+            assert not percentile["low"] or percentile["low"] >= times["shortest"]  # 0: too few to bound it
+
+
+@pytest.mark.parametrize("refused", [0, 10])
+def test_a_response_that_could_not_be_judged_is_no_missing_answer(refused):
+    run = make_run(400, fails=lambda _number: True, model="open")
+    records = run.records[:refused] + [record._replace(**UNJUDGED) for record in run.records[refused:]]
+    text = formats.render(judged(replace(run, records=records)), "text")
+    assert f"sin juzgar por un límite del cliente {400 - refused}" in text
+    assert re.findall(r"sin respuesta a tiempo (\d+)", text) == ["0"]
+    assert "ningún corte" not in text
+
+
+@pytest.mark.parametrize("code", language.LANGUAGES)
+def test_an_inconclusive_fault_is_explained_in_short_sentences(code):
+    observations = SimulatedMonitor(command=300_000).observe(6, poll=100_000)
+    run = replace(make_run(50, requirements=["detection_p50<3.1s", "misses<5%"]), observations=observations)
+    with language.use_language(code):
+        fault_run = play_fault(run)
+        text = "\n".join(fault_report.list_requirement_lines(fault_run))
+    assert max(len(sentence.split(" ")) for sentence in re.split(r"\. |\n *", text)) <= 25
+    assert fault_report.count_deciding_repetitions([fault_run]) == 72
+
+
+def test_a_line_of_a_monitor_is_not_split_into_sentences():
+    quotation = "last line: state=down; code=7"
+    assert "state=down; code=7. Then" in format_sentences(f"{'word ' * 20}{quotation}; then this", [quotation])
+
+
+def test_a_clean_pass_opens_with_one_caveat_and_folds_the_rest():
+    page = formats.render(judged(make_run(model="closed"), "service>=99%", "p95<1s"), "html")
+    opening, _tag, folded = page.partition('class="verdict"')[2].partition("</details>")[0].partition("<details")
+    assert opening.count("No descarta") == folded.count("No descarta") == 1
+    assert "Aviso" not in opening
+    assert folded.count("experimento load --rate") == 2
