@@ -34,6 +34,16 @@ def invoked_command(script: str, interpreter: str) -> str:
     return f"{_shorten_program(interpreter)} -m experimento"
 
 
+def spell_script(name: str) -> str:
+    """Return how to type a script of the suite's environment, such as `celery`, in WORK_DIR."""
+    script = Path(sys.executable).with_name(name)
+    if not shutil.which(str(script)) or _shorten_program(str(script)) == name:
+        return name
+    if WORK_DIR in script.parent.parents:
+        script = script.relative_to(WORK_DIR)
+    return shell_join(str(script))
+
+
 def install_command(*requirements: str) -> str:
     """Return the shell command that adds packages to the suite's own environment."""
     if (Path(sys.prefix) / "pipx_metadata.json").exists():

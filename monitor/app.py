@@ -15,6 +15,7 @@ signals.bind_server_worker_to_parent()  # the imports below may take a second
 dependencies.require()
 
 from comun import store
+from comun.config.discovery import list_supervised_processes
 from comun.log_lines import configure_log_format
 from comun.messages import Role
 from comun.messaging import queues
@@ -40,6 +41,7 @@ __all__ = ["app", "application", "celery", "server"]
 configure_log_format(settings.log_format, Role.API.id)  # in a worker, Celery's logging setup replaces this one
 client = store.connect(settings.store, timeout=0.5)  # the panel's requests time out after 2.5 s
 read = partial(snapshot.read_snapshot, client, queues.connect(settings.broker_url, client, patience=1.0))
+list_supervised = partial(list_supervised_processes, settings.var_dir, settings.broker_url)
 calls = TargetCalls(bus.store)
 app = create_app(
     intake=intake,
@@ -54,7 +56,7 @@ app.register_blueprint(make_heartbeats(targets, calls.record))
 app.register_blueprint(
     make_api(
         Sources(
-            panel=Panel(read, settings.monitor_target, settings.check_deadline),
+            panel=Panel(read, settings.monitor_target, settings.check_deadline, list_supervised),
             figures=figures,
             journal=journal,
             outbox=outbox,

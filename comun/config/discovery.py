@@ -63,3 +63,9 @@ def read_running_addresses(var_dir: Path) -> Addresses | None:
         return Addresses(broker_url, store_url, receptor, tuple(state.get("processes", ())))
     except (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError):
         return None
+
+
+def list_supervised_processes(var_dir: Path, broker_url: str) -> tuple[str, ...]:
+    """Return the names of the processes that the supervisor in `var_dir` runs, if it uses this broker."""
+    suite = read_running_addresses(var_dir)
+    return suite.processes if suite and suite.broker_url == broker_url else ()

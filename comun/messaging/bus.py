@@ -139,8 +139,13 @@ class Bus:
 
     def _start_heartbeat(self) -> None:
         self._heartbeat = heartbeat.start(
-            self.store, self._role.id, self._count_progress, self._list_unacknowledged_checks
+            self.store, self._role.id, self._count_progress, self._list_unacknowledged_checks, self._list_queues
         )
+
+    def _list_queues(self) -> dict[str, bool]:
+        """Return the suite's queues that this worker consumes, and whether it has the tasks of each."""
+        consumed = self.celery.amqp.queues.consume_from
+        return {route.queue: route.task in self.celery.tasks for route in Route if route.queue in consumed}
 
     def _count_progress(self) -> int:
         """Return the progress counter. The supervisor restarts a worker whose counter stalls while messages wait.

@@ -34,12 +34,14 @@ def make_loop(
     port: Callable[[], int | None] = lambda: None,
     in_hand: Callable[[], Sequence[str]] = tuple,
     after: Callable[[], object] = bool,
+    queues: Callable[[], Mapping[str, bool] | None] = lambda: None,
 ) -> Loop:
     """Return a heartbeat loop, not yet started.
 
     `done` returns the process's progress counter, `port` its listening port or None, and `in_hand` the ids of the slow
     checks that it has not acknowledged. Each beat also reports failing loops, counts of refused commands and
-    the version of the process's targets. `after` runs after each beat.
+    the version of the process's targets. `after` runs after each beat. `queues` returns the suite's queues that the
+    process consumes, and whether it has the tasks of each.
 
     A graceful exit removes the heartbeat, so that the next process does not count as a restart.
     """
@@ -59,6 +61,7 @@ def make_loop(
             "started": started_at.setdefault(pid, now),
             "beat": now,
             "targets": targets_file.get_loaded_version(),
+            "queues": queues(),
         }
         beat.update(
             done=done(), port=port(), failing=list_failing_loops(), refused=dict(store.refusals), in_hand=in_hand()
@@ -79,10 +82,14 @@ def make_loop(
 
 
 def start(
-    client: redis.Redis, role: str, done: Callable[[], int], in_hand: Callable[[], Sequence[str]] = tuple
+    client: redis.Redis,
+    role: str,
+    done: Callable[[], int],
+    in_hand: Callable[[], Sequence[str]] = tuple,
+    queues: Callable[[], Mapping[str, bool] | None] = lambda: None,
 ) -> Loop:
     """Start a heartbeat loop and return it."""
-    return make_loop(client, role, done, in_hand=in_hand).start()
+    return make_loop(client, role, done, in_hand=in_hand, queues=queues).start()
 
 
 def make_server_callback(client: redis.Redis, role: str) -> Callable[[object], object]:
@@ -202,6 +209,8 @@ def _decode_beat(entry: tuple[str, str]) -> tuple[str, dict[str, Any]]:
     beat["refused"] = {entries.parse_text(code): count for code, count in refused.items()}
     beat["in_hand"] = [parse_id(check_id) for check_id in beat.get("in_hand", ())]
     beat["failing"] = {entries.parse_text(loop): entries.parse_text(error) for loop, error in failing.items()}
+    if not isinstance(beat.get("queues"), dict | None):
+        raise ValueError("not a heartbeat")
     return name, beat
 
 

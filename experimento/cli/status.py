@@ -4,6 +4,7 @@ import time
 
 from comun import store
 from comun.config.settings import Settings
+from comun.consumers import describe_problems
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import N_, _
 from experimento.cli import localized
@@ -36,6 +37,8 @@ def command() -> Exit:
     if targets := suite.receptor.get("TARGETS"):
         echo(_("Destinos: {file}", file=targets))
     echo(storage.describe_size(settings.var_dir, storage.measure_directory(settings.var_dir)))
+    for problem in describe_problems(external_workers.read_consumers(suite)):
+        echo(problem)
     has_given_up = any(process.state == "given up" for process in processes.values())
     return Exit.UNAVAILABLE if has_given_up else Exit.MET
 

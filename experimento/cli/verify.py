@@ -10,6 +10,7 @@ from rich.table import Table
 from rich.text import Text
 
 from comun.config.settings import Settings
+from comun.consumers import describe_problems
 from comun.errors import MalformedMessage
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
@@ -22,6 +23,7 @@ from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen
 from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES, Kind, ReconciliationReport
 from experimento.reconciliation.verify import reconcile_suite
+from experimento.supervision.external_workers import read_consumers
 from experimento.supervision.running import explain_store_errors, find
 
 MAX_SAMPLES = 10  # findings of each kind in the table
@@ -60,6 +62,9 @@ def command(ids: list[str] | None, logs_dir: Path | None, as_json: bool) -> Exit
         click.echo(json.dumps(report.as_dict(), indent=1))  # ASCII only: it quotes lines from files
     else:
         _print_report(report, make_screen())
+        if report.in_flight:
+            for problem in describe_problems(read_consumers(suite)):
+                echo(problem)
     return Exit.MET if report.clean else Exit.BROKEN
 
 

@@ -5,6 +5,7 @@ import time
 from typing import Any
 
 from comun import store
+from comun.consumers import QueueConsumers, list_consumers
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.messages import Role
 from comun.store import heartbeat
@@ -39,6 +40,20 @@ def find_monitor_url(suite: Running) -> str | None:
         return suite.url
     ports = {beat["port"] for beat in _read_beats(suite) if beat["role"] == Role.API.id and _is_local(beat)}
     return f"http://127.0.0.1:{min(ports)}" if ports else None
+
+
+def has_api_heartbeat(suite: Running) -> bool:
+    """Return whether a running API, on any host, uses the suite's store."""
+    return any(beat["role"] == Role.API.id for beat in _read_beats(suite))
+
+
+def read_consumers(suite: Running) -> list[QueueConsumers]:
+    """Return the consumers of each of the suite's queues; an empty list if the store is unreachable."""
+    try:
+        beats = heartbeat.read_beats(store.connect(suite.store))
+    except (ConfigurationError, StoreUnavailable):
+        return []
+    return list_consumers(beats.values(), time.time(), suite.processes)
 
 
 def _is_local(beat: dict[str, Any]) -> bool:

@@ -7,7 +7,7 @@ import hashlib
 import json
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -31,7 +31,15 @@ Compose = Callable[[], Mapping[str, Any]]
 class Panel:
     """Serves the panel's state. While the broker is unavailable, serves the last known state, marked as stale."""
 
-    def __init__(self, read: Read, target: float, deadline: float = DEADLINE) -> None:
+    def __init__(
+        self,
+        read: Read,
+        target: float,
+        deadline: float = DEADLINE,
+        list_supervised: Callable[[], Collection[str]] = tuple,
+    ) -> None:
+        """`list_supervised` returns the names of the processes that `up` runs."""
+        self._list_supervised = list_supervised
         self._read = read
         self._target = target
         self._deadline = deadline
@@ -76,6 +84,7 @@ class Panel:
             broker=broker,
             deadline=self._deadline,
             overview=self._overview,
+            supervised=self._list_supervised(),
         ), fresh_for
 
 

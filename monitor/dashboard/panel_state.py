@@ -1,10 +1,11 @@
 """Convert a snapshot of the store into the JSON state that the panel polls."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from math import isnan, nan
 from typing import NamedTuple, cast
 
 from comun.config.targets import NO_TARGETS, Targets
+from comun.consumers import QueueConsumers, describe_problems, list_consumers
 from comun.i18n.language import N_, _
 from comun.ids import get_key
 from comun.ledger_format import format_events
@@ -102,14 +103,16 @@ def build_state(
     broker: responses.Broker,
     deadline: float = DEADLINE,
     overview: Overview | None = None,
+    supervised: Collection[str] = (),
 ) -> responses.State:
-    """Build the panel's state. `broker` is included unchanged.
+    """Build the panel's state. `broker` is included unchanged. `supervised` names the processes that `up` runs.
 
     Apart from `targets` and `incidents`, which come from `overview`, its checks and figures are the call center's.
     """
     figures = {name: measure_window(value, facts.chunks, facts.watched_since) for name, value in plan.windows.items()}
     samples = {name: sample_window(plan.windows[name], facts.chunks) for name in VERDICT_WINDOWS}
     verdict_window = choose_verdict_window(samples, target)
+    consumers = list_consumers(facts.workers, now, supervised)
     return {
         "now": now,
         "version": VERSION,
@@ -128,7 +131,8 @@ def build_state(
         "windows": [{"window": name, **value.as_json()} for name, value in figures.items()],
         "timeline": build_timeline(facts, plan.timeline),
         "events": [format_event(event) for event in sorted(facts.events, key=lambda event: event["at"], reverse=True)],
-        "stations": [_describe_station(facts, now, station) for station in STATIONS],
+        "stations": [_describe_station(facts, now, station, consumers) for station in STATIONS],
+        "problems": describe_problems(consumers) if broker["ok"] else [],
         "outbox": {"size": facts.outbox, "oldest_ms": _estimate_longest_wait(facts, plan.timeline, now)},
         "dead_letters": facts.dead_letters,
         "failing": [
@@ -211,9 +215,15 @@ def _find_oldest_pending_second(snapshot: Snapshot, span: Span) -> int | None:
     return None
 
 
-def _describe_station(snapshot: Snapshot, now: float, station: Station) -> responses.Station:
+def _describe_station(
+    snapshot: Snapshot, now: float, station: Station, all_consumers: Sequence[QueueConsumers]
+) -> responses.Station:
     id_, role, hop, queue = station
-    workers = sum(beat["role"] == role.id for beat in filter_running(snapshot.workers, now))
+    consumers = next((consumers for consumers in all_consumers if consumers.queue == queue), None)
+    if consumers is None:
+        workers = sum(beat["role"] == role.id for beat in filter_running(snapshot.workers, now))
+    else:
+        workers = consumers.workers
     depth = snapshot.depths[queue] if queue else None
     offset = LEGS.index(hop) * BUCKETS if hop in LEGS else len(snapshot.legs)
     latencies = compute_percentiles_ms(snapshot.legs[offset : offset + BUCKETS], RANKS)
@@ -224,6 +234,8 @@ def _describe_station(snapshot: Snapshot, now: float, station: Station) -> respo
         "hop": hop,
         "state": "up" if workers or role is Role.API else "down",  # the API is up, since it is serving this request
         "workers": workers,
+        "wrong_workers": list(consumers.wrong_workers) if consumers else [],
+        "supervised": bool(consumers and consumers.is_supervised),
         "queue": queue,
         "depth": depth,
         "oldest_ms": None if isnan(age) else age * 1e3,

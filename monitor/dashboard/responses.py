@@ -375,6 +375,8 @@ class Station(TypedDict):
     hop: Annotated[int, Keywords(minimum=1, maximum=5)] | None
     state: Literal["up", "down"]
     workers: Count
+    wrong_workers: list[int]  # the PIDs of workers that consume the queue without having its tasks
+    supervised: bool  # `up` restarts the queue's worker
     queue: str | None
     depth: Count | None
     oldest_ms: Amount | None
@@ -420,6 +422,7 @@ class State(TargetSummary):
     timeline: Timeline
     events: list[Event]
     stations: list[Station]
+    problems: list[str]  # missing or wrong workers, each with its cure
     outbox: Outbox
     dead_letters: Count
     failing: list[FailingLoop]
@@ -492,6 +495,7 @@ class Run(TypedDict):
     seconds: Amount | None
     verdict: Verdict | None
     interrupted: bool
+    acceptance_only: bool  # the answers to the suite's checks could not be read
     asked: PlannedLoad
     service: Share
     requirements: list[JudgedRequirement]

@@ -120,6 +120,7 @@ def _describe_load_run(folder: Path, summary: Mapping[str, Any]) -> responses.Ru
         "seconds": _as_number(run.get("seconds")),
         "verdict": _as_verdict(verdict),
         "interrupted": run.get("interrupted") is True,
+        "acceptance_only": service.get("basis") == "accepted" and "experiment" not in plan,
         "asked": {"threads": threads, "requests": requests, "rate": rate, "duration": duration},
         "service": {"good": good, "total": total, "ratio": ratio, "low": low, "high": high},
         "requirements": _list_requirements(summary),

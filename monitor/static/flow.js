@@ -11,8 +11,20 @@ export function showPath(state) {
     : { ...station, state: 'silent', depth: null, oldest_ms: null }));
   offerTargets($('ask-target'), state, $('ask-target').value || (state.targets.idle_default && state.targets.items[0]?.name) || DEFAULT);
   showFlow(state);
+  showProblems(isLive(state) ? state.problems : []);
   showPending(state);
   showFacts(state);
+}
+
+/** Show the missing workers. A problem may end with ": " and the command that cures it. */
+function showProblems(problems) {
+  const banner = $('problems');
+  banner.hidden = !problems.length;
+  if (banner.textContent === problems.join('')) return; // redrawing would clear a selected command
+  banner.replaceChildren(...problems.map((problem) => {
+    const [text, command] = problem.split(/: (.*)/);
+    return command ? make('p', {}, `${text}: `, make('code', {}, command)) : make('p', {}, text);
+  }));
 }
 
 function showStation(station) {

@@ -2,7 +2,7 @@
 
 import { SPANS } from './chart.js';
 import { $, WORDS, _, ago, count, lasting, mark, ngettext, percent, serverNow, share, write } from './common.js';
-import { VERDICTS, describeFaults, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
+import { describeFaults, describeVerdict, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
 import { isLive } from './target_labels.js';
 import { drawInterval, windowRow } from './windows.js';
 
@@ -23,7 +23,7 @@ export function showLastRun(runs) {
   write($('last-run-age'), run?.started ? `· ${ago(run.started + (run.seconds ?? 0), serverNow())}` : '');
   if (drawn === JSON.stringify(run)) return; // keep the keyboard focus on the link
   drawn = JSON.stringify(run);
-  mark($('last-run'), run ? statusOf(run.verdict) : 'unknown', run ? VERDICTS[run.verdict] : _('Todavía ninguna'));
+  mark($('last-run'), run ? statusOf(run.verdict) : 'unknown', run ? describeVerdict(run) : _('Todavía ninguna'));
   $('last-run-figures').replaceChildren(...(run ? judgedFigures(run, MOST_FIGURES) : []));
   if (!run) return;
   const name = run.kind === 'faults' ? describeFaults(run) : shortName(run);
@@ -54,6 +54,10 @@ export function showEvidence(state) {
     rule.push(_('Para demostrarlo hacen falta al menos {time} seguidos sin ningún fallo.', { time: lasting(least * 1000, 0) }));
   }
   write($('verdict-rule'), rule.join(' '));
+  const isTooShort = verdict === 'inconclusive' && isLive(state) && target < 1 && got?.ratio >= target;
+  $('verdict-needs').hidden = !isTooShort;
+  write($('verdict-needs'), _('A diferencia de una ejecución, se juzga cada segundo, y por eso pide al menos {time} de consultas sin fallos.',
+    { time: lasting(least * 1000, 0) }));
   showInterval(got, target);
   $('windows').replaceChildren(...windows.map(windowRow));
 }

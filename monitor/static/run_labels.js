@@ -2,7 +2,7 @@
 
 import { WORDS, _, count, lasting, make, ngettext, percent, twoDecimals } from './common.js';
 
-export const VERDICTS = { ...WORDS, broken: _('Pérdidas, duplicados o descuadre'), failed: _('No se pudo hacer') };
+const VERDICTS = { ...WORDS, broken: _('Pérdidas, duplicados o descuadre'), failed: _('No se pudo hacer') };
 const FORMATS = { // by kind of requirement
   share: percent,
   ratio: percent,
@@ -15,6 +15,10 @@ const SEVERITY = ['failed', 'broken', 'not_met', 'inconclusive', null, 'met'];
 /** Return the status that gives a verdict its colour and icon. */
 export const statusOf = (verdict) => ({ broken: 'not_met', failed: 'not_met' })[verdict] ?? verdict ?? 'silent';
 export const shortName = ({ name }) => name.replace(/^\d{8}-\d{6}-/, '');
+
+export function describeVerdict({ verdict, acceptance_only: isAcceptanceOnly }) {
+  return verdict === 'met' && isAcceptanceOnly ? _('Cumple (solo la aceptación)') : VERDICTS[verdict];
+}
 
 export function describeFaults({ faults }) {
   return ngettext('fallo inyectado: {name}', '{n} fallos inyectados', faults.length, { n: count(faults.length), name: faults[0]?.name });

@@ -3,7 +3,7 @@
 import { $, _, at, count, day, get, lasting, make, mark, minute, moment, perSecond, serverNow, WORDS, write } from './common.js';
 import { compare } from './comparison.js';
 import { showLastRun } from './headline.js';
-import { VERDICTS, describeFaults, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
+import { describeFaults, describeVerdict, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
 
 const STAGES = {
   starting: _('Empieza'), loading: _('Pone carga'), settling: _('Espera las últimas respuestas y concilia'),
@@ -110,11 +110,12 @@ function runRow(run) {
 
 const when = ({ started }) => (started == null ? '' : `${day.format(started * 1000)}, ${minute.format(started * 1000)}`);
 
-function verdictCell({ name, verdict, interrupted }) {
+function verdictCell(run) {
+  const { name, verdict, interrupted } = run;
   const { current } = known;
   const isGoing = current !== null && current.stage !== 'ended' && current.folder === name;
   if (verdict === null) return make('td', { class: 'none' }, isGoing ? WORDS.in_flight : _('Sin juzgar'));
-  const cell = make('td', { class: 'mark verdict', 'data-status': statusOf(verdict) }, VERDICTS[verdict]);
+  const cell = make('td', { class: 'mark verdict', 'data-status': statusOf(verdict) }, describeVerdict(run));
   if (interrupted) cell.append(' ', make('small', {}, _('interrumpida')));
   return cell;
 }

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, Route, expect, sync_playwright
 
+from comun.consumers import QueueConsumers, describe_problems
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.experiment import FaultLoad
 from experimento.faults.outcome import measure_result
@@ -239,7 +240,18 @@ def test_the_headline_is_the_last_verdict_while_evidence_is_collected(stub: Pane
     expect(page.locator("#last-run")).to_have_text("Cumple")
     expect(page.locator("#last-run-figures")).to_contain_text("service>=99% → 100,00\u00a0%")
     expect(page.locator("#verdict")).to_have_text("Reuniendo evidencia")
+    expect(page.get_by_text("A diferencia de una ejecución, se juzga cada segundo")).to_be_visible()
     expect(page.locator(".banner:visible")).to_have_count(0)
+
+
+def test_a_missing_worker_and_a_verdict_on_acceptance_alone_are_shown(stub: PanelStub, visit: Visit) -> None:
+    stub.runs = [run | {"acceptance_only": True} for run in stub.runs]
+    stub.change(problems=describe_problems([QueueConsumers("platform", workers=0)]))
+    page = visit.open(stub.url)
+    expect(page.locator("#last-run")).to_have_text("Cumple (solo la aceptación)")
+    expect(page.locator("#problems code:visible")).to_contain_text("celery -A plataforma_de_mensajes.app.celery")
+    stub.change(problems=[])
+    expect(page.locator("#problems")).to_be_hidden()
 
 
 def test_pending_checks_are_counted_separately_with_the_age_of_the_oldest(stub: PanelStub, visit: Visit) -> None:

@@ -163,12 +163,15 @@ def scripted_state(now: float, seed: int = 7) -> dict[str, Any]:
                 "queue": station.queue,
                 "depth": 0 if station.queue else None,
                 "oldest_ms": None,
+                "wrong_workers": [],
+                "supervised": True,
                 "median_ms": median if station.hop and station.hop > 1 else None,
                 "p95_ms": median * 2.4 if station.hop and station.hop > 1 else None,
                 "p99_ms": median * 9.1 if station.hop and station.hop > 1 else None,
             }
             for station, median in zip(STATIONS, MEDIANS, strict=True)
         ],
+        "problems": [],
         "outbox": {"size": 0, "oldest_ms": None},
         "dead_letters": 0,
         "failing": [],
@@ -211,6 +214,7 @@ def scripted_runs(now: float) -> list[dict[str, Any]]:
             "seconds": 14.2 if verdict else None,
             "verdict": verdict,
             "interrupted": name == "carga",
+            "acceptance_only": False,
             "asked": {"threads": 100, "requests": 10, "rate": None, "duration": None},
             "service": ratio(1000 - 7 * n, 1000, 0.9963 - 0.007 * n, 1.0 - 0.004 * n),
             "report": verdict is not None,

@@ -57,6 +57,7 @@ def test_a_run_is_described_by_its_summary_newest_first(tmp_path: Path) -> None:
         "seconds": 12.5,
         "verdict": "met",
         "interrupted": False,
+        "acceptance_only": False,
         "asked": {"threads": 3, "requests": None, "rate": None, "duration": None},
         "service": SUMMARY["service"],
         "requirements": [],

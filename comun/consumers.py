@@ -1,0 +1,94 @@
+"""Find the suite's queues that no worker serves, and word the cure. `status`, the panel and the verdict share both."""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from comun.i18n.language import _
+from comun.installation import spell_script
+from comun.messages import QUEUES, Role
+from comun.store.heartbeat import filter_running
+
+# The README's names for `celery -A`, where they differ from the role's module.
+_APPLICATIONS = {Role.MONITOR: "monitor.app", Role.LOGS: "log_manager"}
+
+
+class QueueConsumers(NamedTuple):
+    """The running workers that take messages from one of the suite's queues."""
+
+    queue: str
+    workers: int  # those that have the queue's tasks
+    wrong_workers: Sequence[int] = ()  # the PIDs of those that lack them, and so dead-letter what they take
+    is_supervised: bool = False  # `up` restarts the queue's worker
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the queue will have no worker until someone starts one."""
+        return not self.workers and not self.is_supervised
+
+
+def list_consumers(beats: Iterable[Mapping[str, Any]], now: float, supervised: Collection[str]) -> list[QueueConsumers]:
+    """Return the consumers of each queue, in the order of the request path. `supervised` are names of processes."""
+    running_beats = filter_running(beats, now)
+    consumers = []
+    for queue in QUEUES:
+        workers = [beat for beat in running_beats if _get_queues(beat).get(queue)]
+        wrong_pids = [beat["pid"] for beat in running_beats if _get_queues(beat).get(queue) is False]
+        consumers.append(QueueConsumers(queue, len(workers), wrong_pids, queue in supervised))
+    return consumers
+
+
+def _get_queues(beat: Mapping[str, Any]) -> Mapping[str, bool]:
+    """A worker of an earlier release does not list its queues, so assume that it serves its role's."""
+    queues: Mapping[str, bool] | None = beat.get("queues")
+    return {beat["role"]: True} if queues is None else queues
+
+
+def describe_problems(all_consumers: Sequence[QueueConsumers]) -> list[str]:
+    """Return one message for each missing or wrong worker, with its cure."""
+    problems = []
+    for consumers in all_consumers:
+        problems += [_describe_wrong_worker(consumers.queue, pid) for pid in consumers.wrong_workers]
+        if not consumers.workers:
+            problems.append(_describe_missing_worker(consumers))
+    if any(consumers.is_abandoned for consumers in all_consumers):
+        problems.append(
+            _(
+                "Cada trabajador se arranca en su propia terminal, desde la raíz del proyecto. "
+                "Si ya está en marcha, compruebe que tiene el mismo BROKER_URL que la API del monitor."
+            )
+        )
+    return problems
+
+
+def _describe_wrong_worker(queue: str, pid: int) -> str:
+    return _(
+        "El trabajador con PID {pid} toma mensajes de la cola «{queue}», pero no tiene sus tareas. "
+        "Se arrancó en otra carpeta o con otro -Q. Deténgalo con Ctrl-C.",
+        pid=pid,
+        queue=queue,
+    )
+
+
+def _describe_missing_worker(consumers: QueueConsumers) -> str:
+    queue = consumers.queue
+    if consumers.is_supervised:
+        return _(
+            "La cola «{queue}» no tiene consumidor. Si su trabajador no vuelve solo, "
+            "reinícielo con: python -m experimento restart {queue}",
+            queue=queue,
+        )
+    command = _format_worker_command(queue)
+    if queue == Role.LOGS.id:
+        return _(
+            "La cola «logs» no tiene consumidor, así que nadie escribe logs.txt ni call_center_status.txt. "
+            "Arránquelo con: {command}",
+            command=command,
+        )
+    return _("La cola «{queue}» no tiene consumidor. Arránquelo con: {command}", queue=queue, command=command)
+
+
+def _format_worker_command(queue: str) -> str:
+    """Return the form of the README's command that works on every platform."""
+    role = next(role for role in Role if role.id == queue)
+    application = _APPLICATIONS.get(role, role.module)
+    return f"{spell_script('celery')} -A {application}.celery worker -l info --pool=solo -Q {queue}"
