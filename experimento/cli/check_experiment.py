@@ -10,6 +10,7 @@ from rich.console import Console
 
 from comun.config.durations import spoken
 from comun.config.settings import Settings
+from comun.consumers import describe_problems
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.i18n.figures import count
 from comun.i18n.language import _
@@ -33,9 +34,11 @@ from experimento.runs import trails
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.formatting import format_duration
 from experimento.supervision import running
+from experimento.supervision.external_workers import read_consumers
 from experimento.system import processes, suite
 from experimento.system.application import ApplicationEvidence, get_declared_longest
 from experimento.system.containers import describe_unreadable_journals
+from experimento.system.delivery import wait_for_delivery
 from experimento.system.reading import System, read_system
 from experimento.system.scaffold import suggest_where
 from experimento.system.schema import Process
@@ -158,8 +161,12 @@ def _wait_until_reachable(system: System, wait: float) -> None:
 def _follow_in_ledger(system: System, settings: Settings, record: Record, wait: float) -> Iterator[CheckResult]:
     """Follow a request to the suite's own call center through its ledger."""
     running_suite, ids = running.find(settings), [record.id or ""]
+    for problem in describe_problems(
+        [consumers for consumers in read_consumers(running_suite) if not consumers.is_supervised]
+    ):
+        yield False, problem
     try:
-        suite.wait_for_delivery(running_suite, ids, longest=wait, console=Console(quiet=True))
+        wait_for_delivery(running_suite, ids, longest=wait, console=Console(quiet=True))
         trail = next(iter(trails.read_ledger_trails(running_suite.logs_dir, ids).values()), None)
     except SuiteError as exc:
         yield False, f"[[witness]] {system.tables.witness[0].title}: {exc}"

@@ -37,7 +37,7 @@ from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.stats.verdict import PLAIN_FAILURE
 from experimento.system.fault_tables import COMPONENT, Monitor
-from experimento.system.suite import MonitorApi
+from experimento.system.monitor_api import MonitorApi
 from experimento.workload.load import MonotonicClock
 
 _GROWTH = 1.1  # of the records between two judgements, which keeps their total cost linear

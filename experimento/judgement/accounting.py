@@ -74,6 +74,7 @@ _BLIND_SPOTS = {
     "unanswered": _ENDS_UNSEEN,
     "in_flight": _ENDS_UNSEEN,
 }
+_FILE_FINDINGS = ("duplicated", "unexpected", "altered")  # in the suite, these compare the two files with the ledger
 _SAMPLES = 20  # maximum samples per kind of finding
 _WRITTEN = (Status.AVAILABLE.text, Status.UNAVAILABLE.text)  # quoted from log files, so never translated
 _RANKS = {name: PERCENTILES[name] for name in ("p50", "p90", "p99")}
@@ -139,6 +140,8 @@ def account_for_checks(run: Run) -> Accounting | None:
         accounting["unchecked"] = {
             name: number for name, number in unchecked.items() if number and name in _BLIND_SPOTS
         }
+    if reconciliation.get("from_monitor"):
+        accounting["from_monitor"] = True
     if "diagnoses" in reconciliation:
         accounting["diagnoses"] = [describe_finding(finding) for finding in from_documents(reconciliation["diagnoses"])]
     return accounting
@@ -162,6 +165,8 @@ def judge_count(requirement: Requirement, run: Run, accounting: Accounting | Non
     name = requirement.subject
     counts: Mapping[str, Any] = accounting
     observed = counts[name]["count"] if name in FINDINGS else counts[name]
+    if accounting.get("from_monitor") and name in _FILE_FINDINGS and not observed:
+        return make_result(requirement, Verdict.INCONCLUSIVE, _("no se puede comprobar sin el libro de registro"))
     # A request with an unknown end may add to any count; one in flight may still be lost or go unanswered.
     undetermined = accounting["unknown"] + (accounting["in_flight"] if name in ("lost", "unanswered") else 0)
     unchecked = accounting.get("unchecked", {}).get(name, 0)

@@ -183,6 +183,7 @@ class Accounting(TypedDict):
     clean: bool  # balanced, and without findings other than an application's work on refused requests
     unknown: int  # `cut` plus the accepted requests without an id
     partial: bool  # a source is incomplete in a way that cannot be tied to single requests
+    from_monitor: NotRequired[bool]  # the answers come from the monitor's API, and no file was compared
     complete: bool  # nothing is unknown, partial or in flight
     unchecked: NotRequired[dict[str, int]]  # as in `Reconciliation`, without zeros
     diagnoses: NotRequired[list[dict[str, Any]]]  # as `experimento.causes.findings.describe_finding` returns them
@@ -378,6 +379,7 @@ class Summary(TypedDict):
     timeline: Timeline
     events: Events
     trails: list[TrailSample]
+    problems: NotRequired[list[str]]  # parts of the suite that were not running, each with its cure
     masked: NotRequired[MaskedShare]  # absent if no request coincided with a fault
     detection: NotRequired[Detection]  # absent unless a fault was repeated
     incidents: NotRequired[Incidents]  # absent if there were none

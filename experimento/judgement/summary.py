@@ -167,6 +167,8 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         },
         "trails": sample_trails(run),
     }
+    if problems := run.plan.get("problems"):
+        summary["problems"] = [clean(problem, MAX_MESSAGE_LENGTH) for problem in problems]
     is_default = not run.plan.get("requirements") and [requirement.text for requirement in requirements] == [DEFAULT[0]]
     if is_default and "experiment" in run.plan and not run.expects_reconciliation:
         summary["run"]["warnings"].append(f"{DEFAULT[1]}: {explain_unreconciled(run)}")

@@ -23,7 +23,8 @@ def render_junit(summary: Summary) -> str:
     """
     seconds, started = summary["run"]["seconds"], datetime.fromtimestamp(summary["run"]["started"] / 1e6, UTC)
     cases = [_judge_requirement(requirement)._replace(seconds=seconds) for requirement in summary["requirements"]]
-    diagnoses = "\n".join(finding_texts.format_findings(finding_texts.get_run_findings(summary)))
+    findings = finding_texts.format_findings(finding_texts.get_run_findings(summary))
+    diagnoses = "\n".join([*summary.get("problems", ()), *findings])
     cases.append(_judge_accounting(summary)._replace(output=diagnoses))
     return junit.render(summary["name"], "experimento.disponibilidad", cases, started, seconds=seconds)
 
@@ -48,4 +49,6 @@ def _judge_accounting(summary: Summary) -> Case:
         return Case(name, "skipped", "; ".join([*gaps, *summary["run"]["warnings"]]))
     if is_answers_only(summary):
         return Case(name, "skipped", _("el sistema no tiene diarios ni testigos"))
-    return Case(name, "skipped", _("la ejecución no se pudo conciliar")) if accounting is None else Case(name)
+    if accounting is None or accounting.get("from_monitor"):
+        return Case(name, "skipped", _("la ejecución no se pudo conciliar"))
+    return Case(name)

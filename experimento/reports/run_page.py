@@ -252,11 +252,16 @@ def tabulate_accounting(summary: Summary, headline: str) -> Columns:
     accounting: Mapping[str, Any] | None = summary["accounting"]
     if accounting is None:
         return Columns(tables)
-    if _is_suite(summary):
+    if accounting.get("from_monitor"):
+        title = _("Consultas aceptadas, según el monitor")
+    elif _is_suite(summary):
         title = _("Consultas aceptadas, según el libro de registro")
     else:
         title = _("Peticiones aceptadas, según los diarios y los testigos")
     ends = [(name, accounting[end]) for end, name in wording.get_end_titles(summary).items()]
+    tables.append(_tabulate_total(title, ends, _("Aceptadas"), accounting["accepted"]))
+    if accounting.get("from_monitor") and accounting["clean"]:
+        return Columns(tables)  # a single source has nothing to disagree with
     findings: list[list[Text]] = [
         [
             mark(Tone.BAD if accounting[name]["count"] else None, _(FINDING_TITLES[name])),
@@ -272,13 +277,7 @@ def tabulate_accounting(summary: Summary, headline: str) -> Columns:
         has_others = accounting["unexpected"]["count"]
         result = Marked(Tone.GOOD, _("Las peticiones aceptadas cuadran") if has_others else _("La contabilidad cuadra"))
     disagreements: Document = [Table(("", ""), findings, "<>"), Paragraph([Styled(result, bold=True)])]
-    return Columns(
-        [
-            *tables,
-            _tabulate_total(title, ends, _("Aceptadas"), accounting["accepted"]),
-            Section(_("Desacuerdos entre testigos"), disagreements),
-        ]
-    )
+    return Columns([*tables, Section(_("Desacuerdos entre testigos"), disagreements)])
 
 
 def _tabulate_total(title: str, parts: Sequence[tuple[str, int]], total_title: str, total: int) -> Section:

@@ -108,6 +108,8 @@ def _build_answer(summary: Summary, *, for_programs: bool) -> Answer:
             ]
         ),
         OnPage(_build_page_checklist(summary, results), [Bullets(results)]),
+        Bullets(results),
+        Paragraph([_quote(problem) for problem in summary.get("problems", ())], Emphasis.WARNING),
     ]
     return Answer(
         EXIT_TONES[Exit(summary["exit"])],
@@ -261,7 +263,7 @@ def list_brief_lines(summary: Summary, paint: Paint = plain) -> list[str]:
     lines += [mark_with_verdict(Verdict.INCONCLUSIVE, gap, paint) for gap in get_gaps(summary)]
     lines += [_("Aviso: {warning}", warning=warning) for warning in summary["run"]["warnings"]]
     verdict = paint(get_headline(summary), EXIT_COLOURS[Exit(summary["exit"])])
-    return [*lines, _("Veredicto: {verdict}", verdict=verdict)]
+    return [*lines, _("Veredicto: {verdict}", verdict=verdict), *summary.get("problems", ())]
 
 
 def _is_evident(item: RequirementResult) -> bool:
@@ -273,6 +275,9 @@ def _is_evident(item: RequirementResult) -> bool:
 def get_headline(summary: Summary) -> str:
     """Return the run's result in a few words. Losses, duplicates and broken accounting come before the verdict."""
     accounting = summary["accounting"]
+    if _is_acceptance_only(summary) and summary["exit"] != Exit.NOT_MET:  # no answer could undo a "not met"
+        verdict = _(wording.HEADLINES[Exit(summary["exit"])])
+        return _("{verdict} (solo la aceptación: no se pudieron leer las respuestas)", verdict=verdict)
     if summary["exit"] != Exit.BROKEN or accounting is None or is_contradictory(summary):
         return _(wording.HEADLINES[Exit(summary["exit"])])
     if not accounting["duplicated"]["count"]:
@@ -300,6 +305,13 @@ def get_gaps(summary: Summary) -> list[str]:
 def is_answers_only(summary: Summary) -> bool:
     """Return whether the system has no journals or witnesses, so that its responses are all the evidence there is."""
     return "experiment" in summary["run"]["plan"] and summary["accounting"] is None and not get_gaps(summary)
+
+
+def _is_acceptance_only(summary: Summary) -> bool:
+    """Return whether the suite accepted checks, and had no source from which their answers could be read."""
+    if "experiment" in summary["run"]["plan"] or get_gaps(summary):
+        return False
+    return summary["service"]["basis"] == "accepted" and summary["requests"]["accepted"] > 0
 
 
 def is_contradictory(summary: Summary) -> bool:
@@ -352,6 +364,8 @@ def _describe_accounting(summary: Summary) -> list[str]:
         lines.append(_("Peticiones aceptadas: {total} = {parts}", **values))
     else:
         lines.append(_("Consultas aceptadas: {total} = {parts}", **values))
+    if accounting.get("from_monitor") and accounting["clean"]:
+        return lines  # a warning says that the files were not compared
     findings = [f"{_(FINDING_TITLES[name]).lower()} {count(accounting[name]['count'])}" for name in FINDINGS]
     if accounting["clean"] and not accounting.get("complete", True):
         lines.append(_("Conciliación incompleta: {parts}", parts=", ".join(findings)))

@@ -98,6 +98,7 @@ class RunPlan(TypedDict, total=False):
     clock_step: Number  # seconds
     generator: GeneratorHealth
     warnings: list[Text]
+    problems: list[Text]  # parts of the suite that were not running after the load, each with its cure
 
 
 class Sample(TypedDict, total=False):
@@ -156,6 +157,7 @@ class Reconciliation(TypedDict, total=False):
     unchecked: dict[
         Text, Integer
     ]  # by the name of a count: requests that may belong to it without any source showing so
+    from_monitor: bool  # the answers come from the monitor's API, and no file was compared
     notes: list[Text]  # reasons to doubt the result
     diagnoses: list[StoredDiagnosis]  # only for a Celery application with journals
 

@@ -2,7 +2,7 @@
 
 import json
 import sqlite3
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
@@ -97,6 +97,31 @@ def find_ids_between(logs_dir: Path, start: int, end: int) -> set[str]:
     with open_known_ledger(logs_dir) as ledger:
         rows = ledger.execute("SELECT id FROM checks WHERE id BETWEEN ? AND ?", (first, last))
         return {check_id for (raw,) in rows if not get_key(check_id := from_bytes(raw))}
+
+
+def align_clock(trails: Mapping[str, Trail], requests: Iterable[records.Record]) -> dict[str, Trail]:
+    """Convert trails from another machine's clock to the client's.
+
+    A check's first hop happens between the sending of its request and the response, so each request bounds the offset
+    between the clocks. This takes the smallest offset within all bounds: zero if the clocks agree. If a clock drifts or
+    jumps, each trail still stays within the bounds of its own request.
+    """
+    bounds = {}
+    for request in requests:
+        if request.id is None or request.id not in trails:
+            continue
+        first_hop = trails[request.id].times[0]
+        if first_hop and request.sent and request.done:
+            bounds[request.id] = (request.sent - first_hop, request.done - first_hop)
+    lowest = max((low for low, _high in bounds.values()), default=0)
+    highest = min((high for _low, high in bounds.values()), default=0)
+    common_offset = min(max(0, lowest), highest)
+    aligned = dict(trails)
+    for check_id, (low, high) in bounds.items():
+        offset = min(max(common_offset, low), high)
+        status, times = trails[check_id]
+        aligned[check_id] = Trail(status, tuple(None if time is None else time + offset for time in times))
+    return aligned
 
 
 def write_trails(run: Path, trails: Mapping[str, Trail]) -> None:

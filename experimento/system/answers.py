@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from comun.http.conditions import MISSING, decode_text, find_mismatch, value_at
 from comun.http.conditions import parse_json as parse_json  # noqa: PLC0414 a public name of this module
 from comun.i18n.language import _
+from comun.messages import Hop
 from comun.text import clean
 from experimento.runs.records import RequestOutcome
 from experimento.system.schema import Id, Request
@@ -15,6 +16,7 @@ from experimento.system.schema import Id, Request
 REASON_KEPT = 200  # characters
 _VALUE_KEPT = 60  # characters
 ACCEPTED = 202  # RFC 9110: accepted even if the response has no id
+_ORIGINAL_BODY = {"status": Hop.REQUESTED.message()}  # the original experiment accepts a check without giving an id
 _DEFAULT_STATUSES = (0, 200, 201, ACCEPTED, 204)  # 0 is a command's exit code
 
 
@@ -50,7 +52,7 @@ def read_answer(
                 None,
                 _("{code}, pero ningún diario vio publicar «{task}»", code=code, task=asked.id.task),
             )
-        if request_id or code == ACCEPTED:
+        if request_id or code == ACCEPTED or document == _ORIGINAL_BODY:
             return RequestOutcome.ACCEPTED, request_id, None
         return RequestOutcome.REFUSED, None, _("{code} sin el id de una consulta", code=code)
     detail = next((value for key in ("detail", "title") if (value := value_at(document, f"/{key}"))), None)

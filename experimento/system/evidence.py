@@ -10,7 +10,7 @@ from comun.config.settings import Settings
 from experimento.runs.events import Event
 from experimento.system import application
 from experimento.system.reading import System
-from experimento.system.suite import SuiteEvidence
+from experimento.system.suite_evidence import SuiteEvidence
 
 
 class Evidence(Protocol):
@@ -32,5 +32,5 @@ class Evidence(Protocol):
 def make_evidence(system: System, settings: Settings) -> Evidence:
     """Return the evidence for a system: the suite's ledger, or the journals and witnesses in its file."""
     if system.is_suite:
-        return SuiteEvidence(system.tables.put.url, settings)
+        return SuiteEvidence(system.tables.put.url, settings, system.tables.put)
     return application.ApplicationEvidence(system, settings)

@@ -23,6 +23,9 @@ def describe_next_step(summary: Summary, order: RunSpec, program: str, words: Se
     """Return a line that ends with a command, or "". The run was started as `program` with the arguments `words`."""
     if summary["run"]["interrupted"]:
         return ""
+    if summary.get("problems"):
+        command = mask(f"{program} {shell_join(*words)}".rstrip())
+        return _("Cuando todo esté en marcha, repita la prueba: {command}", command=command)
     if summary["exit"] == Exit.INCONCLUSIVE:
         return _advise_longer_run(summary, order, program, words) or _advise_open_load(summary, order, words)
     file = "" if order.system.is_suite else f" --experiment {shell_join(str(order.system.file))}"
@@ -30,6 +33,10 @@ def describe_next_step(summary: Summary, order: RunSpec, program: str, words: Se
         return _advise_after_failure(summary, order, file, words)
     if summary["exit"] == Exit.MET:
         return _("Para probarlo con fallos: python -m experimento faults list{options}", options=file)
+    return _advise_after_mismatch(order, file)
+
+
+def _advise_after_mismatch(order: RunSpec, file: str) -> str:
     if order.system.is_suite:
         return _("Para ver cuáles: python -m experimento verify")
     return _("Para ver cuáles: python -m experimento account{options}", options=file) if order.system.journals else ""

@@ -3,13 +3,16 @@
 import socket
 import ssl
 
+from comun.config.settings import Settings
 from comun.errors import StoreUnavailable, SuiteError
 from comun.http.client import parse_url
 from comun.http.connection import Route
 from comun.http.errors import describe
 from comun.i18n.language import _
 from experimento.stats.formatting import format_duration
+from experimento.supervision import external_workers, running
 from experimento.system.reading import System
+from experimento.system.suite import describe_stopped_api, is_local_url
 
 
 class Unreachable(SuiteError):
@@ -51,9 +54,18 @@ def _check_connection(system: System, timeout: float) -> None:
                 url=system.shown_url,
                 why=why,
             )
+            if is_local_url(system.tables.put.url) and _lacks_only_api():
+                message = describe_stopped_api(system.tables.put.url)
         else:
             message = _("No se puede conectar con {url}: {why}.", url=system.shown_url, why=why)
         raise Unreachable(message) from exc
+
+
+def _lacks_only_api() -> bool:
+    """Return whether workers run without an API. `up` would then start a second set of them."""
+    suite = running.find(Settings.load())
+    has_workers = any(consumers.workers for consumers in external_workers.read_consumers(suite))
+    return has_workers and external_workers.find_monitor_url(suite) is None
 
 
 def _check_broker(system: System, timeout: float) -> None:

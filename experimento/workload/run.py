@@ -35,7 +35,8 @@ from experimento.stats.sequential import bound_outage_requests, make_ordered_tes
 from experimento.stats.verdict import count_requests_needed
 from experimento.system.evidence import Evidence, make_evidence
 from experimento.system.reading import System
-from experimento.system.suite import MonitorApi, SuiteEvidence, SuiteNotLocal
+from experimento.system.suite import is_local_url
+from experimento.system.suite_evidence import SuiteEvidence, SuiteNotLocal
 from experimento.workload.arrivals import Window
 from experimento.workload.execution import BatchCallback, LoadResult, execute_load, list_generator_warnings
 from experimento.workload.load import ClosedModel, LoadGenerator, OpenModel
@@ -143,6 +144,8 @@ def conclude_run(
         missing_ids = _("sin un id donde lo dice [request.id]: {n} de {all} respuestas aceptadas",
                         n=count(len(accepted) - len(ids)), all=count(len(accepted)))  # fmt: skip
         if accepted and not ids:
+            if isinstance(evidence, SuiteEvidence):
+                raise SuiteNotLocal(_("el monitor no da el id de cada consulta, como en el experimento original"))
             raise ConfigurationError(missing_ids)
         if len(ids) < len(accepted):
             plan["warnings"].append(missing_ids)
@@ -158,11 +161,13 @@ def conclude_run(
         plan["evidence"] = not isinstance(exc, SuiteNotLocal)
         if not (folder / RECONCILIATION).exists():  # otherwise its notes name the cause
             plan["warnings"].append(_("no se concilia, se juzga solo lo que vio el cliente: {why}", why=exc))
+    if isinstance(evidence, SuiteEvidence) and (problems := evidence.find_problems(folder, run_records)):
+        plan["problems"] = problems
     start = min([plan["started"], *(record.intended for record in run_records)])
     plan["events_from"], run_events = evidence.happened(start, Clock().now())  # includes the wait for late requests
     events.write_events(folder, run_events)
-    if isinstance(evidence, SuiteEvidence) and (plan["events_from"] or plan["evidence"]):  # it is this machine's suite
-        recorded = MonitorApi.at(evidence.url, evidence.settings).incidents(start, Clock().now())
+    if isinstance(evidence, SuiteEvidence) and is_local_url(evidence.url) and (plan["events_from"] or plan["evidence"]):
+        recorded = evidence.api.incidents(start, Clock().now())
         if recorded is not None:
             detection.write_incidents(folder, recorded)
     records.write_document(folder / records.PLAN, plan)

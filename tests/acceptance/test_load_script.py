@@ -216,3 +216,11 @@ def test_answers_without_an_id_get_the_line_of_release_1_2(tmp_path: Path) -> No
         done = run(tmp_path, "--threads", "2", "--requests", "20", "--pause", "0", "--url", stub.url)
     assert "\nConsultas: la ejecución no se pudo conciliar\n" in done.stdout
     assert "\nVeredicto: No cumple\n" in done.stdout
+
+
+def test_the_original_experiment_is_judged_by_acceptance_and_the_verdict_says_so(tmp_path: Path) -> None:
+    with serving("original") as stub:
+        done = run(tmp_path, "--threads", "4", "--requests", "100", "--pause", "0", "--url", stub.url)
+    assert "\nNúmero de peticiones con éxito: 400\n" in done.stdout
+    assert "\nVeredicto: Cumple (solo la aceptación: no se pudieron leer las respuestas)\n" in done.stdout
+    assert done.returncode == Exit.MET

@@ -72,6 +72,9 @@ class Handler(BaseHTTPRequestHandler):
             self.server.connected(-1)
 
     def do_GET(self) -> None:
+        if self.path.startswith(("/status/", "/api/state")):  # asked after a load; this stub keeps no answers
+            self.error("404")
+            return
         name, _, argument = self.server.script(self.server.number()).partition(":")
         getattr(self, name)(*[argument] if argument else [])
 
@@ -121,6 +124,10 @@ class Handler(BaseHTTPRequestHandler):
         self.answer(503, {"title": "Sobrecarga", "id": self.server.fresh_id()}, "application/problem+json")
 
     def wrong(self) -> None:
+        self.answer(200, {"status": "ok"})
+
+    def original(self) -> None:
+        """Accept as the original experiment does, without an id."""
         self.answer(200, {"status": ENCOLADA})
 
     def html(self) -> None:

@@ -14,7 +14,7 @@ from comun.secrets import mask
 from comun.text import clean
 from experimento.faults.observers import CERTAIN, SHOWN, Reading, ReportedState
 from experimento.system.fault_tables import Monitor
-from experimento.system.suite import MonitorApi, NotFound
+from experimento.system.monitor_api import MonitorApi, NotFound
 
 TIMEOUT = 10.0  # seconds for one reading
 

@@ -10,7 +10,7 @@ from comun.messages import Status
 from experimento.reports import formats
 from experimento.reports.run_events import NONE
 from experimento.runs import detection, run_folder
-from experimento.system.suite import MonitorApi
+from experimento.system.monitor_api import MonitorApi
 from tests.simulated.experimento.judgement.test_summary import judged
 from tests.support.made_run import START, make_run, reconcile, write_run
 
@@ -87,7 +87,7 @@ def test_the_report_has_the_mttr_and_mtbf_of_the_panel(tmp_path, monkeypatch):
         return Incident("shop", Status.UNAVAILABLE, first, detected=first + 1, recovered=first + lasts, **times)
 
     listed = [incident(1, 10, unobserved=0), incident(100, 600, unobserved=580, uptime_before=60)]
-    monkeypatch.setattr(MonitorApi, "_get", lambda *_path: {"incidents": [each.as_json() for each in listed]})
+    monkeypatch.setattr(MonitorApi, "fetch_json", lambda *_path: {"incidents": [each.as_json() for each in listed]})
     folder = write_run(make_run(3_000, gap=10_000, fails=lambda number: number % 500 == 9), tmp_path / "run")
     detection.write_incidents(folder, MonitorApi("").incidents(START, START + 1_000 * SECOND))
     summary, panel = judged(run_folder.read_run(folder)), compute_reliability(listed)

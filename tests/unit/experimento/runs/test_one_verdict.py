@@ -21,11 +21,17 @@ from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import LedgerUnreadable, Trail
-from experimento.system.suite import SuiteNotLocal
+from experimento.system.suite_evidence import SuiteNotLocal
 from experimento.workload.run import conclude_run
 from tests.support.made_run import START, make_run, reconcile, write_run
 
-HEADLINES = {"Cumple": 0, "No cumple": 1, "No concluyente": 2, "La contabilidad no cuadra": 3}
+HEADLINES = {
+    "Cumple (solo la aceptación: no se pudieron leer las respuestas)": Exit.MET,
+    "Cumple": 0,
+    "No cumple": 1,
+    "No concluyente": 2,
+    "La contabilidad no cuadra": 3,
+}
 HEADLINES["Hay peticiones perdidas"] = 3
 STATES = {"met": 0, "not_met": 1, "inconclusive": 2, "broken": 3}
 

@@ -1,0 +1,161 @@
+"""A client of the monitor's HTTP API, on this machine or another."""
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from http import HTTPStatus
+from typing import Any, NamedTuple
+from urllib.parse import quote, urlsplit
+
+from comun.config.settings import Settings
+from comun.consumers import QueueConsumers
+from comun.errors import ConfigurationError, MalformedMessage
+from comun.http.client import HttpError, Response, fetch_all
+from comun.i18n.language import _, current
+from comun.ids import requested_at
+from comun.messages import PATH_HOPS, QUEUES, Status
+from experimento.runs.detection import MonitorIncident
+from experimento.runs.trails import Trail
+from experimento.system.suite import is_own_suite
+
+_API_TIMEOUT = 2.0  # seconds
+_CHECK_TIMEOUT = 10.0  # seconds; the monitor may still be working off a load
+_CONNECTIONS = 8  # for reading checks
+_MAX_INCIDENTS = 1_000  # incidents in one response
+
+
+class NotFound(HttpError):
+    """Raised when the monitor has no such target or route."""
+
+
+class MonitorState(NamedTuple):
+    """What the monitor knows about its own suite."""
+
+    has_broker: bool
+    consumers: list[QueueConsumers]  # empty without the broker
+    deadline: float | None  # seconds
+
+
+@dataclass(frozen=True, slots=True)
+class MonitorApi:
+    """The API of the monitor that serves `url`."""
+
+    url: str
+    token: str = field(default="", repr=False)
+    verify: bool = True  # False accepts any TLS certificate
+
+    @classmethod
+    def at(cls, url: str, settings: Settings) -> "MonitorApi":
+        """Return the API behind a URL. The token is sent only to this machine's suite."""
+        parts = urlsplit(url)
+        prefix = parts.path.removesuffix("/status") if parts.path.endswith("/status") else ""  # of a reverse proxy
+        token = settings.monitor_token if is_own_suite(url, settings) else ""
+        return cls(f"{parts.scheme}://{parts.netloc}{prefix}", token)
+
+    def read_state(self) -> MonitorState | None:
+        """Return the state of the monitor's broker and workers; None if the monitor does not give it."""
+        try:
+            document = self.fetch_json("/api/state")
+            has_broker = bool(document["broker"]["ok"])
+            stations = {station["queue"]: station for station in document["stations"]}
+            consumers = [_parse_consumers(stations[queue]) for queue in QUEUES] if has_broker else []
+            deadline = float(document["deadline"]) if "deadline" in document else None
+        except (HttpError, KeyError, TypeError, ValueError, OverflowError):
+            return None
+        return MonitorState(has_broker, consumers, deadline)
+
+    def read_checks(self, ids: Sequence[str]) -> dict[str, Trail | None]:
+        """Return the trail of each check, or None for one that the monitor does not know. Raises HttpError."""
+        responses = self._fetch([f"/status/{quote(check_id, safe='')}" for check_id in ids], _CHECK_TIMEOUT)
+        return {check_id: _parse_check(check_id, response) for check_id, response in zip(ids, responses, strict=True)}
+
+    def target(self, name: str) -> dict[str, Any]:
+        """Return a target's `state`, `interval` and other fields. Raises HttpError."""
+        return self.fetch_json(f"/api/targets/{quote(name, safe='')}")
+
+    def incidents(self, start: int, end: int) -> list[MonitorIncident] | None:
+        """Return the incidents between two timestamps (microseconds); None if the monitor does not give them."""
+        try:
+            document = self.fetch_json(
+                f"/api/incidents?from={start // 1_000_000}&to={end // 1_000_000 + 1}&limit={_MAX_INCIDENTS}"
+            )
+            incidents = [_parse_incident(entry) for entry in document["incidents"]]
+        except (HttpError, KeyError, TypeError, ValueError, OverflowError):
+            return None
+        return [
+            incident
+            for incident in incidents
+            if incident["first_failure"] <= end and (incident["recovered"] or end) >= start
+        ]
+
+    def fetch_json(self, path: str) -> dict[str, Any]:
+        """Return the JSON object at a path. Raises HttpError."""
+        (response,) = self._fetch([path], _API_TIMEOUT)
+        if response.status == HTTPStatus.NOT_FOUND:
+            raise NotFound(f"HTTP {response.status}")
+        if response.status != HTTPStatus.OK:
+            raise HttpError(f"HTTP {response.status}")
+        try:
+            return dict(json.loads(response.body))
+        except (TypeError, ValueError) as exc:
+            raise HttpError(str(exc)) from exc
+
+    def _fetch(self, paths: Sequence[str], timeout: float) -> list[Response]:
+        headers = {"Accept-Language": current()}
+        if self.token:
+            headers["Authorization"] = f"Bearer {self.token}"
+        urls = [self.url + path for path in paths]
+        try:
+            return fetch_all(
+                urls, timeout=timeout, headers=headers, follow=False, at_once=_CONNECTIONS, verify=self.verify
+            )
+        except TimeoutError as exc:
+            raise HttpError(_("no responde")) from exc
+        except (ConfigurationError, ValueError) as exc:
+            raise HttpError(str(exc)) from exc
+
+
+def _parse_consumers(station: dict[str, Any]) -> QueueConsumers:
+    wrong_pids = [int(pid) for pid in station.get("wrong_workers", ())]
+    return QueueConsumers(station["queue"], int(station["workers"]), wrong_pids, bool(station.get("supervised")))
+
+
+def _parse_check(check_id: str, response: Response) -> Trail | None:
+    if response.status == HTTPStatus.NOT_FOUND:
+        return None
+    if response.status not in (HTTPStatus.OK, HTTPStatus.ACCEPTED):
+        raise HttpError(f"HTTP {response.status}")
+    try:
+        document = json.loads(response.body)
+        if document["id"] != check_id:
+            raise ValueError("another check")
+        status = Status[document["status"].upper()]
+        hops = document.get("hops", {})
+        later_times = [_parse_time(hops.get(hop.name.lower())) for hop in PATH_HOPS[1:]]
+        times = (requested_at(check_id), *later_times)
+    except (KeyError, TypeError, ValueError, AttributeError, MalformedMessage) as exc:
+        raise HttpError(_("su respuesta no describe la consulta")) from exc
+    return Trail(None if status is Status.IN_FLIGHT else status, times)
+
+
+def _parse_time(text: str | None) -> int | None:
+    return None if text is None else round(datetime.fromisoformat(text).timestamp() * 1e6)
+
+
+def _parse_incident(entry: dict[str, Any]) -> MonitorIncident:
+    def read_time(key: str) -> int | None:
+        return None if entry[key] is None else round(float(entry[key]) * 1e6)
+
+    cause = entry["cause"]
+    incident: MonitorIncident = {
+        "target": str(entry["target"]),
+        "status": str(entry["status"]),
+        "cause": cause and f"{cause['code']}:{cause['detail']}".removesuffix(":"),
+        "first_failure": round(float(entry["first_failure"]) * 1e6),
+        "detected": read_time("detected"),
+        "recovered": read_time("recovered"),
+        "unobserved": read_time("unobserved"),
+        "uptime_before": read_time("uptime_before"),
+    }
+    return {**incident, "removed": True} if entry.get("removed") else incident

@@ -1,0 +1,215 @@
+"""The availability test when one of the six terminals is missing, stops half-way, or has another broker or folder."""
+
+import json
+import re
+import shlex
+
+import pytest
+import requests
+
+from experimento.exits import Exit
+from experimento.supervision.broker import find_binary
+from tests.support.terminals import IN_FOLDERS, ROOT, Terminals
+from tests.support.waiting import free_port, wait_until
+
+ANSWERING = ("platform", "callcenter", "monitor")
+LOAD = ("--threads", "10", "--requests", "40", "--pause", "0")
+elsewhere = pytest.mark.elsewhere
+
+
+class Classroom(Terminals):
+    """Six terminals around a plain Redis, which a test can open one by one."""
+
+    def __init__(self, directory):
+        super().__init__(directory)
+        self.directory = directory
+        self.url = f"http://127.0.0.1:{self.port}"
+        self.broker_port = free_port()
+        self.other_broker = f"redis://127.0.0.1:{self.broker_port}/1"
+        self.env |= {"BROKER_URL": f"redis://127.0.0.1:{self.broker_port}/0", "MONITOR_PORT": str(self.port)}
+
+    def open(self, *names, folder=None, **variables):
+        for name in names:
+            if name == "broker":
+                self.spawn(name, str(find_binary()), "--bind", "127.0.0.1", "--port", str(self.broker_port))
+            elif name == "api":
+                self.type(name, "flask", "run", f"--port={self.port}", folder=folder or ROOT / "monitor", **variables)
+            else:
+                own_folder, app = IN_FOLDERS[name]
+                words = ("celery", "-A", app, "worker", "-l", "info", "--pool=solo", "-Q", name)
+                self.type(name, *words, folder=folder or own_folder, **variables)
+        for name in names:
+            wait_until(lambda name=name: re.search(r"Ready to accept|Running on| ready\.", self.output(name)), 90)
+
+    def open_all(self, but="", deadline=60):
+        self.env["CHECK_DEADLINE"] = str(deadline)
+        self.open("broker")
+        self.open(*(name for name in ("api", *IN_FOLDERS) if name != but))
+
+    def run_test(self, **variables):
+        done = self.run("test_monitor", *LOAD, "--out", str(self.directory / "runs"), **variables)
+        return done.returncode, done.stdout or done.stderr
+
+    def run_test_and_stop(self, name, *options):
+        """Kill a terminal's process once the load has its first answer on file."""
+        words = ("--threads", "10", "--requests", "60", "--pause", "100ms", *options)
+        self.type("test", "test_monitor", *words, "--out", str(self.directory / "runs"))
+        wait_until(self.count_answers, 90)
+        self.kill(name)
+        return self.wait("test"), self.output("test")
+
+    def end(self):
+        for name in list(self._started):  # without its broker, a worker cannot shut down gracefully
+            self.kill(name)
+
+    def count_answers(self):
+        path = self.directory / "call_center_status.txt"
+        return path.read_text().count("\n") if path.exists() else 0
+
+    def read_summary(self):
+        return json.loads((self.directory / "runs" / "latest" / "summary.json").read_text())
+
+    def read_panel_problems(self):
+        return requests.get(f"{self.url}/api/state", timeout=60).json()["problems"]
+
+
+@pytest.fixture
+def room(tmp_path):
+    classroom = Classroom(tmp_path)
+    yield classroom
+    classroom.end()
+
+
+def list_blamed_queues(output):
+    return re.findall(r"La cola «(\w+)» no tiene consumidor", output.rpartition("Veredicto:")[2])
+
+
+def test_without_workers_the_test_is_not_met_and_the_commands_that_it_prints_cure_it(room):
+    room.open("broker", "api", CHECK_DEADLINE="1")
+    code, output = room.run_test()
+    assert code == Exit.NOT_MET, output
+    assert "Porcentaje de disponibilidad: 100.0%\nEl sistema cumple con" in output  # these lines are about HTTP
+    assert "\nVeredicto: No cumple\n" in output
+    assert list_blamed_queues(output) == [*ANSWERING, "logs"]
+    assert "capacity" not in output
+
+    problems = room.read_summary()["problems"]
+    assert room.read_panel_problems() == problems
+    assert room.run("experimento", "status").stdout.splitlines()[-len(problems) :] == problems
+    report = room.run("experimento", "report", str(room.directory / "runs" / "latest"), LANGUAGE="en")
+    assert "The queue “platform” has no consumer" in report.stdout
+
+    for command in re.findall("Arránquelo con: (.*)", output):
+        _program, *words = shlex.split(command)
+        room.type(words[-1], "celery", *words)
+    wait_until(lambda: room.count_answers() == 400, 90)
+    wait_until(lambda: not room.read_panel_problems(), 30)
+
+
+@elsewhere
+@pytest.mark.parametrize("queue", ANSWERING)
+def test_a_worker_that_is_missing_or_has_another_broker_is_named(room, queue):
+    room.open_all(but=queue, deadline=1)
+    results = [room.run_test()]
+    room.open(queue, BROKER_URL=room.other_broker)
+    results.append(room.run_test())
+    for code, output in results:
+        assert (code, list_blamed_queues(output)) == (Exit.NOT_MET, [queue]), output
+        assert "el mismo BROKER_URL" in output
+    assert room.read_summary()["service"]["good"] == room.count_answers() == 0
+
+
+@elsewhere
+@pytest.mark.parametrize("queue", ANSWERING)
+def test_a_worker_that_stops_half_way_is_named(room, queue):
+    room.open_all(deadline=1)
+    code, output = room.run_test_and_stop(queue)
+    assert (code, list_blamed_queues(output)) == (Exit.NOT_MET, [queue]), output
+    assert room.read_summary()["accounting"]["in_flight"] == 600 - room.count_answers()
+    assert list_blamed_queues(room.run("experimento", "verify").stdout) == [queue]
+
+
+@elsewhere
+@pytest.mark.parametrize(
+    ("queue", "folder"),
+    [("platform", "monitor"), ("callcenter", "plataforma_de_mensajes"), ("monitor", "receptor_de_callcenter")],
+)
+def test_a_worker_that_was_started_in_the_folder_of_another_is_named(room, queue, folder):
+    room.open_all(but=queue, deadline=1)
+    room.open(queue, folder=ROOT / folder)
+    code, output = room.run_test()
+    assert (code, list_blamed_queues(output)) == (Exit.NOT_MET, [queue]), output
+    assert f"PID {room.get_pid(queue)} toma mensajes de la cola «{queue}», pero no tiene sus tareas" in output
+
+
+@elsewhere
+def test_answered_checks_meet_the_requirement_without_the_log_manager_which_is_named(room):
+    room.open_all(but="logs")
+    results = [room.run_test()]
+    room.open("logs", BROKER_URL=room.other_broker)
+    results.append(room.run_test())
+    for code, output in results:
+        assert (code, list_blamed_queues(output)) == (Exit.MET, ["logs"]), output
+        assert "Conciliación:" not in output
+
+
+@elsewhere
+def test_a_log_manager_that_stops_half_way_is_named(room):
+    room.open_all()
+    code, output = room.run_test_and_stop("logs")
+    assert (code, list_blamed_queues(output)) == (Exit.MET, ["logs"]), output
+    assert room.read_summary()["service"]["good"] == 600 > room.count_answers()
+
+
+@elsewhere
+def test_a_test_with_another_folder_or_broker_reads_the_answers_from_the_monitor(room):
+    room.open_all()
+    unreachable = f"redis://127.0.0.1:{free_port()}/0"
+    settings = [
+        {"LOGS_DIR": str(room.directory / "other")},
+        {"BROKER_URL": room.other_broker},
+        {"BROKER_URL": unreachable},
+    ]
+    for number, variables in enumerate(settings, 1):
+        code, output = room.run_test(**variables)
+        assert (code, list_blamed_queues(output)) == (Exit.MET, []), output
+        assert "\nVeredicto: Cumple\n" in output
+        assert "las respuestas se leyeron del monitor" in output
+        wait_until(lambda number=number: room.count_answers() == 400 * number, 60)
+        lines = (room.directory / "call_center_status.txt").read_text().splitlines()
+        assert room.read_summary()["accounting"]["available"] == lines[-400:].count("Disponible :)")
+
+    # The log manager moves to another folder, and leaves an old ledger in this one.
+    room.stop("logs")
+    (room.directory / "other").mkdir(exist_ok=True)
+    room.open("logs", LOGS_DIR=str(room.directory / "other"))
+    code, output = room.run_test()
+    assert (code, room.read_summary()["service"]["basis"]) == (Exit.MET, "answered"), output
+
+
+@elsewhere
+def test_an_api_that_is_missing_stops_half_way_or_has_another_broker_is_named(room):
+    cure = f"flask --app monitor.app run --port={room.port}\n"
+    room.open_all(but="api", deadline=1)
+    room.type("wrong-folder", "flask", "run", f"--port={room.port}", folder=ROOT / "plataforma_de_mensajes")
+    assert room.wait("wrong-folder") != 0
+    code, output = room.run_test()
+    assert (code, cure in output) == (Exit.UNAVAILABLE, True), output
+
+    room.open("api")
+    code, output = room.run_test_and_stop("api")
+    assert (code, cure in output) == (Exit.NOT_MET, True), output
+
+    room.open("api", BROKER_URL=room.other_broker)
+    code, output = room.run_test()
+    assert (code, list_blamed_queues(output)) == (Exit.NOT_MET, [*ANSWERING, "logs"]), output
+
+
+@elsewhere
+def test_a_broker_that_stops_half_way_or_is_missing_is_named(room):
+    room.open_all(deadline=1)
+    halfway = room.run_test_and_stop("broker", "--requests", "8", "--pause", "500ms", "--timeout", "1s")
+    done = room.run("test_monitor", "--requests", "1", "--out", str(room.directory / "runs"))
+    for code, output in (halfway, (done.returncode, done.stdout)):
+        assert (code, list_blamed_queues(output)) == (Exit.NOT_MET, []), output
+        assert "La API del monitor no llega a su broker" in output
