@@ -91,7 +91,9 @@ def summarize_search(found: Capacity, by: str, done: Sequence[FinishedRun] = ())
         lines.append(_("Se satura primero el salto «{hop}»: es donde más creció la espera.", hop=title))
     if found.generator_limited:
         lines.append(_("El propio generador fue el límite: la capacidad del sistema puede ser mayor."))
-    if found.end in _ENDS and not found.is_unknown:
+    if found.end is SearchEnd.PROBES and found.proven is None and not found.is_unknown:
+        lines.append(_("Se acabaron las pruebas. Repita la búsqueda con un --start menor o con más --probes."))
+    elif found.end in _ENDS and not found.is_unknown:
         low, high = found.likely
         lines.append(_(_ENDS[found.end], share=percent(TOLERANCE), low=count(low), high=count(high)))
     elif found.end is None:

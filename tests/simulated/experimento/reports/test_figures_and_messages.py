@@ -8,6 +8,8 @@ from math import inf, isnan
 import pytest
 
 from comun.i18n import language
+from experimento.capacity.report import summarize_search
+from experimento.capacity.search import Capacity, LoadProbe, SearchEnd
 from experimento.comparison.two_runs import compare_two_runs
 from experimento.faults import report as fault_report
 from experimento.faults.catalogue import FAULTS
@@ -140,3 +142,8 @@ def test_a_clean_pass_opens_with_one_caveat_and_folds_the_rest():
     assert opening.count("No descarta") == folded.count("No descarta") == 1
     assert "Aviso" not in opening
     assert folded.count("experimento load --rate") == 2
+
+
+def test_a_search_in_which_no_load_passed_guesses_no_capacity():
+    search = Capacity((LoadProbe(20, False), LoadProbe(2, False)), end=SearchEnd.PROBES)
+    assert summarize_search(search, "rate")[-1].startswith("Se acabaron las pruebas. Repita")
