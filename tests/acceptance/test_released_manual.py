@@ -66,6 +66,7 @@ def test_every_documented_command_line_is_accepted(release, tmp_path, monkeypatc
     monkeypatch.chdir(shutil.copytree(FIXTURES / release / "samples", tmp_path / "samples"))
     for name in ("experiment.toml", "mine.toml"):  # the files that the lines name
         shutil.copy(EXAMPLE, name)
+    shutil.copytree(Path(EXAMPLE).parent, "shop")
     for name in ("services.toml", "targets.toml", "login.txt", "upload.txt"):
         Path(name).touch()
     Path("aceptadas.txt").write_text("019b5a3c-7e21-7145-9c0d-52f1a8e4b6d7\n")
@@ -74,7 +75,7 @@ def test_every_documented_command_line_is_accepted(release, tmp_path, monkeypatc
     for line in read_documented(release)["commands"]:
         words = shlex.split(line.replace("$EXPERIMENT", EXAMPLE), comments=True)
         variables = dict(word.split("=", 1) for word in takewhile(lambda word: "=" in word, words))
-        words = list(takewhile(lambda word: word not in (">", ">>", "|", "&&"), words))
+        words = list(takewhile(lambda word: word not in (">", ">>", "|", "&&", "||"), words))
         try:
             Settings.load(variables)
             for name, command in {"experimento": main, "test_monitor.py": load_script}.items():
@@ -172,4 +173,6 @@ def test_the_targets_of_the_readme_and_a_released_service_run_as_they_did(launch
     assert requests.get(f"{suite.url}/heartbeat/backup", timeout=60).ok
     wait_until(lambda: read_states() == {"site": "down", "backup": "up"}, 60, step=0.2)
     for language in ("es", "en"):
-        assert_shows(suite.run("status", LANGUAGE=language).stdout, LAST, language, "python -m experimento status")
+        output = suite.run("status", LANGUAGE=language).stdout
+        for release in DOCUMENTED[1:]:
+            assert_shows(output, release, language, "python -m experimento status")

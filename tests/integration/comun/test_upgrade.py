@@ -9,6 +9,8 @@ import sys
 import pytest
 
 from comun import store
+from comun.alerts.watchdog import Watchdog
+from comun.config import targets_file
 from comun.config.settings import ROOT, Settings
 from comun.formats import NewerFormat
 from comun.ids import new_id
@@ -19,7 +21,9 @@ from comun.messaging.envelope import unwrap
 from comun.store import requirements as store_requirements
 from comun.store.outbox import Outbox
 from experimento.exits import Exit
-from experimento.journal.worker_records import read_beats, read_workers
+from experimento.journal.effects import EffectTail
+from experimento.journal.worker_records import read_beats, read_publishers, read_workers
+from experimento.supervision import last_run
 from monitor.counters import call_center
 from monitor.dashboard import history
 from tests.support import releases
@@ -173,6 +177,35 @@ def test_the_publications_of_beat_are_read(release):
     (beat,) = read_beats([FIXTURES / release / "beat"])
     first, previous, last = beat.sent["shop.tick"]
     assert 0 < first <= previous <= last
+
+
+@pytest.mark.parametrize("release", RELEASES[4:])
+def test_effects_publisher_settings_and_the_mark_of_an_ended_worker_are_read(release, tmp_path):
+    folder = releases.copy(release, tmp_path) / "proof"
+    _begun, ended = EffectTail([folder], from_start=True).read()
+    assert [effect.target for effect in ended.operation.effects] == ["shop.tick"]
+    (publisher,) = read_publishers([folder])
+    assert publisher.serializers == {"shop.tick": "json"}
+    assert [worker.is_alive for worker in read_workers([folder])] == [False]
+    next(folder.glob("*.ended")).unlink()
+    assert [worker.is_alive for worker in read_workers([folder])] == [None]  # it ran on another host
+
+
+@pytest.mark.parametrize("release", RELEASES[4:])
+def test_the_last_run_and_its_targets_are_read(release):
+    var_dir = FIXTURES / release / "var"
+    assert last_run.read(var_dir).format_command().endswith(" up --targets /srv/suite/targets.toml")
+    (accepted,) = var_dir.glob(targets_file.ACCEPTED.format("*"))
+    assert targets_file.read(accepted, {}.get).named("backup")
+
+
+@pytest.mark.parametrize("release", RELEASES[4:])
+def test_an_open_alert_that_monitoring_stopped_is_taken_over(release, data, broker_url):
+    state_file = data / "var" / "watchdog.json"
+    watchdog = Watchdog(Settings(broker_url=broker_url), {}, bool, state_file)
+    watchdog.start()
+    watchdog.stop()  # this deletes the file unless an alert is open
+    assert json.loads(state_file.read_text()) == releases.document(release, "var/watchdog.json")
 
 
 @pytest.mark.parametrize("release", [SECOND])
