@@ -108,7 +108,6 @@ def _build_answer(summary: Summary, *, for_programs: bool) -> Answer:
             ]
         ),
         OnPage(_build_page_checklist(summary, results), [Bullets(results)]),
-        Bullets(results),
         Paragraph([_quote(problem) for problem in summary.get("problems", ())], Emphasis.WARNING),
     ]
     return Answer(
