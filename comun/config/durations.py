@@ -23,8 +23,13 @@ def rate_of(text: str) -> float | None:
 
 
 def spoken(seconds: float) -> str:
-    """Format a duration in its two largest whole units: `43 s`, `6 min 43 s`, `2 h 5 min`, `3 d 4 h`."""
-    remainder = max(0, int(seconds))
+    """Round a duration to its two largest units: `43 s`, `6 min 43 s`, `2 h 5 min`, `3 d 4 h`."""
+    step = 1  # seconds in the smaller unit
+    if seconds >= 86_400:
+        step = 3_600
+    elif seconds >= 3_600:
+        step = 60
+    remainder = max(0, round(seconds / step)) * step
     parts: list[tuple[int, str]] = []
     for unit in ("d", "h", "min", "s"):
         count, remainder = divmod(remainder, UNITS[unit] // 1_000_000)
