@@ -52,7 +52,7 @@ app = create_app(
     targets=targets,
     calls=calls,
 )
-app.register_blueprint(make_heartbeats(targets, calls.record))
+app.register_blueprint(make_heartbeats(targets, calls.record, calls.has_started))
 app.register_blueprint(
     make_api(
         Sources(

@@ -1,7 +1,9 @@
 """The routes that heartbeat targets call, in the forms of Healthchecks' ping API."""
 
+import re
 from collections.abc import Callable, Iterator, Mapping
-from functools import lru_cache
+from functools import lru_cache, partial
+from urllib.parse import unquote_plus
 
 from flask import Blueprint, Response, jsonify, request
 from werkzeug.exceptions import NotFound
@@ -21,8 +23,12 @@ class _RestConverter(PathConverter):
     part_isolating = False
 
 
-def make_heartbeats(targets: Targets, record: Callable[..., object]) -> Blueprint:
-    """Return the blueprint of `/heartbeat/…`. `record` is `TargetCalls.record`; the guard has checked the token."""
+def make_heartbeats(
+    targets: Targets,
+    record: Callable[..., object],
+    has_started: Callable[[Target, str], bool] = lambda _target, _run_id: False,
+) -> Blueprint:
+    """Return the blueprint of `/heartbeat/…`. The functions are `TargetCalls`'; the guard has checked the token."""
     blueprint = Blueprint("heartbeats", __name__)
     blueprint.record_once(lambda state: state.app.url_map.converters.update(heartbeat=_RestConverter))
 
@@ -32,7 +38,10 @@ def make_heartbeats(targets: Targets, record: Callable[..., object]) -> Blueprin
         if (target := _find_heartbeat(targets, name)) is None:
             raise NotFound(_("No hay ningún destino de latido llamado «{name}».", name=clean(name, 64)))
         report = report or split_query_token(request.args.get("token", ""), _Tokens(targets)[name])[1]
-        run = {"run_id": run_id} if (run_id := request.args.get("rid")) else {}
+        run_id = request.args.get("rid", "")
+        if not report:
+            run_id, report = _find_appended_report(request.query_string, partial(has_started, target))
+        run = {"run_id": run_id} if run_id else {}
         if not report:
             record(target, **run)
         elif (outcome := parse_report(report)) is None:
@@ -44,6 +53,23 @@ def make_heartbeats(targets: Targets, record: Callable[..., object]) -> Blueprin
     for rule in ("<heartbeat:name>", "<name>/<path:report>"):  # Flask adds HEAD
         blueprint.add_url_rule(HEARTBEATS + rule, view_func=record_call, methods=["GET", "POST"])
     return blueprint
+
+
+def _find_appended_report(query: bytes, has_started: Callable[[str], bool]) -> tuple[str, str]:
+    """Return the run's id, and the report that `"$URL/$?"` leaves in a parameter other than the token.
+
+    A slash belongs to the id if it is percent-encoded, or if a run has started with that whole id.
+    """
+    parameters = re.split(r"&|\?(?=rid=|create=)", query.decode(errors="replace"))  # `$URL/1?rid=…` has a second `?`
+    values = dict(parameter.partition("=")[::2] for parameter in parameters)
+    encoded_id = values.get("rid", "")
+    whole_id = unquote_plus(encoded_id)
+    if after_create := values.get("create", "").partition("/")[2].strip("/"):
+        return whole_id, after_create
+    before, slash, suffix = encoded_id.rstrip("/").rpartition("/")
+    if slash and parse_report(suffix) and not has_started(whole_id):
+        return unquote_plus(before), suffix
+    return whole_id, ""
 
 
 def _find_heartbeat(targets: Targets, name: str) -> Target | None:

@@ -195,13 +195,21 @@ class TargetCalls:
 
     def record(self, target: Target, report: str = "0", run_id: str = "") -> None:
         """Note a call from the target, for the API. `report` is START, FAIL or an exit status; `run_id` is any text."""
-        run = hashlib.sha256(run_id.lower().encode(errors="replace")).hexdigest()[:16] if run_id else NO_RUN_ID
         try:
             with store.translate_errors():
-                self._record(TARGET_CALLS, f"{target.key}:", report, run)
+                self._record(TARGET_CALLS, f"{target.key}:", report, _hash_run_id(run_id))
         except StoreUnavailable:
             listening.lost_calls.set()
             raise
+
+    def has_started(self, target: Target, run_id: str) -> bool:
+        """Return whether a run with this id is unfinished, for the API while it handles a call."""
+        try:
+            runs = entries.fetch_reply(self._client, "HGET", TARGET_CALLS, f"{target.key}:runs") or ""
+        except StoreUnavailable:
+            listening.lost_calls.set()
+            raise
+        return f"{_hash_run_id(run_id)}=" in runs
 
     def causes(self, targets: Sequence[Target]) -> list[Cause | None]:
         """Return the cause of each heartbeat target that is unavailable now, and None for the others."""
@@ -288,6 +296,10 @@ def _decode_record(texts: Sequence[str | None]) -> CallRecord:
             value = entries.decode_single(TARGET_CALLS, text, _PARSERS.get(name, _parse_time)) if text else ()
             values |= {} if value is None else {name: value}
     return CallRecord(**values)
+
+
+def _hash_run_id(run_id: str) -> str:
+    return hashlib.sha256(run_id.lower().encode(errors="replace")).hexdigest()[:16] if run_id else NO_RUN_ID
 
 
 def _parse_runs(text: str) -> tuple[float, ...]:

@@ -191,3 +191,22 @@ def test_the_run_id_of_a_heartbeat_is_recorded(report):
     api = Api()
     api.client.get(f"/heartbeat/job{report}?rid=5b1c")
     assert api.record.call_args.kwargs == {"run_id": "5b1c"}
+
+
+@pytest.mark.parametrize("report", ["0", "1", "-9", "fail", "start"])
+@pytest.mark.parametrize(
+    ("query", "run_id"),
+    [
+        ("token={token}&rid=a/{report}", "a"),
+        ("rid=a&token={token}/{report}", "a"),
+        ("rid=a/{report}/&token={token}", "a"),
+        ("token={token}&rid=a&create=1/{report}", "a"),
+        ("token={token}&create=1/{report}?rid=a", "a"),
+        ("token={token}&rid=12/28/{report}", "12/28"),
+        ("token={token}&rid=12%2F28&create=1/{report}", "12/28"),
+    ],
+)
+def test_a_report_may_follow_any_parameter(query, run_id, report):
+    api = Api()
+    api.client.get("/heartbeat/facturación?" + query.format(token=OWN, report=report))
+    api.record.assert_called_once_with(GUARDED, report, run_id=run_id)
