@@ -2,7 +2,7 @@
 
 import json
 import socket
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 import redis
@@ -32,6 +32,11 @@ class MonitoringReport(NamedTuple):
     is_stalled: bool = False  # checks are late, and none comes back
     is_call_center_silent: bool = False  # its periodic checks do not come back, for which it has its own alert
     versions: Mapping[str, str] = {}  # process → version of its targets; empty if they all agree
+    maintenance_names: Sequence[str] = ()
+    awaiting_heartbeat: int = 0  # whose job is not due yet
+    awaiting_heartbeat_names: Sequence[str] = ()
+    unconfirmed: int = 0  # the rest: not checked yet, or failing since the first check but not often enough
+    unconfirmed_names: Sequence[str] = ()
 
 
 def publish_report(client: redis.Redis, report: MonitoringReport) -> None:
@@ -84,15 +89,18 @@ def describe_versions(versions: Mapping[str, str]) -> str:
 
 def _decode_report(text: str) -> MonitoringReport:
     values = json.loads(text)
-    report = MonitoringReport(**{name: values[name] for name in MonitoringReport._fields})
-    if not all(
-        type(count) is int for count in (report.total, report.up, report.down, report.late, report.in_maintenance)
-    ):
+    known = {name: values[name] for name in MonitoringReport._fields if name in values}  # an older worker has fewer
+    report = MonitoringReport(**known)
+    counts = (report.total, report.up, report.down, report.late, report.in_maintenance)
+    if not all(type(count) is int for count in (*counts, report.awaiting_heartbeat, report.unconfirmed)):
         raise ValueError("not a count")
     return report._replace(
         at=entries.parse_time(report.at),
         down_causes=_decode_causes(values["down_causes"]),
         late_causes=_decode_causes(values["late_causes"]),
+        maintenance_names=[clean(name, 64) for name in report.maintenance_names],
+        awaiting_heartbeat_names=[clean(name, 64) for name in report.awaiting_heartbeat_names],
+        unconfirmed_names=[clean(name, 64) for name in report.unconfirmed_names],
         versions={clean(name, 100): clean(version, 16) for name, version in report.versions.items()},
     )
 

@@ -47,6 +47,7 @@ def describe_targets(client: redis.Redis, *, has_file: bool) -> list[str]:
     lines = [_("Destinos: {summary}", summary=summarize(report))] if has_targets else []
     if report:
         lines += _list_causes({**report.late_causes, **report.down_causes})
+        lines += _list_other_targets(report)
     return lines + monitoring.list_notices(monitoring.read_refusal(client), report.versions if report else {})
 
 
@@ -63,10 +64,20 @@ def summarize(report: MonitoringReport | None) -> str:
     return "; ".join(part for part in parts if isinstance(part, str))
 
 
-def list_names(names: Iterable[str], total: int) -> str:
+def list_names(names: Iterable[str], total: int, limit: int = NAMES_SHOWN) -> str:
     """Return the first few of `total` names."""
-    shown = list(islice(names, NAMES_SHOWN))
+    shown = list(islice(names, limit))
     return ", ".join(shown) + (f" (+{count(total - len(shown))})" if total > len(shown) else "")
+
+
+def _list_other_targets(report: MonitoringReport) -> list[str]:
+    """Return a line for each group of targets that the summary does not name."""
+    groups = (
+        (report.awaiting_heartbeat_names, report.awaiting_heartbeat, _("a la espera de un latido")),
+        (report.unconfirmed_names, report.unconfirmed, _("aún sin consultas suficientes")),
+        (report.maintenance_names, report.in_maintenance, _("en mantenimiento")),
+    )
+    return [f"  {list_names(names, total, LINES_SHOWN)}: {state}" for names, total, state in groups if names]
 
 
 def _list_causes(causes: Mapping[str, Cause | None]) -> list[str]:

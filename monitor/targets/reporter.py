@@ -41,14 +41,20 @@ class Reporter:
         *named, (default, default_state) = observed
         late = self._find_late(named, targets, now)
         waited, spread = now - self._scheduled_since, len(named) / RATE
-        had_turn = (pair for pair in late if not 0 <= waited < min(pair[0].normal_gap, spread))
+        had_turn = [pair for pair in late if not 0 <= waited < min(pair[0].normal_gap, spread)]
         down = [pair for pair in named if pair[1].label == "down"]
         newest = max((max(state.checked, state.failed) for _target, state in named), default=0) / 1e6
         is_default_late = now - default_state.checked / 1e6 > default.normal_gap
+        up = [(target, state) for target, state in named if _is_available(target, state, now)]
+        in_maintenance = [target.name for target, _state in named if periods.find_end(target.key, now) is not None]
+        explained = {target.key for target, _state in (*up, *down, *had_turn)}
+        others = [target for target, _state in named if target.key not in explained]
+        awaiting = [target.name for target in others if self._is_waiting(target, now)]
+        unconfirmed = [target.name for target in others if not self._is_waiting(target, now)]
         report = MonitoringReport(
             at=now,
             total=len(named),
-            up=sum(state.label == "up" and now - state.checked / 1e6 <= target.normal_gap for target, state in named),
+            up=len(up),
             down=len(down),
             late=len(late),
             in_maintenance=periods.count_covered((target.key for target, _state in named), now),
@@ -58,6 +64,11 @@ class Reporter:
             is_call_center_silent=bool(default.interval)
             and (is_default_late or default_state.status is Status.UNANSWERED),
             versions=self._find_differing_versions(heartbeat.read_beats(self._client).values(), now),
+            maintenance_names=in_maintenance[:NAMES_KEPT],
+            awaiting_heartbeat=len(awaiting),
+            awaiting_heartbeat_names=awaiting[:NAMES_KEPT],
+            unconfirmed=len(unconfirmed),
+            unconfirmed_names=unconfirmed[:NAMES_KEPT],
         )
         monitoring.publish_report(self._client, report)
 
@@ -66,8 +77,7 @@ class Reporter:
         late = [
             (target, state)
             for target, state in named
-            if now - state.checked / 1e6 > target.normal_gap
-            and not 0 <= now - self._waiting_at.get(target.key, 0) <= target.normal_gap
+            if now - state.checked / 1e6 > target.normal_gap and not self._is_waiting(target, now)
         ]
         declared = (targets.with_key(target.key) for target, _state in late)
         heartbeats = [target for target in declared if target and isinstance(target.probe, Heartbeat)]
@@ -75,12 +85,19 @@ class Reporter:
         self._waiting_at |= waiting
         return [pair for pair in late if pair[0].key not in waiting]
 
+    def _is_waiting(self, target: WatchedTarget, now: float) -> bool:
+        return 0 <= now - self._waiting_at.get(target.key, 0) <= target.normal_gap
+
     def _find_differing_versions(self, beats: Iterable[Mapping[str, Any]], now: float) -> Mapping[str, str]:
         running = (beat for beat in heartbeat.filter_running(beats, now) if beat["targets"] is not None)
         versions = {f"{beat['role']}@{beat['host']}:{beat['pid']}": beat["targets"] for beat in running}
         is_same = set(versions.values()) == set(self._versions.values())
         self._versions, self._polls_with_versions = versions, self._polls_with_versions + 1 if is_same else 1
         return versions if len(set(versions.values())) > 1 and self._polls_with_versions > SETTLING_POLLS else {}
+
+
+def _is_available(target: WatchedTarget, state: TargetState, now: float) -> bool:
+    return state.label == "up" and now - state.checked / 1e6 <= target.normal_gap
 
 
 def _get_own_failure(state: TargetState) -> Cause | None:
