@@ -11,6 +11,7 @@ from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen
 from experimento.supervision import external_workers, storage, target_status
+from experimento.supervision.last_run import advise_start
 from experimento.supervision.running import Running, find, read_supervised
 from experimento.supervision.table import build_process_table
 
@@ -61,7 +62,8 @@ def require_running_suite(settings: Settings) -> Running:
 def _make_not_running_error(settings: Settings) -> SuiteError:
     return SuiteError(
         _(
-            "No hay ninguna suite en marcha con VAR_DIR={var_dir}. Se arranca con: python -m experimento up",
+            "No hay ninguna suite en marcha con VAR_DIR={var_dir}. {advice}",
+            advice=advise_start(settings.var_dir),
             var_dir=settings.var_dir,
         )
     )

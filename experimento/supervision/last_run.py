@@ -1,11 +1,11 @@
 """How the latest suite in VAR_DIR was started, and what it watched. The record outlasts it, and holds no secret."""
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import fields
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from comun import files
 from comun.config.settings import Settings, is_configured
@@ -13,10 +13,16 @@ from comun.i18n import language
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.installation import shell_join
-from experimento.supervision.running import Running
 from experimento.supervision.target_status import list_names
 
 FILE = "last-run.json"  # in VAR_DIR
+
+
+class _StoppedSuite(Protocol):
+    @property
+    def pid(self) -> int | None: ...
+    @property
+    def receptor(self) -> Mapping[str, str]: ...
 
 
 class LastRun(NamedTuple):
@@ -55,12 +61,25 @@ def read(var_dir: Path) -> LastRun | None:
     return None
 
 
-def describe_restart(var_dir: Path, suite: Running) -> str:
+def describe_restart(var_dir: Path, suite: _StoppedSuite) -> str:
     """Return the message for a suite that has been stopped: how to start it again as it was."""
     run = read(var_dir)
     if run is None or run.pid != suite.pid:  # an earlier release started it
         run = LastRun(0, ["up"], suite.receptor.get("TARGETS", ""), [], [])
-    text = _("La suite se ha detenido. Se arranca de nuevo con: {command}", command=run.format_command())
+    return _("La suite se ha detenido. Se arranca de nuevo con: {command}", command=_describe_command(run))
+
+
+def advise_start(var_dir: Path, *, needs_api: bool = False) -> str:
+    """Return the advice for a suite that is not running. It repeats the last run: a bare `up` drops the targets."""
+    run = read(var_dir) or LastRun(0, ["up"], "", [], [])
+    if needs_api and run.arguments[:1] == ["broker"]:
+        run = run._replace(arguments=["up"])
+    return _("Se arranca con: {command}", command=_describe_command(run))
+
+
+def _describe_command(run: LastRun) -> str:
+    """Return the command that repeats a run, and the variables that this terminal lacks for it."""
+    text = run.format_command()
     if unset := [name for name in run.variables if not is_configured(name)]:
         text += "\n" + _("Tenía además estas variables, que esta terminal no define: {names}", names=", ".join(unset))
     return text

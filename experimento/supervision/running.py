@@ -18,6 +18,7 @@ from comun.config.settings import Settings, is_configured
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import _
 from comun.secrets import mask_url
+from experimento.supervision.last_run import advise_start
 
 LOCK = "up.lock"
 
@@ -74,8 +75,8 @@ def explain_store_errors(suite: Running, settings: Settings) -> Iterator[None]:
             raise StoreUnavailable(f"{address}: {exc}.") from exc
         raise StoreUnavailable(
             _(
-                "No hay ninguna suite en marcha con VAR_DIR={var_dir}, y en {address} {why}. "
-                "Se arranca con: python -m experimento up",
+                "No hay ninguna suite en marcha con VAR_DIR={var_dir}, y en {address} {why}. {advice}",
+                advice=advise_start(settings.var_dir),
                 var_dir=settings.var_dir,
                 address=address,
                 why=exc,

@@ -5,6 +5,7 @@ import os
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from comun import files
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.i18n.language import _
+from comun.installation import shell_join
 from comun.reasons import reason
 from experimento.output.terminal import echo
 from experimento.supervision import orphans
@@ -101,7 +103,7 @@ def _lock(var_dir: Path) -> int | None:
         raise SuiteError(_("No se puede abrir {path}: {reason}.", path=var_dir / LOCK, reason=reason(exc))) from exc
 
 
-def claim_port(settings: Settings) -> None:
+def claim_port(settings: Settings, arguments: Sequence[str] = ("up",)) -> None:
     """Reserve the API's port until this program exits. Raises SuiteError if the port is unavailable."""
     host, port = settings.monitor_host, settings.monitor_port
     try:
@@ -111,13 +113,14 @@ def claim_port(settings: Settings) -> None:
             _("No se puede escuchar en {host}:{port}: {reason}.", host=host, port=port, reason=reason(exc))
         ) from exc
     if not free:
-        raise SuiteError(describe_busy_port(host, port))
+        raise SuiteError(describe_busy_port(host, port, arguments))
 
 
-def describe_busy_port(host: str, port: int) -> str:
-    """Return the error message for a port that is in use."""
+def describe_busy_port(host: str, port: int, arguments: Sequence[str] = ("up",)) -> str:
+    """Return the error message for a port that is in use. `arguments` repeat the command, without `--port`."""
     message = _(
-        "El puerto {port} de {host} ya está ocupado. Otro: python -m experimento up --port {other}",
+        "El puerto {port} de {host} ya está ocupado. Otro: python -m experimento {arguments} --port {other}",
+        arguments=shell_join(*arguments),
         port=port,
         host=host,
         other=port % 65_535 + 1,

@@ -11,6 +11,7 @@ from comun.http.errors import describe
 from comun.i18n.language import _
 from experimento.stats.formatting import format_duration
 from experimento.supervision import external_workers, running
+from experimento.supervision.last_run import advise_start
 from experimento.system.reading import System
 from experimento.system.suite import describe_stopped_api, is_local_url
 
@@ -49,8 +50,8 @@ def _check_connection(system: System, timeout: float) -> None:
             why = _("no se llega al proxy: {why}", why=why)
         if system.is_suite and route.proxy is None and not isinstance(exc, ssl.SSLError):
             message = _(
-                "No se puede conectar con {url}: {why}. "
-                "¿Está en marcha el monitor? Se arranca con: python -m experimento up",
+                "No se puede conectar con {url}: {why}. ¿Está en marcha el monitor? {advice}",
+                advice=advise_start(Settings.load().var_dir, needs_api=True),
                 url=system.shown_url,
                 why=why,
             )

@@ -109,7 +109,7 @@ def test_without_a_terminal_checks_add_no_lines_and_after_a_stop_the_commands_sa
         refused = suite.run(command, BROKER_URL="redis://127.0.0.1:1/0")  # as the default, where nobody listens
         assert refused.returncode == Exit.UNAVAILABLE
         assert refused.stderr.startswith(f"No hay ninguna suite en marcha con VAR_DIR={suite.var_dir}, y en ")
-        assert refused.stderr.endswith("Se arranca con: python -m experimento up\n")
+        assert refused.stderr.splitlines()[0].endswith("Se arranca con: python -m experimento up")
 
 
 def test_with_verbose_every_line_of_every_process_is_shown(launch_suite: Callable[..., Suite]) -> None:

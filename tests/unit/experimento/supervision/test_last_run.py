@@ -41,3 +41,11 @@ def test_a_request_for_a_test_alert_that_nobody_takes_is_withdrawn(tmp_path):
     with pytest.raises(SuiteError, match="no responde"):
         alert_trial.ask_suite(tmp_path, os.getpid(), pickup_timeout=0.1)
     assert list(tmp_path.iterdir()) == []
+
+
+def test_the_advice_for_a_stopped_suite_repeats_its_last_run(tmp_path):
+    assert last_run.advise_start(tmp_path).endswith("experimento up")
+    last_run.write(tmp_path, RUN._replace(variables=["ALERT_URLS"]))
+    command, variables = last_run.advise_start(tmp_path).splitlines()
+    assert command.endswith("experimento up --port 8080 --targets /etc/a.toml")
+    assert variables.endswith(": ALERT_URLS")
