@@ -4,7 +4,7 @@ import hashlib
 import json
 import math
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, tzinfo
@@ -18,6 +18,7 @@ from comun import formats, secrets
 from comun.config import addresses, parsers, receptor_model
 from comun.config.receptor_model import QUEUE, WEB, Component, Model
 from comun.config.schedules import Cron, Window, find_cron_doubt, parse_cron
+from comun.config.settings import get_user_environment
 from comun.config.target_values import (
     DAY,
     flatten_json,
@@ -38,6 +39,7 @@ from comun.config.target_values import (
     parse_validity,
 )
 from comun.config.targets import CeleryQueue, Conditions, Heartbeat, JsonValue, Target, Targets, compose_name
+from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.ids import target_key
 from comun.inputs import bodies, quantities, variables
@@ -370,6 +372,25 @@ class TargetsFile(TypedFile):
                     self.warn(("maintenance", index, "start"), _("la ventana ya terminó, así que no silenciará nada"))
         return Targets(by_key.values(), windows, self._hash_data())
 
+    def require_variables_only_of(self, names: Collection[str]) -> None:
+        """Replace each other target whose variables cannot be read with a stand-in, so that errors keep their lines."""
+        tables = self.data.get("target")
+        for index, table in enumerate(tables) if isinstance(tables, list) else ():
+            if not isinstance(table, dict) or self._try_expanding(table, ("target", index)) is not None:
+                continue
+            name = self._try_expanding(table.get("name"), ("target", index, "name")) or f"target-{index}"
+            if compose_name(str(name)) not in names:
+                self.data["target"][index] = {"name": name, "heartbeat": "1d"}
+        self.substitutions.clear()
+
+    def _try_expanding(self, value: object, key_path: KeyPath) -> object:
+        errors: list[tuple[KeyPath, str]] = []
+        try:
+            expanded = self._expand_tree(value, key_path, errors)
+        except ConfigurationError:  # a secret's file that only another user can read
+            return None
+        return None if errors else expanded
+
     def _warn_of_doubts(self, kind: str, tables: Sequence[_CheckedTable]) -> None:
         for index, table in enumerate(tables):
             for key, doubt in table.find_doubts():
@@ -395,6 +416,9 @@ class TargetsFile(TypedFile):
             content_type = _find_content_type(headers) or _guess_content_type(text)
             return variables.substitute(text, lookup, variables.choose_body_escape(text, content_type.lower()))
         return variables.substitute(text, lookup, _ESCAPES.get(key_path[-1]) if len(key_path) == 3 else None)
+
+    def is_in_environment(self, name: str) -> bool:
+        return name in get_user_environment()
 
     def allows_null(self, key_path: KeyPath) -> bool:
         return not {"body", "body_contains", "body_matches", "json"}.isdisjoint(key_path)

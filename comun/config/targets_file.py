@@ -8,7 +8,7 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache
@@ -106,16 +106,21 @@ class FollowedTargets(Targets):
         return self.current().named(name) or self.wait_for_edit().named(name)
 
 
-def load(settings: Settings, text: str | None = None, *, is_accepted: bool = False) -> Targets:
+def load(
+    settings: Settings, text: str | None = None, *, is_accepted: bool = False, needed: Collection[str] = ()
+) -> Targets:
     """Read the targets of these settings, or parse `text` in place of their file. Raises ConfigurationError.
 
     `is_accepted` is for the text of a supervisor's copy, in which no value is refused as ambiguous.
+    If `needed` names some targets, only those are fit for use: the others may lack their variables.
     """
     if not settings.targets:
         return NO_TARGETS
     path = Path(settings.targets)
     text = toml_reader.read(path) if text is None else text
     file = _parse(text, path, variable)
+    if needed:
+        file.require_variables_only_of(needed)
     timeout, deadline = settings.receptor_timeout, settings.check_deadline
     return file.load_targets(timeout, deadline, is_accepted=is_accepted, now=time.time())
 

@@ -143,7 +143,13 @@ class TypedFile:
     def get_variable(self, name: str, key_path: KeyPath) -> str | None:
         return self._variable(name)
 
+    def is_in_environment(self, name: str) -> bool:
+        """Return whether a variable is set, even to an empty value."""
+        return False
+
     def describe_missing(self, name: str) -> str:
+        if self.is_in_environment(name):
+            return _("la variable de entorno {name} está vacía; dele un valor", name=name)
         return _("falta la variable de entorno {name}", name=name)
 
     def resolve_missing(self, reference: re.Match[str], key_path: KeyPath) -> str:

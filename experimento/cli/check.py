@@ -1,22 +1,61 @@
 """`python -m experimento check`: try an experiment file with one request, or each target of a targets file once."""
 
 import re
-from contextlib import suppress
+from difflib import get_close_matches
 from pathlib import Path
+from typing import Any
 
 import click
 
-from comun.errors import ConfigurationError
+from comun.errors import ConfigurationError, SuiteError
 from comun.i18n.language import N_, _
 from comun.inputs import toml_reader
+from comun.text import clean_lines
 from experimento.cli import localized
 from experimento.cli.options import APPLICATION_HELP, DEFAULT_FILE
 from experimento.cli.options.quantities import Seconds
 
-_TARGET_TABLE = re.compile(r"""^[ \t]*(\[\[?[ \t]*["']?targets?["']?[ \t]*\]|target[ \t]*=[ \t]*\[)""", re.MULTILINE)
+NAGIOS_UNKNOWN = 3
+_TARGET_TABLE = re.compile(
+    r"""^[ \t]*(\[\[?[ \t]*["']?targets?["']?[ \t]*[\].]|target[ \t]*=[ \t]*\[)""", re.MULTILINE | re.IGNORECASE
+)
+_TARGETS_FILE_KEYS = ("target", "destino", "maintenance", "heartbeat", "cron")
+
+
+class _CheckCommand(localized.Command):
+    """With `--nagios`, ends every error as UNKNOWN: Nagios reads only standard output and the codes 0 to 3."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        is_plugin = any(word.partition("=")[0] == "--nagios" for word in args)
+        try:
+            return super().parse_args(ctx, args)
+        except click.ClickException as exc:
+            if not is_plugin:
+                raise
+            ctx.exit(_report_unknown(exc))
+
+    def invoke(self, ctx: click.Context) -> Any:
+        try:
+            return super().invoke(ctx)
+        except Exception as exc:
+            if not ctx.params["nagios"]:
+                raise
+            return _report_unknown(exc)
+
+
+def _report_unknown(error: Exception) -> int:
+    if isinstance(error, click.ClickException):
+        message = error.format_message()
+    elif isinstance(error, SuiteError):
+        message = str(error)
+    else:  # its text might quote a secret
+        message = _("defecto interno ({kind}). Para verlo, repita la orden sin --nagios.", kind=type(error).__name__)
+    click.echo(f"UNKNOWN - {clean_lines(message).replace('|', '/')}")
+    return NAGIOS_UNKNOWN
 
 
 @localized.command(
+    cls=_CheckCommand,
     help=N_("""Prueba un archivo una vez, sin arrancar la suite.
 
     Con un archivo de experimento, envía una petición, la sigue hasta el final y señala lo que no coincide. Termina con 0 si todo coincide, 1 si algo no y 69 si el sistema no responde.
@@ -31,7 +70,7 @@ _TARGET_TABLE = re.compile(r"""^[ \t]*(\[\[?[ \t]*["']?targets?["']?[ \t]*\]|tar
       python -m experimento check targets.toml emails --nagios
 
     Un archivo inválido termina con 64.
-    """)  # noqa: E501 the lines are part of a translated text
+    """),  # noqa: E501 the lines are part of a translated text
 )
 @localized.argument("file", metavar=N_("[ARCHIVO]"), type=click.Path(path_type=Path), required=False)
 @localized.argument("names", metavar=N_("[DESTINO]..."), nargs=-1)
@@ -79,10 +118,20 @@ def command(
 
 
 def _has_targets(file: Path) -> bool:
-    """Look at the text, so that a targets file with a syntax error gets that file's errors."""
-    with suppress(ConfigurationError):
+    """Return whether a file is meant as a targets file, even with a mistake. Raises ConfigurationError if empty."""
+    try:
         text = toml_reader.read(file)
-        with suppress(ConfigurationError):
-            return bool(toml_reader.parse(text, file).keys() & {"target", "targets"})
+    except ConfigurationError:
+        return False
+    is_named_so = any(word in file.stem.lower() for word in ("target", "destino"))
+    try:
+        keys = {key.lower() for key in toml_reader.parse(text, file)} - {"version"}
+    except ConfigurationError:
         return bool(_TARGET_TABLE.search(text))
-    return False
+    if not keys and not is_named_so:
+        raise ConfigurationError(
+            _("{file} está vacío. Añada una tabla [[target]] por destino, o [put] para un experimento.", file=file)
+        )
+    if keys & {"put", "app"}:
+        return bool(keys & {"target", "targets"})
+    return is_named_so or any(get_close_matches(key, _TARGETS_FILE_KEYS, cutoff=0.8) for key in keys)

@@ -10,7 +10,7 @@ import click
 from comun.causes import Code
 from comun.config import targets_file
 from comun.config.settings import Settings
-from comun.config.targets import Target
+from comun.config.targets import Target, compose_name
 from comun.errors import ConfigurationError
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
@@ -32,6 +32,8 @@ def check_targets(file: Path, names: Sequence[str], *, is_liveness: bool = False
     targets, outcomes = _try_targets(file, names)
     for line in _describe_targets(targets, outcomes, make_painter()):
         echo(line)
+    if names:  # without names the question is also whether the file is valid, and a heartbeat can be that
+        outcomes = _add_unchecked(targets, outcomes)
     if len(targets) > 1:
         echo(_summarise(outcomes))
     if not is_liveness:
@@ -47,10 +49,11 @@ def check_as_nagios_plugin(file: Path, names: Sequence[str]) -> int:
     except ConfigurationError as exc:
         click.echo(f"{NAGIOS_STATES[3]} - {str(exc).replace('|', '/')}")
         return 3
+    lines = [line.replace("|", "/") for line in _describe_targets(targets, outcomes, plain)]
+    outcomes = _add_unchecked(targets, outcomes)
     code = _NAGIOS_CODES[_choose_exit(outcomes)]
     if not code and any(outcome.cause and outcome.cause.code is Code.PROBE_REFUSED for outcome in outcomes.values()):
         code = 1
-    lines = [line.replace("|", "/") for line in _describe_targets(targets, outcomes, plain)]
     if len(targets) == 1:
         status, lines = " ".join(lines[0].split()[1:]), lines[1:]
     else:
@@ -64,9 +67,15 @@ def check_as_nagios_plugin(file: Path, names: Sequence[str]) -> int:
     return code
 
 
+def _add_unchecked(targets: Sequence[Target], outcomes: Mapping[str, CheckOutcome]) -> dict[str, CheckOutcome]:
+    """Return an outcome for every target. That of a heartbeat is unknown, because only the suite hears its calls."""
+    return {target.name: outcomes.get(target.name, CheckOutcome(is_up=None)) for target in targets}
+
+
 def _try_targets(file: Path, names: Sequence[str]) -> tuple[list[Target], dict[str, CheckOutcome]]:
     settings = replace(Settings.load(), targets=str(file))
-    known = {target.name: target for target in targets_file.load(settings)}
+    names = [compose_name(name) for name in names]
+    known = {target.name: target for target in targets_file.load(settings, needed=names)}
     if unknown := next((name for name in names if name not in known), None):
         similar = ", ".join(difflib.get_close_matches(unknown, known, n=5, cutoff=0))
         message = _(

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from comun import formats
 from comun.brokers.address import BrokerAddress, add_key_prefix
+from comun.config.settings import get_user_environment
 from comun.i18n.language import _
 from comun.inputs import bodies, toml_reader
 from comun.inputs.toml_reader import KeyPath
@@ -173,7 +174,10 @@ class _ExperimentFile(TypedFile):
         return super().get_variable(name, key_path) or self.stored.get(name)
 
     def describe_missing(self, name: str) -> str:
-        if file := self.data.get("env_file"):
+        file = self.data.get("env_file")
+        if file and name in self.stored:
+            return _("la variable {name} está vacía en {file}; dele un valor", name=name, file=clean(file))
+        if file and not self.is_in_environment(name):
             return _("falta la variable {name}, en el entorno o en {file}", name=name, file=clean(file))
         return super().describe_missing(name)
 
@@ -185,6 +189,9 @@ class _ExperimentFile(TypedFile):
 
     def is_shell_source(self, key_path: KeyPath) -> bool:
         return _drop_table_index(key_path) in expansion.SHELL_KEYS
+
+    def is_in_environment(self, name: str) -> bool:
+        return name in get_user_environment()
 
     def allows_null(self, key_path: KeyPath) -> bool:
         return _drop_table_index(key_path)[:2] in _DATA

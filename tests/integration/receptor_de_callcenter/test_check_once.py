@@ -5,6 +5,7 @@ import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from unittest.mock import Mock
 
 import pytest
 import redis
@@ -75,7 +76,13 @@ def services():
 
 @pytest.mark.parametrize(
     ("names", "codes"),
-    [([], (1, 2, 1)), (["shop", "backup"], (0, 0, 0)), (["backup"], (0, 0, 0)), (["shop", "broken"], (2, 3, 0))],
+    [
+        ([], (1, 2, 1)),
+        (["shop"], (0, 0, 0)),
+        (["shop", "backup"], (2, 3, 0)),
+        (["backup"], (2, 3, 0)),
+        (["shop", "broken"], (2, 3, 0)),
+    ],
 )
 def test_the_exit_code_is_that_of_the_worst_named_target(run_check, services, names, codes):
     assert tuple(run_check(services, *names, *flag)[0] for flag in ([], ["--nagios"], ["--liveness"])) == codes
@@ -172,3 +179,46 @@ def test_a_client_that_polls_as_a_worker_does_hides_no_frozen_or_dead_one(app, c
         wait_until(lambda: check_queue()[0] == 0, 30)
         app.kill(worker)
         assert check_queue()[0] != 0
+
+
+JOB = '[[target]]\nname = "backup"\nheartbeat = "1h"\n'
+
+
+@pytest.mark.parametrize("words", [[], ["backup"], ["nope"], ["--colour"], ["--wait", "soon"], ["--liveness"]])
+def test_nagios_gets_unknown_for_whatever_was_not_checked(run_check, words):
+    code, output = run_check(JOB, *words, "--nagios")
+    assert (code, output[:10]) == (3, "UNKNOWN - ")
+
+
+def test_nagios_gets_unknown_for_an_internal_error(run_check, monkeypatch):
+    monkeypatch.setattr("experimento.cli.check_targets.check_once", Mock(side_effect=KeyError("hunter2")))
+    code, output = run_check(JOB, "--nagios")
+    assert (code, output[:10], "hunter2" in output) == (3, "UNKNOWN - ", False)
+
+
+def test_a_file_of_heartbeats_can_be_validated(run_check):
+    assert run_check(JOB)[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("variables", "reason"),
+    [({}, "falta la variable"), ({"JOB_TOKEN": ""}, "está vacía"), ({"JOB_TOKEN_FILE": "/none"}, "no existe")],
+)
+def test_only_the_named_targets_need_their_variables(run_check, services, monkeypatch, variables, reason):
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    text = JOB.replace("backup", "job") + 'token = "${JOB_TOKEN}"\n' + services
+    assert run_check(text, "shop")[0] == 0
+    for names in ([], ["job"]):
+        with pytest.raises(ConfigurationError, match=reason):
+            run_check(text, *names)
+
+
+@pytest.mark.parametrize("name", ["targets.toml", "mine.toml"])
+@pytest.mark.parametrize(
+    "text", ["", "# later", "version = 1", "[[Target]]", "[[TARGETS]]", "[[traget]]", "cron = '@daily'"]
+)
+def test_a_mistyped_targets_file_is_not_taken_for_an_experiment(tmp_path, name, text):
+    (tmp_path / name).write_text(text)
+    with pytest.raises(ConfigurationError, match=r"\[\[target\]\]|«target»"):
+        check.command.main([str(tmp_path / name)], standalone_mode=False)

@@ -109,3 +109,10 @@ def test_a_value_that_cannot_be_meant_is_refused_without_quoting_it(tmp_path, va
     with pytest.raises(ConfigurationError, match=f"línea 2: .*{cause}") as caught:
         env_file.read(tmp_path / "a.env")
     assert "abc123" not in str(caught.value)
+
+
+@pytest.mark.parametrize("line", ["ITEM=", "ITEM=''", "export ITEM= # later"])
+def test_an_empty_variable_of_the_env_file_is_called_empty(tmp_path, line):
+    (tmp_path / "a.env").write_text(line)
+    with pytest.raises(ConfigurationError, match="ITEM está vacía en a"):
+        parse_system("env_file = 'a.env'\n" + PUT + "token = '${ITEM}'", tmp_path / "a.toml", {}.get)
