@@ -19,6 +19,7 @@ class Facts(NamedTuple):
     broker_error: str = ""  # why the broker or the store cannot be used
     report: MonitoringReport | None = None
     given_up: Sequence[str] = ()  # the suite's own processes
+    file_errors: str | None = None  # why an edit of the targets file is refused; None if that cannot be read
 
 
 class Stoppage(NamedTuple):

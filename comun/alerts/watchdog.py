@@ -25,6 +25,7 @@ from urllib.parse import unquote, urlsplit
 
 from comun import files, store
 from comun.alerts import channels
+from comun.alerts.refusal import RefusalJudge
 from comun.alerts.stoppage import Facts, Stoppage, StoppageJudge, build_alert
 from comun.alerts.wording import STOPPAGES
 from comun.config.settings import Settings
@@ -51,6 +52,7 @@ class Watchdog:
         state_file: Path | None = None,
         *,
         is_supervisor: bool = True,
+        refusals: RefusalJudge | None = None,
     ) -> None:
         """`check_broker` raises StoreUnavailable. `state_file` carries an open alert, or a crash, to the next start.
 
@@ -66,7 +68,8 @@ class Watchdog:
         self._say: Callable[[str], object] = partial(log.warning, "%s")
         self._outlets = [_Outlet(name, deliver) for name, deliver in deliveries.items()]
         self._judge = StoppageJudge(settings.alert_stopped_after, settings.alert_reminder, time.monotonic())
-        self._holds_lease = self._is_sender = True
+        self._refusals = refusals or RefusalJudge()
+        self._holds_lease = self._is_sender = self._is_refusal_sender = True
         self._pinged_at = self._touched_at = -math.inf  # monotonic seconds
         self._ping_failure = ""
         self._loop = Loop("watchdog", self.poll, lambda: TICK)
@@ -96,6 +99,7 @@ class Watchdog:
             self._is_sender = self._holds_lease
         if alert := self._judge.observe(facts, now, time.time()):
             self._send(alert)
+        self._judge_targets_file(facts, now)
         self._forget_delivered()
         is_ping_due = now - self._pinged_at >= self._settings.alert_ping_interval - TICK / 2
         has_checks = self._settings.monitor_interval or (facts.report and facts.report.total)
@@ -118,11 +122,19 @@ class Watchdog:
             self._check_broker()
             roles = {role.id for role in Role}  # the user's own services do not stop the monitoring
             given_up = [name for name in heartbeat.read_given_up(self._client) if name.rstrip("-0123456789") in roles]
-            return Facts("", monitoring.read_report(self._client), given_up)
+            return Facts("", monitoring.read_report(self._client), given_up, monitoring.read_refusal(self._client))
         except StoreUnavailable as exc:
             return Facts(str(exc).partition(": ")[2] or str(exc))
         except Exception as exc:  # noqa: BLE001 whatever keeps it from reading must end in an alert
             return Facts(type(exc).__name__)
+
+    def _judge_targets_file(self, facts: Facts, now: float) -> None:
+        if self._refusals.alerted is None:
+            self._is_refusal_sender = self._holds_lease
+        alert = self._refusals.observe(facts.file_errors, now, time.time())
+        if alert and self._is_refusal_sender:  # the terminal has shown the errors already
+            for outlet in self._outlets:
+                outlet.put(alert, self._say)
 
     def _send(self, alert: Mapping[str, Any]) -> None:
         self._say(alert["message"])
@@ -134,7 +146,11 @@ class Watchdog:
 
     def _forget_delivered(self) -> None:
         """Forget an interruption once its recovery is out. Until then, the next start would send it again."""
-        if self._saved and self._judge.stoppage is None and all(outlet.is_idle for outlet in self._outlets):
+        if not all(outlet.is_idle for outlet in self._outlets):
+            return
+        if self._outlets and self._is_refusal_sender:
+            self._refusals.save()
+        if self._saved and self._judge.stoppage is None:
             self._save()
 
     def _save(self) -> None:
@@ -170,7 +186,9 @@ class Watchdog:
 def make_worker_watchdog(settings: Settings, check_broker: Callable[[], object]) -> Watchdog:
     """Return the watchdog of a monitor worker without a supervisor. Its state file is named after the broker."""
     name = f"watchdog-{hashlib.sha256(settings.broker_url.encode()).hexdigest()[:8]}.json"
-    return Watchdog(settings, channels.channels(settings), check_broker, settings.var_dir / name, is_supervisor=False)
+    refusals = RefusalJudge(settings.var_dir / f"refusal-{name}")
+    deliveries = channels.channels(settings)
+    return Watchdog(settings, deliveries, check_broker, settings.var_dir / name, is_supervisor=False, refusals=refusals)
 
 
 class _Outlet:

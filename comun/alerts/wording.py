@@ -18,7 +18,9 @@ STOPPAGES = {  # the causes of an alert about the monitoring itself, by code
     "no_answers": N_("las consultas no vuelven"),
     "suite": N_("la suite terminó sin detenerse en orden"),
     "some_targets": N_("algunos destinos no se pueden consultar"),
+    "targets_file": N_("el archivo de destinos tiene un error"),
 }
+INVALID_FILE = "targets_file"
 PARTIAL = "some_targets"
 
 
@@ -35,6 +37,8 @@ def build_message(alert: Mapping[str, Any]) -> str:
 
 def describe_stoppage(code: str, detail: str) -> str:
     """Return one of STOPPAGES in the current language."""
+    if code == INVALID_FILE and detail:
+        return detail  # it names the file, the line and the error
     return f"{_(STOPPAGES[code])} ({detail})" if detail else _(STOPPAGES[code])
 
 
@@ -48,6 +52,8 @@ def build_title(alert: Mapping[str, Any]) -> str:
     if alert["kind"] == "test":
         return _("Alerta de prueba")
     name, is_up = alert.get("target", DEFAULT), alert["status"] == "available"
+    if _is_about_invalid_file(alert):
+        return _("Archivo de destinos corregido") if is_up else _("Archivo de destinos inválido")
     if name is None:
         stopped = _("Vigilancia incompleta") if alert["cause"]["code"] == PARTIAL else _("Vigilancia detenida")
         return _("Vigilancia reanudada") if is_up else stopped
@@ -72,7 +78,14 @@ def _build_body(alert: Mapping[str, Any]) -> str:
         **{label: seconds and format_local_time(seconds) for label, seconds in times.items()},
         _("Duración"): None if duration is None else spoken(duration),
     }
-    return "\n".join(f"{label}: {text}" for label, text in rows.items() if text)
+    lines = [f"{label}: {text}" for label, text in rows.items() if text]
+    if _is_about_invalid_file(alert) and not is_up:
+        lines.append(_("La vigilancia sigue con la última versión válida. Corrija el archivo."))
+    return "\n".join(lines)
+
+
+def _is_about_invalid_file(alert: Mapping[str, Any]) -> bool:
+    return alert.get("target", DEFAULT) is None and alert["cause"]["code"] == INVALID_FILE
 
 
 def _describe_cause(alert: Mapping[str, Any]) -> str:

@@ -9,6 +9,7 @@ import click
 
 from comun import logs_claim, store
 from comun.alerts.channels import Deliver, channels
+from comun.alerts.refusal import RefusalJudge
 from comun.alerts.watchdog import Watchdog
 from comun.config.settings import Settings, is_configured
 from comun.descriptors import raise_socket_limit
@@ -37,6 +38,7 @@ from experimento.supervision.targets_keeper import TargetsKeeper
 __all__ = ["LOG_DIRECTORY", "build_welcome", "command", "supervise"]
 
 WATCHDOG_FILE = "watchdog.json"  # in VAR_DIR
+REFUSAL_FILE = "refusal.json"  # beside the last valid version: a container's VAR_DIR does not outlast a restart
 
 
 @localized.command(
@@ -72,6 +74,14 @@ WATCHDOG_FILE = "watchdog.json"  # in VAR_DIR
 )
 @targets_option
 @localized.option(
+    "--targets-fallback",
+    "fallback_dir",
+    type=click.Path(path_type=Path, file_okay=False),
+    envvar="TARGETS_FALLBACK",
+    metavar=N_("CARPETA"),
+    help=N_("Guardar aquí los últimos destinos válidos, y arrancar con ellos si el archivo es inválido."),
+)
+@localized.option(
     "--services",
     "services_file",
     type=click.Path(path_type=Path),
@@ -90,6 +100,7 @@ def command(
     services_file: Path | None = None,
     reload: bool = False,
     targets_file: Path | None = None,
+    fallback_dir: Path | None = None,
 ) -> Exit:
     require_posix()
     roles = [role for role in Role if not parts or role.id in parts]
@@ -101,7 +112,9 @@ def command(
     if settings.targets and not is_configured("MONITOR_WORKERS"):
         settings = replace(settings, monitor_workers=1)  # scheduled checks do not pass through the API (decision 0027)
     has_targets = settings.targets and {Role.API, Role.MONITOR, Role.CALLCENTER}.intersection(roles)
-    keeper = TargetsKeeper(settings, functions=Role.CALLCENTER in roles) if has_targets else None
+    keeper = None
+    if has_targets:
+        keeper = TargetsKeeper(settings, functions=Role.CALLCENTER in roles, fallback_dir=fallback_dir)
     deliveries = channels(settings) if Role.MONITOR in roles else {}  # refuses an invalid ALERT_URLS
     if Role.MONITOR in roles and settings.alert_ping_url and not (keeper or settings.monitor_interval):
         raise ConfigurationError(_("ALERT_PING_URL necesita consultas periódicas: defina TARGETS o MONITOR_INTERVAL"))
@@ -111,7 +124,7 @@ def command(
         echo(message)
     lock = claim_var_dir(settings)
     if Role.API in roles:
-        claim_port(settings)
+        claim_port(settings, localized.list_arguments("up", without="--port"))
     made_with = provenance.describe_suite(settings)  # before the embedded broker's URL enters the settings
     broker = None
     if not is_configured("BROKER_URL") or not (parts or settings.has_store):
@@ -157,7 +170,7 @@ def command(
         draining=probes.pause_schedule if keeper and Role.MONITOR in roles else None,
         keeper=keeper,
         arguments=localized.list_arguments("up", without="--targets"),
-        watchdog=_make_watchdog(settings, deliveries) if is_watched else None,
+        watchdog=_make_watchdog(settings, deliveries, keeper, fallback_dir) if is_watched else None,
     )
 
 
@@ -170,9 +183,13 @@ def _plan_services(file: Path | None, settings: Settings) -> list[ChildSpec]:
     return [services.build_spec(service, environment) for service in services.read(file, environment)]
 
 
-def _make_watchdog(settings: Settings, deliveries: Mapping[str, Deliver]) -> Watchdog:
+def _make_watchdog(
+    settings: Settings, deliveries: Mapping[str, Deliver], keeper: TargetsKeeper | None, fallback_dir: Path | None
+) -> Watchdog:
     own_queues = queues.connect(settings.broker_url, store.connect(settings.store))  # it polls from its own thread
-    return Watchdog(settings, deliveries, own_queues.is_busy, settings.var_dir / WATCHDOG_FILE)
+    state_dir = fallback_dir or settings.var_dir
+    refusals = RefusalJudge(state_dir / REFUSAL_FILE, keeper.get_errors) if keeper else None
+    return Watchdog(settings, deliveries, own_queues.is_busy, settings.var_dir / WATCHDOG_FILE, refusals=refusals)
 
 
 def _make_watcher(settings: Settings, user_services: Sequence[ChildSpec]) -> Watcher:

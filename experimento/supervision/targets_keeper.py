@@ -38,14 +38,21 @@ class TargetsKeeper:
     """Follows the file from a thread, and reports edits and unavailable targets in the terminal."""
 
     def __init__(
-        self, settings: Settings, *, functions: bool = True, clock: Callable[[], float] = time.monotonic
+        self,
+        settings: Settings,
+        *,
+        functions: bool = True,
+        clock: Callable[[], float] = time.monotonic,
+        fallback_dir: Path | None = None,
     ) -> None:
         """Validate the file, with `functions` also its Python functions. Raises ConfigurationError.
 
-        After a crash of the whole suite, an invalid file gives way to the version that was in force.
+        After a crash of the whole suite, an invalid file gives way to the version that was in force. With
+        `fallback_dir`, which keeps that version, it also does after a graceful stop.
         """
         self._settings, self._functions, self._clock = settings, functions, clock
         self._path, self._accepted = Path(settings.targets), targets_file.locate_accepted(settings)
+        self._fallback = fallback_dir / f"last-valid-{self._accepted.name}" if fallback_dir else None
         self._seen = self._examined = files.read_signature(self._path)
         self._examined_at = self._clock()
         self.store_url = ""  # set before `start`: the embedded broker has no address yet
@@ -66,11 +73,16 @@ class TargetsKeeper:
         """The targets' state in one line."""
         return self._notices.summary
 
+    def get_errors(self) -> str:
+        """Return why the file is not in force, or ""."""
+        return self._errors
+
     def start(self, say: Callable[[str], object]) -> None:
         """Publish the version in force, before any process starts, and follow the file."""
         self._say, client = say, store.connect(self.store_url)
         for notice in _describe_url_options(NO_TARGETS, self.targets):
             say(notice)
+        self._save_fallback()
         try:
             self._remove_copies()
             files.replace(self._accepted, self._text)
@@ -136,11 +148,23 @@ class TargetsKeeper:
         for notice in _describe_url_options(self.targets, targets):
             self._say(notice)
         self._text, self.targets, self._errors = text, targets, ""
+        self._save_fallback()
+
+    def _save_fallback(self) -> None:
+        if self._fallback is None:
+            return
+        try:
+            self._fallback.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            files.check_directory(self._fallback.parent)
+            files.replace(self._fallback, self._text)
+        except (OSError, ConfigurationError) as exc:
+            why = files.describe_error(exc) if isinstance(exc, OSError) else str(exc)
+            self._say(_("No se puede guardar la última versión válida de los destinos: {why}", why=why))
 
     def _validate(self, path: Path) -> tuple[str, Targets]:
         text = toml_reader.read(path)
         return text, target_checks.load_checked(
-            self._settings, functions=self._functions, text=text, is_accepted=path == self._accepted
+            self._settings, functions=self._functions, text=text, is_accepted=path != self._path
         )
 
     def _read_leftover(self) -> tuple[str, Targets] | None:
@@ -148,6 +172,10 @@ class TargetsKeeper:
             files.check_directory(self._settings.var_dir)
             if not discovery.supervisor_is_running(self._settings.var_dir):
                 return self._validate(self._accepted)
+        if self._fallback:
+            with suppress(OSError, ConfigurationError):
+                files.check_directory(self._fallback.parent)
+                return self._validate(self._fallback)
         return None
 
     def _remove_copies(self) -> None:

@@ -69,6 +69,9 @@ def test_compose_gives_the_targets_file_to_the_parts_that_read_it():
     for service in readers.values():
         assert [config["target"] for config in service["configs"]] == [service["environment"]["TARGETS"]]
         assert "BROKER_URL" in service["environment"]
+    for name in ("api", "monitor", "callcenter"):
+        assert readers[name]["environment"]["TARGETS_FALLBACK"] == f"/fallback/{name}"
+        assert "/fallback" in [volume["target"] for volume in readers[name]["volumes"]]
 
 
 def test_compose_passes_the_variables_of_its_files_to_the_containers(tmp_path):

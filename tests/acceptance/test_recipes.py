@@ -1,0 +1,125 @@
+"""The manual's recipes for Nagios, Kubernetes, cron and systemd, with only the variables that those would set."""
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import pytest
+import requests
+
+from comun.installation import ROOT
+from experimento.exits import Exit
+from tests.support.waiting import free_port, wait_until
+from tests.support.watched import serving_world
+
+pytestmark = pytest.mark.elsewhere
+PROGRAM = "/opt/experimento/bin/experimento"
+UNIT = (ROOT / "deploy" / "experimento.service").read_text()
+TOKEN = "change-me-0123456789"  # noqa: S105 the example of the manual
+PATIENCE = 60  # seconds
+
+
+class Host:
+    """Runs a recipe's command with this checkout as its program, and its paths inside a folder."""
+
+    def __init__(self, folder, world):
+        self._folder = folder
+        self.world = world
+        self.file = folder / "targets.toml"
+        self.port = free_port()
+        self._env = {"PATH": os.defpath, "PYTHONPATH": str(ROOT), "VAR_DIR": str(folder / "var")}
+
+    def _adapt(self, command):
+        command = re.sub(r"/(etc|var/lib)/(nagios|experimento)", str(self._folder), command)
+        return ["/bin/sh", "-c", command.replace(PROGRAM, f"{shlex.quote(sys.executable)} -m experimento")]
+
+    def run(self, command):
+        argv = self._adapt(command)
+        return subprocess.run(argv, env=self._env, cwd=self._folder, capture_output=True, text=True, check=False)
+
+    def wait_for_status(self, text):
+        wait_until(lambda: text in self.run(f"{PROGRAM} status --lang en").stdout, PATIENCE, step=1)
+
+    @contextmanager
+    def running_service(self):
+        unit = dict(re.findall(r"(?m)^(\w+)=(.*)", UNIT))
+        variables = shlex.split((ROOT / "deploy" / "suite.env.example").read_text(), comments=True)
+        variables += [unit["Environment"], f"MONITOR_PORT={self.port}", f"ALERT_WEBHOOK={self.world.url}/alerts"]
+        argv = self._adapt(f"exec env {shlex.join(variables)} {unit['ExecStart']}")
+        journal = self._folder / "journal.txt"
+        with (
+            journal.open("w") as output,
+            subprocess.Popen(argv, env=self._env, cwd=self._folder, stdout=output, stderr=output) as process,
+        ):
+            try:
+                wait_until(lambda: "Ready after" in journal.read_text() or process.poll() is not None, PATIENCE)
+                assert process.poll() is None, journal.read_text()
+                yield
+            finally:
+                process.terminate()
+
+
+@pytest.fixture
+def host(tmp_path):
+    with serving_world() as world:
+        yield Host(tmp_path, world)
+
+
+@pytest.mark.parametrize(("page", "word"), [("check.md", "available"), ("es/check.md", "disponible")])
+def test_the_plugin_and_the_probe_speak_the_language_of_their_page(host, page, word):
+    text = (ROOT / "docs" / page).read_text()
+    host.file.write_text(host.world.describe("emails"))
+    plugin = re.findall(r"command_line +(.*)", text)[0].replace("$ARG1$", "emails")
+    probe = re.findall(r"command: \[(.*)\]", text)[0].replace(",", "")
+    assert host.run(plugin).stdout.startswith(f"OK - emails {word}:")
+    assert host.run(probe).stdout.startswith(f"✓ emails  {word}:")
+    assert host.run(f"{plugin} --colour").returncode == 3
+
+
+@pytest.mark.parametrize("page", ["service.md", "es/service.md"])
+def test_the_alias_has_the_user_folder_and_variables_of_the_unit(page):
+    properties = re.findall(r" -p (\w+=\S+)", (ROOT / "docs" / page).read_text())
+    assert set(properties) == set(re.findall(r"(?m)^(?:User|WorkingDirectory|EnvironmentFile)=.*", UNIT))
+
+
+def test_the_service_starts_on_the_last_valid_file_and_alerts(host):
+    valid = host.world.describe("site")
+    host.file.write_text(valid)
+    with host.running_service():
+        host.file.write_text(valid + "intervall = 3\n")
+    advice = host.run(f"BROKER_URL=redis://127.0.0.1:{free_port()} {PROGRAM} status").stderr
+    assert f"--targets {host.file}" in advice
+    assert host.run(f"{PROGRAM} up --targets {host.file}").returncode == Exit.USAGE
+    with host.running_service():
+        host.wait_for_status("1 of 1 available")
+        wait_until(lambda: host.world.alerts, PATIENCE)
+        host.file.write_text(valid)
+        wait_until(lambda: len(host.world.alerts) > 1, PATIENCE)
+    invalid, mended = (alert["message"] for alert in host.world.alerts)
+    assert invalid.startswith("Invalid targets file\n")
+    assert "intervall" in invalid
+    assert mended.startswith("Targets file fixed\n")
+
+
+def test_a_cron_job_reports_its_exit_status_after_any_parameter(host):
+    host.file.write_text(f'[[target]]\nname = "job"\nheartbeat = "1h"\ninterval = "200ms"\ntoken = "{TOKEN}"\n')
+    monitor = f"http://127.0.0.1:{host.port}"
+    url = f"{monitor}/heartbeat/job?token={TOKEN}"
+
+    def wait_for_state(state):
+        wait_until(
+            lambda: requests.get(f"{monitor}/api/targets/job", timeout=30).json()["state"] == state, PATIENCE, step=0.2
+        )
+
+    with host.running_service():
+        host.wait_for_status("job: waiting for a heartbeat")
+        for parameter in ("", "&rid=5b1c", "&create=1"):
+            host.run(f'URL="{url}{parameter}"; curl -f "$URL/start"; false; curl -f "$URL/$?"')
+            wait_for_state("down")
+            host.run(f'URL="{url}&rid=2026/12/28"; curl -f "$URL/start"; curl -f "$URL"')  # 28 is no exit status
+            wait_for_state("up")
+        host.run(f"{PROGRAM} maintenance start job --for 1h").check_returncode()
+        host.wait_for_status("job: in maintenance")
