@@ -78,7 +78,7 @@ def test_the_lines_of_the_student_come_first_and_last_exactly_as_they_always_wer
     assert len(after.splitlines()) <= 10
     assert "\nVeredicto: No cumple\n" in after
     assert "Código de salida 1: el requisito no se cumple.\n" in after
-    assert after.endswith("python -m experimento capacity\n")
+    assert after.endswith(f"python -m experimento capacity --url {stub.url}\n")
     assert "\x1b" not in done.stdout + done.stderr  # colours are for terminals
 
 
