@@ -97,6 +97,8 @@ def explain_status_only(example: str = "", *, checks_work: bool = False) -> str:
 
 def is_rerun_tempting(summary: Summary) -> bool:
     """Return whether an unmet requirement rests on a sample, so that another run could meet it by chance."""
+    if summary.get("problems"):  # the advice is to repeat the run once they are cured
+        return False
     return summary["verdict"] != Verdict.MET and any(
         item["verdict"] != Verdict.MET
         and item["kind"] != MetricKind.COUNT.value

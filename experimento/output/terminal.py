@@ -33,7 +33,7 @@ Paint = Callable[[str, str], str]  # (text, colour name) -> styled text
 _JUSTIFY: dict[str, Literal["left", "right", "center"]] = {"<": "left", ">": "right", "^": "center"}
 _GAP = "  "  # between the columns of a table
 # A short quotation stays on one line. So does a command at the end of a sentence, so that it can be copied.
-_COMMAND = r"(?:\S*python\S* (?:-m|\S+\.py)|experimento) .*"
+_COMMAND = r"(?:\S*python\S* (?:-m|\S+\.py)|experimento|\S*celery -A|\S*flask --app) .*"
 _WORD = re.compile(rf"( *)((?<=: ){_COMMAND}|(?:`[^`]{{1,40}}`|«[^»]{{1,40}}»|[^ ])+)")
 _RESET = "\x1b[0m"
 _OPEN_COLOUR = re.compile(r"((?:\x1b\[[1-9]\d*m)+)[^\x1b]*$")

@@ -107,8 +107,7 @@ def _build_answer(summary: Summary, *, for_programs: bool) -> Answer:
                 Paragraph(_list_alarms(summary), Emphasis.ALARM),
             ]
         ),
-        OnPage(_build_page_checklist(summary, results), [Bullets(results)]),
-        Paragraph([_quote(problem) for problem in summary.get("problems", ())], Emphasis.WARNING),
+        OnPage(_build_page_checklist(summary, results), [Bullets(results), *_build_problems(summary)]),
     ]
     return Answer(
         EXIT_TONES[Exit(summary["exit"])],
@@ -128,7 +127,18 @@ def _build_page_checklist(summary: Summary, results: Sequence[Item]) -> Document
         checklist[index] = build_requirement_item({**item, "groups": None})
         assumptions.append((Styled(item["text"], code=True), wording.explain_assumption(item)))
     limits = Details(_("Qué no demuestra esta ejecución"), [Facts(assumptions), *_build_limits(summary)])
-    return [Bullets(checklist), _build_warnings(summary), limits]
+    return [Bullets(checklist), *_build_problems(summary), _build_warnings(summary), limits]
+
+
+def _build_problems(summary: Summary) -> Document:
+    """Return the parts of the suite that were not running. A problem may end with ": " and the command to cure it."""
+    blocks: list[Paragraph | Code] = []
+    for problem in summary.get("problems", ()):
+        text, separator, command = problem.partition(": ")
+        blocks.append(Paragraph([_quote(text + separator.strip())]))
+        if command:
+            blocks.append(Code(command))
+    return blocks
 
 
 def _build_limits(summary: Summary) -> Document:

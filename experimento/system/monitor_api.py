@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
 from comun.config.settings import Settings
-from comun.consumers import QueueConsumers
+from comun.consumers import QueueConsumers, describe_problems
 from comun.errors import ConfigurationError, MalformedMessage
 from comun.http.client import HttpError, Response, fetch_all
 from comun.i18n.language import _, current
@@ -35,6 +35,17 @@ class MonitorState(NamedTuple):
     has_broker: bool
     consumers: list[QueueConsumers]  # empty without the broker
     deadline: float | None  # seconds
+
+    def list_problems(self) -> list[str]:
+        """Return the parts of the suite that the monitor misses, each with its cure."""
+        if not self.has_broker:
+            return [
+                _(
+                    "La API del monitor no llega a su broker. Si el broker está en marcha, corrija BROKER_URL en la "
+                    "terminal de la API. Si no, arránquelo con redis-server o con: python -m experimento broker"
+                )
+            ]
+        return describe_problems(self.consumers)
 
 
 @dataclass(frozen=True, slots=True)

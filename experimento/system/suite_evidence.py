@@ -14,7 +14,6 @@ from rich.console import Console
 from comun import store
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT
-from comun.consumers import describe_problems
 from comun.errors import StoreUnavailable, SuiteError
 from comun.http.client import HttpError
 from comun.i18n.figures import count
@@ -105,14 +104,7 @@ class SuiteEvidence:
         if state is None:
             has_failures = any(request.outcome is RequestOutcome.FAILED for request in requests)
             return [describe_stopped_api(self.url)] if has_failures and self._refuses_connections() else []
-        if not state.has_broker:
-            return [
-                _(
-                    "La API del monitor no llega a su broker. Si el broker está en marcha, corrija BROKER_URL en la "
-                    "terminal de la API. Si no, arránquelo con redis-server o con: python -m experimento broker"
-                )
-            ]
-        return describe_problems(state.consumers)
+        return state.list_problems()
 
     def happened(self, start: int, end: int) -> tuple[str | None, list[Event]]:
         """Return the source of events and the events between `start` and `end` (microseconds).
