@@ -6,6 +6,7 @@ read the user's file (decision 0036).
 
 import logging
 import os
+import re
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping
@@ -32,6 +33,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 ACCEPTED = "targets-{}.toml"  # in VAR_DIR, named after a hash of the original's path
 SHORT_READ = 0.25  # seconds for which a process waits for an edit to be parsed, before it goes on without it
+_NAME_LINE = re.compile(r"""^[ \t]*name[ \t]*=[ \t]*["']([^"'\s]+)""", re.MULTILINE)
 
 _loaded: list[Targets] = []  # by the launcher of this process
 
@@ -175,11 +177,20 @@ def locate_accepted(settings: Settings) -> Path:
 
 def _read_names(path: Path) -> dict[str, str]:
     with suppress(ConfigurationError):
-        tables = toml_reader.parse(toml_reader.read(path), path).get("target")
+        tables = _read_tables(path)
         texts = (table.get("name") for table in tables if isinstance(table, dict)) if isinstance(tables, list) else ()
         names = (variables.substitute(text, lambda match: variable(match[1])) for text in texts if type(text) is str)
         return {target_key(name): name for name in map(compose_name, names)}
     return {}
+
+
+def _read_tables(path: Path) -> object:
+    """Return the targets' tables. Of a mistyped file, return the names: other parts may run its last valid version."""
+    text = toml_reader.read(path)
+    try:
+        return toml_reader.parse(text, path).get("target")
+    except ConfigurationError:
+        return [{"name": name} for name in _NAME_LINE.findall(text)]
 
 
 def _find_accepted(settings: Settings) -> Path | None:

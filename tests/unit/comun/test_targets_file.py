@@ -174,6 +174,11 @@ def test_a_timeout_must_end_before_the_deadline(tmp_path):
         targets_file.load(Settings(targets=str(path), check_deadline=5))
 
 
+def test_the_log_manager_reads_the_names_despite_a_syntax_error(tmp_path):
+    (path := tmp_path / "t.toml").write_text(BEAT + "grace = 5 min")
+    assert targets_file.read_names(Settings(targets=str(path))) == {target_key("a"): "a"}
+
+
 def test_the_log_manager_reads_the_names_without_the_secrets(tmp_path):
     (path := tmp_path / "t.toml").write_text(BEAT + 'token = "${SOME_UNSET_TOKEN}"')
     assert targets_file.read_names(Settings(targets=str(path))) == {target_key("a"): "a"}
