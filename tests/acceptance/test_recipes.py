@@ -82,7 +82,9 @@ def test_the_plugin_and_the_probe_speak_the_language_of_their_page(host, page, w
 @pytest.mark.parametrize("page", ["service.md", "es/service.md"])
 def test_the_alias_has_the_user_folder_and_variables_of_the_unit(page):
     properties = re.findall(r" -p (\w+=\S+)", (ROOT / "docs" / page).read_text())
-    assert set(properties) == set(re.findall(r"(?m)^(?:User|WorkingDirectory|EnvironmentFile)=.*", UNIT))
+    assert set(properties) == set(
+        re.findall(r"(?m)^(?:User|WorkingDirectory|EnvironmentFile)=.*", UNIT.replace("=-", "="))
+    )
 
 
 def test_the_service_starts_on_the_last_valid_file_and_alerts(host):

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 import pytest
 import requests
 
+from comun.alerts import refusal
 from experimento.supervision.broker import prepare
 from tests.acceptance.conftest import ROOT
 from tests.support import forks
@@ -352,3 +353,13 @@ def test_alerts_incidents_and_observed_time_agree_with_the_truth(operator, world
     assert durations == pytest.approx([incident["duration"] for incident in incidents])
     history = "/api/history?target=healthy&window=1h"  # it counts a second once CHECK_DEADLINE has passed
     wait_until(lambda: operator.get(history)["unknown_seconds"] >= play.stopped - 1, PATIENCE, step=1)
+
+
+@pytest.mark.elsewhere
+def test_a_file_that_stays_invalid_is_alerted_and_so_is_its_repair(operator, world):
+    operator.start(world.describe("web"))
+    operator.edit(TYPO, "¿será «interval»?")
+    wait_until(lambda: world.alerts, refusal.DELAY + PATIENCE)
+    operator.edit(world.describe("web"))
+    operator.wait_for_alerts(None, DOWN_AND_UP)
+    assert {alert["cause"]["code"] for alert in world.alerts} == {"targets_file"}

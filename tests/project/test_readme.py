@@ -59,7 +59,7 @@ def test_both_languages_have_the_same_headings_in_the_same_order(pages: tuple[st
 
 
 def test_both_languages_have_every_code_block_with_the_same_commands(pages: tuple[str, str]) -> None:
-    spanish, english = pages
+    spanish, english = (re.sub(r"(--lang,?) es\b", r"\1 en", page) for page in pages)  # a recipe names its language
     assert [pair for pair in zip_longest(blocks(spanish), blocks(english)) if pair[0] != pair[1]] == []
 
 
