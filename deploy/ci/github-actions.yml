@@ -50,8 +50,15 @@ jobs:
         run: |
           experimento report --diagnosis --out availability.xml || true
           experimento report --diagnosis --out availability.md || true
-      - name: Comment
-        if: always()
+      - name: Summary
+        if: always() && hashFiles('availability.md') != ''
+        run: cat availability.md >> "$GITHUB_STEP_SUMMARY"
+      - name: Comment # pull requests from forks and from Dependabot have a read-only token, and get only the summary
+        if: >-
+          always() && hashFiles('availability.md') != ''
+          && github.event.pull_request.head.repo.full_name == github.repository
+          && github.actor != 'dependabot[bot]'
+        continue-on-error: true # only the proof decides the job
         run: gh pr comment ${{ github.event.number }} --edit-last --create-if-none --body-file availability.md
         env: { GH_TOKEN: "${{ github.token }}" }
       - uses: actions/upload-artifact@v5

@@ -8,7 +8,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.support.ci_templates import read_github_job, read_gitlab_job
+from tests.support.ci_templates import read_github_job, read_github_step, read_gitlab_job
 from tests.support.packaging import UV, git_repository, locked_versions, run, user_environment
 from tests.support.servers import redis_server
 from tests.support.waiting import free_port, running_for
@@ -22,6 +22,14 @@ def test_both_templates_run_the_same_commands():
     assert github_steps == gitlab_steps
     assert github_variables.keys() <= gitlab_variables.keys()
     assert github_variables["EXPERIMENT"] == gitlab_variables["EXPERIMENT"]
+
+
+def test_a_read_only_token_fails_no_job_and_still_gets_the_report(tmp_path):
+    assert read_github_step("Comment")["continue-on-error"]
+    (tmp_path / "availability.md").write_text("the report")
+    command = f"GITHUB_STEP_SUMMARY=summary; {read_github_step('Summary')['run']}"
+    subprocess.run(["sh", "-c", command], cwd=tmp_path, check=True)
+    assert (tmp_path / "summary").read_text() == "the report"
 
 
 @pytest.mark.timeout(1_200)

@@ -15,8 +15,13 @@ def _read_template(name: str, *, with_load: bool) -> dict:
 def read_github_job(*, with_load: bool = False) -> tuple[dict[str, str], list[str]]:
     """Return the job's variables and commands. `with_load` uncomments its optional step."""
     job = _read_template("github-actions.yml", with_load=with_load)["jobs"]["availability"]
-    lines = [line for step in job["steps"] for line in step.get("run", "").splitlines()]
-    return job["env"], [line for line in lines if not line.startswith("gh ")]
+    steps = [step for step in job["steps"] if step.get("name") not in ("Summary", "Comment")]  # they need GitHub
+    return job["env"], [line for step in steps for line in step.get("run", "").splitlines()]
+
+
+def read_github_step(name: str) -> dict:
+    job = _read_template("github-actions.yml", with_load=False)["jobs"]["availability"]
+    return next(step for step in job["steps"] if step.get("name") == name)
 
 
 def read_gitlab_job(*, with_load: bool = False) -> tuple[dict[str, str], list[str]]:
