@@ -55,7 +55,10 @@ class Code(StrEnum):
 
 
 class Obstacle(IntEnum):
-    """Why a queue is watched without a probe task. The values are stored and sent, so they never change."""
+    """Why a target is checked only in part. The values are stored and sent, so they never change.
+
+    All but PARTLY_READ say why a queue is watched without a probe task.
+    """
 
     text: str
 
@@ -68,6 +71,7 @@ class Obstacle(IntEnum):
     BOUNDED_QUEUE = 7, N_("la cola tiene una longitud máxima, y la sonda desplazaría un mensaje")
     DISCARDED = 8, N_("los trabajadores descartaron dos sondas seguidas, o fallaron con ellas; vea su registro")
     TRACK_STARTED = 9, N_("con task_track_started, esta versión de Celery guardaría un resultado de cada sonda")
+    PARTLY_READ = 10, N_("respuesta leída en parte: es un flujo, supera los 4 MiB o aún llegaba al agotarse el tiempo")
 
     def __new__(cls, value: int, text: str = "") -> "Obstacle":
         member = int.__new__(cls, value)
@@ -76,6 +80,8 @@ class Obstacle(IntEnum):
 
     def describe(self) -> str:
         """Return the reason in the current language."""
+        if self is Obstacle.PARTLY_READ:
+            return _(self.text)
         return _("sin sonda: {why}", why=_(self.text))
 
 

@@ -5,7 +5,7 @@ from enum import Enum, IntEnum
 from functools import partial
 from typing import Any, NamedTuple
 
-from comun.causes import UNRECORDED, Cause, unpack
+from comun.causes import UNRECORDED, Cause, Obstacle, unpack
 from comun.errors import MalformedMessage
 from comun.i18n.language import N_, _, ngettext
 from comun.ids import requested_at
@@ -123,9 +123,11 @@ class Reading(NamedTuple):
     latency: int  # microseconds
     length: int | None = None  # messages
     wait: int | None = None  # microseconds for which the latest probe task waited, or has been waiting
-    obstacle: int | None = None  # an `Obstacle`, if the queue is watched without a probe task
+    obstacle: int | None = None  # an `Obstacle`, if the target was checked only in part
 
     def encode(self) -> list[int]:
+        if self.obstacle == Obstacle.PARTLY_READ:  # earlier releases accept an obstacle only after a length and a wait
+            return [self.latency, 0, self.latency, self.obstacle]
         return [value for value in self if value is not None]
 
     @classmethod
@@ -134,7 +136,8 @@ class Reading(NamedTuple):
         counts = [value for value in values if type(value) is int and 0 <= value < 2**53]
         if len(counts) != len(values) or len(counts) not in (1, 3, 4):
             raise ValueError("not a reading")
-        return cls(*counts)
+        reading = cls(*counts)
+        return reading._replace(length=None, wait=None) if reading.obstacle == Obstacle.PARTLY_READ else reading
 
 
 class Check(NamedTuple):

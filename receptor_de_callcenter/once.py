@@ -8,7 +8,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 from comun.brokers.address import BrokerAddress
-from comun.causes import Cause, Code
+from comun.causes import Cause, Code, Obstacle
 from comun.config.receptor_model import Component, Model
 from comun.config.targets import CeleryQueue, Heartbeat, Target
 from comun.errors import ConfigurationError
@@ -53,7 +53,8 @@ def _start_probe(target: Target, source: Model | Component) -> Future[CheckOutco
 
     def finish(failure: Failure | None, reading: Reading) -> None:
         if failure is None:
-            future.set_result(CheckOutcome(is_up=True, seconds=reading.latency / 1e6))
+            obstacle = Obstacle(reading.obstacle) if reading.obstacle else None
+            future.set_result(CheckOutcome(is_up=True, seconds=reading.latency / 1e6, obstacle=obstacle))
         else:  # `client` is a failure of this process, which says nothing about the target
             future.set_result(CheckOutcome(None if failure.cause.code is Code.CLIENT else False, failure.cause))
 

@@ -123,7 +123,7 @@ class ProbeQueue:
         timeout, conditions = self._target.timeout, self._target.conditions
         started, earlier_lag = time.monotonic(), loop.lag()
         try:
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout(timeout + self._probe.grace):
                 failure = await self._probe.run(check_id)
         except TimeoutError as exc:
             self._timed_out, lag = True, loop.lag() - earlier_lag
@@ -131,8 +131,8 @@ class ProbeQueue:
             return Failure(classify_timeout(exc, self._probe.host, timeout)), lag if is_stalled else 0.0
         except Exception as exc:  # noqa: BLE001 every check gets an answer
             return Failure(Cause(Code.CLIENT, type(exc).__name__), exc), 0.0
-        self._timed_out = False
         elapsed, lag = time.monotonic() - started, loop.lag() - earlier_lag
+        self._timed_out = elapsed >= timeout
         if failure is None and (cause := check_latency(conditions, elapsed)):
             return Failure(cause), 0.0 if check_latency(conditions, elapsed - lag) else lag
         return failure, 0.0

@@ -1,4 +1,4 @@
-"""Decompress an HTTP response body and convert its charset."""
+"""Track the arrival of an HTTP response body, decompress it and convert its charset."""
 
 import codecs
 import re
@@ -7,6 +7,8 @@ import zlib
 from contextlib import suppress
 
 BODY_LIMIT = 4 << 20  # bytes, as received and after decompression
+SHORT_BODY = 65_536  # bytes that any working service delivers at once
+_USUAL_PAUSE = 1.0  # seconds without data that a lost packet can explain
 _MAX_CODINGS = 4
 _MAX_MEMBERS = 1_000  # concatenated gzip streams
 _CHARSET = re.compile(r"""charset\s*=\s*["']?([\w.:-]{1,40})""", re.IGNORECASE | re.ASCII)
@@ -42,6 +44,30 @@ class UnsupportedCoding(ValueError):
 
 class CorruptBody(ValueError):
     """Raised when a body is not in the content coding that its header names."""
+
+
+class BodyProgress:
+    """How much of a body has arrived, and when. Times are monotonic seconds."""
+
+    def __init__(self) -> None:
+        self.size = 0
+        self._first_at = 0.0
+        self._latest_at = 0.0
+        self._longest_pause = 0.0
+
+    def record(self, size: int, now: float) -> None:
+        if self.size:
+            self._longest_pause = max(self._longest_pause, now - self._latest_at)
+        else:
+            self._first_at = now
+        self._latest_at = now
+        self.size += size
+
+    def is_arriving(self, now: float) -> bool:
+        """Return whether the current pause is a usual one for this body, and shorter than its transfer so far."""
+        pause = now - self._latest_at
+        usual_pause = max(_USUAL_PAUSE, 2 * self._longest_pause)
+        return pause < min(usual_pause, self._latest_at - self._first_at)
 
 
 def decompress(body: bytes, content_encoding: str, *, is_partial: bool = False) -> bytes:

@@ -39,6 +39,10 @@ __all__ = [
 
 REDIRECTS = (301, 302, 303, 307, 308)
 MOST_REDIRECTS = 20  # as in the Fetch standard
+# Words in the lowercase address of a login page.
+LOGIN_ADDRESS = re.compile(
+    r"log[-_]?[io]n(?![a-z])|sign[-_]?[io]n|(?<![a-z])(?:o?auth[a-z]*|sso|saml|cas|sessions?|ingresar|acceso|entrar)(?![a-z])|sesion"
+)
 _PERMANENT = (301, 308)
 _DOTLESS_DOMAIN = re.compile(r";\s*domain=\.?[^.;]*(?=;|$)", re.IGNORECASE)
 

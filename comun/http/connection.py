@@ -16,10 +16,10 @@ from yarl import URL
 
 from comun.config.addresses import encode_wide_login
 from comun.http import keep_alive
-from comun.http.body import BODY_LIMIT
+from comun.http.body import BODY_LIMIT, SHORT_BODY, BodyProgress
 from comun.http.errors import ClientLimit, translate
 from comun.http.network import proxy_for, tls_context
-from comun.http.repair import HEAD_LIMIT, RepairingProtocol
+from comun.http.repair import HEAD_LIMIT, RepairingProtocol, ResetWatcher
 from comun.i18n.language import _
 from comun.reasons import DURING_LOOKUP
 
@@ -71,11 +71,16 @@ class Connection:
         *,
         omit: Collection[str] = (),
         keeps_alive: bool = True,
+        discard_after: int | None = None,
+        timer: asyncio.Timeout | None = None,
     ) -> None:
         """`omit` names headers that the client must not add by itself.
 
         Unless it `keeps_alive`, every request opens a new connection. A response then cannot be confused with the
         next, so it is read as tolerantly as in a browser.
+
+        Of an uncompressed body, the bytes beyond `discard_after` are read but not returned. `timer` is the caller's
+        timeout: a long body that is still arriving when it expires is returned as partial.
         """
         self.limit = limit  # maximum body bytes to read
         self.reached = False  # set when a request has a connection; the caller resets it
@@ -83,6 +88,9 @@ class Connection:
         self.tls_sessions: list[ssl.SSLObject] = []  # of every request, unless it keeps alive
         self.is_partial = False  # the latest body was not read to its end
         self._omit = omit
+        self._discard_after = discard_after
+        self._timer = timer
+        self._watcher: ResetWatcher | None = None
         self._keeps_alive = keeps_alive
         self._destination = destination
         self._session: aiohttp.ClientSession | None = None
@@ -139,21 +147,49 @@ class Connection:
             await session.close()
 
     async def _read_body(self, response: aiohttp.ClientResponse, time_left: TimeLeft | None) -> bytes:
-        body, content, next_decision = bytearray(), response.content, 0.0
-        while (room := self.limit + 1 - len(body)) and not content.at_eof():
+        body = bytearray()
+        progress = BodyProgress()
+        try:
+            await self._receive_body(response, body, progress, time_left)
+        except asyncio.CancelledError:
+            has_timed_out = self._timer is not None and self._timer.expired()
+            is_short = response.content_length is not None and response.content_length <= SHORT_BODY
+            if not has_timed_out or is_short or not progress.is_arriving(time.monotonic()):
+                raise
+        # A minimal server that never reads the request also resets the connection, after a whole short response.
+        if progress.size > SHORT_BODY and self._watcher and self._watcher.reset:
+            has_framing = "Content-Length" in response.headers or "Transfer-Encoding" in response.headers
+            if not has_framing:
+                raise self._watcher.reset
+        return bytes(body)
+
+    async def _receive_body(
+        self, response: aiohttp.ClientResponse, body: bytearray, progress: BodyProgress, time_left: TimeLeft | None
+    ) -> None:
+        """Fill `body` until the response ends, exceeds the limit or has no time left."""
+        content = response.content
+        most_kept = self.limit + 1
+        # Only decompression shows that a compressed body is whole.
+        if self._discard_after is not None and "Content-Encoding" not in response.headers:
+            most_kept = self._discard_after
+        next_decision = 0.0
+        while (room := self.limit + 1 - progress.size) and not content.at_eof():
             size = min(room, _BUFFER)  # aiohttp buffers as much as a read asks for
             if time_left is None:
-                body += await content.read(size)
-            elif part := content.read_nowait(size):
-                body += part
+                part = await content.read(size)
+            elif buffered := content.read_nowait(size):
+                part = buffered
             elif (pause := next_decision - time.monotonic()) > 0:
-                body += await _read_within(content, size, pause) or b""
+                part = await _read_within(content, size, pause) or b""
             else:
-                seconds, next_decision = time_left(response, body), time.monotonic() + _DECISION_INTERVAL
+                seconds = time_left(response, body)
+                next_decision = time.monotonic() + _DECISION_INTERVAL
                 if (late_part := await _read_within(content, size, seconds)) is None:
-                    break
-                body += late_part
-        return bytes(body)
+                    return
+                part = late_part
+            if part:
+                progress.record(len(part), time.monotonic())
+                body += part[: most_kept - len(body)]
 
     async def _drop_if_stale(self) -> None:
         idle = time.monotonic() - self._last_response_at
@@ -191,10 +227,11 @@ class Connection:
         self.reached, self._is_reused, self._transport = True, transport is self._transport, transport
         if transport is not None and not self._is_reused:
             self.certificate = transport.get_extra_info("peercert")
-            if not self._keeps_alive:
-                transport.set_protocol(RepairingProtocol(cast("asyncio.Protocol", transport.get_protocol())))
-                if tls_session := transport.get_extra_info("ssl_object"):
-                    self.tls_sessions.append(tls_session)
+            protocol = cast("asyncio.Protocol", transport.get_protocol())
+            self._watcher = ResetWatcher(protocol) if self._keeps_alive else RepairingProtocol(protocol)
+            transport.set_protocol(self._watcher)
+            if not self._keeps_alive and (tls_session := transport.get_extra_info("ssl_object")):
+                self.tls_sessions.append(tls_session)
 
     async def _send_without_retry(
         self, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType

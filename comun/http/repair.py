@@ -20,7 +20,7 @@ class ResponseRepair:
     """
 
     def __init__(self) -> None:
-        self._buffer = b""
+        self._buffer = bytearray()
         self._step: Callable[[], bytes | None] = self._read_head  # returns None if it needs more input
         self._remaining = 0  # bytes of the body or of the current chunk
         self._is_chunked = False
@@ -35,7 +35,9 @@ class ResponseRepair:
 
     def _read_head(self) -> bytes | None:
         self._buffer = self._buffer.lstrip()
-        status, end = _STATUS_LINE.match(self._buffer), _HEAD_END.search(self._buffer)
+        received = bytes(self._buffer)  # a match must outlive changes to the buffer
+        status = _STATUS_LINE.match(received)
+        end = _HEAD_END.search(received)
         if status is None or end is None:
             may_be_http = status or (self._buffer[:1] in b"HhIi" and b"\n" not in self._buffer)
             return None if may_be_http and len(self._buffer) <= HEAD_LIMIT else self._pass_through()
@@ -94,11 +96,12 @@ class ResponseRepair:
         return self._take(len(self._buffer))
 
     def _discard(self) -> bytes | None:
-        self._buffer = b""
+        self._buffer.clear()
         return None
 
     def _take(self, size: int) -> bytes:
-        data, self._buffer = self._buffer[:size], self._buffer[size:]
+        data = bytes(self._buffer[:size])
+        del self._buffer[:size]  # copies nothing, which matters for a body of many small chunks
         return data
 
     def _take_line(self) -> bytes | None:
@@ -106,21 +109,24 @@ class ResponseRepair:
         return self._take(size).rstrip(b"\r\n") if size else None
 
 
-class RepairingProtocol(asyncio.Protocol):
-    """Stands between a transport and aiohttp's protocol, and repairs the response."""
+class ResetWatcher(asyncio.Protocol):
+    """Stands between a transport and aiohttp's protocol, which takes a reset for the end of a body without framing."""
 
     def __init__(self, protocol: asyncio.Protocol) -> None:
         self._protocol = protocol
-        self._repair = ResponseRepair()
+        self._has_eof = False
+        self.reset: ConnectionResetError | None = None
 
     def data_received(self, data: bytes) -> None:
-        if repaired := self._repair.feed(data):
-            self._protocol.data_received(repaired)
+        self._protocol.data_received(data)
 
     def eof_received(self) -> bool | None:
+        self._has_eof = True
         return self._protocol.eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        if isinstance(exc, ConnectionResetError) and not self._has_eof:
+            self.reset = exc
         self._protocol.connection_lost(exc)
 
     def pause_writing(self) -> None:
@@ -128,6 +134,18 @@ class RepairingProtocol(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._protocol.resume_writing()
+
+
+class RepairingProtocol(ResetWatcher):
+    """Also repairs the response."""
+
+    def __init__(self, protocol: asyncio.Protocol) -> None:
+        super().__init__(protocol)
+        self._repair = ResponseRepair()
+
+    def data_received(self, data: bytes) -> None:
+        if repaired := self._repair.feed(data):
+            self._protocol.data_received(repaired)
 
 
 def _list_values(fields: list[tuple[bytes, bytes]], name: bytes) -> list[bytes]:

@@ -266,6 +266,7 @@ class TargetRow(TypedDict):
     cause: CauseJson | None
     failed: Amount | None
     latency_ms: Amount | None
+    partly_read: NotRequired[bool]  # the last check succeeded without reaching the end of the body
     queue: NotRequired[QueueFigures]
     availability: Ratio | None
     recent: Annotated[str, Keywords(pattern="^[01]*$")]

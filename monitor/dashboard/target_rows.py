@@ -80,6 +80,8 @@ def build_row(entry: Entry, share: Share, now: float) -> responses.TargetRow:
         row["queue"] = {"length": state.queue_length, "wait_ms": state.queue_wait / 1e3}
         if obstacle := next((known for known in Obstacle if known == state.queue_obstacle), None):
             row["queue"]["no_probe"] = {"code": obstacle.name.lower(), "text": obstacle.describe()}
+    if state.queue_obstacle == Obstacle.PARTLY_READ:
+        row["partly_read"] = True
     return row
 
 

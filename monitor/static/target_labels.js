@@ -62,6 +62,7 @@ export function explain(target, state) {
     parts.push(_('{n} en cola, espera de {time}', { n: count(target.queue.length), time: lasting(target.queue.wait_ms) }));
     if (target.queue.no_probe) parts.push(target.queue.no_probe.text);
   }
+  if (target.partly_read) parts.push(_('respuesta leída en parte'));
   if (until) parts.push(_('sin alertas hasta {time}', { time: moment(until, now) }));
   if (isOld && !outbox.size) parts.push(_('última respuesta {ago}: nadie ha preguntado después', { ago: ago(target.checked, now) }));
   else if (isOld) parts.push(_('última respuesta {ago}', { ago: ago(target.checked, now) }));

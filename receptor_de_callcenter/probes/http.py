@@ -9,20 +9,22 @@ from functools import partial
 import aiohttp
 from yarl import URL
 
-from comun.causes import Cause, Code
+from comun.causes import Cause, Code, Obstacle
 from comun.config.receptor_model import Component
 from comun.config.targets import Conditions, Target
 from comun.http import client, conditions
-from comun.http.body import BODY_LIMIT
+from comun.http.body import BODY_LIMIT, SHORT_BODY
 from comun.http.connection import Connection, Destination
 from comun.http.errors import ClientLimit, HttpError, RedirectLimit
 from comun.http.network import read_chain_expiry
 from comun.i18n.language import _
+from comun.messages import Reading
 from receptor_de_callcenter.failures import Failure, classify_network_error, walk_exceptions
 from receptor_de_callcenter.probes.base import Probe
 
-UNUSED_BODY_LIMIT = 65_536  # maximum bytes read from a response body that no condition needs
+UNUSED_BODY_LIMIT = SHORT_BODY  # maximum bytes kept of a response body that no condition needs
 STREAM_WAIT = 1.0  # maximum seconds from a check's start for which a body that may be endless is watched for a break
+_GRACE = 1.0  # seconds to judge a body that was still arriving at the timeout
 _INLINE_BODY = 16_384  # bytes up to which conditions without a pattern are evaluated on the event loop
 _INLINE_MATCH = 0.005  # CPU seconds for a pattern on the event loop, where it delays every other target
 _HEADERS = {
@@ -32,10 +34,8 @@ _HEADERS = {
     "Connection": "close",
 }
 _STREAM_TYPE = re.compile(r"^(?:audio|video)/|/ogg|event-stream|mixed-replace|ndjson|jsonl|json-seq|stream\+json")
+_DOCUMENT_TYPE = re.compile(r"html|xml|^(?:image|font)/|/(?:pdf|g?zip|css|javascript|wasm)")
 # Words in the address of a page that stands in for the one requested.
-_LOGIN = re.compile(
-    r"log[-_]?[io]n(?![a-z])|sign[-_]?[io]n|(?<![a-z])(?:o?auth[a-z]*|sso|saml|cas|sessions?|ingresar|acceso|entrar)(?![a-z])|sesion"
-)
 _OUTAGE = re.compile(
     r"maint|manten|unavailable|disponible|offline|outage|sorry|error|suspend|construc|not[-_]?found|denied|blocked"
     r"|(?<![a-z\d])(?:down|oops|busy|closed|expired|install|setup|[45]0[\dx])(?![a-z\d])|^status\."
@@ -56,12 +56,12 @@ class HttpProbe(Probe):
         wanted: Conditions,
         unused_body: int,
         *,
-        timeout: float = 2 * STREAM_WAIT,
+        timeout: float | None = None,
         may_leave_origin: bool = False,
         method: str = "GET",
         body: bytes | None = None,
     ) -> None:
-        """`unused_body` is the number of bytes to wait for if no condition needs the body. `timeout` is in seconds.
+        """`unused_body` is the number of bytes to keep if no condition needs the body. `timeout` is in seconds.
 
         Raises ConfigurationError for an invalid URL, or an invalid proxy or certificate variable.
         """
@@ -76,32 +76,51 @@ class HttpProbe(Probe):
         self._foreign_headers = _HEADERS if may_leave_origin else None
         self._method, self._body = method, body
         self._conditions = wanted
-        self._limit = BODY_LIMIT if conditions.needs_body(wanted) else unused_body
-        self._stream_wait = min(STREAM_WAIT, timeout / 2, (wanted.max_latency or timeout) / 2)
+        self._needs_body = conditions.needs_body(wanted)
+        self._discard_after = None if self._needs_body else unused_body
+        self._timeout = timeout
+        self.grace = _GRACE if timeout else 0.0
+        half_limits = [limit / 2 for limit in (timeout, wanted.max_latency) if limit]
+        self._stream_wait = min([STREAM_WAIT, *half_limits])
+        self._is_partly_read = False  # the latest run succeeded without reaching the end of the body
 
     async def run(self, check_id: str) -> Failure | None:
-        connection = Connection(self._destination, self._limit, keeps_alive=False)
+        timer = asyncio.timeout(self._timeout)
+        connection = Connection(self._destination, keeps_alive=False, discard_after=self._discard_after, timer=timer)
+        is_partly_read = False
         try:
-            response = await client.request(
-                connection,
-                self._method,
-                self._url,
-                self._headers,
-                body=self._body,
-                final=self._conditions.statuses,
-                foreign_headers=self._foreign_headers,
-                time_left=partial(self._limit_wait, time.monotonic() + self._stream_wait),
-            )
-            if self._conditions.body_matches or (self._limit == BODY_LIMIT and len(response.body) > _INLINE_BODY):
+            async with timer:
+                response = await self._send_request(connection)
+            if self._conditions.body_matches or (self._needs_body and len(response.body) > _INLINE_BODY):
                 cause = await asyncio.to_thread(self._check_response, response)
             else:
                 cause = self._check_response(response)
+            if cause and timer.expired():  # the rest of the body might have met the conditions
+                raise TimeoutError
             cause = cause or self._check_certificates(connection)
+            is_partly_read = connection.is_partial and not cause
         except HttpError as exc:
             return Failure(self._classify_error(exc), exc)
         finally:
             await connection.close()
+            self._is_partly_read = is_partly_read  # after the last await, because runs may overlap
         return Failure(cause) if cause else None
+
+    def make_reading(self, seconds: float) -> Reading:
+        reading = super().make_reading(seconds)
+        return reading._replace(obstacle=Obstacle.PARTLY_READ.value) if self._is_partly_read else reading
+
+    async def _send_request(self, connection: Connection) -> client.Response:
+        return await client.request(
+            connection,
+            self._method,
+            self._url,
+            self._headers,
+            body=self._body,
+            final=self._conditions.statuses,
+            foreign_headers=self._foreign_headers,
+            time_left=partial(self._limit_wait, time.monotonic() + self._stream_wait),
+        )
 
     def _limit_wait(self, deadline: float, response: client.Response) -> float | None:
         """Return the seconds to wait for more of a body, or None to wait for its end.
@@ -111,15 +130,24 @@ class HttpProbe(Probe):
         if conditions.check_status(self._conditions, response.status):
             return 0
         media_type = response.headers.get("Content-Type", "").partition(";")[0].lower()
-        length = response.headers.get("Content-Length", "")
-        if length.isdecimal() and int(length) <= self._limit:
-            return None
         is_stream = bool(_STREAM_TYPE.search(media_type)) or "icy-name" in response.headers
+        length = response.headers.get("Content-Length", "")
+        if length.isdecimal() and (not is_stream or int(length) <= BODY_LIMIT):  # a radio declares a huge length
+            return None
         if not is_stream and _is_document(media_type, response.body):
             return None
         if conditions.check_body(self._conditions, response.body, _INLINE_MATCH):
             return None
-        return 0 if is_stream else deadline - time.monotonic()
+        return 0 if is_stream else self._limit_ambiguous_wait(deadline, media_type, len(response.body))
+
+    def _limit_ambiguous_wait(self, deadline: float, media_type: str, size: int) -> float | None:
+        """Limit the wait for a body that may be a stream. A long one is a download, unless it is JSON lines."""
+        seconds_left = deadline - time.monotonic()
+        if size < SHORT_BODY or "json" in media_type:
+            return seconds_left
+        if self._conditions.max_latency and seconds_left <= 0:  # reading on would make a busy stream too slow
+            return 0
+        return None
 
     def _check_response(self, response: client.Response) -> Cause | None:
         """Evaluate the conditions. Raises ClientLimit if the response is no evidence either way."""
@@ -173,7 +201,7 @@ def _is_document(media_type: str, body: bytes) -> bool:
     if "json" in media_type:
         first_line, newline, _rest = body.partition(b"\n")
         return not newline or conditions.parse_json(first_line) is None
-    return "html" in media_type or "xml" in media_type
+    return bool(_DOCUMENT_TYPE.search(media_type))
 
 
 def _is_stand_in(url: URL, response: client.Response) -> bool:
@@ -191,4 +219,4 @@ def _is_stand_in(url: URL, response: client.Response) -> bool:
     address = "/".join([final_site.removesuffix(site)[1:] + ".", *new_parts]).lower()
     if _OUTAGE.search(address) or _OUTAGE_TITLE.search(response.body):
         return True
-    return url.path != "/" and bool(_LOGIN.search(address) or _PASSWORD_FIELD.search(response.body))
+    return url.path != "/" and bool(client.LOGIN_ADDRESS.search(address) or _PASSWORD_FIELD.search(response.body))
