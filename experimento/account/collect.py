@@ -209,6 +209,7 @@ def _query_effects(
         else CombinedWitness([("command", 1, query.witness)])
     )
     witness.request_of, witness.journaled = lambda name: directory.request_of(spellings(name)), directory.began
+    witness.is_task = directory.is_task
     return witness, witness(directory.began.keys() if query.accepted is None else query.accepted)
 
 

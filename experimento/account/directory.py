@@ -15,7 +15,7 @@ class RequestDirectory:
     def __init__(self, journals: Journals) -> None:
         self._sample = journals.sample
         self._hidden: dict[str, str] = {}  # task → request, unless they have one id
-        self._request_named_tasks: list[str] = []  # those other tasks
+        self._request_named_tasks: dict[str, None] = {}  # those other tasks
         self.began: dict[str, float] = {}  # request → the time of its first line, in epoch seconds
         for task_id, task in self._sample.items():
             request = find_request(task_id, self._sample)
@@ -23,13 +23,17 @@ class RequestDirectory:
         for task_id, request, time in journals.index.hidden_ids() if journals.index else ():
             self.began[request] = time / 1e6
             if task_id == request:
-                self._request_named_tasks.append(task_id)
+                self._request_named_tasks[task_id] = None
             else:
                 self._hidden[task_id] = request
 
     def request_of(self, name: str) -> str:
         """Return the request of a task; any other id is its own request."""
         return find_request(name, self._sample) if name in self._sample else self._hidden.get(name, name)
+
+    def is_task(self, name: str) -> bool:
+        """Return whether an id is that of a task in the journals."""
+        return name in self._sample or name in self._request_named_tasks or name in self._hidden
 
     def task_ids(self) -> Iterator[str]:
         """Yield the id of every task."""

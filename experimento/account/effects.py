@@ -1,18 +1,19 @@
 """Combine the answers of witnesses, and decide when a missing effect is not proof of loss."""
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field
+from enum import Enum
 from heapq import nlargest
 from itertools import chain, starmap
 from math import ceil
 from operator import ge, truediv
 
 from comun.errors import ConfigurationError, StoreUnavailable
-from comun.i18n.language import _
-from comun.inputs.id_spelling import Spellings, canonical
+from comun.i18n.language import _, get_text, joined
+from comun.inputs.id_spelling import Spellings, as_uuid, canonical
 from comun.text import clean
 from experimento.account.evidence import Doubt, Source
 
@@ -38,6 +39,22 @@ class Effects(dict[str, int]):
         self.complete_since = complete_since  # epoch seconds before which effects may have been deleted, and why
         self.unanswered: dict[str, str] = {}  # id → why the witness gave no answer for it
         self.hint = ""  # likely cause if the witness knows no request at all
+
+
+class _IdKind(Enum):
+    """The kinds of id that can be told apart. A witness that records one kind says nothing about another."""
+
+    TASK = "task"  # a UUID that the journals have as the id of a task
+    UUID = "uuid"  # any other UUID
+    OTHER = "other"  # such as the number of an order
+
+
+def advise_on_task_ids() -> str:
+    """Return the remedy for a witness that may not record the ids of tasks."""
+    return _(
+        "Se buscó el id de la tarea de Celery. Si el testigo guarda otro id, arranque la aplicación con "
+        "CELERY_ACCOUNTING_ID igual a la posición o al nombre de ese argumento de la tarea"
+    )
 
 
 def accept_aliases(read_effects: WitnessReader, times: int, aliases: Mapping[str, str]) -> WitnessReader:
@@ -66,7 +83,7 @@ def accept_aliases(read_effects: WitnessReader, times: int, aliases: Mapping[str
 class CombinedWitness:
     """Combine several witnesses. All must confirm a request's effect, and any one can prove a duplicate.
 
-    A missing effect counts only if that witness knows some other request, which confirms the source and the id format.
+    A missing effect counts only if that witness knows another request by the same kind of id.
     """
 
     witnesses: Sequence[tuple[str, int, WitnessReader]]  # name, effects expected per request, query function
@@ -76,6 +93,8 @@ class CombinedWitness:
     started: float = 0.0  # earliest start of a request absent from `journaled`, epoch seconds
     doubts: list[Doubt] = field(default_factory=list)  # from the latest call
     counts: bool = True  # whether any witness would show a second effect
+    is_task: Callable[[str], bool] = frozenset[str]().__contains__  # whether the journals have a task with this id
+    has_baseline: bool = False  # the witnesses have confirmed an earlier request like these, so the kind of id is right
     _spellings: Spellings = field(default_factory=Spellings, init=False)
 
     def __call__(self, ids: Collection[str]) -> Mapping[str, int]:
@@ -117,20 +136,88 @@ class CombinedWitness:
         return self.request_of(self._spellings(name))
 
     def _query_witness(self, read_effects: WitnessReader, ids: Collection[str], requested_ids: set[str]) -> Effects:
-        answer = self._group_by_request(read_effects(ids))
-        if answer.doubt or any(answer.get(request) for request in chain(requested_ids, self.journaled)):
+        """Return a witness's answer by request, with a reason for each absence that proves nothing."""
+        answer = self._read_by_either_id(read_effects, ids, requested_ids)
+        absent = [request for request in requested_ids if not answer.get(request)]
+        if answer.doubt or not absent:
             return answer
-        controls = nlargest(_CONTROL_REQUESTS, self.journaled.keys() - requested_ids, key=self.journaled.__getitem__)
-        if controls and any(map(self._group_by_request(read_effects(controls)).get, controls)):
+        known = [request for request in chain(requested_ids, self.journaled) if answer.get(request)]
+        unproved = self._drop_vouched(absent, known)
+        if len(absent) < len(requested_ids):
+            # The journals cannot classify an id that they lack, but it has the same source as the confirmed ones.
+            unproved = [request for request in unproved if request in self.journaled]
+        if unproved and (controls := self._choose_controls(unproved, requested_ids)):
+            control_answer = self._group_by_request(read_effects(controls))
+            unproved = self._drop_vouched(unproved, filter(control_answer.get, controls))
+        if unproved:
+            reason = self._explain_silence(answer, unproved, known)
+            answer.unanswered = dict.fromkeys(unproved, reason) | answer.unanswered
+        return answer
+
+    def _read_by_either_id(self, read_effects: WitnessReader, ids: Collection[str], requested_ids: set[str]) -> Effects:
+        """Ask by the given ids. If they are task ids that the witness does not know, ask by those of their requests."""
+        renamed = {request for name in ids if (request := self._resolve_request(name)) != self._spellings(name)}
+        try:
+            answer = self._group_by_request(read_effects(ids))
+        except ConfigurationError:  # a numeric column rejects a task id
+            if not renamed:
+                raise
+            return self._group_by_request(read_effects(requested_ids))
+        if not renamed or any(map(answer.get, renamed)):
             return answer
-        if stranger := next((name for name, times in answer.items() if times), None):
-            answer.doubt = _(
+        try:
+            return self._group_by_request(read_effects(requested_ids))
+        except ConfigurationError as exc:  # a UUID column rejects the number of an order
+            answer.doubt = get_text(exc)
+            return answer
+
+    def _classify_id(self, request: str) -> _IdKind:
+        if not as_uuid(request):
+            return _IdKind.OTHER
+        return _IdKind.TASK if self.is_task(request) else _IdKind.UUID
+
+    def _list_vouching_kinds(self, request: str) -> set[_IdKind]:
+        """Return the kinds of id of which the witness must know one, for its silence about a request to count."""
+        if self.has_baseline:
+            return set(_IdKind)
+        kind = self._classify_id(request)
+        if kind is _IdKind.UUID and request in self.journaled:
+            return {kind, _IdKind.TASK}  # a chain has the id of its last task, which may never have been published
+        return {kind}
+
+    def _drop_vouched(self, absent: Sequence[str], known: Iterable[str]) -> list[str]:
+        """Return the absent requests whose kind of id is not among the `known` ones."""
+        known_kinds = set(map(self._classify_id, known))
+        return [request for request in absent if known_kinds.isdisjoint(self._list_vouching_kinds(request))]
+
+    def _choose_controls(self, absent: Sequence[str], requested_ids: set[str]) -> list[str]:
+        """Return the latest other requests in the journals that could vouch for the witness."""
+        kinds = {kind for request in absent for kind in self._list_vouching_kinds(request)}
+        others = self.journaled.keys() - requested_ids
+        candidates = (request for request in others if self._classify_id(request) in kinds)
+        return nlargest(_CONTROL_REQUESTS, candidates, key=self.journaled.__getitem__)
+
+    def _explain_silence(self, answer: Effects, absent: Sequence[str], known: Sequence[str]) -> str:
+        """Return why a witness may know none of the `absent` requests, and what to do."""
+        example = min(absent)
+        if known:
+            cause = _(
+                "conoce ids como «{known}», pero ninguno de la clase de «{id}»",
+                known=clean(min(known), 64),
+                id=clean(example, 64),
+            )
+        elif stranger := next((name for name, times in answer.items() if times), None):
+            cause = _(
                 "no conoce ninguna de las peticiones, solo otros ids como «{id}»; revise la fuente y la forma del id",
                 id=clean(stranger, 64),
             )
         else:
-            answer.doubt = answer.hint or _("no conoce ninguna de las peticiones; no consta que sea la fuente correcta")
-        return answer
+            cause = answer.hint or _("no conoce ninguna de las peticiones; no consta que sea la fuente correcta")
+        if self._classify_id(example) is _IdKind.TASK:
+            return joined(cause, ". ", advise_on_task_ids())
+        if known:
+            return joined(cause, ". ", _("Traduzca un id al otro con [request.known_as]"))
+        return cause
 
     def _group_by_request(self, effects: Mapping[str, int]) -> Effects:
         limits = effects if isinstance(effects, Effects) else Effects()

@@ -156,7 +156,8 @@ class OutcomeRules:
         if any(doubt.source is Source.BROKER and doubt.covers(task.queue) for doubt in self.doubts):
             cause = Reason.BROKER_DOUBTED
         elif task.stage is Stage.BROKEN_OFF and self._is_witness_doubted(find_request(task_id, self.tasks), [task_id]):
-            cause = Reason.WITNESS_DOUBTED
+            # No effect would make up for a successor that was never published.
+            cause = cause if self.workflow.unsent(task_id) else Reason.WITNESS_DOUBTED
         if cause or self._may_hide(task):
             return _Rank.MISSING, Ending(Outcome.INCOMPLETE, cause or task.stage, task_id)
         return _Rank.MISSING, Ending(Outcome.LOST, task.stage, task_id)

@@ -1,7 +1,7 @@
 """`python -m experimento check` with an experiment file: follow one request through the system."""
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -13,9 +13,10 @@ from comun.config.settings import Settings
 from comun.consumers import describe_problems
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.i18n.figures import count
-from comun.i18n.language import _
+from comun.i18n.language import _, ngettext
 from comun.installation import accounting_install_command, shell_join
 from comun.text import clean
+from experimento.account.effects import advise_on_task_ids
 from experimento.account.evidence import Source
 from experimento.account.outcomes import Account, Outcome
 from experimento.account.structure import collect_end_times
@@ -35,7 +36,7 @@ from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.formatting import format_duration
 from experimento.supervision import running
 from experimento.supervision.external_workers import read_consumers
-from experimento.system import processes, suite
+from experimento.system import processes, sources, suite
 from experimento.system.application import ApplicationEvidence, get_declared_longest
 from experimento.system.containers import describe_unreadable_journals
 from experimento.system.delivery import wait_for_delivery
@@ -227,21 +228,47 @@ def _follow_in_application(
             yield False, f"[app] {doubt.reason}"
     task_names = list(dict.fromkeys(task.name for task in request_tasks.values()))
     yield from _check_hops(system, task_names)
-    own_problems = dict(replace(evidence, aliases={}).silent(name, request_tasks)) if independent else {}
-    for witness, problem in evidence.silent(name, request_tasks):
-        by_alias = _("la conoce solo por el id de una de esas tareas, así que «load» la dará por perdida")
-        message = problem or (by_alias if own_problems.get(witness) else _("la conoce"))
-        yield not problem, f"[[witness]] {witness}: {message}"
+    yield from _check_witnesses(evidence, name, request, request_tasks)
     times = collect_end_times(account, task_names).get(request)
     elapsed = format_duration(times[-1] - record.intended) if times else "—"
     if is_done and is_witnessed and not request_tasks:
         yield True, _("terminada, según los testigos")
     elif is_done:
-        yield True, _("terminada en {time}, en {n} tareas", time=elapsed, n=count(len(request_tasks)))
+        total = len(request_tasks)
+        message = ngettext(
+            "terminada en {time}, en {n} tarea",
+            "terminada en {time}, en {n} tareas",
+            total,
+            time=elapsed,
+            n=count(total),
+        )
+        yield True, message
     else:
         cause = render.describe_ending(ending, account.tasks.get(ending.task))
         yield False, f"{render.format_outcome(ending.fate, 1)}: {cause}"
         yield from ((False, line) for line in _explain_wait(system, account, record.intended / SECOND))
+
+
+def _check_witnesses(
+    evidence: ApplicationEvidence, name: str, request: str, tasks: Collection[str]
+) -> Iterator[CheckResult]:
+    """Ask each witness about a request that the client knows as `name`, and the journals as `request`."""
+    problems = list(evidence.silent(name, tasks))
+    request_problems = list(evidence.silent(request, tasks)) if request != name else problems
+    own_problems = dict(replace(evidence, aliases={}).silent(name, tasks)) if evidence.aliases else {}
+    for index, table in enumerate(evidence.system.tables.witness):
+        title, problem = problems[index]
+        _title, request_problem = request_problems[index]
+        label = f"[[witness]] {title}: "
+        if not problem:
+            by_alias = _("la conoce solo por el id de una de esas tareas, así que «load» no podrá confirmarla")
+            yield True, label + (by_alias if own_problems.get(title) else _("la conoce"))
+        elif not request_problem:
+            yield True, label + _("la conoce como «{id}»", id=request)
+        elif request in tasks and not sources.reads_states(table):
+            yield False, f"{label}{problem.removesuffix('.')}. {advise_on_task_ids()}"
+        else:
+            yield False, label + problem
 
 
 def _check_hops(system: System, task_names: Sequence[str]) -> Iterator[CheckResult]:

@@ -283,7 +283,9 @@ class Probe:
     def _take_snapshot(self, crash: Crash) -> Aftermath:
         name = self._name or self.id
         independent = Trace.of("", self._entries, *(sibling.task for sibling in self.siblings)).tasks
-        _journals, query = replace(self._evidence, aliases=dict.fromkeys(independent, name)).question([name], 0.0)
+        aliases = dict.fromkeys(independent, name)
+        evidence = replace(self._evidence, aliases=aliases, has_baseline=crash.point != BASELINE)
+        _journals, query = evidence.question([name], 0.0)
         account = take_account(self._journals, query)
         request, witness = account.request(name), query.witness
         effects = witness([name]).get(request, 0) if witness else None

@@ -66,6 +66,7 @@ class ApplicationEvidence:
     started: float = 0.0  # when the first request was made, epoch seconds; 0: unknown
     counts_effects: Callable[[], bool] = field(default=bool)  # whether a witness would show a second effect
     aliases: Mapping[str, str] = field(default_factory=dict)  # the id of an independent task → its request
+    has_baseline: bool = False  # the witnesses have confirmed an earlier request like those that are asked about
 
     def told(self) -> dict[str, Any]:
         """Return the `run.json` fields that describe the system."""
@@ -240,7 +241,7 @@ class ApplicationEvidence:
                 backends.append((witness.title, sources.make_backend_reader(witness, self.system.folder)))
             else:
                 effects.append((witness.title, witness.times, self._make_effects_reader(witness)))
-        combined = CombinedWitness([*effects, *self.extra], started=self.started)
+        combined = CombinedWitness([*effects, *self.extra], started=self.started, has_baseline=self.has_baseline)
         self.lacking = lambda: combined.lacking
         self.counts_effects = lambda: bool(combined.witnesses) and combined.counts
         return combined if combined.witnesses else None, ResultBackends(backends) if backends else None

@@ -23,6 +23,7 @@ from experimento.system.answers import is_accepting
 from experimento.system.schema import Request
 
 JOURNALS = "celery-accounting"  # the name of the journals as a witness
+_CONTROL_REQUESTS = 50  # accepted requests that a witness is asked about with the refused ones
 _TOLERANCE = 5_000  # by which a publication may fall outside its request
 _LATEST = 2_000_000  # after the last answer, in which a publication may still belong to the load
 _CLOCK_MARGIN = 3_600_000_000  # by which the application's clock may be behind
@@ -80,7 +81,7 @@ def audit_refusals(
     accepted = {names.get(record.id or "") for record in requests if record.outcome is RequestOutcome.ACCEPTED}
     # A refusal may name an accepted request, as "409 already exists" does. `known_as` lacks a row that was rolled back.
     ids = {record.id: names[record.id] for record in refused if record.id and names[record.id] not in accepted}
-    findings, answered = _ask_witnesses(ids, query)
+    findings, answered = _ask_witnesses(ids, query, controls=sorted(filter(None, accepted))[:_CONTROL_REQUESTS])
     cleared = {name for name in answered if table.known_as is None or names[name] != name}
     cleared -= {record.id for record in refused if record.intended > settled}
     undecided = [record for record in refused if record.id not in cleared and record.id not in findings]
@@ -110,19 +111,26 @@ def audit_refusals(
     )
 
 
-def _ask_witnesses(ids: Mapping[str, str], query: AccountQuery) -> tuple[dict[str, Unexpected], set[str]]:
-    """Return the refused requests that any witness knows, and those for which one would have shown an effect."""
+def _ask_witnesses(
+    ids: Mapping[str, str], query: AccountQuery, controls: Sequence[str]
+) -> tuple[dict[str, Unexpected], set[str]]:
+    """Return the refused requests that any witness knows, and those for which one would have shown an effect.
+
+    A witness would have shown one only if it knows some id of this run, such as those of the accepted `controls`.
+    """
     findings: dict[str, Unexpected] = {}
     answered = set[str]()
     witnesses = query.witness.witnesses if isinstance(query.witness, CombinedWitness) and ids else ()
+    asked_ids = {*ids.values(), *controls}
     for title, _times, read_effects in witnesses:
-        effects = read_effects(set(ids.values()))
+        effects = read_effects(asked_ids)
         known = {canonical(name) for name, times in effects.items() if times}
+        knows_such_ids = not known.isdisjoint(map(canonical, asked_ids))
         limits = effects if isinstance(effects, Effects) else Effects()
         for name, own_id in ids.items():
             if canonical(own_id) in known:
                 findings[name] = Unexpected(name, title, _("fue rechazada, pero tuvo efecto"))
-            elif not limits.doubt and own_id not in limits.unanswered:
+            elif knows_such_ids and not limits.doubt and own_id not in limits.unanswered:
                 answered.add(name)
     if query.results and ids:  # a missing result proves nothing
         states, title = query.results(set(ids.values()), with_children=True), query.results.backends[0][0]

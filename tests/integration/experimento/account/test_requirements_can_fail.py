@@ -217,6 +217,15 @@ def test_a_witness_cannot_find_a_refusal_without_an_id(tmp_path, broker_url):
     assert f"Inesperado: no se puede comprobar en {refused} peticiones" in formats.render(summary, "text")
 
 
+def test_a_witness_that_knows_no_accepted_request_clears_no_refusal(tmp_path, broker_url):
+    application = Application(tmp_path, broker_url, ["file"])
+    application.now = time.time_ns() // 1_000 - 200_000_000
+    application.effects.append("an-id-of-another-kind")
+    application.request(effects=0)
+    application.request(402, **NOTHING)
+    assert application.judge("unexpected==0")["accounting"]["unchecked"]["unexpected"] == 1
+
+
 @pytest.mark.parametrize(("age", "verdict"), [(200, "met"), (13, "inconclusive")])
 def test_a_witness_clears_a_refusal_only_after_its_deadline(age, verdict, tmp_path, broker_url):
     application = Application(tmp_path, broker_url, ["file"])
