@@ -34,6 +34,7 @@ from experimento.cli.options.quantities import Seconds
 from experimento.discovery.from_curl import DiscoveryRequest, Reporter, discover
 from experimento.discovery.paths import PathSpeller
 from experimento.discovery.queue_targets import describe_queue_targets
+from experimento.discovery.redirects import read_redirect
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_painter
 from experimento.runs.records import NAME
@@ -216,6 +217,13 @@ def _fetch_operation(url: str) -> Operation | None:
     except (HttpError, TimeoutError) as exc:
         why = str(exc) or _("sin respuesta a tiempo")
         raise SuiteError(_("No se puede conectar con {url}: {why}.", url=mask_url(url), why=why)) from exc
+    if redirect := read_redirect(answer):
+        _warn(
+            _(
+                "/openapi.json redirige a {url}. Si la aplicación está allí, corrija «url» en el archivo.",
+                url=redirect.address,
+            )
+        )
     try:
         return pick_operation(json.loads(answer.body)) if answer.status == 200 and parts.path in ("", "/") else None
     except (ValueError, LookupError, TypeError, AttributeError):

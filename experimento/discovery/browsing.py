@@ -2,7 +2,8 @@
 
 import asyncio
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -15,6 +16,7 @@ from comun.secrets import mask
 from comun.text import clean
 from experimento.discovery import linking, toml_text
 from experimento.discovery.call import Call
+from experimento.discovery.redirects import read_redirect
 from experimento.discovery.vault import Vault
 from experimento.discovery.words import UNSET
 from experimento.system import reading
@@ -59,8 +61,9 @@ class Browser:
         """Send a prepared request as a set-up step. Raises ConfigurationError or StoreUnavailable."""
         step, before = self._parse_step(call), self._credentials.jar.by_name()
         self._announce(_("Se envía una vez, como paso previo: {request}", request=clean(call.label)))
+        inspect = partial(self._inspect_step, call)
         try:
-            responses = asyncio.run(self._session.run_step(len(self.steps) + 1, step, self._credentials))
+            responses = asyncio.run(self._session.run_step(len(self.steps) + 1, step, self._credentials, inspect))
         except HttpError as exc:
             raise StoreUnavailable(str(exc)) from exc
         call.status = [responses[0].status] if call.method != "GET" else []
@@ -75,11 +78,13 @@ class Browser:
         self._announce(_("Se envía una vez: {request}", request=clean(call.label)))
         sending = send_with_redirects(template, self._credentials, request_id, follows=_KEEPING_THE_METHOD)
         try:
-            response = asyncio.run(asyncio.wait_for(sending, STEP_TIMEOUT))[-1]
+            responses = asyncio.run(asyncio.wait_for(sending, STEP_TIMEOUT))
         except (HttpError, TimeoutError) as exc:
             why = str(exc) or _("sin respuesta a tiempo")
             url = clean(call.address)
             raise StoreUnavailable(_("No se puede conectar con {url}: {why}.", url=url, why=why)) from exc
+        self._announce_redirects(responses)
+        response = responses[-1]
         if response.status >= HTTPStatus.BAD_REQUEST or response.status in _KEEPING_THE_METHOD:
             raise self.refusal(response)
         return response
@@ -92,13 +97,34 @@ class Browser:
         """Return the error for a refused request."""
         page = mask(response.body.decode(errors="replace"), end=_MAX_EXAMINED)  # first: a secret may look like a tag
         page = re.sub(r"(?:\s|<[^<>]*>)+", " ", _UNSEEN.sub("", page))
-        answer = clean((response.headers.get("Location") or page).strip(), _MAX_QUOTED) or "—"
+        redirect = read_redirect(response)
+        answer = redirect.address if redirect else clean(page.strip(), _MAX_QUOTED) or "—"
         lines = [_("La aplicación rechaza la petición con {code}: {answer}", code=response.status, answer=answer)]
+        if redirect and self.is_signed_out(response):
+            lines.append(_("Parece una página de inicio de sesión."))
         if self.is_signed_out(response) and any(step.method != "GET" for step in self.steps):
             lines.append(_("El inicio de sesión no dio acceso: revise su usuario y su contraseña."))
         elif self.is_signed_out(response):
             lines.append(_("Copie una petición reciente, o ponga antes la del inicio de sesión en otro --curl."))
+        elif redirect:
+            lines.append(_("Si la petición debía ir a esa dirección, póngala en el comando curl y repita."))
         return ConfigurationError("\n".join(lines))
+
+    def _announce_redirects(self, responses: Sequence[Response]) -> None:
+        redirects = filter(None, map(read_redirect, responses))
+        for message in dict.fromkeys(redirect.describe() for redirect in redirects):  # a loop repeats them
+            self._announce(message)
+
+    def _inspect_step(self, call: Call, responses: Sequence[Response]) -> None:
+        """Show a step's redirects. Raises ConfigurationError if a correction of its address turned it into a GET."""
+        self._announce_redirects(responses)
+        answer = next((response for response in responses if response.status not in _KEEPING_THE_METHOD), None)
+        if answer is None or call.method == "GET":
+            return
+        may_have_logged_in = "Set-Cookie" in answer.headers and answer.status != HTTPStatus.MOVED_PERMANENTLY
+        redirect = read_redirect(answer)
+        if redirect and redirect.is_correction and not may_have_logged_in:
+            raise ConfigurationError(redirect.explain_correction())
 
     def _visit_form(self, call: Call) -> None:
         referer = call.header("referer")

@@ -11,16 +11,20 @@ from urllib.parse import urlsplit
 
 from celery_accounting.event import Kind
 from comun.config.settings import get_user_environment, variable
+from comun.errors import ConfigurationError
+from comun.http.client import Response
 from comun.i18n.language import _
 from comun.inputs.variables import escape_literal
 from comun.installation import accounting_install_command, shell_join
 from comun.messages import DEADLINE
+from comun.secrets import mask
 from comun.text import clean
 from experimento.discovery import curl, machine, toml_text
 from experimento.discovery.browsing import Browser
 from experimento.discovery.call import Call, RequestPart, mark_reference
 from experimento.discovery.draft import Draft
 from experimento.discovery.observation import JournalObserver, RequestMatch
+from experimento.discovery.redirects import Redirect, read_redirect
 from experimento.discovery.vault import Vault
 from experimento.journal.trace import Trace
 from experimento.judgement.wording import capitalise_first, explain_status_only
@@ -29,6 +33,7 @@ from experimento.system.scaffold import suggest_where
 from experimento.system.schema import MARK
 
 _LOADER = "celery_accounting.loader:Loader"
+_DEFAULT_WAIT = 60.0  # seconds
 _DISTINCTIVE = 8  # characters from which a value of the request can be recognised as its id
 
 
@@ -39,7 +44,7 @@ class DiscoveryRequest:
     commands: Sequence[str]
     file: Path
     name: str
-    wait: float = 60.0  # seconds
+    wait: float = _DEFAULT_WAIT  # seconds
     journals: Sequence[Path] = ()
     broker: str = field(default="", repr=False)
     transport_options: Mapping[str, Any] = field(default_factory=dict, repr=False)
@@ -75,12 +80,13 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
     observer.start()
     response = browser.send(put, "")
     match = observer.identify(response, sent_values, order.wait)
+    redirect = read_redirect(response)
+    if redirect and redirect.is_correction and match is None:
+        may_hold_secrets = bool(browser.steps or vault.values)
+        command = "" if may_hold_secrets else _correct_command(order, put.address, redirect)
+        raise ConfigurationError(redirect.explain_correction(command))
     draft = Draft(folder, vault, environment, report.found, report.missing, observer.server)
-    request: dict[str, Any] = {"status": [response.status]}
-    if browser.is_signed_out(response):  # a redirect to the login page, which also follows a sign-up that worked
-        if match is None:
-            raise browser.refusal(response)
-        request["redirect"] = re.escape(urlsplit(response.headers["Location"]).path.partition(match.name)[0] or "/")
+    request = _adopt_response(response, match, browser, report)
     if match is None:
         report.missing(_explain_missing_trace(observer, response.status))
     else:
@@ -140,6 +146,44 @@ def _read_calls(commands: Sequence[str], environment: Mapping[str, str], folder:
     return calls
 
 
+def _adopt_response(
+    response: Response, match: RequestMatch | None, browser: Browser, report: Reporter
+) -> dict[str, Any]:
+    """Return the keys of `[request]` that accept this response. Raises ConfigurationError if it asks for a login."""
+    request: dict[str, Any] = {"status": [response.status]}
+    is_login = browser.is_signed_out(response)
+    if is_login:  # a redirect to the login page also follows a sign-up that worked
+        if match is None:
+            raise browser.refusal(response)
+        request["redirect"] = re.escape(urlsplit(response.headers["Location"]).path.partition(match.name)[0] or "/")
+    redirect = read_redirect(response)
+    if redirect and (risk := redirect.explain_risk(is_traced=match is not None, is_login=is_login)):
+        report.missing(risk)
+    return request
+
+
+def _correct_command(order: DiscoveryRequest, address: str, redirect: Redirect) -> str:
+    """Return the `init` command with the redirect's target for `address`; "" if it cannot be shown whole."""
+    pasted = order.commands[-1].strip()
+    without_scheme = re.escape(address.partition("://")[2])
+    pattern = re.compile(rf"""(?<![^\s'"])(?:https?://)?{without_scheme}(?![^\s'"?#^])""")
+    is_plain_address = re.fullmatch(r"[\w:/.%~-]+", redirect.address)  # it needs no quotes, and nothing is masked
+    if len(pattern.findall(pasted)) != 1 or not is_plain_address or order.transport_options:
+        return ""
+    options = [("--curl", pattern.sub(redirect.address, pasted))]
+    options += [("--journals", str(folder)) for folder in order.journals]
+    if order.broker:
+        options.append(("--broker", order.broker))
+    if order.wait != _DEFAULT_WAIT:
+        options.append(("--wait", f"{order.wait:g}s"))
+    options.append(("--out", str(order.file)))
+    words = [word for option in options for word in option]
+    if order.file.exists() or order.env_file.exists():
+        words.append("--force")
+    arguments = shell_join(*words)
+    return _("python -m experimento init {arguments}", arguments=arguments) if mask(arguments) == arguments else ""
+
+
 def _describe_match(match: RequestMatch, status: int) -> str:
     if "task" in match.place:
         return _("Respuesta {code}, sin un id que conozcan los diarios: cada petición tomará el de la tarea que "
@@ -159,10 +203,10 @@ def _explain_missing_trace(observer: JournalObserver, status: int) -> str:
     )
     if entries := observer.list_unattributed():
         folders = dict.fromkeys(machine.make_relative(entry.folder, Path.cwd()) for entry in entries)
-        cause = _("Entretanto se publicó {tasks} en {folders}, pero no se sabe si por esta petición: no lleva su id ni "
+        cause = _("Entretanto se publicó {tasks} en {folders}, pero no se sabe si por esta petición. No lleva su id ni "
                   "lo publicó el servidor que respondió, así que no se escribe ningún [[process]]. Si es su "
                   "aplicación, tras un proxy, en un contenedor o con un outbox, repita con --force y --journals "
-                  "CARPETA. Si no:",
+                  "CARPETA. Si no lo es, a la suya le faltan los diarios.",
                   tasks=clean(", ".join(dict.fromkeys(entry.event.name for entry in entries)), 200),
                   folders=clean(", ".join(folders), 200))  # fmt: skip
     elif observer.has_received():

@@ -3,7 +3,7 @@
 import asyncio
 import re
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from html.parser import HTMLParser
@@ -207,10 +207,12 @@ class Session:
         self.credentials = credentials
         return credentials
 
-    async def run_step(self, number: int, step: Setup, credentials: Credentials) -> list[Response]:
+    async def run_step(
+        self, number: int, step: Setup, credentials: Credentials, inspect: Callable[[list[Response]], object] = bool
+    ) -> list[Response]:
         """Run one step and add its cookies and values to `credentials`. Return its responses, one per redirect.
 
-        Raises SetupFailed, or HttpError if the service is down.
+        `inspect` gets them before they are judged. Raises SetupFailed, or HttpError if the service is down.
         """
         label = f"[[setup]] {number} ({step.method} {mask(urlsplit(step.url).path) or '/'})"
 
@@ -225,6 +227,7 @@ class Session:
         except HttpError as exc:
             raise (SetupFailed if isinstance(exc, ClientLimit) else HttpError)(label_error(exc)) from exc
         register(*credentials.jar.by_name().values())
+        inspect(responses)
         first, last = responses[0].status, responses[-1].status
         if not ({r.status for r in responses} & set(step.status) if step.status else last < HTTPStatus.BAD_REQUEST):
             if last >= HTTPStatus.INTERNAL_SERVER_ERROR:
