@@ -7,6 +7,7 @@ from comun.config.settings import Settings
 from comun.consumers import describe_problems
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import N_, _
+from comun.messages import Role
 from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen
@@ -26,9 +27,10 @@ from experimento.supervision.table import build_process_table
 def command() -> Exit:
     settings = Settings.load()
     suite = find(settings)
+    api_problems = _ask_unseen_api(suite, settings)
     processes = suite.processes | external_workers.list_external_processes(suite)
     if suite.pid is None and not processes:
-        raise _make_not_running_error(settings)
+        raise SuiteError("\n".join(api_problems)) if api_problems else _make_not_running_error(settings)
     for line in _describe_targets(suite, has_file=bool(suite.receptor.get("TARGETS") or settings.targets)):
         echo(line)
     make_screen().print(build_process_table(processes, now=time.time()))
@@ -38,10 +40,23 @@ def command() -> Exit:
     if targets := suite.receptor.get("TARGETS"):
         echo(_("Destinos: {file}", file=targets))
     echo(storage.describe_size(settings.var_dir, storage.measure_directory(settings.var_dir)))
-    for problem in describe_problems(external_workers.read_consumers(suite)):
+    for problem in api_problems or describe_problems(external_workers.read_consumers(suite)):
         echo(problem)
     has_given_up = any(process.state == "given up" for process in processes.values())
     return Exit.UNAVAILABLE if has_given_up else Exit.MET
+
+
+def _ask_unseen_api(suite: Running, settings: Settings) -> list[str]:
+    """Return what an API that was started by hand misses, if it has no heartbeat in this terminal's broker.
+
+    It has none before its first request, without a broker, or with another BROKER_URL.
+    """
+    if Role.API.id in suite.processes or external_workers.has_api_heartbeat(suite):
+        return []
+    from experimento.system.monitor_api import MonitorApi  # noqa: PLC0415 the HTTP client is slow to import
+
+    state = MonitorApi.at(suite.url, settings).read_state()
+    return state.list_problems() if state else []
 
 
 def _describe_targets(suite: Running, *, has_file: bool) -> list[str]:

@@ -20,7 +20,7 @@ from experimento.runs.trails import Trail
 from experimento.system.suite import is_own_suite
 
 _API_TIMEOUT = 2.0  # seconds
-_CHECK_TIMEOUT = 10.0  # seconds; the monitor may still be working off a load
+_SLOW_TIMEOUT = 10.0  # seconds; the monitor may still be working off a load
 _CONNECTIONS = 8  # for reading checks
 _MAX_INCIDENTS = 1_000  # incidents in one response
 
@@ -67,7 +67,7 @@ class MonitorApi:
     def read_state(self) -> MonitorState | None:
         """Return the state of the monitor's broker and workers; None if the monitor does not give it."""
         try:
-            document = self.fetch_json("/api/state")
+            document = self.fetch_json("/api/state", _SLOW_TIMEOUT)
             has_broker = bool(document["broker"]["ok"])
             stations = {station["queue"]: station for station in document["stations"]}
             consumers = [_parse_consumers(stations[queue]) for queue in QUEUES] if has_broker else []
@@ -78,7 +78,7 @@ class MonitorApi:
 
     def read_checks(self, ids: Sequence[str]) -> dict[str, Trail | None]:
         """Return the trail of each check, or None for one that the monitor does not know. Raises HttpError."""
-        responses = self._fetch([f"/status/{quote(check_id, safe='')}" for check_id in ids], _CHECK_TIMEOUT)
+        responses = self._fetch([f"/status/{quote(check_id, safe='')}" for check_id in ids], _SLOW_TIMEOUT)
         return {check_id: _parse_check(check_id, response) for check_id, response in zip(ids, responses, strict=True)}
 
     def target(self, name: str) -> dict[str, Any]:
@@ -100,9 +100,9 @@ class MonitorApi:
             if incident["first_failure"] <= end and (incident["recovered"] or end) >= start
         ]
 
-    def fetch_json(self, path: str) -> dict[str, Any]:
+    def fetch_json(self, path: str, timeout: float = _API_TIMEOUT) -> dict[str, Any]:
         """Return the JSON object at a path. Raises HttpError."""
-        (response,) = self._fetch([path], _API_TIMEOUT)
+        (response,) = self._fetch([path], timeout)
         if response.status == HTTPStatus.NOT_FOUND:
             raise NotFound(f"HTTP {response.status}")
         if response.status != HTTPStatus.OK:

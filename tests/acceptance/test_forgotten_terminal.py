@@ -69,6 +69,10 @@ class Classroom(Terminals):
     def read_summary(self):
         return json.loads((self.directory / "runs" / "latest" / "summary.json").read_text())
 
+    def read_status(self):
+        done = self.run("experimento", "status")
+        return done.stdout + done.stderr
+
     def read_panel_problems(self):
         return requests.get(f"{self.url}/api/state", timeout=60).json()["problems"]
 
@@ -86,6 +90,7 @@ def list_blamed_queues(output):
 
 def test_without_workers_the_test_is_not_met_and_the_commands_that_it_prints_cure_it(room):
     room.open("broker", "api", CHECK_DEADLINE="1")
+    wait_until(lambda: list_blamed_queues(room.read_status()) == [*ANSWERING, "logs"], 60)  # before any request
     code, output = room.run_test()
     assert code == Exit.NOT_MET, output
     assert "Porcentaje de disponibilidad: 100.0%\nEl sistema cumple con" in output  # these lines are about HTTP
@@ -95,7 +100,7 @@ def test_without_workers_the_test_is_not_met_and_the_commands_that_it_prints_cur
 
     problems = room.read_summary()["problems"]
     assert room.read_panel_problems() == problems
-    assert room.run("experimento", "status").stdout.splitlines()[-len(problems) :] == problems
+    assert room.read_status().splitlines()[-len(problems) :] == problems
     report = room.run("experimento", "report", str(room.directory / "runs" / "latest"), LANGUAGE="en")
     assert "The queue “platform” has no consumer" in report.stdout
 
@@ -213,3 +218,4 @@ def test_a_broker_that_stops_half_way_or_is_missing_is_named(room):
     for code, output in (halfway, (done.returncode, done.stdout)):
         assert (code, list_blamed_queues(output)) == (Exit.NOT_MET, []), output
         assert "La API del monitor no llega a su broker" in output
+    assert "La API del monitor no llega a su broker" in room.read_status()
