@@ -166,8 +166,9 @@ def conclude_run(
     start = min([plan["started"], *(record.intended for record in run_records)])
     plan["events_from"], run_events = evidence.happened(start, Clock().now())  # includes the wait for late requests
     events.write_events(folder, run_events)
-    if isinstance(evidence, SuiteEvidence) and is_local_url(evidence.url) and (plan["events_from"] or plan["evidence"]):
-        recorded = evidence.api.incidents(start, Clock().now())
+    if isinstance(evidence, SuiteEvidence):
+        shares_clock = plan["events_from"] or (plan["evidence"] and is_local_url(evidence.url))
+        recorded = evidence.api.incidents(start, Clock().now()) if shares_clock else None
         if recorded is not None:
             detection.write_incidents(folder, recorded)
     records.write_document(folder / records.PLAN, plan)
