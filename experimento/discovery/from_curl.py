@@ -151,14 +151,13 @@ def _adopt_response(
 ) -> dict[str, Any]:
     """Return the keys of `[request]` that accept this response. Raises ConfigurationError if it asks for a login."""
     request: dict[str, Any] = {"status": [response.status]}
-    is_login = browser.is_signed_out(response)
-    if is_login:  # a redirect to the login page also follows a sign-up that worked
+    if browser.is_signed_out(response):  # a redirect to the login page also follows a sign-up that worked
         if match is None:
             raise browser.refusal(response)
         request["redirect"] = re.escape(urlsplit(response.headers["Location"]).path.partition(match.name)[0] or "/")
     redirect = read_redirect(response)
-    if redirect and (risk := redirect.explain_risk(is_traced=match is not None, is_login=is_login)):
-        report.missing(risk)
+    if redirect and match is None:
+        report.missing(redirect.explain_risk())
     return request
 
 

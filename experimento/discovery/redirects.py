@@ -61,15 +61,13 @@ class Redirect(NamedTuple):
             return _("{cause} Repita con la dirección correcta:\n{command}", cause=cause, command=command)
         return _("{cause} Repita con esta dirección en el comando curl: {url}", cause=cause, url=self.address)
 
-    def explain_risk(self, *, is_traced: bool, is_login: bool) -> str:
-        """Return a warning about counting this redirect as success, or "". `is_traced`: it published a task."""
-        if is_login or self.may_be_login:
+    def explain_risk(self) -> str:
+        """Return a warning about counting this redirect as success."""
+        if self.may_be_login:
             return _(
                 "Parece una página de inicio de sesión, y el archivo contará esa redirección como éxito. Si la "
                 "petición necesita una sesión, ponga antes la del inicio de sesión en otro --curl."
             )
-        if is_traced:
-            return ""
         return _(
             "El archivo contará esa redirección como éxito, sin seguirla. Si la petición debía ir a esa dirección, "
             "póngala en el comando curl y repita con --force."
