@@ -74,6 +74,7 @@ class ApplicationEvidence:
         return {
             "experiment": tables.name,
             "request": self.system.asked,
+            "system_options": self.system.list_options(),
             "hops": self.system.hops,
             "deadline": tables.require.deadline,
             "made_with": provenance.describe_load_generator(),

@@ -36,6 +36,7 @@ class System:
     file: Path
     tables: Experiment
     secrets: tuple[str, ...] = field(default=(), repr=False, compare=False)  # values of variables to hide in messages
+    has_other_url: bool = field(default=False, compare=False)  # `--url` replaced the file's address
     _sessions: "list[Session]" = field(default_factory=list, init=False, repr=False, compare=False)
 
     @property
@@ -104,7 +105,14 @@ class System:
     def at(self, url: str) -> "System":
         """Return a copy of the system with another request URL."""
         put = self.tables.put.model_copy(update={"url": url})
-        return replace(self, tables=self.tables.model_copy(update={"put": put}))
+        return replace(self, tables=self.tables.model_copy(update={"put": put}), has_other_url=True)
+
+    def list_options(self) -> list[str]:
+        """Return the options of `load` that select this file and address, without secrets."""
+        options = ["--experiment", str(self.file)]
+        if self.has_other_url and self.shown_url:
+            options += ["--url", self.shown_url]
+        return options
 
     @property
     def asked(self) -> str:

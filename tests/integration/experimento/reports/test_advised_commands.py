@@ -63,3 +63,9 @@ def test_the_advised_capacity_search_keeps_the_requirement_that_failed(experimen
     options = ["--experiment", experiment, "--require", "p50<0.001ms"]
     result = run_command(["load", "--rate", "50/s", "--duration", "1s", *options], tmp_path)
     assert read_arguments(result.stdout.splitlines()[-1]) == ["capacity", *options]
+
+
+def test_the_report_of_another_system_names_its_file(experiment, tmp_path):
+    result = run_command(["load", "--threads", "1", "--requests", "1", "--experiment", experiment], tmp_path)
+    (command,) = (line for line in result.stdout.splitlines() if "load --rate" in line)
+    assert read_arguments(command)[-2:] == ["--experiment", experiment]
