@@ -111,7 +111,7 @@ class ProbeQueue:
             failure, lag = await self._probe_once(loop, check_id)
             if not lag:
                 break
-        seconds = time.monotonic() - started
+        seconds = time.monotonic() - started - self._probe.untimed
         if lag >= STALL:
             failure = Failure(Cause(Code.CLIENT, f"event loop lag {lag:.1f} s"))
         elif failure and self._target.secrets:
@@ -133,6 +133,7 @@ class ProbeQueue:
             return Failure(Cause(Code.CLIENT, type(exc).__name__), exc), 0.0
         elapsed, lag = time.monotonic() - started, loop.lag() - earlier_lag
         self._timed_out = elapsed >= timeout
-        if failure is None and (cause := check_latency(conditions, elapsed)):
-            return Failure(cause), 0.0 if check_latency(conditions, elapsed - lag) else lag
+        latency = elapsed - self._probe.untimed
+        if failure is None and (cause := check_latency(conditions, latency)):
+            return Failure(cause), 0.0 if check_latency(conditions, latency - lag) else lag
         return failure, 0.0

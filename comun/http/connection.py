@@ -87,6 +87,7 @@ class Connection:
         self.certificate: Mapping[str, Any] | None = None  # the peer's verified certificate on the last connection
         self.tls_sessions: list[ssl.SSLObject] = []  # of every request, unless it keeps alive
         self.is_partial = False  # the latest body was not read to its end
+        self.discarding_since: float | None = None  # monotonic seconds; when the latest body passed `discard_after`
         self._omit = omit
         self._discard_after = discard_after
         self._timer = timer
@@ -149,6 +150,7 @@ class Connection:
     async def _read_body(self, response: aiohttp.ClientResponse, time_left: TimeLeft | None) -> bytes:
         body = bytearray()
         progress = BodyProgress()
+        self.discarding_since = None
         try:
             await self._receive_body(response, body, progress, time_left)
         except asyncio.CancelledError:
@@ -190,6 +192,9 @@ class Connection:
             if part:
                 progress.record(len(part), time.monotonic())
                 body += part[: most_kept - len(body)]
+            is_beyond_need = self._discard_after is not None and progress.size > self._discard_after
+            if is_beyond_need and self.discarding_since is None:
+                self.discarding_since = time.monotonic()
 
     async def _drop_if_stale(self) -> None:
         idle = time.monotonic() - self._last_response_at

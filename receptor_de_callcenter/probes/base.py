@@ -22,6 +22,7 @@ class Probe:
     host = ""  # the target's host name, if it has one
     is_serial = False  # whether the target's probes must run one at a time
     grace = 0.0  # seconds beyond the timeout before `run` is cancelled, for a probe that enforces the timeout itself
+    untimed = 0.0  # seconds of the latest run that do not count as the target's latency
     store: Redis | None = None  # the suite's own, for a probe that keeps state between checks
 
     async def run(self, check_id: str) -> Failure | None:

@@ -104,6 +104,7 @@ class HttpProbe(Probe):
         finally:
             await connection.close()
             self._is_partly_read = is_partly_read  # after the last await, because runs may overlap
+            self.untimed = time.monotonic() - connection.discarding_since if connection.discarding_since else 0.0
         return Failure(cause) if cause else None
 
     def make_reading(self, seconds: float) -> Reading:
@@ -145,8 +146,8 @@ class HttpProbe(Probe):
         seconds_left = deadline - time.monotonic()
         if size < SHORT_BODY or "json" in media_type:
             return seconds_left
-        if self._conditions.max_latency and seconds_left <= 0:  # reading on would make a busy stream too slow
-            return 0
+        if self._needs_body and self._conditions.max_latency and seconds_left <= 0:
+            return 0  # reading on would make a busy stream too slow
         return None
 
     def _check_response(self, response: client.Response) -> Cause | None:

@@ -131,6 +131,11 @@ def test_a_body_that_is_still_arriving_is_up_and_partly_read(first, repeated, co
     assert (outcome.is_up, outcome.obstacle) == (True, Obstacle.PARTLY_READ)
 
 
+def test_the_discarded_part_of_a_body_does_not_count_against_max_latency(check_url):
+    with streaming(head(HTML, "Content-Length: 2000000") + bytes(100_000), b"slow") as url:
+        assert check_url(url, timeout="3s", max_latency="2s").is_up
+
+
 def test_a_slow_page_that_has_not_met_its_condition_times_out(check_url):
     with streaming(head(HTML, "Content-Length: 200000"), b"wait") as url:
         assert check_url(url, timeout="300ms", body_contains="ready").cause.code is Code.TIMEOUT
