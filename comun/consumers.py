@@ -54,7 +54,8 @@ def describe_problems(all_consumers: Sequence[QueueConsumers]) -> list[str]:
         problems.append(
             _(
                 "Cada trabajador se arranca en su propia terminal, desde la raíz del proyecto. "
-                "Si ya está en marcha, compruebe que tiene el mismo BROKER_URL que la API del monitor."
+                "Si ya está en marcha, compruebe su -Q y que tiene el mismo BROKER_URL que la API del monitor. "
+                "Si lo suspendió con Ctrl-Z, reanúdelo con fg."
             )
         )
     return problems

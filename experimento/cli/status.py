@@ -27,8 +27,8 @@ from experimento.supervision.table import build_process_table
 def command() -> Exit:
     settings = Settings.load()
     suite = find(settings)
-    api_problems = _ask_unseen_api(suite, settings)
     processes = suite.processes | external_workers.list_external_processes(suite)
+    api_problems = _ask_unseen_api(suite, settings, is_expected=bool(processes))
     if suite.pid is None and not processes:
         raise SuiteError("\n".join(api_problems)) if api_problems else _make_not_running_error(settings)
     for line in _describe_targets(suite, has_file=bool(suite.receptor.get("TARGETS") or settings.targets)):
@@ -36,7 +36,7 @@ def command() -> Exit:
     make_screen().print(build_process_table(processes, now=time.time()))
     url = external_workers.find_monitor_url(suite)
     monitor = f"{url}/" if url else _("no se sabe (la API dice dónde está con su primera petición)")
-    echo(_("Monitor: {told}   Archivos: {logs_dir}", told=monitor, logs_dir=suite.logs_dir))
+    echo(_("Monitor: {told}   Archivos: {logs_dir}", told=monitor, logs_dir=external_workers.find_logs_dir(suite)))
     if targets := suite.receptor.get("TARGETS"):
         echo(_("Destinos: {file}", file=targets))
     echo(storage.describe_size(settings.var_dir, storage.measure_directory(settings.var_dir)))
@@ -46,16 +46,20 @@ def command() -> Exit:
     return Exit.UNAVAILABLE if has_given_up else Exit.MET
 
 
-def _ask_unseen_api(suite: Running, settings: Settings) -> list[str]:
+def _ask_unseen_api(suite: Running, settings: Settings, *, is_expected: bool) -> list[str]:
     """Return what an API that was started by hand misses, if it has no heartbeat in this terminal's broker.
 
-    It has none before its first request, without a broker, or with another BROKER_URL.
+    It has none before its first request, without a broker, or with another BROKER_URL. If it `is_expected`, its
+    absence is a problem too.
     """
     if Role.API.id in suite.processes or external_workers.has_api_heartbeat(suite):
         return []
     from experimento.system.monitor_api import MonitorApi  # noqa: PLC0415 the HTTP client is slow to import
 
-    state = MonitorApi.at(suite.url, settings).read_state()
+    api = MonitorApi.at(suite.url, settings)
+    if is_expected and (silence := api.explain_silence()):
+        return [silence, *describe_problems(external_workers.read_consumers(suite))]
+    state = api.read_state()
     return state.list_problems() if state else []
 
 

@@ -199,7 +199,21 @@ def _judge_requirement(run: Run, measures: Measures, requirement: Requirement, a
         item = _judge_sequential(requirement, measures, run.plan, item, is_complete=is_complete)
     item["by_time"] = compute_share_by_time(measures.clock, measures.served)
     item = _weigh_closed_load(item, run.plan, measures, measures.served, assumption)
+    if run.plan.get("stalled"):
+        item = _refute_if_below_target(item, measures)
     return _attach_time_claim(item, measures.clock, measures.served, run.plan, assumption.pace)
+
+
+def _refute_if_below_target(item: Item, measures: Measures) -> Item:
+    """Decide the service of a suite that has stopped answering. Its outage has no end, so it is no sampling error."""
+    if item["verdict"] != Verdict.INCONCLUSIVE or item.get("spent", 0) <= 1:
+        return item
+    reason = _(
+        "{good} de {total} servidas, y la suite ya no puede contestar ninguna",
+        good=count(int(measures.served.sum())),
+        total=count(len(measures.served)),
+    )
+    return {**_withhold_verdict(item, reason), "verdict": Verdict.NOT_MET.value, "chance": None}
 
 
 def _judge_masked(run: Run, measures: Measures, requirement: Requirement, assumption: OutageAssumption) -> Item:

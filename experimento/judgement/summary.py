@@ -127,6 +127,9 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     is_monitor_judged = any(requirement.of_monitor for requirement in requirements)  # their reasons would name it
     if run.observations is not None and not is_monitor_judged and (stopped := explain_early_end(run.observations)):
         gaps.append(stopped)
+    lacks_answers = accounting is None or accounting["in_flight"] > 0
+    if verdict is Verdict.MET and run.plan.get("stalled") and lacks_answers:
+        gaps.append(_("faltan respuestas, y una parte de la suite no está en marcha"))
     if gaps and verdict is Verdict.MET:
         verdict = Verdict.INCONCLUSIVE
     service = estimate_rate(measures.served, count_affected_requests(read_declared_outage(run.plan), measures.clock))

@@ -129,7 +129,10 @@ def get_end_titles(summary: Summary) -> dict[str, str]:
     """Return the title of each final state of an accepted request."""
     if "experiment" in summary["run"]["plan"]:
         return {name: _(title) for name, title in _ENDS.items()}
-    return {name: _(END_TITLES[name]) for name in ENDS}
+    titles = {name: _(END_TITLES[name]) for name in ENDS}
+    if summary["accounting"] and summary["accounting"].get("from_monitor"):
+        titles["cut"] = _("Desconocidas para el monitor")
+    return titles
 
 
 def count_outcomes_by_title(requests: Mapping[str, Any]) -> dict[str, int]:

@@ -98,6 +98,7 @@ class RunPlan(TypedDict, total=False):
     clock_step: Number  # seconds
     generator: GeneratorHealth
     warnings: list[Text]
+    stalled: bool  # after the load, the suite could not answer checks until someone started one of its parts
     problems: list[Text]  # parts of the suite that were not running after the load, each with its cure
 
 

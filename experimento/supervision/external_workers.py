@@ -2,11 +2,16 @@
 
 import socket
 import time
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
+
+import psutil
 
 from comun import store
 from comun.consumers import QueueConsumers, list_consumers
 from comun.errors import ConfigurationError, StoreUnavailable
+from comun.logs_claim import CLAIM
 from comun.messages import Role
 from comun.store import heartbeat
 from comun.text import clean
@@ -42,9 +47,24 @@ def find_monitor_url(suite: Running) -> str | None:
     return f"http://127.0.0.1:{min(ports)}" if ports else None
 
 
+def find_logs_dir(suite: Running) -> Path:
+    """Return the folder of the two files. A log manager that was started by hand has its own folder and variables."""
+    if Role.LOGS.id in suite.processes:
+        return suite.logs_dir
+    for beat in _read_beats(suite):
+        if beat["role"] == Role.LOGS.id and beat["host"] == socket.gethostname():
+            with suppress(psutil.Error, OSError):
+                process = psutil.Process(beat["pid"])
+                folder = Path(process.cwd(), process.environ().get("LOGS_DIR", ""))
+                if (folder / CLAIM).exists():
+                    return folder
+    return suite.logs_dir
+
+
 def has_api_heartbeat(suite: Running) -> bool:
     """Return whether a running API, on any host, uses the suite's store."""
-    return any(beat["role"] == Role.API.id for beat in _read_beats(suite))
+    api_beats = [beat for beat in _read_beats(suite) if beat["role"] == Role.API.id]
+    return any(beat["host"] != socket.gethostname() or is_alive(beat["pid"]) for beat in api_beats)
 
 
 def read_consumers(suite: Running) -> list[QueueConsumers]:

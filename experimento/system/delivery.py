@@ -128,6 +128,7 @@ class MonitorResults:
         self._pending = oldest_first[-_MAX_CHECKS:]
         self._total = len(oldest_first)
         self._batch_size = _LARGE_BATCH
+        self._has_failed = False
 
     def poll(self) -> int:
         """Ask about some pending checks, and return how many remain. A stalled suite gets few requests."""
@@ -142,9 +143,12 @@ class MonitorResults:
         for start in range(0, len(self._pending), _LARGE_BATCH):
             self._read(self._pending[start : start + _LARGE_BATCH])
 
-    def count_unanswered(self) -> int:
-        """Count the checks that are in flight or that the monitor abandoned."""
-        return sum(trail.status in (None, Status.UNANSWERED) for trail in self.trails.values())
+    def has_seen_trouble(self) -> bool:
+        """Return whether a check is unanswered, a reading failed, or a part of the suite is not running."""
+        if self._has_failed or any(trail.status in (None, Status.UNANSWERED) for trail in self.trails.values()):
+            return True
+        state = self._api.read_state()
+        return bool(state and state.list_problems())
 
     def build_reconciliation(self, note: str) -> dict[str, Any]:
         """Return the content of the run's `reconciliation.json`."""
@@ -167,6 +171,7 @@ class MonitorResults:
         try:
             trails = self._api.read_checks(ids)
         except HttpError as exc:
+            self._has_failed = True
             raise StoreUnavailable(_("el monitor dejó de dar las respuestas ({why})", why=exc)) from exc
         for check_id, trail in trails.items():
             if trail is None:

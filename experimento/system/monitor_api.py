@@ -1,6 +1,7 @@
 """A client of the monitor's HTTP API, on this machine or another."""
 
 import json
+import socket
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -11,16 +12,17 @@ from urllib.parse import quote, urlsplit
 from comun.config.settings import Settings
 from comun.consumers import QueueConsumers, describe_problems
 from comun.errors import ConfigurationError, MalformedMessage
-from comun.http.client import HttpError, Response, fetch_all
+from comun.http.client import HttpError, Response, fetch, fetch_all
 from comun.i18n.language import _, current
 from comun.ids import requested_at
-from comun.messages import PATH_HOPS, QUEUES, Status
+from comun.messages import PATH_HOPS, QUEUES, Role, Status
 from experimento.runs.detection import MonitorIncident
 from experimento.runs.trails import Trail
-from experimento.system.suite import is_own_suite
+from experimento.system.suite import describe_stopped_api, get_host_and_port, is_local_url, is_own_suite
 
 _API_TIMEOUT = 2.0  # seconds
 _SLOW_TIMEOUT = 10.0  # seconds; the monitor may still be working off a load
+_SILENCE = 5.0  # seconds without a sign of life; Windows takes two to refuse a connection
 _CONNECTIONS = 8  # for reading checks
 _MAX_INCIDENTS = 1_000  # incidents in one response
 
@@ -35,6 +37,12 @@ class MonitorState(NamedTuple):
     has_broker: bool
     consumers: list[QueueConsumers]  # empty without the broker
     deadline: float | None  # seconds
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether no check can be answered until someone starts the broker or a worker."""
+        answering = [consumers for consumers in self.consumers if consumers.queue != Role.LOGS.id]
+        return not self.has_broker or any(consumers.is_abandoned for consumers in answering)
 
     def list_problems(self) -> list[str]:
         """Return the parts of the suite that the monitor misses, each with its cure."""
@@ -75,6 +83,21 @@ class MonitorApi:
         except (HttpError, KeyError, TypeError, ValueError, OverflowError):
             return None
         return MonitorState(has_broker, consumers, deadline)
+
+    def explain_silence(self) -> str:
+        """Return the cure for an API on this machine that is stopped or suspended; otherwise ""."""
+        if not is_local_url(self.url):
+            return ""
+        try:
+            socket.create_connection(get_host_and_port(self.url), _SILENCE).close()
+            fetch(f"{self.url}/health/live", timeout=_SILENCE, follow=False, verify=self.verify)
+        except ConnectionRefusedError:
+            return describe_stopped_api(self.url)
+        except TimeoutError:
+            return _("La API del monitor no responde. Si la suspendió con Ctrl-Z, reanúdela en su terminal con: fg")
+        except (OSError, HttpError, ConfigurationError):
+            return ""
+        return ""
 
     def read_checks(self, ids: Sequence[str]) -> dict[str, Trail | None]:
         """Return the trail of each check, or None for one that the monitor does not know. Raises HttpError."""

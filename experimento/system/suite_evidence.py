@@ -1,6 +1,5 @@
 """Evidence about a load on the suite itself: from its ledger if that is here, and otherwise from its monitor."""
 
-import socket
 import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
@@ -28,15 +27,13 @@ from experimento.reconciliation import verify
 from experimento.runs import records, run_folder, trails
 from experimento.runs.events import Event, EventKind
 from experimento.runs.models import Reconciliation
-from experimento.runs.records import Record, RequestOutcome
+from experimento.runs.records import Record
 from experimento.supervision import event_log, external_workers, provenance, running
 from experimento.supervision.running import Running
 from experimento.system.delivery import MonitorResults, WorkerWatch, wait_for_checks, wait_for_delivery
 from experimento.system.monitor_api import MonitorApi, MonitorState
 from experimento.system.schema import Put
-from experimento.system.suite import describe_stopped_api, get_host_and_port, is_local_url, is_own_suite
-
-_CONNECT_TIMEOUT = 5.0  # seconds; Windows takes two to refuse a connection
+from experimento.system.suite import get_host_and_port, is_local_url, is_own_suite
 
 
 class SuiteNotLocal(SuiteError):
@@ -93,18 +90,20 @@ class SuiteEvidence:
         records.write_document(folder / run_folder.RECONCILIATION, reconciliation)
         return {"interrupted": interrupted, "receptor_availability": self._fetch_receptor_setting()}
 
-    def find_problems(self, folder: Path, requests: Sequence[Record]) -> list[str]:
-        """Return the parts of the suite that are not running after a load, each with the command that starts it."""
-        suite = running.find(self.settings)
-        if self._is_supervised(suite):  # its processes restart by themselves, as in a fault run
+    def find_problems(self, folder: Path, requests: Sequence[Record]) -> dict[str, Any]:
+        """Return the `run.json` fields about the parts of the suite that are not running after a load."""
+        is_supervised = self._is_supervised(running.find(self.settings))
+        if is_supervised:  # its processes restart by themselves, as in a fault run
             reconciliation = records.read_model(folder / run_folder.RECONCILIATION, Reconciliation)
             if not (reconciliation and reconciliation.get("in_flight")):
-                return []
-        state = self.api.read_state()
-        if state is None:
-            has_failures = any(request.outcome is RequestOutcome.FAILED for request in requests)
-            return [describe_stopped_api(self.url)] if has_failures and self._refuses_connections() else []
-        return state.list_problems()
+                return {}
+        if state := self.api.read_state():
+            problems = state.list_problems()
+            return {"problems": problems, "stalled": state.is_stalled and not is_supervised} if problems else {}
+        is_monitor = is_own_suite(self.url, self.settings) or any(request.id for request in requests)
+        if is_monitor and not is_supervised and (silence := self.api.explain_silence()):
+            return {"problems": [silence], "stalled": True}
+        return {}
 
     def happened(self, start: int, end: int) -> tuple[str | None, list[Event]]:
         """Return the source of events and the events between `start` and `end` (microseconds).
@@ -142,7 +141,8 @@ class SuiteEvidence:
         results = MonitorResults(api, ids)
         interrupted = wait_for_checks(results.poll, len(ids), longest=longest, console=console, watch=watch)
         results.read_remaining()
-        if results.forgotten and not results.count_unanswered():
+        # A sound monitor forgets old checks, and behind a balancer it lacks those of the other suites.
+        if results.forgotten and not results.has_seen_trouble():
             forgotten = count(len(results.forgotten))
             raise SuiteNotLocal(
                 _("{why}, y del monitor no se pudieron leer {n} de las respuestas", why=why, n=forgotten)
@@ -160,16 +160,6 @@ class SuiteEvidence:
     def _read_unsupervised_state(self) -> MonitorState | None:
         return None if self._is_supervised(running.find(self.settings)) else self.api.read_state()
 
-    def _refuses_connections(self) -> bool:
-        """Return whether the monitor's address is on this machine, and nothing listens there."""
-        if not is_local_url(self.url):
-            return False
-        try:
-            socket.create_connection(get_host_and_port(self.url), _CONNECT_TIMEOUT).close()
-        except OSError as exc:
-            return isinstance(exc, ConnectionRefusedError)
-        return False
-
     def _is_supervised(self, suite: Running) -> bool:
         """Return whether one `up` runs the monitor that got the load and all of its workers."""
         return {Role.API.id, *QUEUES} <= set(suite.processes) and is_own_suite(self.url, self.settings)
@@ -183,10 +173,8 @@ class SuiteEvidence:
             return ""
         if not external_workers.has_api_heartbeat(suite):
             return _("la API del monitor no usa el broker de esta terminal (BROKER_URL)")
-        if any(
-            consumers.queue == Role.LOGS.id and consumers.is_abandoned
-            for consumers in external_workers.read_consumers(suite)
-        ):
+        abandoned = [consumers.queue for consumers in external_workers.read_consumers(suite) if consumers.is_abandoned]
+        if Role.LOGS.id in abandoned:
             return _("el log manager no está en marcha")
         if delivered_ids and not trails.read_ledger_trails(suite.logs_dir, delivered_ids):
             return _("el libro de registro de {folder} no conoce ninguna consulta de esta carga", folder=suite.logs_dir)

@@ -56,7 +56,7 @@ export function showEvidence(state) {
   write($('verdict-rule'), rule.join(' '));
   const isTooShort = verdict === 'inconclusive' && isLive(state) && target < 1 && got?.ratio >= target;
   $('verdict-needs').hidden = !isTooShort;
-  write($('verdict-needs'), _('A diferencia de una ejecución, se juzga cada segundo, y por eso pide al menos {time} de consultas sin fallos.',
+  write($('verdict-needs'), _('Una ejecución juzga solo su carga. Aquí se juzga todo el periodo, y eso pide al menos {time} de consultas sin fallos.',
     { time: lasting(least * 1000, 0) }));
   showInterval(got, target);
   $('windows').replaceChildren(...windows.map(windowRow));

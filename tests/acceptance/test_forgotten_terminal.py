@@ -1,8 +1,10 @@
 """The availability test when one of the six terminals is missing, stops half-way, or has another broker or folder."""
 
 import json
+import os
 import re
 import shlex
+import signal
 
 import pytest
 import requests
@@ -200,6 +202,7 @@ def test_an_api_that_is_missing_stops_half_way_or_has_another_broker_is_named(ro
     assert room.wait("wrong-folder") != 0
     code, output = room.run_test()
     assert (code, cure in output) == (Exit.UNAVAILABLE, True), output
+    assert cure in room.read_status()
 
     room.open("api")
     code, output = room.run_test_and_stop("api")
@@ -219,3 +222,27 @@ def test_a_broker_that_stops_half_way_or_is_missing_is_named(room):
         assert (code, list_blamed_queues(output)) == (Exit.NOT_MET, []), output
         assert "La API del monitor no llega a su broker" in output
     assert "La API del monitor no llega a su broker" in room.read_status()
+
+
+@elsewhere
+def test_checks_that_a_restarted_broker_forgot_are_not_met_by_acceptance(room):
+    room.open("broker", "api")
+    room.type("test", "test_monitor", *LOAD, "--out", str(room.directory / "runs"))
+    wait_until(lambda: "no tiene consumidor" in room.output("test"), 90)
+    room.kill("broker")
+    room.open("broker")
+    assert room.wait("test") == Exit.INCONCLUSIVE, room.output("test")
+    assert "Desconocidas para el monitor 400" in room.output("test")
+
+
+@elsewhere
+def test_status_names_a_suspended_api_and_the_folder_of_the_log_manager(room):
+    folder = room.directory / "other"
+    folder.mkdir()
+    room.simulate("")  # real interpreters, whose environment another process can read
+    room.open("broker", "api")
+    room.open("logs", folder=folder, LOGS_DIR=".", PYTHONPATH=str(ROOT))
+    os.kill(room.get_pid("api"), signal.SIGSTOP)
+    status = room.read_status()
+    assert "reanúdela en su terminal con: fg" in status
+    assert f"Archivos: {folder}\n" in status

@@ -240,7 +240,7 @@ def test_the_headline_is_the_last_verdict_while_evidence_is_collected(stub: Pane
     expect(page.locator("#last-run")).to_have_text("Cumple")
     expect(page.locator("#last-run-figures")).to_contain_text("service>=99% → 100,00\u00a0%")
     expect(page.locator("#verdict")).to_have_text("Reuniendo evidencia")
-    expect(page.get_by_text("A diferencia de una ejecución, se juzga cada segundo")).to_be_visible()
+    expect(page.get_by_text("Una ejecución juzga solo su carga")).to_be_visible()
     expect(page.locator(".banner:visible")).to_have_count(0)
 
 

@@ -232,3 +232,21 @@ def test_unknown_requests_do_not_make_a_run_worse_than_another(later: Run, tmp_p
     done = CliRunner().invoke(compare.command, folders, standalone_mode=False)
     assert done.return_value == Exit.INCONCLUSIVE
     assert "no se sabe cómo o cuándo terminaron en b" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("unanswered", "stalled", "text", "expected"),
+    [
+        (53, False, "service>=99%", Exit.INCONCLUSIVE),  # one outage, which may be rare
+        (53, True, "service>=99%", Exit.NOT_MET),
+        (1, True, "service>=99%", Exit.INCONCLUSIVE),
+        (1000, True, "p95<2s", Exit.INCONCLUSIVE),  # the requests themselves were quick
+        (0, True, "service>=99%", Exit.MET),  # it stopped after the last answer
+    ],
+)
+def test_a_suite_that_has_stopped_answering_is_never_met(unanswered, stalled, text, expected):
+    run = make_run(1000, stalled=stalled)
+    answered = 1000 - unanswered
+    trails = dict(list(run.trails.items())[:answered])
+    run = replace(run, trails=trails, reconciliation={"accepted": 1000, "available": answered, "in_flight": unanswered})
+    assert summarize(run, [parse_requirement(text)])["exit"] == expected
