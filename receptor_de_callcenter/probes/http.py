@@ -143,6 +143,8 @@ class HttpProbe(Probe):
 
     def _limit_ambiguous_wait(self, deadline: float, media_type: str, size: int) -> float | None:
         """Limit the wait for a body that may be a stream. A long one is a download, unless it is JSON lines."""
+        if not size:
+            return None  # headers alone are no evidence of a stream
         seconds_left = deadline - time.monotonic()
         if size < SHORT_BODY or "json" in media_type:
             return seconds_left

@@ -183,3 +183,10 @@ def test_the_mark_is_stored_and_reaches_the_api():
     row = build_row(Entry(Mock(), decode_state(encode_state(state))), Mock(), 0)
     assert row["partly_read"]
     assert "queue" not in row
+
+
+@pytest.mark.parametrize("framing", [[], [CHUNKED]])
+@pytest.mark.parametrize("media_type", [[], ["Content-Type: text/plain"], ["Content-Type: application/json"]])
+def test_headers_without_a_byte_of_the_body_time_out(framing, media_type, check_url):
+    with sending(head(*framing, *media_type), "stall") as url:
+        assert check_url(url, timeout="300ms").cause.code is Code.TIMEOUT
