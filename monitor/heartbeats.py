@@ -15,6 +15,14 @@ from comun.text import clean
 from monitor.middleware import HEARTBEATS, parse_report, split_heartbeat_path, split_query_token
 from monitor.web import allow_parameters
 
+_ENDS_IN_DATE = re.compile(
+    r"""( (?<!\d) (19|20)\d\d / (0?[1-9]|1[0-2]) / (0?[1-9]|[12]\d|3[01])  # 2026/12/28
+        | ^ [0-3]?\d / [0-3]?\d / (19|20)\d\d                             # 28/12/2026
+        | ^ [0-3]\d / [0-3]\d / \d\d                                      # 12/28/26
+        ) /* $""",
+    re.VERBOSE,
+)
+
 
 class _RestConverter(PathConverter):
     """Matches stray slashes too. Werkzeug would redirect, and `curl -f` takes a redirect for a success."""
@@ -58,7 +66,8 @@ def make_heartbeats(
 def _find_appended_report(query: bytes, has_started: Callable[[str], bool]) -> tuple[str, str]:
     """Return the run's id, and the report that `"$URL/$?"` leaves in a parameter other than the token.
 
-    A slash belongs to the id if it is percent-encoded, or if a run has started with that whole id.
+    A slash belongs to the id if it is percent-encoded, or if a run has started with that whole id. So does one
+    in a date, unless a run has started with the part before it.
     """
     parameters = re.split(r"&|\?(?=rid=|create=)", query.decode(errors="replace"))  # `$URL/1?rid=…` has a second `?`
     values = dict(parameter.partition("=")[::2] for parameter in parameters)
@@ -67,9 +76,12 @@ def _find_appended_report(query: bytes, has_started: Callable[[str], bool]) -> t
     if after_create := values.get("create", "").partition("/")[2].strip("/"):
         return whole_id, after_create
     before, slash, suffix = encoded_id.rstrip("/").rpartition("/")
-    if slash and parse_report(suffix) and not has_started(whole_id):
-        return unquote_plus(before), suffix
-    return whole_id, ""
+    if not slash or not parse_report(suffix) or has_started(whole_id):
+        return whole_id, ""
+    shorter_id = unquote_plus(before)
+    if _ENDS_IN_DATE.search(encoded_id) and not has_started(shorter_id):
+        return whole_id, ""
+    return shorter_id, suffix
 
 
 def _find_heartbeat(targets: Targets, name: str) -> Target | None:

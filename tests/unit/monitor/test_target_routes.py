@@ -210,3 +210,11 @@ def test_a_report_may_follow_any_parameter(query, run_id, report):
     api = Api()
     api.client.get("/heartbeat/facturación?" + query.format(token=OWN, report=report))
     api.record.assert_called_once_with(GUARDED, report, run_id=run_id)
+
+
+@pytest.mark.parametrize("report", [[], ["0"], ["1"], ["28"]])
+@pytest.mark.parametrize("run_id", ["2026/12/28", "2027/1/1", "28/12/2026", "12/28/26", "db-2026/12/28", "123"])
+def test_a_date_in_a_run_id_is_no_exit_status(run_id, report):
+    api = Api()
+    api.client.get("/heartbeat/job?rid=" + "/".join([run_id, *report]))
+    api.record.assert_called_once_with(JOB, *report, run_id=run_id)
