@@ -20,6 +20,8 @@ _TARGET_TABLE = re.compile(
     r"""^[ \t]*(\[\[?[ \t]*["']?targets?["']?[ \t]*[\].]|target[ \t]*=[ \t]*\[)""", re.MULTILINE | re.IGNORECASE
 )
 _TARGETS_FILE_KEYS = ("target", "destino", "maintenance", "heartbeat", "cron")
+_EXPERIMENT_TABLES = {"put", "app"}
+_TARGET_TABLES = {"target", "targets"}
 
 
 class _CheckCommand(localized.Command):
@@ -112,9 +114,24 @@ def command(
         from experimento.cli.check_experiment import check_experiment  # noqa: PLC0415
 
         return check_experiment(file, wait)
+    if _is_experiment(file):
+        raise ConfigurationError(
+            _(
+                "{file} es un experimento, no un archivo de destinos. Pruébelo sin nombres, --nagios ni --liveness.",
+                file=file,
+            )
+        )
     from experimento.cli.check_targets import check_as_nagios_plugin, check_targets  # noqa: PLC0415
 
     return check_as_nagios_plugin(file, names) if nagios else check_targets(file, names, is_liveness=liveness)
+
+
+def _is_experiment(file: Path) -> bool:
+    try:
+        keys = {key.lower() for key in toml_reader.parse(toml_reader.read(file), file)}
+    except ConfigurationError:
+        return False
+    return bool(keys & _EXPERIMENT_TABLES) and not keys & _TARGET_TABLES
 
 
 def _has_targets(file: Path) -> bool:
@@ -132,6 +149,8 @@ def _has_targets(file: Path) -> bool:
         raise ConfigurationError(
             _("{file} está vacío. Añada una tabla [[target]] por destino, o [put] para un experimento.", file=file)
         )
-    if keys & {"put", "app"}:
-        return bool(keys & {"target", "targets"})
+    if keys & _EXPERIMENT_TABLES:
+        return bool(keys & _TARGET_TABLES)
+    if "name" in keys and keys & {"url", "queue"}:  # a target without its header
+        return True
     return is_named_so or any(get_close_matches(key, _TARGETS_FILE_KEYS, cutoff=0.8) for key in keys)

@@ -76,7 +76,8 @@ def _try_targets(file: Path, names: Sequence[str]) -> tuple[list[Target], dict[s
     settings = replace(Settings.load(), targets=str(file))
     names = [compose_name(name) for name in names]
     known = {target.name: target for target in targets_file.load(settings, needed=names)}
-    if unknown := next((name for name in names if name not in known), None):
+    unknown = next((name for name in names if name not in known), None)
+    if unknown is not None:
         similar = ", ".join(difflib.get_close_matches(unknown, known, n=5, cutoff=0))
         message = _(
             "{file} no tiene un destino «{name}»; los más parecidos: {names}",

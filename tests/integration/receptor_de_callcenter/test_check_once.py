@@ -216,9 +216,30 @@ def test_only_the_named_targets_need_their_variables(run_check, services, monkey
 
 @pytest.mark.parametrize("name", ["targets.toml", "mine.toml"])
 @pytest.mark.parametrize(
-    "text", ["", "# later", "version = 1", "[[Target]]", "[[TARGETS]]", "[[traget]]", "cron = '@daily'"]
+    "text",
+    [
+        "",
+        "# later",
+        "version = 1",
+        "[[Target]]",
+        "[[TARGETS]]",
+        "[[traget]]",
+        "cron = '@daily'",
+        "name = 'a'\nurl = 'tcp://a:1'",
+    ],
 )
 def test_a_mistyped_targets_file_is_not_taken_for_an_experiment(tmp_path, name, text):
     (tmp_path / name).write_text(text)
     with pytest.raises(ConfigurationError, match=r"\[\[target\]\]|«target»"):
         check.command.main([str(tmp_path / name)], standalone_mode=False)
+
+
+def test_an_empty_name_is_an_unknown_target(run_check):
+    with pytest.raises(ConfigurationError, match="no tiene un destino «»"):
+        run_check(JOB, "")
+
+
+def test_nagios_is_told_that_an_experiment_is_not_a_targets_file(run_check):
+    code, output = run_check("[put]\nurl = 'http://127.0.0.1:9/'", "--nagios")
+    assert code == 3
+    assert "no un archivo de destinos" in output
