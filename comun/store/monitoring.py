@@ -32,7 +32,7 @@ class MonitoringReport(NamedTuple):
     is_stalled: bool = False  # checks are late, and none comes back
     is_call_center_silent: bool = False  # its periodic checks do not come back, for which it has its own alert
     versions: Mapping[str, str] = {}  # process → version of its targets; empty if they all agree
-    maintenance_names: Sequence[str] = ()
+    maintenance_causes: Mapping[str, Cause | None] = {}  # by name; None unless its last check failed
     awaiting_heartbeat: int = 0  # whose job is not due yet
     awaiting_heartbeat_names: Sequence[str] = ()
     unconfirmed: int = 0  # the rest: not checked yet, or failing since the first check but not often enough
@@ -98,7 +98,7 @@ def _decode_report(text: str) -> MonitoringReport:
         at=entries.parse_time(report.at),
         down_causes=_decode_causes(values["down_causes"]),
         late_causes=_decode_causes(values["late_causes"]),
-        maintenance_names=[clean(name, 64) for name in report.maintenance_names],
+        maintenance_causes=_decode_causes(values.get("maintenance_causes", {})),
         awaiting_heartbeat_names=[clean(name, 64) for name in report.awaiting_heartbeat_names],
         unconfirmed_names=[clean(name, 64) for name in report.unconfirmed_names],
         versions={clean(name, 100): clean(version, 16) for name, version in report.versions.items()},

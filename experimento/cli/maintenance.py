@@ -83,6 +83,8 @@ def stop_command(names: tuple[str, ...]) -> Exit:
         for name in open_names:
             if name in names or not names:
                 echo(_("{name}: mantenimiento terminado", name=_name_subject(name)))
+        for name in sorted(set(names).difference(open_names)):
+            echo(_("{name}: no tiene ningún mantenimiento iniciado con «start»", name=_name_subject(name)))
         return _show_windows(client, now)
 
 

@@ -46,8 +46,10 @@ def describe_targets(client: redis.Redis, *, has_file: bool) -> list[str]:
     has_targets = report.total if report else has_file
     lines = [_("Destinos: {summary}", summary=summarize(report))] if has_targets else []
     if report:
-        lines += _list_causes({**report.late_causes, **report.down_causes})
+        causes = {**report.late_causes, **report.down_causes}
+        lines += _list_causes({name: cause for name, cause in causes.items() if name not in report.maintenance_causes})
         lines += _list_other_targets(report)
+        lines += _list_maintenance(report, causes)
     return lines + monitoring.list_notices(monitoring.read_refusal(client), report.versions if report else {})
 
 
@@ -75,9 +77,25 @@ def _list_other_targets(report: MonitoringReport) -> list[str]:
     groups = (
         (report.awaiting_heartbeat_names, report.awaiting_heartbeat, _("a la espera de un latido")),
         (report.unconfirmed_names, report.unconfirmed, _("aún sin consultas suficientes")),
-        (report.maintenance_names, report.in_maintenance, _("en mantenimiento")),
     )
     return [f"  {list_names(names, total, LINES_SHOWN)}: {state}" for names, total, state in groups if names]
+
+
+def _list_maintenance(report: MonitoringReport, known_causes: Mapping[str, Cause | None]) -> list[str]:
+    """Return a line for each target that fails during maintenance, and one for the rest."""
+    label = _("en mantenimiento")
+    lines: list[str] = []
+    other_names = []
+    for name, last_cause in report.maintenance_causes.items():
+        cause = known_causes.get(name) or last_cause
+        if cause and len(lines) < LINES_SHOWN:
+            lines.append(f"  {name}: {label}; {cause.describe()}")
+        else:
+            other_names.append(name)
+    if other_names:
+        names = list_names(other_names, report.in_maintenance - len(lines), LINES_SHOWN)
+        lines.append(f"  {names}: {label}")
+    return lines
 
 
 def _list_causes(causes: Mapping[str, Cause | None]) -> list[str]:

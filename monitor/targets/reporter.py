@@ -46,8 +46,8 @@ class Reporter:
         newest = max((max(state.checked, state.failed) for _target, state in named), default=0) / 1e6
         is_default_late = now - default_state.checked / 1e6 > default.normal_gap
         up = [(target, state) for target, state in named if _is_available(target, state, now)]
-        in_maintenance = [target.name for target, _state in named if periods.find_end(target.key, now) is not None]
-        explained = {target.key for target, _state in (*up, *down, *had_turn)}
+        in_maintenance = [(target, state) for target, state in named if periods.find_end(target.key, now) is not None]
+        explained = {target.key for target, _state in (*up, *down, *had_turn, *in_maintenance)}
         others = [target for target, _state in named if target.key not in explained]
         awaiting = [target.name for target in others if self._is_waiting(target, now)]
         unconfirmed = [target.name for target in others if not self._is_waiting(target, now)]
@@ -64,7 +64,9 @@ class Reporter:
             is_call_center_silent=bool(default.interval)
             and (is_default_late or default_state.status is Status.UNANSWERED),
             versions=self._find_differing_versions(heartbeat.read_beats(self._client).values(), now),
-            maintenance_names=in_maintenance[:NAMES_KEPT],
+            maintenance_causes={
+                target.name: state.cause if state.failing else None for target, state in in_maintenance[:NAMES_KEPT]
+            },
             awaiting_heartbeat=len(awaiting),
             awaiting_heartbeat_names=awaiting[:NAMES_KEPT],
             unconfirmed=len(unconfirmed),
