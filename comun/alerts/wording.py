@@ -17,9 +17,11 @@ STOPPAGES = {  # the causes of an alert about the monitoring itself, by code
     "given_up": N_("un proceso falla una y otra vez"),
     "no_answers": N_("las consultas no vuelven"),
     "suite": N_("la suite terminó sin detenerse en orden"),
+    "start": N_("la suite no pudo arrancar"),
     "some_targets": N_("algunos destinos no se pueden consultar"),
     "targets_file": N_("el archivo de destinos tiene un error"),
 }
+FAILED_START = "start"
 INVALID_FILE = "targets_file"
 PARTIAL = "some_targets"
 

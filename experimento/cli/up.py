@@ -1,19 +1,22 @@
 """`python -m experimento up`: start and supervise the whole suite, or some of its roles."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial, wraps
 from pathlib import Path
+from typing import Any
 
 import click
 
 from comun import logs_claim, store
 from comun.alerts.channels import Deliver, channels
+from comun.alerts.failed_start import alert_failed_start
 from comun.alerts.refusal import RefusalJudge
 from comun.alerts.watchdog import Watchdog
 from comun.config.settings import Settings, is_configured
 from comun.descriptors import raise_socket_limit
-from comun.errors import ConfigurationError, StoreUnavailable
+from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.i18n.figures import count, decimal
 from comun.i18n.language import N_, _, ngettext
 from comun.installation import WORK_DIR
@@ -37,8 +40,27 @@ from experimento.supervision.targets_keeper import TargetsKeeper
 
 __all__ = ["LOG_DIRECTORY", "build_welcome", "command", "supervise"]
 
-WATCHDOG_FILE = "watchdog.json"  # in VAR_DIR
-REFUSAL_FILE = "refusal.json"  # beside the last valid version: a container's VAR_DIR does not outlast a restart
+# Both are beside the last valid version, if one is kept: a container's VAR_DIR does not outlast a restart.
+WATCHDOG_FILE = "watchdog.json"
+REFUSAL_FILE = "refusal.json"
+
+
+def _alert_if_unattended(parts: Sequence[str], fallback_dir: Path | None, cause: str) -> None:
+    """Alert that the suite could not start. Of a split suite, only the monitor does: it sends the recovery too."""
+    if fallback_dir and (not parts or Role.MONITOR.id in parts):
+        alert_failed_start(fallback_dir / WATCHDOG_FILE, cause, partial(echo, err=True))
+
+
+def _alert_on_error(start: Callable[..., Exit]) -> Callable[..., Exit]:
+    @wraps(start)
+    def start_or_alert(parts: tuple[str, ...], *args: Any, **options: Any) -> Exit:
+        try:
+            return start(parts, *args, **options)
+        except (SuiteError, click.UsageError, OSError) as exc:
+            _alert_if_unattended(parts, options.get("fallback_dir"), str(exc))
+            raise
+
+    return start_or_alert
 
 
 @localized.command(
@@ -90,6 +112,7 @@ REFUSAL_FILE = "refusal.json"  # beside the last valid version: a container's VA
 )
 @localized.option("--reload", is_flag=True, help=N_("Reiniciar los procesos al guardar un archivo de código."))
 @localized.option("-v", "--verbose", is_flag=True, help=N_("Mostrar la salida de todos los procesos."))
+@_alert_on_error
 def command(
     parts: tuple[str, ...],
     port: int | None,
@@ -124,7 +147,7 @@ def command(
         echo(message)
     lock = claim_var_dir(settings)
     if Role.API in roles:
-        claim_port(settings, localized.list_arguments("up", without="--port"))
+        claim_port(settings, _list_arguments_without_port(settings))
     made_with = provenance.describe_suite(settings)  # before the embedded broker's URL enters the settings
     broker = None
     if not is_configured("BROKER_URL") or not (parts or settings.has_store):
@@ -153,6 +176,8 @@ def command(
         messages = rollback.replay(settings.var_dir, last=True)  # undo steps that need the broker, which is up only now
         if keeper:
             messages = [*messages, _describe_targets(len(keeper.targets), settings)]
+        if keeper and Role.MONITOR in roles and not deliveries:
+            messages.append(_("Aviso: no se enviará ninguna alerta. Defina ALERT_URLS, ALERT_WEBHOOK o ALERT_COMMAND."))
         return "\n".join(
             [*messages, build_welcome(settings, seconds) if Role.API in roles else _describe_ready(parts, seconds)]
         )
@@ -171,7 +196,15 @@ def command(
         keeper=keeper,
         arguments=localized.list_arguments("up", without="--targets"),
         watchdog=_make_watchdog(settings, deliveries, keeper, fallback_dir) if is_watched else None,
+        on_giving_up=partial(_alert_if_unattended, parts, fallback_dir),
     )
+
+
+def _list_arguments_without_port(settings: Settings) -> list[str]:
+    arguments = localized.list_arguments("up", without="--port")
+    if settings.targets and "--targets" not in arguments:
+        arguments += ["--targets", settings.targets]
+    return arguments
 
 
 def _plan_services(file: Path | None, settings: Settings) -> list[ChildSpec]:
@@ -189,7 +222,7 @@ def _make_watchdog(
     own_queues = queues.connect(settings.broker_url, store.connect(settings.store))  # it polls from its own thread
     state_dir = fallback_dir or settings.var_dir
     refusals = RefusalJudge(state_dir / REFUSAL_FILE, keeper.get_errors) if keeper else None
-    return Watchdog(settings, deliveries, own_queues.is_busy, settings.var_dir / WATCHDOG_FILE, refusals=refusals)
+    return Watchdog(settings, deliveries, own_queues.is_busy, state_dir / WATCHDOG_FILE, refusals=refusals)
 
 
 def _make_watcher(settings: Settings, user_services: Sequence[ChildSpec]) -> Watcher:

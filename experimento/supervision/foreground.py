@@ -43,10 +43,12 @@ def supervise(
     keeper: TargetsKeeper | None = None,
     watchdog: Companion | None = None,
     arguments: Sequence[str] = ("up",),
+    on_giving_up: Callable[[str], object] | None = None,
 ) -> Exit:
     """Keep the processes running until Ctrl-C, and return the command's exit code.
 
-    `arguments` are the words that repeat the command, without `--targets`.
+    `arguments` are the words that repeat the command, without `--targets`. `on_giving_up` gets the cause if the
+    supervisor ends by itself.
     """
     logs = settings.var_dir / LOG_DIRECTORY
     if keeper:
@@ -68,10 +70,12 @@ def supervise(
     if warning := _check_replicas(settings, probes):
         console.say(warning)
 
+    service_command = last_run.find_service_command()
+
     def record_run() -> last_run.LastRun:
         names = [target.name for target in keeper.targets] if keeper else []
-        variables = last_run.list_configured_variables()
-        run = last_run.LastRun(os.getpid(), list(arguments), settings.targets, names, variables)
+        variables = last_run.list_configured_variables(keeper.list_variables() if keeper else ())
+        run = last_run.LastRun(os.getpid(), list(arguments), settings.targets, names, variables, service_command)
         last_run.write(settings.var_dir, run)
         return run
 
@@ -100,10 +104,13 @@ def supervise(
         companions=[companion for companion in (keeper, watchdog, trials) if companion],
     )
     try:
-        return asyncio.run(supervisor.run())
+        exit_code = asyncio.run(supervisor.run())
     finally:
         record_run()  # the file may have been edited
         console.flush()
+    if on_giving_up and supervisor.has_given_up:
+        on_giving_up(_("un proceso necesario falla; vea su registro en {logs}", logs=logs))
+    return exit_code
 
 
 def _list_inherited_variables(settings: Settings) -> dict[str, str]:

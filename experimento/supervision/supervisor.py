@@ -97,6 +97,11 @@ class Supervisor:
         self._events = EventLog(var_dir, console.say)
         self._ends = ExitReporter(self._events, lambda end: self._probe(partial(observer.tell_end, end), True))
 
+    @property
+    def has_given_up(self) -> bool:
+        """Whether it ended by itself, because nothing useful could go on."""
+        return bool(self._hopeless)
+
     async def run(self) -> Exit:
         """Supervise until shutdown and return the exit code. No child process is left running."""
         self._listen_to_signals()

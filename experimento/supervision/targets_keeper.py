@@ -16,7 +16,7 @@ from comun.config.targets import NO_TARGETS, Targets
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
-from comun.inputs import toml_reader
+from comun.inputs import toml_reader, variables
 from comun.store import monitoring
 from comun.store.retry import Loop
 from experimento.supervision import target_checks, target_status
@@ -76,6 +76,10 @@ class TargetsKeeper:
     def get_errors(self) -> str:
         """Return why the file is not in force, or ""."""
         return self._errors
+
+    def list_variables(self) -> list[str]:
+        """Return the names of the variables that the version in force mentions."""
+        return [reference[1] for reference in variables.REFERENCE.finditer(self._text) if reference[1]]
 
     def start(self, say: Callable[[str], object]) -> None:
         """Publish the version in force, before any process starts, and follow the file."""

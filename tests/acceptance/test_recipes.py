@@ -3,6 +3,7 @@
 import os
 import re
 import shlex
+import socket
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -43,12 +44,15 @@ class Host:
     def wait_for_status(self, text):
         wait_until(lambda: text in self.run(f"{PROGRAM} status --lang en").stdout, PATIENCE, step=1)
 
-    @contextmanager
-    def running_service(self):
+    def build_service_command(self, *extra_variables):
         unit = dict(re.findall(r"(?m)^(\w+)=(.*)", UNIT))
         variables = shlex.split((ROOT / "deploy" / "suite.env.example").read_text(), comments=True)
         variables += [unit["Environment"], f"MONITOR_PORT={self.port}", f"ALERT_WEBHOOK={self.world.url}/alerts"]
-        argv = self._adapt(f"exec env {shlex.join(variables)} {unit['ExecStart']}")
+        return f"exec env {shlex.join([*variables, *extra_variables])} {unit['ExecStart']}"
+
+    @contextmanager
+    def running_service(self, *extra_variables):
+        argv = self._adapt(self.build_service_command(*extra_variables))
         journal = self._folder / "journal.txt"
         with (
             journal.open("w") as output,
@@ -57,7 +61,7 @@ class Host:
             try:
                 wait_until(lambda: "Ready after" in journal.read_text() or process.poll() is not None, PATIENCE)
                 assert process.poll() is None, journal.read_text()
-                yield
+                yield journal
             finally:
                 process.terminate()
 
@@ -125,3 +129,34 @@ def test_a_cron_job_reports_its_exit_status_after_any_parameter(host):
             wait_for_state("up")
         host.run(f"{PROGRAM} maintenance start job --for 1h").check_returncode()
         host.wait_for_status("job: in maintenance")
+
+
+@pytest.mark.parametrize(
+    ("variable", "cause"), [("TOK=", "TOK"), ("LOGS_KEPT=ten", "LOGS_KEPT=ten"), ("MONITOR_PORT={}", "--targets /")]
+)
+def test_a_service_that_cannot_start_alerts_once_and_then_recovers(host, variable, cause):
+    host.file.write_text('[[target]]\nname = "job"\nheartbeat = "1h"\ntoken = "${TOK}"\n')
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        command = host.build_service_command(f"TOK={TOKEN}", variable.format(taken.getsockname()[1]))
+        for _retry in range(2):
+            assert host.run(command).returncode in (Exit.USAGE, Exit.UNAVAILABLE)
+    with host.running_service(f"TOK={TOKEN}"):
+        wait_until(lambda: len(host.world.alerts) > 1, PATIENCE)
+        assert host.run(command).returncode  # no alert: the first suite is still monitoring
+    stopped, resumed = host.world.alerts
+    assert "could not start" in stopped["message"]
+    assert cause in stopped["message"]
+    assert resumed["resolved"]
+    assert "TOK" in host.run(f"BROKER_URL=redis://127.0.0.1:{free_port()} {PROGRAM} status").stderr.split()
+
+
+def test_a_target_that_fails_during_maintenance_has_one_line_with_its_cause(host):
+    host.file.write_text('[[target]]\nname = "job"\nheartbeat = "1h"\ninterval = "200ms"\n')
+    with host.running_service("ALERT_WEBHOOK=") as journal:
+        assert journal.read_text().count("no alert will be sent") == 1
+        assert "job: has no maintenance" in host.run(f"{PROGRAM} maintenance stop job --lang en").stdout
+        host.run(f"{PROGRAM} maintenance start job").check_returncode()
+        host.wait_for_status("job: in maintenance")
+        requests.get(f"http://127.0.0.1:{host.port}/heartbeat/job/7", timeout=30).raise_for_status()
+        host.wait_for_status("job: in maintenance; ")
+        assert host.run(f"{PROGRAM} status").stdout.count("job: ") == 1

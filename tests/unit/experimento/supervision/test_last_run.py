@@ -49,3 +49,19 @@ def test_the_advice_for_a_stopped_suite_repeats_its_last_run(tmp_path):
     command, variables = last_run.advise_start(tmp_path).splitlines()
     assert command.endswith("experimento up --port 8080 --targets /etc/a.toml")
     assert variables.endswith(": ALERT_URLS")
+
+
+@pytest.mark.parametrize(
+    ("is_main_process", "cgroup", "ending"),
+    [
+        (True, "0::/system.slice/watch.service", ": systemctl start watch.service"),
+        (False, "0::/system.slice/cron.service", ": TOK"),
+        (True, "0::/user.slice/user-1000.slice/session-2.scope", ": TOK"),
+    ],
+)
+def test_a_systemd_service_is_started_with_systemctl(tmp_path, monkeypatch, is_main_process, cgroup, ending):
+    monkeypatch.setenv("SYSTEMD_EXEC_PID", str(os.getpid() if is_main_process else os.getppid()))
+    (tmp_path / "cgroup").write_text(f"{cgroup}\n")
+    command = last_run.find_service_command(tmp_path / "cgroup")
+    last_run.write(tmp_path, RUN._replace(variables=["TOK"], service_command=command))
+    assert last_run.advise_start(tmp_path).endswith(ending)
