@@ -1,5 +1,6 @@
 """`python -m experimento capacity`: find the highest load at which the requirements are still proven."""
 
+import sys
 from collections.abc import Sequence
 from datetime import datetime
 from math import ceil, log
@@ -10,6 +11,7 @@ import click
 from comun import files
 from comun.config.durations import spoken
 from comun.config.settings import Settings
+from comun.i18n import language
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from experimento.capacity.probing import Prober, SearchStopped
@@ -20,7 +22,7 @@ from experimento.capacity.report import (
     render_page,
     serialise_search,
 )
-from experimento.capacity.search import MAX_PROBES, Capacity, search_capacity
+from experimento.capacity.search import MAX_PROBES, Capacity, SearchEnd, search_capacity
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import load as load_options
@@ -39,10 +41,12 @@ from experimento.stats.outage import DeclaredOutage
 from experimento.system.reading import System
 from experimento.workload.arrivals import Arrivals
 from experimento.workload.load import ClosedModel, OpenModel
+from experimento.workload.next_step import replace_options
 from experimento.workload.run import PreparedRun, RunSpec, count_requests_to_prove
 
 _RESERVE = 3  # multiplies the zero-failure sample size, so that a few failures do not hide the capacity
 _MARGIN = 1.2  # multiplies the sample size needed with a declared outage
+_MOST_PROBES = 40
 _LEAST = 100  # minimum requests per probe
 _AFTERWARDS = 2.0  # estimated seconds to drain, reconcile and judge a probe
 _ANSWER = 0.01  # assumed minimum response time in seconds; avoids dividing by a zero pause
@@ -88,7 +92,9 @@ _ANSWER = 0.01  # assumed minimum response time in seconds; avoids dividing by a
 @common_options.settle
 @require
 @outage
-@common_options.number("--probes", type=Count(1, 40), default=MAX_PROBES, help=N_("Número máximo de pruebas."))
+@common_options.number(
+    "--probes", type=Count(1, _MOST_PROBES), default=MAX_PROBES, help=N_("Número máximo de pruebas.")
+)
 @common_options.out
 def command(
     *,
@@ -199,3 +205,13 @@ def _write_reports(prober: Prober, capacity: Capacity, folder: Path, by: str) ->
     files.replace(folder / "capacity.html", render_page(folder.name, prober.done, capacity, law, by))
     print_document(build_report(prober.done, capacity, law, by))
     click.echo(_("Informe: {path}", path=folder / "capacity.html"))
+    if capacity.end is SearchEnd.PROBES and not capacity.is_unknown:
+        click.echo(_("Para seguir buscando: {command}", command=_build_longer_search(capacity)))
+
+
+def _build_longer_search(capacity: Capacity) -> str:
+    """Return this command with more probes. It starts at the proven load, or else below all that were tried."""
+    lowest = min(probe.load for probe in capacity.probes)
+    start = capacity.proven or max(1, lowest // 2)
+    probes = min(_MOST_PROBES, max(MAX_PROBES, 2 * len(capacity.probes)))
+    return replace_options(language.command(), sys.argv[1:], {"--start": str(start), "--probes": str(probes)})

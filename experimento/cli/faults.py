@@ -38,6 +38,7 @@ from experimento.faults import sandbox as sandboxes
 from experimento.faults.catalogue import FAULTS, Fault, SandboxKind
 from experimento.faults.detection import estimate_min_seconds
 from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, build_experiment
+from experimento.faults.rerun import choose_deciding_options
 from experimento.faults.restart import list_restart_warnings
 from experimento.faults.runner import FaultRun, interrupt_on_signals, make_unsupported_error, run_fault
 from experimento.faults.sandbox import Sandbox, open_sandbox
@@ -55,9 +56,8 @@ from experimento.output.terminal import (
 from experimento.runs import records
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.running import is_alive, read_supervised
-from experimento.system.fault_tables import MOST_REPETITIONS
 from experimento.system.reading import System
-from experimento.workload.next_step import replace_option
+from experimento.workload.next_step import replace_options
 
 _LONG = 60  # a load longer than this many seconds has its duration announced
 PLACES = {
@@ -292,7 +292,7 @@ def _run_faults(
                     _write_reports(results, load, folder, system)
     echo()
     page = str(shorten_path(folder / "faults.html"))
-    print_document([report.build_answer(results, page, _build_rerun_command(results))])
+    print_document([report.build_answer(results, page, _build_rerun_command(results, load))])
     return report.pick_worst_exit(results)
 
 
@@ -332,18 +332,16 @@ def _remove_stale_sandboxes(settings: Settings) -> None:
             shutil.rmtree(folder, ignore_errors=True)
 
 
-def _build_rerun_command(results: Sequence[FaultRun]) -> str:
-    """Return this command with enough repetitions to decide; "" if more of them would not help."""
-    repetitions = report.count_deciding_repetitions(results)
-    if repetitions is None or repetitions > MOST_REPETITIONS:
-        return ""
-    return replace_option(language.command(), sys.argv[1:], "--repeat", str(repetitions))
+def _build_rerun_command(results: Sequence[FaultRun], load: FaultLoad) -> str:
+    """Return this command with a sample that can decide; "" if a larger one would not help."""
+    options = choose_deciding_options(results, load)
+    return replace_options(language.command(), sys.argv[1:], options) if options else ""
 
 
 def _write_reports(results: Sequence[FaultRun], load: FaultLoad, folder: Path, system: System | None) -> None:
     command_line = mask(f"{language.command()} {shell_join(*sys.argv[1:])}")
     source = {"name": system.tables.name, "file": str(system.file.resolve())} if system else None
-    rerun = _build_rerun_command(results)
+    rerun = _build_rerun_command(results, load)
     files.replace(folder / "faults.md", report.render_markdown(results, load, rerun))
     files.replace(
         folder / "faults.html",

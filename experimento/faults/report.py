@@ -122,7 +122,7 @@ _NEXT_STEPS = {
     ),
     Exit.BROKEN: N_("Siguiente paso: busque las peticiones afectadas en el informe de la ejecución de ese fallo."),
     Exit.NOT_MET: N_("Siguiente paso: corrija en el sistema lo que lleva ✕ y repita la orden."),
-    Exit.INCONCLUSIVE: N_("Siguiente paso: cada línea con ≈ dice qué falta para decidir. Añádalo y repita la orden."),
+    Exit.INCONCLUSIVE: N_("Siguiente paso: resuelva lo que dice cada línea con ≈ y repita la orden."),
     Exit.MET: N_("Siguiente paso: guarde o entregue faults.html, que se abre en cualquier navegador."),
 }
 SHORTFALLS = {
@@ -401,7 +401,10 @@ def build_answer(fault_runs: Sequence[FaultRun], path: str = "", rerun: str = ""
     blocks: list[Block] = [Paragraph([scope]), OnPage([_describe_subject(fault_runs)]), Bullets(checks)]
     location = [_("Tabla: {path}", path=path)] if path else []
     if rerun and code is Exit.INCONCLUSIVE:
-        blocks += [Paragraph([*location, _("Siguiente paso: repita el fallo más veces.")]), Code(rerun)]
+        step = _("Siguiente paso: repita la prueba con más peticiones.")
+        if count_deciding_repetitions(fault_runs):
+            step = _("Siguiente paso: repita el fallo más veces.")
+        blocks += [Paragraph([*location, step]), Code(rerun)]
     elif path or code is not Exit.MET:
         blocks.append(Paragraph([*location, _(_NEXT_STEPS[code])]))
     return Answer(_TONES[code], _name_verdict(fault_runs, code), blocks, label=_("Veredicto") + ": ")

@@ -178,11 +178,11 @@ def judge_count(requirement: Requirement, run: Run, accounting: Accounting | Non
     elif unchecked:
         reason = explain_unchecked(name, unchecked)
     elif undetermined:
-        reason = _("{n} comprobadas; de {open} no se sabe cómo terminan", n=count(observed), open=count(undetermined))
+        reason = _("{n} hasta ahora; de {open} no se sabe cómo terminan", n=count(observed), open=count(undetermined))
     elif is_vacuous:
         reason = _("no se aceptó ninguna petición")
     else:
-        reason = _("{n} comprobadas, pero las pruebas están incompletas", n=count(observed))
+        reason = _("{n} hasta ahora, pero las pruebas están incompletas", n=count(observed))
     if name == "unexpected" and "experiment" in run.plan and (skipped := sum(map(_may_be_accepted, run.records))):
         reason += "; " + ngettext(
             "no se cuenta {n} petición con 502, 504 o sin respuesta, que la aplicación pudo aceptar",

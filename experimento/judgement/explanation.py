@@ -36,6 +36,7 @@ def explain_judgement(
     requirement: Requirement, judgement: Judgement, reason: str, assumption: OutageAssumption
 ) -> Item:
     estimate = judgement.estimate
+    counts = reason
     spent = count_spent_budgets(estimate.failed, requirement.share)
     if judgement.is_plain and estimate.interval.high >= requirement.share:  # the interval does not show it
         reason += f"; {explain_plain_failure(spent)}"
@@ -57,10 +58,13 @@ def explain_judgement(
         spent=spent,
         plain=judgement.is_plain,
     )
+    item["counts"] = counts
     if judgement.is_wide:
         item["wide"] = True
     if judgement.verdict is not Verdict.INCONCLUSIVE:
         return item
+    if judgement.lone_outage is not None:
+        item["needed"] = count_requests_needed(estimate.total - estimate.good, requirement.share, judgement.lone_outage)
     is_flawless = 0 < estimate.good == estimate.total and judgement.needed is None and requirement.share < 1
     if is_flawless and (needed := count_requests_needed(0, requirement.share, judgement.outage)) > estimate.total:
         item["more"] = needed - estimate.total
@@ -73,12 +77,16 @@ def explain_judgement(
 def _describe_uncertainty(requirement: Requirement, judgement: Judgement) -> str:
     """Return the interval and the clustering, as clauses that continue a reason."""
     estimate, reason = judgement.estimate, ""
+    if judgement.lone_outage is not None:  # the advice says why the sample is worth so little
+        return f"; {describe_interval(*estimate.interval)}" if estimate.bounded else ""
     if judgement.needed is None:  # otherwise the advice on the outage replaces the interval
         low, high = estimate.interval
         reason += f"; {describe_interval(low, high) if estimate.bounded else explain_small_sample(estimate.worth)}"
     if estimate.effect > 1 and estimate.effect != judgement.outage:
         effective_size = count(estimate.total / estimate.effect)
-        if requirement.kind is MetricKind.SHARE:
+        if not estimate.bounded and judgement.needed is None:  # the reason already has the effective size
+            clustering = _("los fallos llegan en grupos")
+        elif requirement.kind is MetricKind.SHARE:
             clustering = _(
                 "los fallos llegan en grupos: la muestra equivale a unas {n} independientes", n=effective_size
             )

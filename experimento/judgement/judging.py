@@ -72,6 +72,7 @@ def judge_requirements(
         if item["verdict"] != Verdict.NOT_MET:
             item.pop("plain", None)
             item.pop("wide", None)
+        item.pop("counts", None)
         if "advice" in item:
             item["reason"] += f"; {item['advice']}"
     return cast("list[Item]", mark_refuting([dict(item) for item in items]))
@@ -123,7 +124,7 @@ def _downgrade_if_outcomes_unknown(item: Item, best_case: Item, unknown: int) ->
     if not (is_doubted or _is_undecidable(item, best_case)):
         return item
     return _withhold_verdict(
-        item, _("{reason}; de {n} no se sabe cómo terminaron", reason=item["reason"], n=count(unknown))
+        item, _("{reason}; de {n} no se sabe cómo terminaron", reason=_drop_refutation(item), n=count(unknown))
     )
 
 
@@ -137,15 +138,21 @@ def _withhold_verdict(item: Item, reason: str) -> Item:
     return {**_drop_advice(item), "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
 
 
+def _drop_refutation(item: Item) -> str:
+    """Return the reason of a result that is being downgraded, without its argument for NOT_MET."""
+    return item.get("counts", item["reason"]) if item["verdict"] == Verdict.NOT_MET else item["reason"]
+
+
 def _drop_advice(item: Item) -> Item:
     result = item.copy()
     result.pop("advice", None)
+    result.pop("needed", None)
     return {**result, "more": None}
 
 
 def _downgrade_if_client_limited(item: Item, best_case: Item, cause: str) -> Item:
     """Downgrade a NOT_MET that depends on the load generator's limits, and name them if they affect the verdict."""
-    reason = f"{item['reason']}; {cause}"
+    reason = f"{_drop_refutation(item)}; {cause}"
     if _is_undecidable(item, best_case):
         return _withhold_verdict(item, reason)
     if best_case["verdict"] in (item["verdict"], Verdict.NOT_MET):
@@ -193,7 +200,8 @@ def _judge_requirement(run: Run, measures: Measures, requirement: Requirement, a
         available = measures.available[measures.answered]
         item = _judge_share(requirement, available, assumption)
         return _attach_time_claim(item, measures.clock[measures.answered], available, run.plan, assumption.pace)
-    item = _judge_share(requirement, measures.served, assumption)
+    is_acceptance_only = not run.reconciled and "experiment" not in run.plan
+    item = _judge_share(requirement, measures.served, assumption, is_acceptance_only=is_acceptance_only)
     if run.plan.get("sequential"):
         is_complete = len(run.records) >= (run.plan.get("planned") or 0)
         item = _judge_sequential(requirement, measures, run.plan, item, is_complete=is_complete)
@@ -232,7 +240,7 @@ def _judge_masked(run: Run, measures: Measures, requirement: Requirement, assump
 
     failed = float(np.mean(~measures.served[requests.during]))
     is_plain = is_plain_failure(failed, requirement.value, assumption.progress)
-    figures |= {"spent": count_spent_budgets(failed, requirement.value), "plain": is_plain}
+    figures |= {"spent": count_spent_budgets(failed, requirement.value), "plain": is_plain, "counts": reason}
     if compare_with_target(share.interval, requirement.value, strict=requirement.strict) is Verdict.NOT_MET:
         # Stray failures may be the service's usual ones. They refute only if they are too many for the whole period.
         p_value = min(chance(requests.during), chance(requests.exposed))
@@ -330,7 +338,7 @@ def _judge_latency(requirement: Requirement, measures: Measures, assumption: Out
     if item["verdict"] != Verdict.MET:
         best_case = replace(measures, stages={requirement.subject: np.where(unknown, 0.0, times)})
         if _judge_time(requirement, best_case, assumption)["verdict"] != Verdict.NOT_MET:
-            item = {**_withhold_verdict(item, item["reason"]), "chance": 1.0}
+            item = {**_withhold_verdict(item, _drop_refutation(item)), "chance": 1.0}
     reason = _("{reason}; de {n} no se sabe cuándo terminaron", reason=item["reason"], n=count(int(unknown.sum())))
     return {**item, "reason": reason, "observed": _compute_percentile(times[~unknown], requirement.share)}
 
@@ -364,13 +372,17 @@ def _judge_time(requirement: Requirement, measures: Measures, assumption: Outage
     return item
 
 
-def _judge_share(requirement: Requirement, succeeded: Flags, assumption: OutageAssumption) -> Item:
+def _judge_share(
+    requirement: Requirement, succeeded: Flags, assumption: OutageAssumption, *, is_acceptance_only: bool = False
+) -> Item:
     judgement = judge_rate(
         succeeded, requirement.value, strict=requirement.strict, outage=assumption.outage, progress=assumption.progress
     )
     counted = _format_counts(judgement)
     if requirement.subject == "reported":
         return explain_judgement(requirement, judgement, _("{good} de {total} respuestas", **counted), assumption)
+    if is_acceptance_only:
+        return explain_judgement(requirement, judgement, _("{good} de {total} aceptadas", **counted), assumption)
     return explain_judgement(requirement, judgement, _("{good} de {total} servidas", **counted), assumption)
 
 

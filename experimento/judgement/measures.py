@@ -147,6 +147,17 @@ def flag_client_limited(run: Run) -> Flags:
     return np.array([bool(record.client_limit) for record in run.counted], bool)
 
 
+def flag_unjudged(run: Run, measures: Measures) -> Flags:
+    """Flag the requests that show no outage: a client limit ended them, or no source knows how they ended.
+
+    A run stores only the number of the latter, so they are flagged only if no other request went unanswered.
+    """
+    unanswered = measures.accepted & ~measures.answered
+    unknown = (run.reconciliation or {}).get("cut") or 0
+    limited = flag_client_limited(run)
+    return limited | unanswered if unknown >= unanswered.sum() else limited
+
+
 def has_client_limited(run: Run) -> bool:
     """Return whether a client limit ended any counted request."""
     return any(record.client_limit for record in run.counted)

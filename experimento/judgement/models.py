@@ -34,6 +34,8 @@ class RequirementResult(TypedDict):
     plain: NotRequired[bool]  # "not met" by the error budget, however the failures cluster
     wide: NotRequired[bool]  # "not met" because this run missed by a wide margin, whatever its interval proves
     advice: NotRequired[str]  # what would decide an inconclusive result; `reason` ends with it
+    needed: NotRequired[int]  # requests of a new run that would prove it, if this run's single outage does not recur
+    counts: NotRequired[str]  # the part of `reason` that holds under any verdict; `judge_requirements` removes it
     # `judge_requirements` adds these two last.
     groups_time: NotRequired[int | None]  # a "met" holds against outages of up to this duration
     refutes: NotRequired[bool]  # it fails the whole run, after the correction for multiple testing
@@ -145,7 +147,7 @@ class Downtime(TypedDict):
     outages: int
     longest: int
     proven: TimeAvailability | None  # only for an open load
-    unjudged: NotRequired[int]  # requests that a client limit ended: they are neither served nor part of an outage
+    unjudged: NotRequired[int]  # requests with an unknown result: they are neither served nor part of an outage
 
 
 class FindingSample(TypedDict):

@@ -29,7 +29,7 @@ from experimento.judgement.measures import (
     Measures,
     compute_share_by_time,
     count_unknown_outcomes,
-    flag_client_limited,
+    flag_unjudged,
     flag_untimed,
     has_client_limited,
     measure_run,
@@ -89,9 +89,8 @@ def _list_missing_evidence(run: Run, accounting: Accounting | None) -> list[str]
     if unknown := accounting["unknown"]:
         gaps.append(
             ngettext(
-                "no se sabe cómo terminó {n} petición aceptada; las cifras y los cortes la cuentan como no servida",
-                "no se sabe cómo terminaron {n} peticiones aceptadas; las cifras y los cortes las cuentan como no "
-                "servidas",
+                "no se sabe cómo terminó {n} petición aceptada; las cifras la cuentan como no servida",
+                "no se sabe cómo terminaron {n} peticiones aceptadas; las cifras las cuentan como no servidas",
                 unknown,
                 n=count(unknown),
             )
@@ -134,7 +133,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         verdict = Verdict.INCONCLUSIVE
     service = estimate_rate(measures.served, count_affected_requests(read_declared_outage(run.plan), measures.clock))
     source = run.plan.get("events_from")
-    outages = find_outages(measures.clock, measures.served | flag_client_limited(run))
+    outages = find_outages(measures.clock, measures.served | flag_unjudged(run, measures))
     broken = accounting is not None and not accounting["clean"]
     # A gap in the evidence may hide an outage or look like one.
     has_gaps = gaps or count_unknown_outcomes(run, measures) or has_client_limited(run) or run.plan.get("abandoned")
@@ -296,7 +295,7 @@ def _summarize_downtime(
         "longest": round(outages.longest),
         "proven": judge_time(outages, effective_size, target, progress) if can_prove else None,
     }
-    if unjudged := int(flag_client_limited(run).sum()):
+    if unjudged := int(flag_unjudged(run, measures).sum()):
         downtime["unjudged"] = unjudged
         if proven := downtime["proven"]:
             # These requests may hide an outage, and the share by time counts them as not served.

@@ -331,6 +331,14 @@ def format_sentences(reason: str, quotations: Iterable[str] = ()) -> str:
     return " ".join(f"{capitalise_first(clause).removesuffix('.')}." for clause in clauses)
 
 
+def format_inline_reason(reason: str, quotations: Iterable[str] = ()) -> str:
+    """Write a reason for the brackets of a line. A long one becomes sentences."""
+    if len(reason.split(" ")) <= _LONG_SENTENCE:
+        return reason
+    sentences = format_sentences(reason, quotations)
+    return reason[0] + sentences[1:].removesuffix(".")
+
+
 def list_quotations(summary: Summary) -> list[str]:
     """Return the phrases of a run's reasons that may quote the output of a monitor."""
     detection = summary.get("detection")

@@ -91,9 +91,10 @@ def _format_report_times(times: ReportTimes) -> str:
 
 
 def _format_times_with_intervals(times: ReportTimes) -> str:
+    """Format each percentile with its interval. A dash stands for a lower bound that the sample does not give."""
     parts = [
         f"{rank} {format_latency(figures['value'])} "
-        f"[{'0' if figures['low'] == 0 else format_latency(figures['low'])}; {format_latency(figures['high'])}]"
+        f"[{'—' if figures['low'] == 0 else format_latency(figures['low'])}; {format_latency(figures['high'])}]"
         for rank, figures in times["percentiles"].items()
     ]
     if times["seen"]:

@@ -96,10 +96,10 @@ def print_report(summary: Summary) -> None:
 def _build_answer(summary: Summary, *, for_programs: bool) -> Answer:
     quotations = wording.list_quotations(summary)
     results = [
-        _format_requirement_line(item) if for_programs else build_requirement_item(item, quotations)
+        _format_requirement_line(item, quotations) if for_programs else build_requirement_item(item, quotations)
         for item in summary["requirements"]
     ]
-    results += [Item(_quote(gap), tone=Tone.UNSURE) for gap in get_gaps(summary)]
+    results += [Item(_quote(gap), tone=Tone.UNSURE) for gap in _list_unmentioned_gaps(summary)]
     content: Document = [
         OnPage(
             [
@@ -173,9 +173,10 @@ def build_requirement_item(item: RequirementResult, quotations: Sequence[str] = 
     return Item(title, [reason, *filter(None, [wording.explain_assumption(item)])], Tone(verdict.value))
 
 
-def _format_requirement_line(item: RequirementResult) -> Item:
+def _format_requirement_line(item: RequirementResult, quotations: Sequence[str]) -> Item:
+    reason = wording.format_inline_reason(item["reason"], quotations)
     verdict = f"{item['text']}: {wording.describe_requirement_verdict(item)}"
-    return Item([Marked(Tone(item["verdict"]), verdict), " (", _quote_reason(item, item["reason"]), ")"])
+    return Item([Marked(Tone(item["verdict"]), verdict), " (", _quote_reason(item, reason), ")"])
 
 
 def _quote_reason(item: RequirementResult, reason: str) -> Text:
@@ -268,11 +269,17 @@ def list_brief_lines(summary: Summary, paint: Paint = plain) -> list[str]:
     """Return the short report: losses, the confidence interval, unmet requirements, warnings and the verdict."""
     lines = [*_describe_accounting(summary)[1:], _describe_availability(summary)[0], *_list_refusal_reasons(summary)]
     unmet = [item for item in summary["requirements"] if item["verdict"] != Verdict.MET and not _is_evident(item)]
-    lines += [f"{format_requirement(item, paint)} ({item['reason']})" for item in unmet]
-    lines += [mark_with_verdict(Verdict.INCONCLUSIVE, gap, paint) for gap in get_gaps(summary)]
+    lines += [f"{format_requirement(item, paint)} ({wording.format_inline_reason(item['reason'])})" for item in unmet]
+    lines += [mark_with_verdict(Verdict.INCONCLUSIVE, gap, paint) for gap in _list_unmentioned_gaps(summary)]
     lines += [_("Aviso: {warning}", warning=warning) for warning in summary["run"]["warnings"]]
     verdict = paint(get_headline(summary), EXIT_COLOURS[Exit(summary["exit"])])
     return [*lines, _("Veredicto: {verdict}", verdict=verdict), *summary.get("problems", ())]
+
+
+def _list_unmentioned_gaps(summary: Summary) -> list[str]:
+    """Return the gaps that are not already the reason of a requirement."""
+    reasons = {item["reason"] for item in summary["requirements"]}
+    return [gap for gap in get_gaps(summary) if gap not in reasons]
 
 
 def _is_evident(item: RequirementResult) -> bool:

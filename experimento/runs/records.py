@@ -236,6 +236,8 @@ def check_allowed(made: Iterable[Record]) -> None:
                 "MONITOR_TOKEN debe ser el suyo, y solo se envía a la dirección de la propia suite."
             )
             + " "
+            + _("Si la suite se arrancó en otra carpeta o máquina, ponga su dirección en MONITOR_HOST y MONITOR_PORT.")
+            + " "
             + _("Con un archivo de experimento, revise sus credenciales o añada un paso [[setup]] que inicie sesión.")
         )
 

@@ -96,7 +96,10 @@ def _find_doubt(answer: Answer, table: Request, request_id: str | None) -> str:
         and not (table.where or table.text)
         and (table.id is None or (answer.code == ACCEPTED and not request_id))
     ):
-        return _("no juzga la página a la que se redirige ({to}) sin status o where en [request]", to=answer.diverted)
+        return _(
+            "no juzga una redirección ({to}). Corrija url, o añada a [request] ese código en status, o where o text",
+            to=answer.diverted,
+        )
     return ""
 
 

@@ -1,6 +1,6 @@
 """Say what to run after a load: the same command with enough requests to decide, or the one that looks further."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from math import ceil
 
 from comun.i18n.figures import count, percent
@@ -26,9 +26,14 @@ def describe_next_step(summary: Summary, order: RunSpec, program: str, words: Se
     if summary.get("problems"):
         command = mask(f"{program} {shell_join(*words)}".rstrip())
         return _("Cuando todo esté en marcha, repita la prueba: {command}", command=command)
-    if summary["exit"] == Exit.INCONCLUSIVE:
-        return _advise_longer_run(summary, order, program, words) or _advise_open_load(summary, order, words)
     file = "" if order.system.is_suite else f" --experiment {shell_join(str(order.system.file))}"
+    if summary["exit"] == Exit.INCONCLUSIVE:
+        return (
+            _advise_after_lone_outage(summary, order, program, words)
+            or _advise_longer_run(summary, order, program, words)
+            or _advise_check(summary, order, file)
+            or _advise_open_load(summary, order, words)
+        )
     if summary["exit"] == Exit.NOT_MET:
         return _advise_after_failure(summary, order, file, words)
     if summary["exit"] == Exit.MET:
@@ -64,6 +69,31 @@ def _advise_after_failure(summary: Summary, order: RunSpec, options: str, words:
         "{url} no aceptó ninguna petición. A una --url sin ruta se le añade /status. Si no es un monitor, describa "
         'su petición con: python -m experimento init --curl "curl URL"',
         url=order.system.shown_url,
+    )
+
+
+def _advise_check(summary: Summary, order: RunSpec, options: str) -> str:
+    """Advise a single request if the experiment file did not allow some to be judged."""
+    has_unknown = summary["accounting"] and summary["accounting"]["unknown"]
+    if order.system.is_suite or not (summary["requests"].get("unjudged") or has_unknown):
+        return ""
+    return _(
+        "Hay peticiones sin juzgar. Corrija la causa y pruebe una sola: python -m experimento check{options}",
+        options=options,
+    )
+
+
+def _advise_after_lone_outage(summary: Summary, order: RunSpec, program: str, words: Sequence[str]) -> str:
+    inconclusive = [item for item in summary["requirements"] if item["verdict"] == Verdict.INCONCLUSIVE]
+    if summary["gaps"] or not any("needed" in item for item in inconclusive):
+        return ""
+    if not all(item.get("needed") or item["more"] for item in inconclusive):
+        return ""
+    size = max(item.get("needed") or _count_deciding_requests(item, summary, order)[1] for item in inconclusive)
+    if not (option := _set_length(order, size)):
+        return ""
+    return _(
+        "Si el corte no se repite, esta carga lo decide: {command}", command=replace_option(program, words, *option)
     )
 
 
@@ -126,7 +156,16 @@ def _set_length(order: RunSpec, requests: int) -> tuple[str, str] | None:
 
 def replace_option(program: str, words: Sequence[str], option: str, value: str) -> str:
     """Return the command that was started as `program` with the arguments `words`, with a new value for one option."""
-    return mask(f"{program} {shell_join(*_drop_option(words, option), option, value)}")
+    return replace_options(program, words, {option: value})
+
+
+def replace_options(program: str, words: Sequence[str], values: Mapping[str, str | None]) -> str:
+    """Return the command with new values for several options. None removes an option."""
+    for option, value in values.items():
+        words = _drop_option(words, option)
+        if value is not None:
+            words = [*words, option, value]
+    return mask(f"{program} {shell_join(*words)}")
 
 
 def _keep_options(words: Sequence[str], options: Collection[str]) -> list[str]:

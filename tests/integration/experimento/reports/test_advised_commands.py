@@ -5,6 +5,8 @@ import re
 import shlex
 import subprocess
 import sys
+from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -12,6 +14,12 @@ from comun.config.settings import ROOT
 from experimento.cli import load
 from experimento.exits import Exit
 from experimento.reports import advice, formats
+from experimento.system.answers import Answer, read_answer
+from experimento.system.reading import read_system
+from experimento.system.schema import Request
+from experimento.workload.load import OpenModel
+from experimento.workload.next_step import describe_next_step
+from experimento.workload.run import RunSpec
 from tests.simulated.experimento.judgement.test_summary import judged
 from tests.support.made_run import make_run
 from tests.support.stub import serving
@@ -69,3 +77,33 @@ def test_the_report_of_another_system_names_its_file(experiment, tmp_path):
     result = run_command(["load", "--threads", "1", "--requests", "1", "--experiment", experiment], tmp_path)
     (command,) = (line for line in result.stdout.splitlines() if "load --rate" in line)
     assert read_arguments(command)[-2:] == ["--experiment", experiment]
+
+
+def read_next_step(run, experiment):
+    spec = RunSpec(read_system(Path(experiment), {}.get), OpenModel(20, 10), timeout=1)
+    step = describe_next_step(judged(run, "p95<500ms"), spec, "python -m experimento", ["load", "--duration", "10s"])
+    return read_arguments(step)
+
+
+def test_an_unjudged_redirect_names_its_cures_and_the_check(experiment):
+    answer = Answer(200, diverted="301 → /" + "x" * 59)
+    outcome, _id, reason = read_answer(answer, Request(status=[200]), "id")
+    assert reason.endswith("Corrija url, o añada a [request] ese código en status, o where o text")
+    run = make_run(200, fails=lambda _number: True)
+    records = [record._replace(outcome=outcome, client_limit=True) for record in run.records]
+    assert read_next_step(replace(run, records=records), experiment) == ["check", "--experiment", experiment]
+
+
+def test_the_load_advised_after_one_outage_proves_the_requirement_despite_it(experiment):
+    def freeze(seconds):
+        return make_run(20 * seconds, gap=50_000, model="open", fails=lambda number: 60 <= number < 90)
+
+    duration = read_next_step(freeze(10), experiment)[-1]
+    assert judged(freeze(int(duration.removesuffix("s"))), "p95<500ms")["exit"] == Exit.MET
+
+
+def test_an_exhausted_search_ends_with_a_longer_one(experiment, tmp_path):
+    options = ["--experiment", experiment, "--require", "p50<0.001ms", "--pause", "0", "--duration", "1s"]
+    result = run_command(["capacity", "--start", "4", "--probes", "1", *options], tmp_path)
+    advised = read_arguments(result.stdout.splitlines()[-1])
+    assert advised == ["capacity", *options, "--runs", str(tmp_path), "--start", "2", "--probes", "12"]

@@ -120,7 +120,7 @@ def test_report_uses_the_runs_declared_outage_unless_the_option_overrides_it(fol
     found = report(folder)
     assert found.return_value is Exit.INCONCLUSIVE
     assert (
-        "si pueden fallar 2 peticiones seguidas, decidir pide al menos 738 peticiones, 4 s a este ritmo" in found.output
+        "Si pueden fallar 2 peticiones seguidas, decidir pide al menos 738 peticiones, 4 s a este ritmo" in found.output
     )
     assert report(folder, "--outage", "1").return_value is Exit.MET
     with pytest.raises(ConfigurationError, match="corte «0»"):

@@ -77,6 +77,7 @@ def test_a_foreign_address_never_sees_the_token_and_its_401_is_no_verdict(
     assert shown(server) == {None}
     told = capsys.readouterr()
     assert "El monitor no deja entrar (401 o 403)" in told.err
+    assert "MONITOR_HOST y MONITOR_PORT" in told.err
     assert "cumple" not in told.out + told.err
     assert order(cli_report.command, [str(tmp_path / "runs" / "latest")]) == Exit.DENIED
 

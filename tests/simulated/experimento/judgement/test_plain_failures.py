@@ -48,7 +48,7 @@ def test_one_block_of_failures_refutes_every_share_and_latency(size, first, leng
 
 def test_the_short_report_explains_a_plain_failure():
     lines = list_brief_lines(judged(with_outage(1_000, 400, 270)))
-    assert any("service>=99%: no cumple" in line and "gastó 27 veces su presupuesto" in line for line in lines)
+    assert any("service>=99%: no cumple" in line and "Gastó 27 veces su presupuesto" in line for line in lines)
 
 
 def test_one_failure_fewer_is_no_plain_failure():
@@ -101,7 +101,7 @@ def test_a_freeze_that_blocks_all_users_is_a_plain_failure_by_time():
     summary = judged(make_closed_run(5, lambda _user, number: number == 1_000), "service>=99%", "p99<1s")
     assert summary["service"]["ratio"] == 0.9995
     assert list(verdicts(summary).values()) == ["not_met", "not_met"]
-    assert "por tiempo es solo el 6" in formats.render(summary, "text")
+    assert "Por tiempo es solo el 6" in formats.render(summary, "text")
 
 
 @pytest.mark.parametrize("users", [1, 3])

@@ -13,11 +13,14 @@ from experimento.capacity.search import Capacity, LoadProbe, SearchEnd
 from experimento.comparison.two_runs import compare_two_runs
 from experimento.faults import report as fault_report
 from experimento.faults.catalogue import FAULTS
+from experimento.faults.experiment import FaultLoad
 from experimento.faults.outcome import measure_result
+from experimento.faults.rerun import choose_deciding_options
 from experimento.faults.runner import FaultRun
 from experimento.judgement.measures import measure_run
 from experimento.judgement.wording import format_sentences
 from experimento.reports import formats
+from experimento.reports.run_report import list_brief_lines
 from experimento.runs.events import Event, EventKind
 from experimento.runs.records import RequestOutcome
 from tests.simulated.experimento.judgement.test_summary import judged
@@ -147,3 +150,57 @@ def test_a_clean_pass_opens_with_one_caveat_and_folds_the_rest():
 def test_a_search_in_which_no_load_passed_guesses_no_capacity():
     search = Capacity((LoadProbe(20, False), LoadProbe(2, False)), end=SearchEnd.PROBES)
     assert summarize_search(search, "rate")[-1].startswith("Se acabaron las pruebas. Repita")
+
+
+@pytest.mark.parametrize("requirement", ["service>=99%", "service>=90%", "masked>=99%"])
+@pytest.mark.parametrize("size", [20, 400])
+@pytest.mark.parametrize("cause", ["witness", "client"])
+def test_unknown_outcomes_show_no_refutation_and_no_outage(cause, size, requirement):
+    run = make_run(size, model="open", fails=lambda _number: cause == "client")
+    run = replace(run, events=[Event(EventKind.INJECTED, "x", START)])
+    if cause == "client":
+        run = replace(run, records=[record._replace(**UNJUDGED) for record in run.records])
+    else:
+        run = replace(run, trails={}, reconciliation={"accepted": size, "cut": size})
+    summary = judged(run, requirement, "lost==0")
+    assert summary["verdict"] == "inconclusive"
+    assert not re.search("no cumple|lejos|confianza", summary["requirements"][0]["reason"])
+    assert not re.search("un corte de|0 comprobadas", formats.render(summary, "text"))
+
+
+@pytest.mark.parametrize("failed", [range(60, 90), [*range(30, 45), *range(120, 135)]])
+def test_piped_and_brief_reasons_are_short_sentences(failed):
+    summary = judged(make_run(200, fails=lambda number: number in failed), "p95<500ms")
+    for text in (formats.render(summary, "text"), "\n".join(list_brief_lines(summary))):
+        (reason,) = re.findall(r"≈ p95<500ms: no concluyente \((.*)\)$", text, re.MULTILINE)
+        assert max(len(sentence.split(" ")) for sentence in reason.split(". ")) <= 20
+        assert reason.count("equivale") <= 1
+
+
+def test_a_missing_lower_bound_is_no_figure():
+    run = replace(make_run(50), observations=SimulatedMonitor().observe(3, poll=100_000))
+    text = formats.render(judged(run, "detection_p95<5s"), "text")
+    assert "[—; ∞]" in text
+    assert "[0;" not in text
+
+
+def test_a_gap_that_explains_a_requirement_is_said_once():
+    summary = judged(make_run(50, fails=lambda _number: True), "lost==0")
+    assert " ".join(list_brief_lines(summary)).count("no se aceptó ninguna petición") == 1
+
+
+def test_checks_without_a_known_answer_are_accepted_and_not_served():
+    summary = judged(replace(make_run(400), trails={}, reconciliation=None), "service>=99%")
+    assert summary["requirements"][0]["reason"].startswith("400 de 400 aceptadas")
+
+
+@pytest.mark.parametrize("requirement", ["service>=99%", "p99<1s", "masked>=99%"])
+def test_the_options_advised_after_a_short_fault_decide_it(requirement):
+    def play(rate, seconds):
+        run = make_run(rate * seconds, gap=SECOND // rate, model="open", requirements=[requirement])
+        events = [Event(EventKind.INJECTED, "x", START + 20_000), Event(EventKind.UNDONE, "x", START + SECOND)]
+        return play_fault(replace(run, events=events))
+
+    options = choose_deciding_options([play(10, 4)], FaultLoad(seconds=4, rate=10))
+    rerun = play(int(options.get("--rate", 10)), int(options["--duration"].removesuffix("s")))
+    assert rerun.result.summary["verdict"] == "met"
