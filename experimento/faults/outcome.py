@@ -128,13 +128,14 @@ def list_shortfalls(fault: Fault, found: FaultResult) -> list[str]:
 
     `service` and `held` are descriptive: neither one by itself makes `decide_exit` return NOT_MET.
     """
-    served = found.whole.service.ratio or 0.0
+    service = found.whole.service
+    best_share = (service.good + found.undecided) / max(1, service.total)
     subjects = {item["subject"] for item in found.summary.get("requirements", ())}
     is_about_service = "service" in subjects or subjects.isdisjoint((MASKED, *OF_MONITOR))
     conditions = {
         "accounting": found.broken,
         "held": bool(found.held),
-        "service": served < found.required and not fault.excuse and is_about_service,
+        "service": best_share < found.required and not fault.excuse and is_about_service,
         "recovery": _is_recovered(fault, found) is False,
         "steady": not found.steady,
     }

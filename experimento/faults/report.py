@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import islice
 from typing import Any, cast
 
 import numpy as np
@@ -129,7 +130,7 @@ SHORTFALLS = {
     "accounting": N_("{headline} (perdidas: {lost}, duplicadas: {duplicated})"),
     "held": N_("{held} siguen sin respuesta"),
     "service": N_("el servicio baja de {share}"),
-    "recovery": N_("tarda en recuperarse"),
+    "recovery": N_("tarda en recuperarse más de {limit}"),
     "steady": N_("al final no está como antes"),
 }
 
@@ -212,7 +213,7 @@ def _list_checks(fault_run: FaultRun, *, explains_met: bool) -> list[Item]:
         details = [_quote(_("Vea los detalles en {path}", path=fault_run.output))] if fault_run.output else []
         return [Item(_quote(describe_verdict(fault_run)), details, Tone.BAD)]
     summary, tone = _get_summary(fault_run), _TONES[fault_run.exit]
-    caveats = list_caveats(summary["run"]["plan"], summary["accounting"]) if "run" in summary else ()
+    caveats = _list_run_caveats(summary)
     checks = [Item(_quote(_("Aviso: {warning}", warning=caveat)), tone=Tone.UNSURE) for caveat in caveats]
     requirements = summary.get("requirements", [])
     if tone is Tone.GOOD and (not requirements or describe_verdict(fault_run) != Verdict.MET.text):
@@ -233,6 +234,10 @@ def _list_checks(fault_run: FaultRun, *, explains_met: bool) -> list[Item]:
         checks.append(Item(warning, tone=Tone.UNSURE))
     doubts = [Item(_quote(text), tone=Tone.UNSURE) for text in _iter_doubts(fault_run, fault_run.result)]
     return doubts + checks if tone is Tone.UNSURE else checks + doubts
+
+
+def _list_run_caveats(summary: Summary) -> list[str]:
+    return list_caveats(summary["run"]["plan"], summary["accounting"]) if "plan" in summary.get("run", ()) else []
 
 
 def _is_unconfirmed(fault_run: FaultRun) -> bool:
@@ -281,7 +286,9 @@ def describe_verdict(played: FaultRun) -> str:
         unmet = [item for item in result.summary.get("requirements", ()) if item["verdict"] != Verdict.MET]
         deciding = [item for item in unmet if code is Exit.INCONCLUSIVE or item["verdict"] == Verdict.NOT_MET]
         reasons += [item["text"] for item in deciding]
-    why = "; ".join([*reasons, *(() if code is Exit.NOT_MET else _iter_doubts(played, result))])
+    if code is not Exit.NOT_MET:
+        reasons += islice(_iter_doubts(played, result), 1)  # the checklist has the others
+    why = "; ".join(reasons)
     if code is Exit.BROKEN:
         return why
     if code is not Exit.MET:
@@ -301,6 +308,7 @@ def _iter_shortfalls(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
         "lost": format_count(result.lost),
         "duplicated": format_count(result.duplicated),
         "held": count(result.held),
+        "limit": format_duration(fault_run.fault.recovers * 1e6),
     }
     failed_conditions = fault_run.shortfalls
     if fault_run.exit is Exit.BROKEN and "accounting" not in failed_conditions:
@@ -322,7 +330,9 @@ def _iter_doubts(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
     if gaps:
         if result.lost is None and "detection" not in result.summary:
             yield _("sin contabilizar: nadie dice qué fue de las peticiones aceptadas")
-        yield from (*gaps, *result.summary["run"]["warnings"])
+        yield from gaps
+        caveats = _list_run_caveats(_get_summary(fault_run))  # they have lines of their own, and decide nothing
+        yield from (warning for warning in result.summary["run"]["warnings"] if warning not in caveats)
     elif is_unobserved(fault_run.fault, result) and not result.held and _was_injected(fault_run):
         yield _("la carga terminó antes de que se viera la recuperación")
 

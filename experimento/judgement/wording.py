@@ -129,7 +129,7 @@ def get_end_titles(summary: Summary) -> dict[str, str]:
     """Return the title of each final state of an accepted request."""
     if "experiment" in summary["run"]["plan"]:
         return {name: _(title) for name, title in _ENDS.items()}
-    titles = {name: _(END_TITLES[name]) for name in ENDS}
+    titles: dict[str, str] = {name: _(END_TITLES[name]) for name in ENDS}
     if summary["accounting"] and summary["accounting"].get("from_monitor"):
         titles["cut"] = _("Desconocidas para el monitor")
     return titles

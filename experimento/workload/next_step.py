@@ -57,6 +57,8 @@ def _advise_after_failure(summary: Summary, order: RunSpec, options: str, words:
             "Las tareas fallan y ninguna petición terminó bien. Pruebe una sola: python -m experimento check{options}",
             options=options,
         )
+    if ends and not order.system.is_suite and 0 < ends["in_flight"] == ends["accepted"]:
+        return _("Ninguna petición terminó. Pruebe una sola: python -m experimento check{options}", options=options)
     if summary["requests"]["accepted"]:
         if criteria := _keep_options(words, _CAPACITY_OPTIONS):
             options += f" {mask(shell_join(*criteria))}"

@@ -65,6 +65,18 @@ def judged(run: Run, fault: str = "platform-pause") -> tuple[FaultResult, list[s
     return found, list_shortfalls(FAULTS[fault], found)
 
 
+def test_unknown_outcomes_get_a_short_verdict_that_blames_no_service_and_repeats_no_warning() -> None:
+    made = [record(at, user) for at, user in every_quarter()]
+    plan = {"experiment": "shop", "status_only": True, "warnings": ["el testigo conoce otros ids"]}
+    run = Run("run", made, {}, {"accepted": len(made), "cut": len(made)}, plan)
+    result, shortfalls = judged(run)
+    fault_run = FaultRun(FAULTS["platform-pause"], result=result)
+    checklist = "\n".join(table.list_requirement_lines(fault_run))
+    assert shortfalls == []
+    assert table.describe_verdict(fault_run).endswith("nadie dice qué fue de las peticiones aceptadas")
+    assert checklist.count("el cuerpo de la respuesta") == checklist.count("otros ids") == 1
+
+
 def test_a_system_is_held_to_the_share_that_its_own_file_requires() -> None:
     made = [
         record(at, user, RequestOutcome.REFUSED if user == 0 else RequestOutcome.ACCEPTED)
