@@ -210,6 +210,7 @@ def _query_effects(
     )
     witness.request_of, witness.journaled = lambda name: directory.request_of(spellings(name)), directory.began
     witness.is_task = directory.is_task
+    witness.find_sole_tasks = directory.find_sole_tasks
     return witness, witness(directory.began.keys() if query.accepted is None else query.accepted)
 
 

@@ -1,5 +1,6 @@
 """Map the ids that clients and witnesses use to the requests in the journals."""
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from itertools import chain, compress
 from math import inf
@@ -7,6 +8,11 @@ from math import inf
 from comun.inputs.id_spelling import Spellings, similar_ids
 from experimento.journal.reader import Journals
 from experimento.journal.tasks import Task, find_request
+
+
+def may_stand_for_request(task: Task) -> bool:
+    """Return whether the effect of a request's only known task is that of the whole request."""
+    return not (task.parent or task.successors)
 
 
 class RequestDirectory:
@@ -34,6 +40,19 @@ class RequestDirectory:
     def is_task(self, name: str) -> bool:
         """Return whether an id is that of a task in the journals."""
         return name in self._sample or name in self._request_named_tasks or name in self._hidden
+
+    def find_sole_tasks(self, requests: Collection[str]) -> dict[str, str]:
+        """Return the task of each of these requests that consists of one task, if their ids differ."""
+        tasks = defaultdict(list)
+        for task_id in self.task_ids():
+            if (request := self.request_of(task_id)) in requests:
+                tasks[request].append(task_id)
+        return {
+            request: task_id
+            for request, (task_id, *others) in tasks.items()
+            if not others and task_id != request
+            if task_id not in self._sample or may_stand_for_request(self._sample[task_id])
+        }
 
     def task_ids(self) -> Iterator[str]:
         """Yield the id of every task."""

@@ -57,6 +57,11 @@ def advise_on_task_ids() -> str:
     )
 
 
+def advise_on_other_ids() -> str:
+    """Return the remedy for a witness that may not record the ids of the responses."""
+    return _("Si el testigo guarda otro id, lea ese en [request.id] o tradúzcalo con [request.known_as]")
+
+
 def accept_aliases(read_effects: WitnessReader, times: int, aliases: Mapping[str, str]) -> WitnessReader:
     """Return a reader that also counts for a request the effects of its `aliases`, if it has fewer than `times`.
 
@@ -95,6 +100,7 @@ class CombinedWitness:
     counts: bool = True  # whether any witness would show a second effect
     is_task: Callable[[str], bool] = frozenset[str]().__contains__  # whether the journals have a task with this id
     has_baseline: bool = False  # the witnesses have confirmed an earlier request like these, so the kind of id is right
+    find_sole_tasks: Callable[[Collection[str]], Mapping[str, str]] | None = None  # request → its only task
     _spellings: Spellings = field(default_factory=Spellings, init=False)
 
     def __call__(self, ids: Collection[str]) -> Mapping[str, int]:
@@ -138,6 +144,8 @@ class CombinedWitness:
     def _query_witness(self, read_effects: WitnessReader, ids: Collection[str], requested_ids: set[str]) -> Effects:
         """Return a witness's answer by request, with a reason for each absence that proves nothing."""
         answer = self._read_by_either_id(read_effects, ids, requested_ids)
+        if not answer.doubt and not any(answer.values()):
+            answer = self._read_by_task_id(read_effects, requested_ids) or answer
         absent = [request for request in requested_ids if not answer.get(request)]
         if answer.doubt or not absent:
             return answer
@@ -170,6 +178,20 @@ class CombinedWitness:
         except ConfigurationError as exc:  # a UUID column rejects the number of an order
             answer.doubt = get_text(exc)
             return answer
+
+    def _read_by_task_id(self, read_effects: WitnessReader, requests: set[str]) -> Effects | None:
+        """Ask by the id of each request's only task. Return None if the witness knows none of those either."""
+        tasks = self.find_sole_tasks(requests) if self.find_sole_tasks else {}
+        if not tasks:
+            return None
+        try:
+            answer = self._group_by_request(read_effects(list(tasks.values())))
+        except (ConfigurationError, StoreUnavailable):  # its query may reject a task id
+            return None
+        if not any(map(answer.get, tasks)):
+            return None
+        answer.unanswered |= dict.fromkeys(requests - tasks.keys(), advise_on_other_ids())
+        return answer
 
     def _classify_id(self, request: str) -> _IdKind:
         if not as_uuid(request):
@@ -217,7 +239,7 @@ class CombinedWitness:
             return joined(cause, ". ", advise_on_task_ids())
         if known:
             return joined(cause, ". ", _("Traduzca un id al otro con [request.known_as]"))
-        return cause
+        return cause if answer.hint else joined(cause, ". ", advise_on_other_ids())
 
     def _group_by_request(self, effects: Mapping[str, int]) -> Effects:
         limits = effects if isinstance(effects, Effects) else Effects()

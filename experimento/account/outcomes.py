@@ -55,7 +55,7 @@ class Reason(Enum):
     EXPIRED = "expired"  # its expiry time has passed, and the broker drops expired messages silently
     SOME_WAIT = "some wait"  # the broker only counts: some of these messages wait in the queue, the others are lost
     BROKER_DOUBTED = "broker doubted"  # it would be lost, but the wrong broker may have been read
-    WITNESS_DOUBTED = "witness doubted"  # it has no effect, but the witness could not be read properly
+    WITNESS_DOUBTED = "witness doubted"  # it has no effect, but the witness is unreadable or may use other ids
     CONTRADICTED = "contradicted"  # one source says that it failed, another that it succeeded
     REDELIVERED = "redelivered"  # the broker delivered one message twice, and both runs finished
     REPUBLISHED = "republished"  # one task id was published more than once, and ran more than once

@@ -279,12 +279,24 @@ GATHER_EVIDENCE = Advice(
     N_("Consiga la evidencia que falta y repita la prueba antes de cambiar un ajuste."),
     N_("Hace falta otra ejecución."),
 )
+MATCH_IDS = Advice(
+    "match_ids",
+    N_(
+        "Arranque la aplicación con `CELERY_ACCOUNTING_ID` igual a la posición o al nombre del argumento de la tarea "
+        "que lleva ese id. Compruebe también la carpeta de los diarios."
+    ),
+    GATHER_EVIDENCE.price,
+)
 UNDECIDED = Cause(
     "undecided",
     N_("la evidencia no decide la causa"),
     "",
-    [GATHER_EVIDENCE],
+    [GATHER_EVIDENCE, MATCH_IDS],
     evidence={
+        "ids_unknown": N_(
+            "El testigo no tiene su efecto. Los diarios tienen tareas, pero no conocen ninguno de estos ids, ni "
+            "siquiera los de las peticiones que terminaron."
+        ),
         "no_settings": N_(
             "No se registraron los ajustes del trabajador: hace falta celery_accounting 1.4 o posterior."
         ),
@@ -391,6 +403,11 @@ class Context:
         """Whether the requests' publishers keep a journal."""
         first_tasks = [task for task in self._own_tasks if not task.parent]
         return bool(first_tasks) and all(task.published or task.unsent for task in first_tasks)
+
+    @cached_property
+    def has_other_ids(self) -> bool:
+        """Whether the journals have tasks, but none of any request, although some requests were done."""
+        return bool(self.account.sample) and not self._own_tasks and self.account.count(Outcome.DONE) > 0
 
     @cached_property
     def began(self) -> float:

@@ -3,7 +3,7 @@
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes import vanished
-from experimento.causes.model import Advice, Case, Cause, Context, Fact, Rank
+from experimento.causes.model import MATCH_IDS, UNDECIDED, Advice, Case, Cause, Context, Fact, Rank
 from experimento.journal.tasks import Stage, Task
 
 _UNSENT = (Reason.SUCCESSOR_UNSENT, Reason.RETRY_UNSENT, Reason.REPLACEMENT_UNSENT, Reason.IGNORED, Reason.TOO_FEW)
@@ -73,6 +73,8 @@ def _detect_failed_publication(_context: Context, ending: Ending, task: Task) ->
 def _detect_unrecorded(context: Context, ending: Ending) -> Case | None:
     if ending.fate is not Outcome.LOST:
         return None
+    if context.has_other_ids:
+        return UNDECIDED.blame(Fact("ids_unknown"), remedy=MATCH_IDS)
     if context.has_publishers:
         return NOT_PUBLISHED.blame(Fact("unpublished"))
     case = vanished.explain_vanished(context, None)

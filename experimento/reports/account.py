@@ -90,7 +90,7 @@ _REASONS: Mapping[Stage | Reason, str] = {
     ),
     Reason.SOME_WAIT: N_("o espera en la cola «{queue}», o se perdió: este broker solo dice cuántas esperan"),
     Reason.BROKER_DOUBTED: N_("no se encontró, pero no consta que se haya leído el broker de la aplicación"),
-    Reason.WITNESS_DOUBTED: N_("no se encontró su efecto, pero el testigo no se pudo leer bien"),
+    Reason.WITNESS_DOUBTED: N_("no se encontró su efecto, pero el silencio del testigo no prueba que falte"),
     Reason.CONTRADICTED: N_("las fuentes se contradicen: una dice que falló ({why}) y otra que terminó bien"),
     Reason.REDELIVERED: N_("duplicada por reentrega: el broker entregó un mismo mensaje más de una vez"),
     Reason.REPUBLISHED: N_("duplicada al publicarla: un mismo id de tarea se publicó y se ejecutó más de una vez"),

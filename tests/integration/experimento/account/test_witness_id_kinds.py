@@ -1,6 +1,7 @@
 """A witness's silence counts only after it has found an id of the kind that it is asked about."""
 
 import json
+import re
 import sqlite3
 import time
 import uuid
@@ -82,10 +83,10 @@ def write_tasks(folder, requests, last=DONE):
     (folder / "celery-accounting" / "host.1.tsv").write_bytes(b"".join(lines))
 
 
-def account_for_tasks(file):
+def account_for_tasks(file, names=TASKS):
     """Account for all tasks but the first, which stands for an earlier order."""
     ids = file.with_name("ids")
-    ids.write_text("\n".join(TASKS[1:]))
+    ids.write_text("\n".join(names[1:]))
     return run_account(file.parent, "--experiment", file, "--ids", ids)
 
 
@@ -126,3 +127,30 @@ def test_a_numeric_column_that_rejects_task_ids_is_asked_for_the_orders():
     orders = dict(zip(TASKS, NUMBERS, strict=True))
     witness = CombinedWitness([("sql", 1, read_effects)], request_of=lambda name: orders.get(name, name))
     assert witness(TASKS) == dict.fromkeys(NUMBERS, 1)
+
+
+def test_the_journals_translate_an_order_id_for_a_witness_of_tasks(ship, tmp_path):
+    write_tasks(tmp_path, UUIDS)
+    _code, _output, outcomes = account_for_tasks(ship(TASKS[:3]), UUIDS)
+    assert outcomes == {"done": 2, "lost": 1}
+
+
+@pytest.mark.parametrize("ship", ["sql by id"], indirect=True)
+class TestQueryById:
+    def test_an_order_of_several_tasks_is_not_judged_by_their_ids(self, ship, tmp_path):
+        write_tasks(tmp_path, [*UUIDS[:3], UUIDS[2]])
+        _code, output, outcomes = account_for_tasks(ship(TASKS), UUIDS[:3])
+        assert outcomes == {"done": 1, "incomplete": 1}
+        assert "known_as" in output
+
+    def test_a_loss_is_not_blamed_on_journals_that_have_other_ids(self, ship, tmp_path):
+        write_tasks(tmp_path, TASKS)
+        _code, output, outcomes = account_for_tasks(ship(UUIDS[:3]), UUIDS)
+        assert outcomes == {"done": 2, "lost": 1}
+        assert "CELERY_ACCOUNTING_ID" in output
+        assert "Falta el diario" not in output
+
+    def test_check_suggests_another_id_without_journals(self, ship):
+        file = ship(UUIDS)
+        file.write_text(re.sub(r"\[app\]\n.*\n", "", file.read_text()))
+        assert "known_as" in CliRunner().invoke(check.command, [str(file), "--wait", "0"]).output
