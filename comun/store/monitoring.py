@@ -80,7 +80,8 @@ def describe_refusal(errors: str) -> str:
 
 def describe_versions(versions: Mapping[str, str]) -> str:
     """Return the notice for processes whose targets differ."""
-    processes = ", ".join(f"{name} ({version or _('sin destinos')})" for name, version in sorted(versions.items()))
+    no_targets = _("sin destinos")
+    processes = ", ".join(f"{name} ({version or no_targets})" for name, version in sorted(versions.items()))
     return _(
         "Los procesos tienen versiones distintas de los destinos: {processes}. Reinícielos con el mismo archivo.",
         processes=processes,

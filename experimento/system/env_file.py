@@ -31,10 +31,11 @@ def read(path: Path) -> dict[str, str]:
     while offset < len(text):
         entry = _ENTRY.match(text, offset)
         bare = re.split(r"[ \t]#", entry["bare"] or "", maxsplit=1)[0].strip() if entry else ""
-        if entry is None or (reason := _find_mistake(bare)):
+        reason = _find_mistake(bare) if entry else _("se espera NOMBRE=valor")
+        if entry is None or reason:
             line = text.count("\n", 0, offset) + 1  # the line itself may hold a secret
             location = _("{path}, línea {line}", path=path, line=line)
-            raise ConfigurationError(f"{location}: {reason if entry else _('se espera NOMBRE=valor')}")
+            raise ConfigurationError(f"{location}: {reason}")
         if entry["name"]:
             values[entry["name"]] = entry["literal"] or _unescape(entry["escaped"] or "") or bare
         offset = entry.end()

@@ -151,7 +151,9 @@ def parse_system(text: str, path: Path, variable: Callable[[str], str | None]) -
     if isinstance(app := file.data.get("app"), dict):
         app.setdefault("broker", DEFAULT_BROKER)  # before expansion, because the default contains a variable
     if isinstance(name := file.expand("env_file"), str) and name:
-        file.stored = env_file.read(path.resolve().parent / name)
+        env_path = path.resolve().parent / name
+        file.stored = env_file.read(env_path)
+        file.lacks_env_file = not env_path.exists()
     tables = file.load(Experiment)
     file.check_body(("put", "body"), tables.put)
     for index, step in enumerate(tables.setup):
@@ -164,6 +166,7 @@ class _ExperimentFile(TypedFile):
         ("url", "headers", "token", "cookies", "body", "form", "files", "args", "kwargs", "where", "text", "down", "up")
     ) | {"command", "inject", "undo", "database", "redis", "result_backend", "sql"}
     stored: Mapping[str, str] = {}  # the variables of `env_file`
+    lacks_env_file = False
 
     def check_body(self, key_path: KeyPath, request: HttpRequest) -> None:
         """Warn about a body that looks mistyped. It is never refused: `init --curl` writes what curl would send."""
@@ -185,6 +188,8 @@ class _ExperimentFile(TypedFile):
         file = self.data.get("env_file")
         if file and name in self.stored:
             return _("la variable {name} está vacía en {file}; dele un valor", name=name, file=clean(file))
+        if file and self.lacks_env_file and not self.is_in_environment(name):
+            return _("falta la variable {name}, en el entorno o en {file}, que no existe", name=name, file=clean(file))
         if file and not self.is_in_environment(name):
             return _("falta la variable {name}, en el entorno o en {file}", name=name, file=clean(file))
         return super().describe_missing(name)

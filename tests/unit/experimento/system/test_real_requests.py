@@ -5,6 +5,7 @@ from multidict import CIMultiDict
 from yarl import URL
 
 from comun.errors import ConfigurationError
+from comun.i18n.language import use_language
 from experimento.system import env_file
 from experimento.system.answers import Answer, read_answer
 from experimento.system.cookies import CookieJar
@@ -28,7 +29,10 @@ STEP = "[[setup]]\nurl = 'http://a/login'\n"
         (PUT + STEP + "capture.id.json = '/id'", "y no «id»"),
         (PUT + "[request]\nid.task = 'a'", "«request.id.task» necesita «[app]»"),
         (PUT + "[app]\njournals = []", "una lista de carpetas"),
-        ("env_file = 'none.env'\n" + PUT + "token = '${A}'", "falta la variable A, en el entorno o en none.env"),
+        (
+            "env_file = 'none.env'\n" + PUT + "token = '${A}'",
+            "falta la variable A, en el entorno o en none.env, que no existe",
+        ),
     ],
 )
 def test_errors_name_their_cause(tmp_path, text, said):
@@ -56,6 +60,8 @@ def test_the_env_file_supplies_what_the_environment_lacks(tmp_path, encoding):
 def test_a_bad_line_of_the_env_file_is_not_quoted(tmp_path):
     (tmp_path / "a.env").write_text("A=1\nB='hidden\n")
     with pytest.raises(ConfigurationError, match=r"línea 2: se espera NOMBRE=valor$"):
+        env_file.read(tmp_path / "a.env")
+    with use_language("en"), pytest.raises(ConfigurationError, match=r"line 2: expected NAME=value$"):
         env_file.read(tmp_path / "a.env")
 
 
