@@ -1,7 +1,7 @@
 """`python -m experimento check` with an experiment file: follow one request through the system."""
 
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -12,19 +12,24 @@ from comun.config.durations import spoken
 from comun.config.settings import Settings
 from comun.consumers import describe_problems
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
+from comun.http.client import Response, parse_url
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.installation import accounting_install_command, shell_join
 from comun.text import clean
-from experimento.account.effects import advise_on_task_ids
+from experimento.account.directory import may_stand_for_request
+from experimento.account.effects import advise_on_other_ids, advise_on_task_ids
 from experimento.account.evidence import Source
 from experimento.account.outcomes import Account, Outcome
 from experimento.account.structure import collect_end_times
 from experimento.account.waiting import examine_queues
 from experimento.causes.catalogue import DIAGNOSES
+from experimento.discovery.redirect_pattern import build_pattern
+from experimento.discovery.redirects import read_redirect
+from experimento.discovery.toml_text import format_value
 from experimento.exits import Exit
 from experimento.journal.tail import JournalEntry, JournalTail
-from experimento.journal.tasks import SECOND, Stage, find_request
+from experimento.journal.tasks import SECOND, Stage, Task, find_request
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats
 from experimento.judgement.wording import explain_status_only
@@ -37,18 +42,20 @@ from experimento.stats.formatting import format_duration
 from experimento.supervision import running
 from experimento.supervision.external_workers import read_consumers
 from experimento.system import processes, sources, suite
+from experimento.system.answers import Answer
 from experimento.system.application import ApplicationEvidence, get_declared_longest
 from experimento.system.containers import describe_unreadable_journals
 from experimento.system.delivery import wait_for_delivery
 from experimento.system.reading import System, read_system
 from experimento.system.scaffold import suggest_where
 from experimento.system.schema import Process
-from experimento.workload.client import send_one_request
+from experimento.workload.client import fetch_one_answer
 from experimento.workload.reachability import Unreachable, check_reachable
 
 _MAX_QUOTED = 200  # characters of the response body to show
 _CONNECT_TIMEOUT = 5.0  # connection timeout in seconds
-CheckResult = tuple[bool, str]  # (passed, message)
+CheckResult = tuple[bool | None, str]  # (passed, message); None is a warning
+_MARKS = {True: ("✓", "green"), False: ("✕", "red"), None: ("!", "yellow")}
 
 
 def check_experiment(file: Path, wait: float) -> Exit:
@@ -56,8 +63,8 @@ def check_experiment(file: Path, wait: float) -> Exit:
     settings, paint, all_passed = Settings.load(), make_painter(), True
     system = read_system(file, suite.make_variable_lookup(settings))
     for passed, message in _run_checks(system, settings, wait):
-        all_passed &= passed
-        echo(f"{paint('✓', 'green') if passed else paint('✕', 'red')} {clean(message, 1_000)}")
+        all_passed &= passed is not False
+        echo(f"{paint(*_MARKS[passed])} {clean(message, 1_000)}")
     name, faults = shell_join(str(file)), _list_declared_faults(system)
     if not all_passed:
         echo(
@@ -97,8 +104,10 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
         label = f"[[setup]] {number} ({step.method} {clean(urlsplit(step.url).path) or '/'})"
         yield True, _("{step}: captura {names}", step=label, names=", ".join(step.capture)) if step.capture else label
     tail = JournalTail(system.journals)
-    record, body = send_one_request(system)
+    record, response = fetch_one_answer(system)
     published = tail.read()
+    yield from _check_redirect(system, response, is_accepted=record.outcome is RequestOutcome.ACCEPTED)
+    body = response.body
     answer = clean(body.decode(errors="replace"), _MAX_QUOTED)
     if record.outcome is not RequestOutcome.ACCEPTED or record.id is None:
         why = record.reason or _("no lleva el id donde dice [request.id]")
@@ -125,6 +134,40 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
 
         passed, message = detection.check_monitor(target.FaultScope(settings, system.file, system))
         yield passed, f"[monitor] {message}"
+
+
+def _check_redirect(system: System, answer: Answer, *, is_accepted: bool) -> Iterator[CheckResult]:
+    """Show where a redirect leads, and warn if it is accepted although it may not be a success."""
+    tables = system.tables
+    try:
+        redirect = read_redirect(Response(answer.code or 0, answer.headers, b"", url=parse_url(tables.put.url)))
+    except ConfigurationError:  # a command or a task has no URL
+        return
+    if redirect is None:
+        return
+    yield is_accepted, f"[put] {redirect.describe()}"
+    is_deliberate = tables.request.redirect and (tables.app or tables.witness)  # and the work itself is checked
+    if not is_accepted or is_deliberate:
+        return
+    logins = system.session.login_paths
+    if redirect.may_be_login or redirect.is_login(logins):
+        warning = _(
+            "Parece una página de inicio de sesión, y cuenta como éxito. Si la petición necesita una sesión, "
+            "iníciela en un paso [[setup]]."
+        )
+    elif redirect.is_misdirected(tables.put.method):
+        warning = _(
+            "Esa redirección solo corrige la dirección, y cuenta como éxito. Ponga esa dirección en [put], y en "
+            "«status» el código con que responda."
+        )
+    elif not (tables.request.checks_content or tables.request.id):
+        warning = _(
+            "Una redirección a cualquier otra página también contará como éxito. Añada: redirect = {pattern}",
+            pattern=format_value(build_pattern(redirect, logins=logins)),
+        )
+    else:
+        return
+    yield None, f"[request] {warning}"
 
 
 def _check_process(system: System, process: Process) -> Iterator[CheckResult]:
@@ -250,23 +293,28 @@ def _follow_in_application(
 
 
 def _check_witnesses(
-    evidence: ApplicationEvidence, name: str, request: str, tasks: Collection[str]
+    evidence: ApplicationEvidence, name: str, request: str, tasks: Mapping[str, Task]
 ) -> Iterator[CheckResult]:
     """Ask each witness about a request that the client knows as `name`, and the journals as `request`."""
     problems = list(evidence.silent(name, tasks))
-    request_problems = list(evidence.silent(request, tasks)) if request != name else problems
+    other_ids = [request]
+    if len(tasks) == 1:
+        other_ids += [task_id for task_id, task in tasks.items() if may_stand_for_request(task)]
+    other_problems = {other: list(evidence.silent(other, tasks)) for other in other_ids if other != name}
     own_problems = dict(replace(evidence, aliases={}).silent(name, tasks)) if evidence.aliases else {}
     for index, table in enumerate(evidence.system.tables.witness):
         title, problem = problems[index]
-        _title, request_problem = request_problems[index]
+        known_ids = [other for other, answers in other_problems.items() if answers[index] == (title, "")]
         label = f"[[witness]] {title}: "
         if not problem:
             by_alias = _("la conoce solo por el id de una de esas tareas, así que «load» no podrá confirmarla")
             yield True, label + (by_alias if own_problems.get(title) else _("la conoce"))
-        elif not request_problem:
-            yield True, label + _("la conoce como «{id}»", id=request)
+        elif known_ids:
+            yield True, label + _("la conoce como «{id}»", id=known_ids[0])
         elif request in tasks and not sources.reads_states(table):
             yield False, f"{label}{problem.removesuffix('.')}. {advise_on_task_ids()}"
+        elif problem == _("no conoce «{id}»", id=name):  # it was read, and nothing else explains its silence
+            yield False, f"{label}{problem}. {advise_on_other_ids()}"
         else:
             yield False, label + problem
 

@@ -16,7 +16,7 @@ from comun.secrets import mask
 from comun.text import clean
 from experimento.discovery import linking, toml_text
 from experimento.discovery.call import Call
-from experimento.discovery.redirects import read_redirect
+from experimento.discovery.redirects import Redirect, read_redirect
 from experimento.discovery.vault import Vault
 from experimento.discovery.words import UNSET
 from experimento.system import reading
@@ -38,6 +38,7 @@ class Browser:
     def __init__(self, file: Path, vault: Vault, say: Callable[[str], object]) -> None:
         """`file` is the future experiment file, and `say` announces each request before it is sent."""
         self.steps: list[Call] = []
+        self.redirects: list[Redirect] = []  # of the request under test, followed or not
         self._file, self._vault, self._announce = file, vault, say
         self._session = Session((), file.resolve().parent)
         self._credentials = Credentials()
@@ -84,10 +85,22 @@ class Browser:
             url = clean(call.address)
             raise StoreUnavailable(_("No se puede conectar con {url}: {why}.", url=url, why=why)) from exc
         self._announce_redirects(responses)
+        self.redirects = list(filter(None, map(read_redirect, responses)))
         response = responses[-1]
         if response.status >= HTTPStatus.BAD_REQUEST or response.status in _KEEPING_THE_METHOD:
             raise self.refusal(response)
         return response
+
+    @property
+    def login_paths(self) -> set[str]:
+        """The paths to which the steps send a form."""
+        return Session([self._parse_step(step) for step in self.steps]).login_paths
+
+    def advise_on_login(self) -> str:
+        """Return the remedy for a request that lacks a session."""
+        if any(step.method != "GET" for step in self.steps):
+            return _("El inicio de sesión no dio acceso: revise su usuario y su contraseña.")
+        return _("Copie una petición reciente, o ponga antes la del inicio de sesión en otro --curl.")
 
     def is_signed_out(self, response: Response) -> bool:
         """Return whether a load would take this response for an expired session."""
@@ -102,10 +115,8 @@ class Browser:
         lines = [_("La aplicación rechaza la petición con {code}: {answer}", code=response.status, answer=answer)]
         if redirect and self.is_signed_out(response):
             lines.append(_("Parece una página de inicio de sesión."))
-        if self.is_signed_out(response) and any(step.method != "GET" for step in self.steps):
-            lines.append(_("El inicio de sesión no dio acceso: revise su usuario y su contraseña."))
-        elif self.is_signed_out(response):
-            lines.append(_("Copie una petición reciente, o ponga antes la del inicio de sesión en otro --curl."))
+        if self.is_signed_out(response):
+            lines.append(self.advise_on_login())
         elif redirect:
             lines.append(_("Si la petición debía ir a esa dirección, póngala en el comando curl y repita."))
         return ConfigurationError("\n".join(lines))

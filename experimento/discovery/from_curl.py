@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
 
 from celery_accounting.event import Kind
 from comun.config.settings import get_user_environment, variable
@@ -24,6 +23,7 @@ from experimento.discovery.browsing import Browser
 from experimento.discovery.call import Call, RequestPart, mark_reference
 from experimento.discovery.draft import Draft
 from experimento.discovery.observation import JournalObserver, RequestMatch
+from experimento.discovery.redirect_pattern import build_pattern
 from experimento.discovery.redirects import Redirect, read_redirect
 from experimento.discovery.vault import Vault
 from experimento.journal.trace import Trace
@@ -33,6 +33,7 @@ from experimento.system.scaffold import suggest_where
 from experimento.system.schema import MARK
 
 _LOADER = "celery_accounting.loader:Loader"
+_PASSWORD_FIELD = re.compile(rb"""<input\b[^<>]*\btype\s*=\s*["']?password""", re.IGNORECASE)
 _DEFAULT_WAIT = 60.0  # seconds
 _DISTINCTIVE = 8  # characters from which a value of the request can be recognised as its id
 
@@ -70,6 +71,7 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
     folder, environment, vault = order.file.resolve().parent, get_user_environment(), Vault(variable)
     *steps, put = _read_calls(order.commands, environment, folder, report)
     observer, browser = JournalObserver(put.url, order.journals, environment), Browser(order.file, vault, report.doing)
+    pasted_values = [value.text for call in (*steps, put) for value in call.values()]
     for step in steps:
         browser.prepare(step)
         browser.set_up(step)
@@ -80,14 +82,14 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
     observer.start()
     response = browser.send(put, "")
     match = observer.identify(response, sent_values, order.wait)
-    redirect = read_redirect(response)
-    if redirect and redirect.is_correction and match is None:
-        may_hold_secrets = bool(browser.steps or vault.values)
-        command = "" if may_hold_secrets else _correct_command(order, put.address, redirect)
-        raise ConfigurationError(redirect.explain_correction(command))
+    request: dict[str, Any] = {"status": [response.status]}
+    if redirect := read_redirect(response):
+        request["redirect"] = build_pattern(redirect, pasted_values, browser.login_paths)
     draft = Draft(folder, vault, environment, report.found, report.missing, observer.server)
-    request = _adopt_response(response, match, browser, report)
-    if match is None:
+    if match is None:  # with a task, any response is a success: a sign-up also leads to the login page
+        _refuse_login(browser)
+        _refuse_wrong_address(order, put, redirect, may_hold_secrets=bool(browser.steps or vault.values))
+        _warn_about_response(response, browser, report)
         report.missing(_explain_missing_trace(observer, response.status))
     else:
         if not match.place:  # a fixed id would make all requests one
@@ -115,7 +117,9 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
                              "a un trabajador. {how}",
                              how=_explain_enabling_journals(observer.server[:1])))  # fmt: skip
     example, comments = suggest_where(response.body), {}
-    if "redirect" not in request:
+    if redirect:
+        comments["redirect"] = _("Otra redirección no cuenta como éxito. Amplíe la expresión si rechaza alguno.")
+    else:
         comments["status"] = capitalise_first(explain_status_only(example, checks_work=match is not None))
         (report.missing if match is None or example else report.found)(comments["status"])
     lines = [_("# Este archivo lo escribió la orden «init». La orden «check» lo comprueba con una petición.")]
@@ -146,19 +150,47 @@ def _read_calls(commands: Sequence[str], environment: Mapping[str, str], folder:
     return calls
 
 
-def _adopt_response(
-    response: Response, match: RequestMatch | None, browser: Browser, report: Reporter
-) -> dict[str, Any]:
-    """Return the keys of `[request]` that accept this response. Raises ConfigurationError if it asks for a login."""
-    request: dict[str, Any] = {"status": [response.status]}
-    if browser.is_signed_out(response):  # a redirect to the login page also follows a sign-up that worked
-        if match is None:
-            raise browser.refusal(response)
-        request["redirect"] = re.escape(urlsplit(response.headers["Location"]).path.partition(match.name)[0] or "/")
-    redirect = read_redirect(response)
-    if redirect and match is None:
+def _refuse_login(browser: Browser) -> None:
+    """Raise ConfigurationError if the request's last redirect clearly leads to a login page."""
+    if not browser.redirects:
+        return
+    redirect = browser.redirects[-1]
+    if redirect.is_correction or not redirect.is_login(browser.login_paths):
+        return
+    lines = [
+        _("La aplicación rechaza la petición con {code}: {answer}", code=redirect.status, answer=redirect.address),
+        _("Parece una página de inicio de sesión."),
+        browser.advise_on_login(),
+        _(
+            "Si esa redirección es el éxito, como tras un registro, active los diarios y repita. O escriba el archivo "
+            "a mano, con esto en [request]:"
+        ),
+        f"status = [{redirect.status}]",
+        f"redirect = {toml_text.format_value(build_pattern(redirect))}",
+    ]
+    raise ConfigurationError("\n".join(lines))
+
+
+def _refuse_wrong_address(
+    order: DiscoveryRequest, put: Call, redirect: Redirect | None, *, may_hold_secrets: bool
+) -> None:
+    """Raise ConfigurationError if a redirect only says where the request should have gone."""
+    if redirect and redirect.is_misdirected(put.method):
+        command = "" if may_hold_secrets else _correct_command(order, put.address, redirect)
+        raise ConfigurationError(redirect.explain_correction(command))
+
+
+def _warn_about_response(response: Response, browser: Browser, report: Reporter) -> None:
+    """Warn if the response that the file will accept may not be a success."""
+    if redirect := read_redirect(response):
         report.missing(redirect.explain_risk())
-    return request
+    elif _PASSWORD_FIELD.search(response.body) or any(followed.may_be_login for followed in browser.redirects):
+        report.missing(
+            _(
+                "La respuesta parece una página de inicio de sesión, y el archivo la contará como éxito. Si la "
+                "petición necesita una sesión, ponga antes la del inicio de sesión en otro --curl."
+            )
+        )
 
 
 def _correct_command(order: DiscoveryRequest, address: str, redirect: Redirect) -> str:
@@ -217,12 +249,31 @@ def _explain_missing_trace(observer: JournalObserver, status: int) -> str:
     return f"{opening} {cause} {_explain_enabling_journals([*observer.server[:1], *observer.nearby])}"
 
 
+def _spell_install_command(python: str) -> str:
+    """Return the command that installs the journal for an interpreter, whose virtual environment may lack pip."""
+    home = Path(python).parent.parent
+    program = shell_join(python)
+    with_pip = f"{program} -m {accounting_install_command()}"
+    try:
+        configuration = (home / "pyvenv.cfg").read_bytes()
+    except OSError:
+        return with_pip
+    if any(home.glob("lib/*/site-packages/pip")) or any(home.glob("Lib/site-packages/pip")):
+        return with_pip
+    if re.search(rb"^uv *=", configuration, re.MULTILINE):
+        return f"uv {accounting_install_command()} --python {program}"
+    return f"{program} -m ensurepip && {with_pip}"
+
+
 def _explain_enabling_journals(processes: Sequence[machine.LocalProcess]) -> str:
     """Return the exact lines that enable the journal in these processes."""
-    pythons = {process.words[0] for process in processes if process.words and "python" in Path(process.words[0]).name}
-    installs = [
-        f"{shell_join(python)} -m {accounting_install_command()}" for python in sorted(pythons) if os.sep in python
-    ]
+    pythons = {
+        str((process.cwd or Path()) / program)
+        for process in processes
+        for program in process.words[:1]
+        if "python" in Path(program).name and os.sep in program
+    }
+    installs = [_spell_install_command(python) for python in sorted(pythons)]
     settings = {"CELERY_LOADER": _LOADER, "CELERY_ACCOUNTING_DIR": str(Path.cwd() / machine.JOURNALS)}
     exports = [
         f'set "{name}={value}"' if sys.platform == "win32" else f"export {name}={shell_join(value)}"

@@ -1,12 +1,13 @@
-"""Tell a redirect that answers a request from one that only corrects its address."""
+"""Tell a redirect that answers a request from one that corrects its address or asks for a login."""
 
 import re
+from collections.abc import Collection
 from http import HTTPStatus
 from typing import NamedTuple
 
 from yarl import URL
 
-from comun.http.client import LOGIN_ADDRESS, REDIRECTS, Response, join_url
+from comun.http.client import REDIRECTS, Response, join_url
 from comun.i18n.language import _
 from comun.secrets import MASK, mask_url
 from comun.text import clean
@@ -14,6 +15,21 @@ from experimento.discovery.vault import holds_secret
 
 _MAX_ADDRESS = 300  # characters
 _PATH_PARAMETER = re.compile(r";[^/]*")  # such as `;jsessionid=…`
+_LANGUAGE = re.compile(
+    r"(?:ar|bg|ca|cs|da|de|el|en|es|et|eu|fa|fi|fr|gl|he|hi|hr|hu|it|ja|ko|lt|lv|nb|nl|pl|pt|ro|ru|sk|sl|sr|sv|th|tr|uk"
+    r"|vi|zh)(?:[-_][A-Za-z]{2,4})?"
+)
+_LOGIN_WORD = r"log[-_]?[io]n|sign[-_]?[io]n|sso|iniciar[-_]?sesion|ingresar"
+_LOGIN_PAGE = re.compile(rf"(?:wp-|users?[-_])?(?:{_LOGIN_WORD})(?:[.;].*)?", re.IGNORECASE)
+_LOGIN_HINT = re.compile(
+    rf"(?:.*[-_])?(?:{_LOGIN_WORD}|o?auth2?|authori[sz]e|authenticat(?:e|ion)|saml2?|cas|sess?ions?|acceso|entrar)"
+    r"(?:[-_]?(?:form|page|required|expired))?(?:[.;].*)?",
+    re.IGNORECASE,
+)
+_RETURN_PARAMETER = re.compile(r"next|return_?(?:to|url)", re.IGNORECASE)
+SUCCESS_PAGE = re.compile(
+    r"(?:thanks|thank[-_]?you|success|done|ok|created|confirm(?:ed|ation)|gracias)(?:\.html?)?", re.IGNORECASE
+)
 
 
 class Redirect(NamedTuple):
@@ -22,6 +38,7 @@ class Redirect(NamedTuple):
     status: int
     source: URL
     target: URL
+    location: str  # as the server wrote it
 
     @property
     def address(self) -> str:
@@ -32,10 +49,10 @@ class Redirect(NamedTuple):
 
     @property
     def is_correction(self) -> bool:
-        """Whether only slashes, the scheme or `www.` change. A form that redirects to itself changes nothing."""
+        """Whether only slashes, the scheme, `www.` or a language prefix change. A redirect to itself is none."""
         source = self.source
         target = self.target
-        if _identify_page(source) != _identify_page(target):
+        if _identify_page(source) != _identify_page(target) and not self._adds_language():
             return False
         has_new_query = not set(target.query.items()) <= set(source.query.items())
         if has_new_query and self.status in (HTTPStatus.FOUND, HTTPStatus.SEE_OTHER):  # such as `?created=7`
@@ -45,9 +62,39 @@ class Redirect(NamedTuple):
     @property
     def may_be_login(self) -> bool:
         """Whether the new parts of the address suggest a login page."""
-        old_parts = {self.source.host, *self.source.parts}
-        new_parts = [part for part in (self.target.host or "", *self.target.parts) if part not in old_parts]
-        return bool(LOGIN_ADDRESS.search("/".join(new_parts).lower()))
+        return self._has_new_part(_LOGIN_HINT) or (bool(self._list_return_addresses()) and not self._shows_result())
+
+    def is_login(self, logins: Collection[str] = ()) -> bool:
+        """Return whether the target is clearly a login page. `logins` has the paths of the set-up's forms."""
+        if self.target.path.rstrip("/") in logins:
+            return True
+        if self._shows_result():
+            return False
+        own_path = self.source.path.rstrip("/")
+        paths = [re.sub(r"^\w+://[^/]*|\?.*", "", address).rstrip("/") for address in self._list_return_addresses()]
+        return own_path in paths or self._has_new_part(_LOGIN_PAGE)
+
+    def is_misdirected(self, method: str) -> bool:
+        """Return whether the request went to the wrong address. No form answers with a permanent redirect."""
+        has_moved = self.status in (HTTPStatus.MOVED_PERMANENTLY, HTTPStatus.PERMANENT_REDIRECT)
+        return self.is_correction or (has_moved and method not in ("GET", "HEAD"))
+
+    def _adds_language(self) -> bool:
+        site, segments = _identify_page(self.target)
+        has_language = bool(segments and _LANGUAGE.fullmatch(segments[0]))
+        is_same_page = (site, segments[1:]) == _identify_page(self.source)
+        return has_language and is_same_page and self.status != HTTPStatus.SEE_OTHER
+
+    def _has_new_part(self, pattern: re.Pattern[str]) -> bool:
+        new_parts = {self.target.host, *self.target.parts} - {self.source.host, *self.source.parts}
+        return any(pattern.fullmatch(part or "") for part in new_parts)
+
+    def _shows_result(self) -> bool:
+        return self._has_new_part(SUCCESS_PAGE) or self.target.path.rstrip("/").rpartition("/")[2].isdecimal()
+
+    def _list_return_addresses(self) -> list[str]:
+        new_query = set(self.target.query.items()) - set(self.source.query.items())
+        return [value for name, value in new_query if _RETURN_PARAMETER.fullmatch(name)]
 
     def describe(self) -> str:
         return _("La respuesta {code} redirige a {url}", code=self.status, url=self.address)
@@ -84,7 +131,7 @@ def read_redirect(response: Response) -> Redirect | None:
         target.host, target.port  # noqa: B018 validates them
     except ValueError:
         return None
-    return Redirect(response.status, response.url, target)
+    return Redirect(response.status, response.url, target, location)
 
 
 def _identify_page(url: URL) -> tuple[str, list[str]]:

@@ -150,6 +150,11 @@ class Session:
                 raise
             raise ClientLimit(_("la sesión caducó y no se pudo renovar: {why}", why=exc)) from exc
 
+    @property
+    def login_paths(self) -> set[str]:
+        """The paths to which the steps send a form, without a final slash."""
+        return {urlsplit(step.url).path.rstrip("/") for step in self.steps if step.method != "GET"} - {""}
+
     def is_signed_out(self, response: Response) -> bool:
         """Return whether a response refuses the credentials, or sends the client to a login page."""
         if response.status in _MAYBE_DENIALS:
@@ -157,8 +162,7 @@ class Session:
         is_redirect = response.status in REDIRECTS
         target = get_header(response.headers, "location") if is_redirect else response.diverted.partition(" → ")[2]
         target = re.sub(r"^\w*:?//[^/]*", "", target)
-        logins = {urlsplit(step.url).path.rstrip("/") for step in self.steps if step.method != "GET"} - {""}
-        is_login = bool(_LOGIN_PAGE.search(target)) or target.partition("?")[0].rstrip("/") in logins
+        is_login = bool(_LOGIN_PAGE.search(target)) or target.partition("?")[0].rstrip("/") in self.login_paths
         return response.status in _DENIALS or is_login
 
     def fetch_all(self, urls: Sequence[str], table: HttpRequest, *, timeout: float, at_once: int) -> list[Response]:

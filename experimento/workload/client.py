@@ -193,13 +193,19 @@ class LoadClient:
 
 def send_one_request(system: System, timeout: float = 10.0) -> tuple[Record, bytes]:
     """Send one request; return its record and the response body. Raises ConfigurationError for a bad address."""
+    record, answer = fetch_one_answer(system, timeout)
+    return record, answer.body
 
-    async def ask() -> tuple[Record | None, bytes]:
+
+def fetch_one_answer(system: System, timeout: float = 10.0) -> tuple[Record, Answer]:
+    """Like `send_one_request`, but return the whole response."""
+
+    async def ask() -> tuple[Record | None, Answer]:
         async with LoadClient(system, timeout=timeout, lines=make_fifo_pool(), count=1) as client:
-            return await client.attempt(clock.now(), clock.now, lambda: False), client.latest.body
+            return await client.attempt(clock.now(), clock.now, lambda: False), client.latest
 
     clock = Clock()
-    return cast("tuple[Record, bytes]", asyncio.run(ask()))
+    return cast("tuple[Record, Answer]", asyncio.run(ask()))
 
 
 def make_transport_factory(system: System) -> Callable[[], RequestTransport]:

@@ -8,8 +8,9 @@ import pytest
 from click.testing import CliRunner
 
 from comun.errors import ConfigurationError
-from experimento.cli import init
+from experimento.cli import check, init
 from experimento.discovery import machine, observation
+from experimento.exits import Exit
 from experimento.runs.records import RequestOutcome
 from experimento.system.reading import read_system
 from experimento.workload.client import send_one_request
@@ -27,13 +28,18 @@ def site(tmp_path, monkeypatch):
     monkeypatch.setattr(observation, "GRACE", 0)
     monkeypatch.setattr(observation, "_QUIET", 0)
     monkeypatch.setattr(machine, "find_workers", list)
+    # The server is this process. If an earlier test left a journal open in it, `init` would wait for a worker.
+    monkeypatch.setattr(machine, "find_server", lambda _port: [])
+    monkeypatch.setattr(observation, "_BUSY_WORKER", 0)
 
     def reply(request):
         status, location = server.redirects.get(request.path.partition("?")[0], (201, ""))
-        return response(b"", f"Location: {location.replace('HOST', server.host)}", status=status)
+        return response(server.page, f"Location: {location.replace('HOST', server.host)}", status=status)
 
     with answering(reply) as server:
         server.host = f"127.0.0.1:{server.server_address[1]}"
+        server.page = b""
+        server.redirects = {}
         yield server
 
 
@@ -48,19 +54,20 @@ def read_statuses():
     return tomllib.loads(FILE.read_text())["request"]["status"]
 
 
-@pytest.mark.parametrize("options", ["-d item=lamp", "-L -d item=lamp", "-X PUT", ""])
 @pytest.mark.parametrize(
-    ("status", "path", "location", "corrected"),
+    ("status", "path", "location", "corrected", "options"),
     [
-        (301, "/orders", "/orders/", "/orders/"),
-        (302, "/orders/", "http://HOST/orders", "/orders"),
-        (303, "/v1/orders", "orders/", "/v1/orders/"),
-        (301, "/v1//orders", "//HOST/v1/orders", "/v1/orders"),
-        (302, "/orders?a=1&b=%20", "/orders/?a=1&b=+", "/orders/?a=1&b=%20"),
-        (301, "/orders?a=1", "/orders/", "/orders/?a=1"),  # the server drops the query
+        (301, "/orders", "/orders/", "/orders/", ""),
+        (302, "/orders/", "http://HOST/orders", "/orders", "-L -d item=lamp"),
+        (303, "/v1/orders", "orders/", "/v1/orders/", "-X PUT"),
+        (301, "/v1//orders", "//HOST/v1/orders", "/v1/orders", ""),
+        (302, "/orders?a=1&b=%20", "/orders/?a=1&b=+", "/orders/?a=1&b=%20", "-d item=lamp"),
+        (301, "/orders?a=1", "/orders/", "/orders/?a=1", "-d item=lamp"),  # the server drops the query
+        (302, "/buy/", "/pt-br/buy/", "/pt-br/buy/", "-d item=lamp"),  # Django's i18n_patterns
+        (301, "/buy", "/v2/orders", "/v2/orders", "-d item=lamp"),
     ],
 )
-def test_a_corrected_slash_is_refused_with_a_command_that_works(status, path, location, corrected, options, *, site):
+def test_a_corrected_address_is_refused_with_a_command_that_works(status, path, location, corrected, options, *, site):
     site.redirects = {path.partition("?")[0]: (status, location)}
     output = run_init("--curl", f'curl "{site.host}{path}" {options}')
     assert not FILE.exists()
@@ -84,6 +91,10 @@ def test_a_corrected_scheme_is_refused(site):
         (302, "/thanks", 302),
         (302, "/orders", 302),  # a form that returns to itself
         (303, "/orders/7", 303),
+        (302, "/my/orders", 302),
+        (302, "/thanks/4?next=/cart", 302),
+        (302, "/thanks/login-tips", 302),
+        (302, "/thanks/authors/3", 302),
         (302, "/orders/?created=7", 302),
         (307, "/orders/", 201),  # the request is repeated whole
         (308, "/orders/", 201),
@@ -94,6 +105,7 @@ def test_a_redirect_that_serves_the_request_is_shown_and_accepted(status, locati
     output = run_init("--curl", f"curl {site.host}/orders -d a=1")
     assert f"{status} redirige a http://{site.host}{location.partition('?')[0]}\n" in output
     assert read_statuses() == [adopted]
+    assert "inicio de sesión" not in output
 
 
 @pytest.mark.parametrize(("location", "is_written"), [("/login?next=/orders", False), ("/session/new", True)])
@@ -132,3 +144,70 @@ def test_a_status_that_a_file_lists_stays_accepted(site, tmp_path):
     file = write_experiment(tmp_path, f"[put]\nurl = 'http://{site.host}/orders'\n[request]\nstatus = [301]")
     record, _body = send_one_request(read_system(file, {}.get))
     assert record.outcome is RequestOutcome.ACCEPTED
+
+
+@pytest.mark.parametrize(
+    ("first", "success", "failure"),
+    [
+        ("/thanks/4", "/thanks/1000", "/p/login"),
+        ("/thanks", "/thanks?n=2", "/closed"),
+        ("/danke/4", "/danke/5", "/fehler/503"),
+        ("/en/thanks/4?next=/cart", "/es/thanks/5?next=/cart", "/en/p/login"),
+        ("/orders/123456", "/orders/abc12f/lamp", "/orders/new"),
+        ("/ana/orders/4", "/bob/orders/5", "/accounts/login/"),
+        ("/blog/first", "/blog/login-tips", "/blog/Login"),
+        ("/lamp/edit", "/lamp-2/edit", "/p/login"),  # a slug of the request's value
+        ("/xkcdq", "/Zb3_k", "/maintenance.html"),
+        ("/jobs/x7k/done", "/jobs/qpz/queued", "/"),
+        ("/", "/", "/?next=/orders"),
+        ("?created=7", "?created=8", "?error=1"),
+        ("http://HOST/done;jsessionid=1", "http://HOST/done", "http://HOST/"),
+    ],
+)
+def test_the_file_accepts_later_successes_and_no_other_redirect(first, success, failure, site):
+    site.redirects = {"/orders": (302, first)}
+    run_init("--curl", f"curl {site.host}/orders -d item=lamp")
+    for location in (first, success, failure):
+        site.redirects = {"/orders": (302, location)}
+        record, _body = send_one_request(read_system(FILE, {}.get))
+        assert record.outcome is (RequestOutcome.REFUSED if location == failure else RequestOutcome.ACCEPTED)
+
+
+@pytest.mark.parametrize(("status", "location"), [(307, "/p/login"), (302, "/login"), (302, "/?next=/orders")])
+def test_a_clear_login_page_is_refused_with_a_way_out(status, location, site, tmp_path):
+    site.redirects = {"/orders": (status, location)}
+    keys = run_init("--curl", f"curl {site.host}/orders -d a=1").partition("[request]:")[2]
+    assert not FILE.exists()
+    file = write_experiment(tmp_path, f"[put]\nurl = 'http://{site.host}/orders'\n[request]{keys}")
+    record, _body = send_one_request(read_system(file, {}.get))
+    assert record.outcome is RequestOutcome.ACCEPTED
+
+
+def test_a_password_form_is_adopted_with_a_warning(site):
+    site.page = b"<form><input name=key type=password></form>"
+    assert "parece una página de inicio de sesión" in run_init("--curl", f"curl {site.host}/orders -d a=1")
+    assert FILE.exists()
+
+
+@pytest.mark.parametrize(
+    ("location", "warning"), [("/orders/", "solo corrige"), ("/p/login", "inicio de sesión"), ("/ok", "redirect = ")]
+)
+def test_check_shows_a_listed_redirect_and_only_warns(location, warning, site, tmp_path):
+    site.redirects = {"/orders": (302, location)}
+    file = write_experiment(tmp_path, f"[put]\nurl = 'http://{site.host}/orders'\n[request]\nstatus = [302]")
+    result = CliRunner().invoke(check.command, [str(file)], standalone_mode=False)
+    assert f"redirige a http://{site.host}{location}\n" in result.output
+    assert warning in result.output
+    assert result.return_value == Exit.MET
+
+
+@pytest.mark.parametrize(
+    ("maker", "package", "advice"),
+    [("uv", "celery", "uv pip install"), ("uv", "pip", "python -m pip install"), ("version", "celery", "ensurepip")],
+)
+def test_the_advised_installer_fits_the_environment(maker, package, advice, *, site, tmp_path, monkeypatch):
+    (tmp_path / "env/lib/python3.11/site-packages" / package).mkdir(parents=True)
+    (tmp_path / "env/pyvenv.cfg").write_text(f"{maker} = 1")
+    worker = machine.LocalProcess(2**22 + 1, (str(Path("env/bin/python")),), tmp_path)
+    monkeypatch.setattr(machine, "find_workers", lambda: [worker])
+    assert advice in run_init("--curl", f"curl {site.host}/orders -d a=1")
