@@ -20,7 +20,7 @@ from comun.text import clean
 from experimento.account.directory import may_stand_for_request
 from experimento.account.effects import advise_on_other_ids, advise_on_task_ids
 from experimento.account.evidence import Source
-from experimento.account.outcomes import Account, Outcome
+from experimento.account.outcomes import Account, Outcome, Reason
 from experimento.account.structure import collect_end_times
 from experimento.account.waiting import examine_queues
 from experimento.causes.catalogue import DIAGNOSES
@@ -271,7 +271,9 @@ def _follow_in_application(
             yield False, f"[app] {doubt.reason}"
     task_names = list(dict.fromkeys(task.name for task in request_tasks.values()))
     yield from _check_hops(system, task_names)
-    yield from _check_witnesses(evidence, name, request, request_tasks)
+    yield from _check_witnesses(
+        evidence, name, request, request_tasks, is_doubted=ending.cause is Reason.WITNESS_DOUBTED
+    )
     times = collect_end_times(account, task_names).get(request)
     elapsed = format_duration(times[-1] - record.intended) if times else "—"
     if is_done and is_witnessed and not request_tasks:
@@ -293,7 +295,7 @@ def _follow_in_application(
 
 
 def _check_witnesses(
-    evidence: ApplicationEvidence, name: str, request: str, tasks: Mapping[str, Task]
+    evidence: ApplicationEvidence, name: str, request: str, tasks: Mapping[str, Task], *, is_doubted: bool
 ) -> Iterator[CheckResult]:
     """Ask each witness about a request that the client knows as `name`, and the journals as `request`."""
     problems = list(evidence.silent(name, tasks))
@@ -313,7 +315,7 @@ def _check_witnesses(
             yield True, label + _("la conoce como «{id}»", id=known_ids[0])
         elif request in tasks and not sources.reads_states(table):
             yield False, f"{label}{problem.removesuffix('.')}. {advise_on_task_ids()}"
-        elif problem == _("no conoce «{id}»", id=name):  # it was read, and nothing else explains its silence
+        elif is_doubted and problem == _("no conoce «{id}»", id=name):  # nothing else explains its silence
             yield False, f"{label}{problem}. {advise_on_other_ids()}"
         else:
             yield False, label + problem
