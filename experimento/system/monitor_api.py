@@ -90,7 +90,7 @@ class MonitorApi:
             return ""
         try:
             socket.create_connection(get_host_and_port(self.url), _SILENCE).close()
-            fetch(f"{self.url}/health/live", timeout=_SILENCE, follow=False, verify=self.verify)
+            fetch(f"{self.url}/health/live", timeout=_SILENCE, headers=self._headers, follow=False, verify=self.verify)
         except ConnectionRefusedError:
             return describe_stopped_api(self.url)
         except TimeoutError:
@@ -135,14 +135,18 @@ class MonitorApi:
         except (TypeError, ValueError) as exc:
             raise HttpError(str(exc)) from exc
 
-    def _fetch(self, paths: Sequence[str], timeout: float) -> list[Response]:
+    @property
+    def _headers(self) -> dict[str, str]:
         headers = {"Accept-Language": current()}
         if self.token:
             headers["Authorization"] = f"Bearer {self.token}"
+        return headers
+
+    def _fetch(self, paths: Sequence[str], timeout: float) -> list[Response]:
         urls = [self.url + path for path in paths]
         try:
             return fetch_all(
-                urls, timeout=timeout, headers=headers, follow=False, at_once=_CONNECTIONS, verify=self.verify
+                urls, timeout=timeout, headers=self._headers, follow=False, at_once=_CONNECTIONS, verify=self.verify
             )
         except TimeoutError as exc:
             raise HttpError(_("no responde")) from exc
