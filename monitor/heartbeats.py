@@ -71,7 +71,7 @@ def _find_appended_report(query: bytes, has_started: Callable[[str], bool]) -> t
     """
     parameters = re.split(r"&|\?(?=rid=|create=)", query.decode(errors="replace"))  # `$URL/1?rid=…` has a second `?`
     values = dict(parameter.partition("=")[::2] for parameter in parameters)
-    encoded_id = values.get("rid", "")
+    encoded_id = re.sub(r"(?i)(%0D|%0A|%20)+$", "", values.get("rid", ""))  # as from a script with CRLF line ends
     whole_id = unquote_plus(encoded_id)
     if after_create := values.get("create", "").partition("/")[2].strip("/"):
         return whole_id, after_create

@@ -199,6 +199,7 @@ def test_the_run_id_of_a_heartbeat_is_recorded(report):
     [
         ("token={token}&rid=a/{report}", "a"),
         ("rid=a&token={token}/{report}", "a"),
+        ("token={token}&rid=a/{report}%0D", "a"),
         ("rid=a/{report}/&token={token}", "a"),
         ("token={token}&rid=a&create=1/{report}", "a"),
         ("token={token}&create=1/{report}?rid=a", "a"),
