@@ -36,7 +36,8 @@ def command() -> Exit:
     make_screen().print(build_process_table(processes, now=time.time()))
     url = external_workers.find_monitor_url(suite)
     monitor = f"{url}/" if url else _("no se sabe (la API dice dónde está con su primera petición)")
-    echo(_("Monitor: {told}   Archivos: {logs_dir}", told=monitor, logs_dir=external_workers.find_logs_dir(suite)))
+    logs_dirs = external_workers.find_logs_dirs(suite)
+    echo(_("Monitor: {told}   Archivos: {logs_dir}", told=monitor, logs_dir=", ".join(map(str, logs_dirs))))
     if targets := suite.receptor.get("TARGETS"):
         echo(_("Destinos: {file}", file=targets))
     echo(storage.describe_size(settings.var_dir, storage.measure_directory(settings.var_dir)))
@@ -56,11 +57,12 @@ def _ask_unseen_api(suite: Running, settings: Settings, *, is_expected: bool) ->
         return []
     from experimento.system.monitor_api import MonitorApi  # noqa: PLC0415 the HTTP client is slow to import
 
+    local_consumers = external_workers.read_consumers(suite)
     api = MonitorApi.at(suite.url, settings)
     if is_expected and (silence := api.explain_silence()):
-        return [silence, *describe_problems(external_workers.read_consumers(suite))]
+        return [silence, *describe_problems(local_consumers)]
     state = api.read_state()
-    return state.list_problems() if state else []
+    return state.list_problems(local_consumers) if state else []
 
 
 def _describe_targets(suite: Running, *, has_file: bool) -> list[str]:

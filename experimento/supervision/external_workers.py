@@ -11,6 +11,7 @@ import psutil
 from comun import store
 from comun.consumers import QueueConsumers, list_consumers
 from comun.errors import ConfigurationError, StoreUnavailable
+from comun.i18n.language import _
 from comun.logs_claim import CLAIM
 from comun.messages import Role
 from comun.store import heartbeat
@@ -29,7 +30,7 @@ def list_external_processes(suite: Running) -> dict[str, Process]:
         is_api_worker = beat["role"] == Role.API.id and Role.API.id in suite.processes  # a worker of the supervised API
         if is_local and (beat["pid"] in supervised_pids or is_api_worker or not is_alive(beat["pid"])):
             continue
-        where = "a mano" if is_local else f"en {beat['host']}"
+        where = _("a mano") if is_local else _("en {host}", host=beat["host"])
         processes[clean(f"{beat['role']} {beat['pid']}, {where}", MAX_NAME_LENGTH)] = Process(
             beat["pid"], "ready", beat["started"], 0
         )
@@ -47,18 +48,19 @@ def find_monitor_url(suite: Running) -> str | None:
     return f"http://127.0.0.1:{min(ports)}" if ports else None
 
 
-def find_logs_dir(suite: Running) -> Path:
-    """Return the folder of the two files. A log manager that was started by hand has its own folder and variables."""
+def find_logs_dirs(suite: Running) -> list[Path]:
+    """Return the folders of the two files. A log manager that was started by hand has its own folder and variables."""
     if Role.LOGS.id in suite.processes:
-        return suite.logs_dir
+        return [suite.logs_dir]
+    folders = set()
     for beat in _read_beats(suite):
         if beat["role"] == Role.LOGS.id and beat["host"] == socket.gethostname():
             with suppress(psutil.Error, OSError):
                 process = psutil.Process(beat["pid"])
                 folder = Path(process.cwd(), process.environ().get("LOGS_DIR", ""))
                 if (folder / CLAIM).exists():
-                    return folder
-    return suite.logs_dir
+                    folders.add(folder.resolve())
+    return sorted(folders) or [suite.logs_dir]
 
 
 def has_api_heartbeat(suite: Running) -> bool:

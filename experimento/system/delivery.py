@@ -10,10 +10,11 @@ from rich.text import Text
 
 from comun import store
 from comun.consumers import QueueConsumers, describe_problems
-from comun.errors import StoreUnavailable
+from comun.errors import MalformedMessage, StoreUnavailable
 from comun.http.client import HttpError
 from comun.i18n.figures import count
 from comun.i18n.language import _
+from comun.ids import requested_at
 from comun.messages import Role, Status
 from comun.store.outbox import Outbox
 from experimento.interrupt import Interrupt
@@ -27,6 +28,7 @@ _PERIOD = 0.2  # seconds between polls of the checks
 _WATCH_PERIOD = 2.0  # seconds between polls of the workers
 _SMALL_BATCH = 20  # checks to ask about while they are not ending
 _LARGE_BATCH = 2_000
+_BALANCER_ATTEMPTS = 30
 _MAX_CHECKS = 100_000  # each takes a request, and by default the monitor keeps no more results
 
 
@@ -142,6 +144,22 @@ class MonitorResults:
         """Ask once more about every pending check, so that none counts as unanswered from an early reading."""
         for start in range(0, len(self._pending), _LARGE_BATCH):
             self._read(self._pending[start : start + _LARGE_BATCH])
+
+    def has_lost_data(self) -> bool:
+        """Return whether the monitor forgot checks for another reason than their age or a load balancer."""
+        if not self.forgotten or self._total > _MAX_CHECKS:
+            return False
+        ids = [*self.forgotten, *self.trails]
+        newest_forgotten = max(self.forgotten)
+        try:
+            counted = self._api.count_checks(requested_at(min(ids)), requested_at(max(ids)))
+            if counted is None or counted >= self._total:  # a trimmed result stays in the counters
+                return False
+            # A balancer sends some of these requests to the suite that has the check.
+            readings = (self._api.read_checks([newest_forgotten]) for _attempt in range(_BALANCER_ATTEMPTS))
+            return not any(reading[newest_forgotten] for reading in readings)
+        except (HttpError, MalformedMessage):
+            return False
 
     def has_seen_trouble(self) -> bool:
         """Return whether a check is unanswered, a reading failed, or a part of the suite is not running."""

@@ -44,13 +44,24 @@ class MonitorState(NamedTuple):
         answering = [consumers for consumers in self.consumers if consumers.queue != Role.LOGS.id]
         return not self.has_broker or any(consumers.is_abandoned for consumers in answering)
 
-    def list_problems(self) -> list[str]:
-        """Return the parts of the suite that the monitor misses, each with its cure."""
+    def list_problems(self, local_consumers: Sequence[QueueConsumers] = ()) -> list[str]:
+        """Return the parts of the suite that the monitor misses, each with its cure.
+
+        `local_consumers` are those on this terminal's broker.
+        """
         if not self.has_broker:
             return [
                 _(
                     "La API del monitor no llega a su broker. Si el broker está en marcha, corrija BROKER_URL en la "
                     "terminal de la API. Si no, arránquelo con redis-server o con: python -m experimento broker"
+                )
+            ]
+        sees_workers = any(consumers.workers for consumers in self.consumers)
+        if not sees_workers and any(consumers.workers for consumers in local_consumers):
+            return [
+                _(
+                    "La API del monitor usa otro broker que los trabajadores, y allí ninguna cola tiene consumidor. "
+                    "Reiníciela con el mismo BROKER_URL que ellos."
                 )
             ]
         return describe_problems(self.consumers)
@@ -98,6 +109,14 @@ class MonitorApi:
         except (OSError, HttpError, ConfigurationError):
             return ""
         return ""
+
+    def count_checks(self, start: int, end: int) -> int | None:
+        """Return the monitor's count of the checks between two of its timestamps (microseconds); None if unknown."""
+        path = f"/api/history?from={start // 1_000_000}&to={end // 1_000_000 + 1}"
+        try:
+            return int(self.fetch_json(path, _SLOW_TIMEOUT)["service"]["total"])
+        except (HttpError, KeyError, TypeError, ValueError, OverflowError):
+            return None
 
     def read_checks(self, ids: Sequence[str]) -> dict[str, Trail | None]:
         """Return the trail of each check, or None for one that the monitor does not know. Raises HttpError."""

@@ -13,6 +13,7 @@ from rich.console import Console
 from comun import store
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT
+from comun.consumers import describe_problems
 from comun.errors import StoreUnavailable, SuiteError
 from comun.http.client import HttpError
 from comun.i18n.figures import count
@@ -20,7 +21,7 @@ from comun.i18n.language import _, get_text
 from comun.ledger_format import LEDGER
 from comun.messages import QUEUES, Role
 from comun.secrets import mask_url
-from comun.store import receptor_choice
+from comun.store import heartbeat, receptor_choice
 from comun.store.outbox import Outbox
 from comun.text import clean
 from experimento.reconciliation import verify
@@ -92,17 +93,20 @@ class SuiteEvidence:
 
     def find_problems(self, folder: Path, requests: Sequence[Record]) -> dict[str, Any]:
         """Return the `run.json` fields about the parts of the suite that are not running after a load."""
-        is_supervised = self._is_supervised(running.find(self.settings))
+        suite = running.find(self.settings)
+        is_supervised = self._is_supervised(suite)
         if is_supervised:  # its processes restart by themselves, as in a fault run
             reconciliation = records.read_model(folder / run_folder.RECONCILIATION, Reconciliation)
             if not (reconciliation and reconciliation.get("in_flight")):
                 return {}
+        is_own = is_own_suite(self.url, self.settings)
+        local_consumers = external_workers.read_consumers(suite) if is_own else []
         if state := self.api.read_state():
-            problems = state.list_problems()
+            problems = state.list_problems(local_consumers)
             return {"problems": problems, "stalled": state.is_stalled and not is_supervised} if problems else {}
-        is_monitor = is_own_suite(self.url, self.settings) or any(request.id for request in requests)
+        is_monitor = is_own or any(request.id for request in requests)
         if is_monitor and not is_supervised and (silence := self.api.explain_silence()):
-            return {"problems": [silence], "stalled": True}
+            return {"problems": [silence, *describe_problems(local_consumers)], "stalled": True}
         return {}
 
     def happened(self, start: int, end: int) -> tuple[str | None, list[Event]]:
@@ -141,14 +145,21 @@ class SuiteEvidence:
         results = MonitorResults(api, ids)
         interrupted = wait_for_checks(results.poll, len(ids), longest=longest, console=console, watch=watch)
         results.read_remaining()
-        # A sound monitor forgets old checks, and behind a balancer it lacks those of the other suites.
-        if results.forgotten and not results.has_seen_trouble():
-            forgotten = count(len(results.forgotten))
+        forgotten = count(len(results.forgotten))
+        has_lost_data = results.has_lost_data()
+        if results.forgotten and not has_lost_data and not results.has_seen_trouble():
             raise SuiteNotLocal(
                 _("{why}, y del monitor no se pudieron leer {n} de las respuestas", why=why, n=forgotten)
             )
         note = _("las respuestas se leyeron del monitor y no se compararon con los dos archivos, porque {why}", why=why)
         reconciliation = run_folder.add_repeated_ids(results.build_reconciliation(note), ids)
+        if has_lost_data:
+            loss = _(
+                "el monitor ya no conoce {n} de las consultas que aceptó. "
+                "Compruebe si su broker se reinició y perdió los datos",
+                n=forgotten,
+            )
+            reconciliation["notes"].insert(0, loss)
         trails.write_trails(folder, trails.align_clock(results.trails, records.read_records(folder)))
         records.write_document(folder / run_folder.RECONCILIATION, reconciliation)
         return {
@@ -164,6 +175,14 @@ class SuiteEvidence:
         """Return whether one `up` runs the monitor that got the load and all of its workers."""
         return {Role.API.id, *QUEUES} <= set(suite.processes) and is_own_suite(self.url, self.settings)
 
+    def _shares_broker(self, suite: Running) -> bool:
+        """Return whether the API beats in this terminal's store. After a restart of the store, that takes a moment."""
+        if external_workers.has_api_heartbeat(suite):
+            return True
+        if self.api.read_state() is not None:
+            time.sleep(heartbeat.MISSED)
+        return external_workers.has_api_heartbeat(suite)
+
     def _doubt_ledger(self, suite: Running, delivered_ids: Collection[str] = ()) -> str:
         """Return why the ledger here may lack the load's answers, or "".
 
@@ -171,11 +190,16 @@ class SuiteEvidence:
         """
         if self._is_supervised(suite):
             return ""
-        if not external_workers.has_api_heartbeat(suite):
+        if not self._shares_broker(suite):
             return _("la API del monitor no usa el broker de esta terminal (BROKER_URL)")
         abandoned = [consumers.queue for consumers in external_workers.read_consumers(suite) if consumers.is_abandoned]
         if Role.LOGS.id in abandoned:
             return _("el log manager no está en marcha")
+        folders = external_workers.find_logs_dirs(suite)
+        if len(folders) > 1:
+            return _(
+                "hay log managers en varias carpetas ({folders}). Deje solo uno", folders=", ".join(map(str, folders))
+            )
         if delivered_ids and not trails.read_ledger_trails(suite.logs_dir, delivered_ids):
             return _("el libro de registro de {folder} no conoce ninguna consulta de esta carga", folder=suite.logs_dir)
         return ""

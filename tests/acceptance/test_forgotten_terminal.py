@@ -48,8 +48,8 @@ class Classroom(Terminals):
         self.open("broker")
         self.open(*(name for name in ("api", *IN_FOLDERS) if name != but))
 
-    def run_test(self, **variables):
-        done = self.run("test_monitor", *LOAD, "--out", str(self.directory / "runs"), **variables)
+    def run_test(self, *options, **variables):
+        done = self.run("test_monitor", *LOAD, *options, "--out", str(self.directory / "runs"), **variables)
         return done.returncode, done.stdout or done.stderr
 
     def run_test_and_stop(self, name, *options):
@@ -210,7 +210,9 @@ def test_an_api_that_is_missing_stops_half_way_or_has_another_broker_is_named(ro
 
     room.open("api", BROKER_URL=room.other_broker)
     code, output = room.run_test()
-    assert (code, list_blamed_queues(output)) == (Exit.NOT_MET, [*ANSWERING, "logs"]), output
+    assert code == Exit.NOT_MET, output
+    for text in (output, room.read_status()):
+        assert "usa otro broker que los trabajadores" in text
 
 
 @elsewhere
@@ -233,6 +235,7 @@ def test_checks_that_a_restarted_broker_forgot_are_not_met_by_acceptance(room):
     room.open("broker")
     assert room.wait("test") == Exit.INCONCLUSIVE, room.output("test")
     assert "Desconocidas para el monitor 400" in room.output("test")
+    assert "ya no conoce 400 de las consultas que aceptó" in room.output("test")
 
 
 @elsewhere
@@ -246,3 +249,24 @@ def test_status_names_a_suspended_api_and_the_folder_of_the_log_manager(room):
     status = room.read_status()
     assert "reanúdela en su terminal con: fg" in status
     assert f"Archivos: {folder}\n" in status
+
+
+@elsewhere
+def test_results_that_the_monitor_trimmed_are_no_loss(room):
+    room.env["MONITOR_RESULTS_KEPT"] = "100"
+    room.open_all()
+    code, output = room.run_test("--pause", "150ms", LOGS_DIR=str(room.directory / "other"))
+    assert (code, "Cumple (solo la aceptación" in output) == (Exit.MET, True), output
+
+
+@elsewhere
+def test_a_second_log_manager_in_another_folder_is_named_and_loses_nothing(room):
+    room.open_all(but="logs")
+    room.simulate("")
+    room.open("logs")
+    (room.directory / "other").mkdir()
+    words = ("celery", "-A", "log_manager.celery", "worker", "--pool=solo", "-Q", "logs")
+    room.type("second", *words, LOGS_DIR=str(room.directory / "other"))
+    wait_until(lambda: str(room.directory / "other") in room.read_status(), 90, step=1)
+    code, output = room.run_test("--pause", "50ms")
+    assert (code, "log managers en varias carpetas" in output) == (Exit.MET, True), output

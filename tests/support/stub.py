@@ -72,9 +72,8 @@ class Handler(BaseHTTPRequestHandler):
             self.server.connected(-1)
 
     def do_GET(self) -> None:
-        if self.path.startswith(
-            ("/status/", "/api/state", "/health/live")
-        ):  # asked after a load; this stub keeps no answers
+        # These are asked for after a load, and this stub keeps no answers.
+        if self.path.startswith(("/status/", "/api/state", "/api/history", "/health/live")):
             self.error("404")
             return
         name, _, argument = self.server.script(self.server.number()).partition(":")

@@ -3,6 +3,7 @@
 import random
 import time
 from datetime import UTC, datetime
+from itertools import cycle
 
 import pytest
 from rich.console import Console
@@ -25,7 +26,7 @@ ACCEPTANCE_ONLY = "Cumple (solo la aceptación: no se pudieron leer las respuest
 
 @pytest.fixture
 def judge(tmp_path, broker_url):
-    def run(result_of, *, skew=0, deadline=30, settle=0.0, require=("service>=90%",)):
+    def run(result_of, *, skew=0, counted=None, deadline=30, settle=0.0, require=("service>=90%",)):
         """`result_of(number)` is the status of a check, or an HTTP error code. The monitor is behind a path prefix."""
 
         class Monitor(Handler):
@@ -35,6 +36,8 @@ def judge(tmp_path, broker_url):
                     check_id = new_id(time.time_ns() // 1000 + skew * 1_000_000, self.server.number())
                     self.server.ids.append(check_id)
                     self.answer(200, {"id": check_id})
+                elif "/api/history" in self.path:
+                    self.answer(200, {"service": {"total": counted}})
                 elif check_id in self.server.ids:
                     self.describe(check_id, result_of(self.server.ids.index(check_id)))
                 else:
@@ -67,12 +70,18 @@ def judge(tmp_path, broker_url):
         (lambda number: "in_flight", {"deadline": 600}, "No concluyente"),  # they still have time
         (lambda number: 401, {}, ACCEPTANCE_ONLY),
         (lambda number: 404, {}, ACCEPTANCE_ONLY),
-        (lambda number: "available" if number % 2 else 404, {}, ACCEPTANCE_ONLY),  # two suites behind a balancer
+        (lambda number: "available" if number >= 30 else 404, {"counted": 60}, ACCEPTANCE_ONLY),  # trimmed
+        (lambda number: "available" if number >= 30 else 404, {"counted": 30}, "No concluyente"),  # the broker's loss
         (lambda number: "unanswered" if number % 2 else 404, {}, "No cumple"),
     ],
 )
 def test_the_verdict_follows_what_the_monitor_knows(judge, result_of, options, headline):
     assert get_headline(judge(result_of, **options)) == headline
+
+
+def test_two_suites_behind_a_balancer_are_judged_by_acceptance(judge):
+    results = cycle(["available", 404])
+    assert get_headline(judge(lambda number: next(results), counted=30)) == ACCEPTANCE_ONLY
 
 
 def test_a_monitor_that_stops_giving_answers_leaves_the_run_inconclusive(judge):
