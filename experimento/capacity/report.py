@@ -58,7 +58,9 @@ def format_load(by: str, load: int) -> str:
 
 def describe_outcome(done: FinishedRun) -> str:
     """Return a probe's verdict as a short label."""
-    return run_headline(done.summary) if done.exit is Exit.BROKEN else _(HEADLINES.get(done.exit, N_("Interrumpida")))
+    if done.exit is Exit.BROKEN:
+        return run_headline(done.summary)
+    return _(HEADLINES[done.exit]) if done.exit in HEADLINES else _("Interrumpida")
 
 
 def summarize_search(found: Capacity, by: str, done: Sequence[FinishedRun] = ()) -> list[str]:

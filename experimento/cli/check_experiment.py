@@ -155,6 +155,8 @@ def _check_redirect(system: System, answer: Answer, *, is_accepted: bool) -> Ite
             "Parece una página de inicio de sesión, y cuenta como éxito. Si la petición necesita una sesión, "
             "iníciela en un paso [[setup]]."
         )
+    elif redirect.may_be_failure:
+        warning = redirect.explain_risk()
     elif redirect.is_misdirected(tables.put.method):
         warning = _(
             "Esa redirección solo corrige la dirección, y cuenta como éxito. Ponga esa dirección en [put], y en "

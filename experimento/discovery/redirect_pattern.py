@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 from comun.inputs.id_spelling import as_uuid
 from comun.secrets import mask
-from experimento.discovery.redirects import SUCCESS_PAGE, Redirect
+from experimento.discovery.redirects import FAILURE_WORDS, SUCCESS_PAGE, Redirect
 
 _ROUTE = re.compile(
     r"(?:order|job|task|post|item|user|result|upload|report|payment|pedido|tarea)s?"
@@ -14,12 +14,14 @@ _ROUTE = re.compile(
     re.IGNORECASE,
 )
 _WORD = re.compile(r"[A-Z]?[a-z_]{1,20}")
-_ID = r"[\da-fA-F-]+"  # a hexadecimal id may happen to have only digits
+_ID = r"(?:\d+|[\da-fA-F-]{6,})"  # a hexadecimal id may happen to have only digits
 _ANY = r"[^/?#]+"
 _FAILURE_PAGES = (
     *("log.?[io]n", "sign.?in", "o?auth2?", "sso", "ingresar", "iniciar.?sesion"),
-    *("maintenance", "mantenimiento", "error"),
+    *FAILURE_WORDS,
 )
+_AS_PARAMETER = "[?&](?:{})="
+_AS_LAST_WORD = "[/=_-](?:{})(?![^/?#;.&])"  # of a segment or a value
 _FAILURE_PARAMETERS = ("next", "return_?(?:to|url)", "error")
 
 
@@ -32,6 +34,7 @@ def build_pattern(redirect: Redirect, sent: Iterable[str] = (), logins: Collecti
     segments = location.path.partition(";")[0].removesuffix("/").split("/")
     fixed = _choose_fixed_segments(segments, redirect.source.parts, sent)
     start = r"^[^/]*//[^/?#]+" if location.netloc else "^"
+    start += _exclude_failures(redirect, logins)
     parts: list[str] = []
     is_anchored = False
     for segment in segments:
@@ -46,12 +49,15 @@ def build_pattern(redirect: Redirect, sent: Iterable[str] = (), logins: Collecti
             is_anchored = True
         else:
             parts.append(_ANY)
-    shape = "/".join(parts) + "/?(?:[?#;]|$)"
-    failures = [rf"[?&](?:{_join_absent(_FAILURE_PARAMETERS, '[?&]{}=', redirect)})="]
-    if _ANY in parts:
-        pages = [*_FAILURE_PAGES, *(re.escape(path.strip("/")) for path in sorted(logins))]
-        failures.append(rf"/(?:{_join_absent(pages, '/{}(?![^/?#;.])', redirect)})(?![^/?#;.])")
-    return f"{start}(?!.*(?i:{'|'.join(failures)})){shape}"
+    return start + "/".join(parts) + "/?(?:[?#;]|$)"
+
+
+def _exclude_failures(redirect: Redirect, logins: Collection[str]) -> str:
+    """Return a lookahead that rejects the usual marks of a failure in the path, the query or the fragment."""
+    login_pages = [re.escape(path.strip("/")) for path in sorted(logins)]
+    parameters = _join_absent(_FAILURE_PARAMETERS, _AS_PARAMETER, redirect)
+    pages = _join_absent([*_FAILURE_PAGES, *login_pages], _AS_LAST_WORD, redirect)
+    return f"(?!.*(?i:{_AS_PARAMETER.format(parameters)}|{_AS_LAST_WORD.format(pages)}))"
 
 
 def _choose_fixed_segments(segments: Sequence[str], own: Collection[str], sent: Iterable[str]) -> set[str]:

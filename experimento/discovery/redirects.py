@@ -27,6 +27,8 @@ _LOGIN_HINT = re.compile(
     re.IGNORECASE,
 )
 _RETURN_PARAMETER = re.compile(r"next|return_?(?:to|url)", re.IGNORECASE)
+FAILURE_WORDS = ("maintenance", "mantenimiento", "error", "fail(?:ed|ure)?", "declined", "denied", "rechazad[oa]")
+_FAILURE_PAGE = re.compile(rf"(?:.*[-_])?(?:{'|'.join(FAILURE_WORDS)})(?:[.;].*)?", re.IGNORECASE)
 SUCCESS_PAGE = re.compile(
     r"(?:thanks|thank[-_]?you|success|done|ok|created|confirm(?:ed|ation)|gracias)(?:\.html?)?", re.IGNORECASE
 )
@@ -63,6 +65,11 @@ class Redirect(NamedTuple):
     def may_be_login(self) -> bool:
         """Whether the new parts of the address suggest a login page."""
         return self._has_new_part(_LOGIN_HINT) or (bool(self._list_return_addresses()) and not self._shows_result())
+
+    @property
+    def may_be_failure(self) -> bool:
+        """Whether the new parts of the address suggest an error or maintenance page."""
+        return self._has_new_part(_FAILURE_PAGE) or self.target.query.get("error", "") not in ("", "0", "false")
 
     def is_login(self, logins: Collection[str] = ()) -> bool:
         """Return whether the target is clearly a login page. `logins` has the paths of the set-up's forms."""
@@ -115,9 +122,15 @@ class Redirect(NamedTuple):
                 "Parece una página de inicio de sesión, y el archivo contará esa redirección como éxito. Si la "
                 "petición necesita una sesión, ponga antes la del inicio de sesión en otro --curl."
             )
+        if self.may_be_failure:
+            return _(
+                "Parece una página de error o de mantenimiento, y cuenta como éxito. "
+                "Compruebe que la petición funciona."
+            )
         return _(
-            "El archivo contará esa redirección como éxito, sin seguirla. Si la petición debía ir a esa dirección, "
-            "póngala en el comando curl y repita con --force."
+            "El archivo contará esa redirección y las parecidas como éxito, sin seguirlas. Compruebe que «redirect» no "
+            "admite las de un fallo. Si la petición debía ir a esa dirección, póngala en el comando curl y repita con "
+            "--force."
         )
 
 

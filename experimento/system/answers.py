@@ -17,6 +17,7 @@ REASON_KEPT = 200  # characters
 _VALUE_KEPT = 60  # characters
 ACCEPTED = 202  # RFC 9110: accepted even if the response has no id
 _ORIGINAL_BODY = {"status": Hop.REQUESTED.message()}  # the original experiment accepts a check without giving an id
+_PLAIN_SEGMENT = re.compile(r"[a-z#._-]{0,15}")
 _DEFAULT_STATUSES = (0, 200, 201, ACCEPTED, 204)  # 0 is a command's exit code
 
 
@@ -78,10 +79,20 @@ def _describe_mismatch(answer: Answer, table: Request, document: Any, hide: Call
         return _("respuesta incorrecta: {pointer} es {actual} y se esperaba {expected}",
                  pointer=mismatch.pointer, actual=actual, expected=expected)  # fmt: skip
     if table.redirect and not re.search(table.redirect, extract_value(answer, header="Location")):
-        return _("respuesta incorrecta: no redirige a «{pattern}»", pattern=clean(table.redirect, _VALUE_KEPT))
+        return _describe_wrong_redirect(hide(extract_value(answer, header="Location")), table.redirect)
     if table.text and not re.search(table.text, decode_text(answer.body)):
         return _("respuesta incorrecta: no contiene «{pattern}»", pattern=clean(hide(table.text), _VALUE_KEPT))
     return ""
+
+
+def _describe_wrong_redirect(location: str, pattern: str) -> str:
+    """Quote the pattern or, if it is too long to read, the plain words of the path. The rest may be a secret."""
+    if len(pattern) <= _VALUE_KEPT or not location:
+        return _("respuesta incorrecta: no redirige a «{pattern}»", pattern=clean(pattern, _VALUE_KEPT))
+    path, query_mark, _query = re.sub(r"^[^/]*//[^/?]*", "", location).partition("?")
+    words = [segment if _PLAIN_SEGMENT.fullmatch(segment) else "…" for segment in path.split("/")]
+    shown = "/".join(words) + ("?…" if query_mark else "")
+    return _("respuesta incorrecta: redirige a {path}, que «redirect» no admite", path=clean(shown, _VALUE_KEPT))
 
 
 def _find_doubt(answer: Answer, table: Request, request_id: str | None) -> str:
@@ -97,7 +108,7 @@ def _find_doubt(answer: Answer, table: Request, request_id: str | None) -> str:
         and (table.id is None or (answer.code == ACCEPTED and not request_id))
     ):
         return _(
-            "no juzga una redirección ({to}). Corrija url, o añada a [request] ese código en status, o where o text",
+            "no juzga una redirección ({to}). Corrija url. Solo si es el éxito, use status, where o text en [request]",
             to=answer.diverted,
         )
     return ""

@@ -151,6 +151,12 @@ def test_a_status_that_a_file_lists_stays_accepted(site, tmp_path):
     [
         ("/thanks/4", "/thanks/1000", "/p/login"),
         ("/thanks", "/thanks?n=2", "/closed"),
+        ("/orders/7/", "/orders/8/", "/orders/add/"),
+        ("/orders/7", "/orders/8", "/orders/7?error=payment"),
+        ("/pedido/confirmado", "/pedido/confirmado", "/pedido/rechazado"),
+        ("/orders/lamp-5/", "/orders/lamp-6/", "/orders/payment-failed/"),
+        ("/cart?status=ok", "/cart?status=ok", "/cart?status=failed"),
+        ("/#/orders/7", "/#/orders/8", "/#/login"),
         ("/danke/4", "/danke/5", "/fehler/503"),
         ("/en/thanks/4?next=/cart", "/es/thanks/5?next=/cart", "/en/p/login"),
         ("/orders/123456", "/orders/abc12f/lamp", "/orders/new"),
@@ -181,6 +187,21 @@ def test_a_clear_login_page_is_refused_with_a_way_out(status, location, site, tm
     file = write_experiment(tmp_path, f"[put]\nurl = 'http://{site.host}/orders'\n[request]{keys}")
     record, _body = send_one_request(read_system(file, {}.get))
     assert record.outcome is RequestOutcome.ACCEPTED
+
+
+@pytest.mark.parametrize("location", ["/maintenance", "/error?code=500", "/cart?error=1"])
+def test_an_error_page_is_named_by_init_and_check(location, site):
+    site.redirects = {"/orders": (302, location)}
+    assert "página de error" in run_init("--curl", f"curl {site.host}/orders -d a=1")
+    assert "página de error" in CliRunner().invoke(check.command, [str(FILE)]).output
+
+
+def test_a_rejected_redirect_is_named_without_its_secrets(site):
+    site.redirects = {"/orders": (302, "/thanks")}
+    run_init("--curl", f"curl {site.host}/orders -d a=1")
+    site.redirects = {"/orders": (302, f"http://a:{OPAQUE}@HOST/closed/{OPAQUE}?code={OPAQUE}")}
+    record, _body = send_one_request(read_system(FILE, {}.get))
+    assert "redirige a /closed/…?…," in record.reason
 
 
 def test_a_password_form_is_adopted_with_a_warning(site):

@@ -88,7 +88,7 @@ def read_next_step(run, experiment):
 def test_an_unjudged_redirect_names_its_cures_and_the_check(experiment):
     answer = Answer(200, diverted="301 → /" + "x" * 59)
     outcome, _id, reason = read_answer(answer, Request(status=[200]), "id")
-    assert reason.endswith("Corrija url, o añada a [request] ese código en status, o where o text")
+    assert reason.endswith("Corrija url. Solo si es el éxito, use status, where o text en [request]")
     run = make_run(200, fails=lambda _number: True)
     records = [record._replace(outcome=outcome, client_limit=True) for record in run.records]
     assert read_next_step(replace(run, records=records), experiment) == ["check", "--experiment", experiment]
