@@ -19,7 +19,7 @@ from experimento.journal.tail import JournalTail
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.formatting import format_duration
 from experimento.system import answers
-from experimento.system.answers import REASON_KEPT, Answer, describe_client_limit, is_accepting
+from experimento.system.answers import REASON_KEPT, Answer, describe_client_limit
 from experimento.system.reading import System
 from experimento.workload.transports.http import HttpTransport, HttpTransportFactory
 
@@ -174,13 +174,18 @@ class LoadClient:
             self._idle_transports.put_nowait(transport)
         done = now()
         lag = sent - intended + round((self._stalls.total() - stalled + delay) * 1e6)
-        if self._publications and not is_signed_out and is_accepting(answer.code, self._request_table):
+        if self._publications and not is_signed_out and not self._is_refused(answer):
             generated_id = await self._publications.claim(position)
         outcome, request_id, why = answers.read_answer(answer, self._request_table, generated_id, mask)
         if is_signed_out and (outcome is not RequestOutcome.ACCEPTED or self._makes_id):
             outcome, why = RequestOutcome.UNKNOWN, self._describe_signed_out(answer)
         limited, lag = outcome is RequestOutcome.UNKNOWN, lag if lag > LATE else 0
         return Record(request_id, intended, sent, done, outcome, answer.code, why, client_limit=limited, lag=lag)
+
+    def _is_refused(self, answer: Answer) -> bool:
+        """Return whether a response is a refusal by its status or its content, whatever id it is given."""
+        outcome, _request_id, _why = answers.read_answer(answer, self._request_table, made="any id")
+        return outcome is RequestOutcome.REFUSED
 
     def _describe_signed_out(self, answer: Answer) -> str:
         code = answer.diverted or answer.code

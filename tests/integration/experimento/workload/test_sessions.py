@@ -19,6 +19,7 @@ from experimento.workload.load import ClosedModel, LoadGenerator
 from experimento.workload.reachability import Unreachable, check_reachable
 from experimento.workload.run import PreparedRun, RunSpec
 from tests.support.portal import PASSWORD, Portal, serving
+from tests.support.raw_server import answering, response
 from tests.support.tls import certificate
 from tests.support.waiting import free_port
 
@@ -196,3 +197,26 @@ def test_requests_without_an_id_take_those_of_their_publications(portal, system,
     monkeypatch.setattr(client, "GRACE", 0)
     portal.publish = lambda: os.urandom(4).hex()
     assert send_one_request(system(text), 60)[0].reason == "201, pero ningún diario vio publicar «work»"
+
+
+@pytest.mark.parametrize(
+    ("condition", "status"),
+    [
+        ("status = [201]", 409),
+        ("status = [302]\nredirect = '^/orders/$'", 302),
+        ("where = { '/ok' = true }", 200),
+        ("text = 'true'", 200),
+    ],
+)
+def test_a_refused_request_does_not_take_the_task_of_another(condition, status, system, tmp_path):
+    def refuse_while_another_publishes(_received):
+        task = str(uuid.uuid4())
+        line = compose("1.1-a", 1, time.time_ns() // 1000, "published", task, task, "", task, "work", "q")
+        (tmp_path / "host.1.tsv").write_bytes(line)
+        return response(b'{"ok": false}', "Location: /orders/?error=1", status=status)
+
+    with answering(refuse_while_another_publishes) as web:
+        text = f"[put]\nurl = '{web.url}'\n[request]\nid.task = 'work'\n{condition}\n[app]\njournals = '.'"
+        record, _body = send_one_request(system(text), 60)
+    assert record.outcome is RequestOutcome.REFUSED
+    assert record.id is None
