@@ -51,6 +51,7 @@ class Reason(Enum):
     MOVING = "moving"  # it appeared lost in only one snapshot
     TOO_FEW = "too few"  # it finished without a required task
     HOP_UNSEEN = "hop unseen"  # it lacks a hop that no request of its kind has, and has other tasks instead
+    ONLY_WITNESSED = "only witnessed"  # a witness confirms it, but no journal has its id, so its hops are unchecked
     TOO_MANY = "too many"  # it has more tasks of one name than declared
     EXPIRED = "expired"  # its expiry time has passed, and the broker drops expired messages silently
     SOME_WAIT = "some wait"  # the broker only counts: some of these messages wait in the queue, the others are lost

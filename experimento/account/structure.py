@@ -63,9 +63,8 @@ def _reclassify_requests(account: Account, parts: Sequence[DeclaredTask], gaps: 
             elif times + interrupted[request][part.task] < part.times and not (part.optional and not times):
                 start = first.get(request)
                 is_known = start is not None and not any(gap.may_hide(start) for gap in gaps)
-                missing = Ending(
-                    Outcome.LOST if is_known else Outcome.INCOMPLETE, Reason.TOO_FEW, previous_task, part.task
-                )
+                cause = Reason.ONLY_WITNESSED if ending.cause is Reason.NEVER_SENT else Reason.TOO_FEW
+                missing = Ending(Outcome.LOST if is_known else Outcome.INCOMPLETE, cause, previous_task, part.task)
                 if is_known and (request, part.task) in misfits:
                     missing = replace(missing, fate=Outcome.INCOMPLETE, cause=Reason.HOP_UNSEEN)
                 reclassified[request] = pending.get(request) or failed.get((request, part.task)) or missing

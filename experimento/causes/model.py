@@ -12,7 +12,7 @@ from typing import NamedTuple
 from celery_accounting.event import Role, Successor
 from comun.i18n.language import N_
 from experimento.account.evidence import QueueWait
-from experimento.account.outcomes import Account, Ending, Outcome
+from experimento.account.outcomes import Account, Ending, Outcome, Reason
 from experimento.journal.gaps import Damage
 from experimento.journal.tasks import SECOND, Stage, Task, find_request
 from experimento.journal.timings import Timing
@@ -406,8 +406,13 @@ class Context:
 
     @cached_property
     def has_other_ids(self) -> bool:
-        """Whether the journals have tasks, but none of any request, although some requests were done."""
-        return bool(self.account.sample) and not self._own_tasks and self.account.count(Outcome.DONE) > 0
+        """Whether the journals have tasks, but none of any request, although a witness confirms some requests."""
+        if not self.account.sample or self._own_tasks:
+            return False
+        if self.account.count(Outcome.DONE):
+            return True
+        unknown_endings = self.account.of(Outcome.INCOMPLETE).values()
+        return any(ending.cause is Reason.ONLY_WITNESSED for ending in unknown_endings)
 
     @cached_property
     def began(self) -> float:

@@ -79,6 +79,11 @@ _REASONS: Mapping[Stage | Reason, str] = {
     Reason.REPEATED: N_("se empezó otra vez sin que nadie lo pidiera: su mensaje llegó más de una vez"),
     Reason.EFFECTS: N_("el testigo tiene más de un efecto suyo"),
     Reason.TOO_FEW: N_("terminó bien sin todas las «{missing}» que le corresponden"),
+    Reason.ONLY_WITNESSED: N_(
+        "el testigo la confirma, pero ningún diario tiene su id, así que no se puede comprobar «{missing}». Arranque "
+        "la aplicación con CELERY_ACCOUNTING_ID igual a la posición o al nombre del argumento de la tarea que lleva "
+        "ese id. Compruebe también que no falta ningún diario"
+    ),
     Reason.HOP_UNSEEN: N_(
         "ninguna petición que empieza igual tiene «{missing}»: revise el nombre en [[hop]], o ponga en «ignore» las "
         "tareas de otros flujos"

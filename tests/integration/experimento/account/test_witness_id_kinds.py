@@ -150,6 +150,17 @@ class TestQueryById:
         assert "CELERY_ACCOUNTING_ID" in output
         assert "Falta el diario" not in output
 
+    @pytest.mark.parametrize(("shipped", "expected"), [(4, {"incomplete": 3}), (3, {"incomplete": 2, "lost": 1})])
+    def test_a_hop_is_not_missing_from_journals_that_have_other_ids(self, shipped, expected, ship, tmp_path):
+        write_tasks(tmp_path, TASKS)
+        file = ship(NUMBERS[:shipped])
+        file.write_text(file.read_text() + "\n[[hop]]\ntask = 'shop.ship'\n")
+        _code, output, outcomes = account_for_tasks(file, NUMBERS)
+        assert outcomes == expected
+        assert "CELERY_ACCOUNTING_ID" in output
+        assert "terminó bien sin" not in output
+        assert "Falta el diario" not in output
+
     def test_check_suggests_another_id_without_journals(self, ship):
         file = ship(UUIDS)
         file.write_text(re.sub(r"\[app\]\n.*\n", "", file.read_text()))

@@ -82,7 +82,7 @@ def test_what_may_stand_in_lines_that_are_gone_is_not_missing() -> None:
     nobody = Account({"7": Ending(Outcome.DONE, Reason.NEVER_SENT)}, {}, strangers=0)  # its witness has the effect
     ending = check_declared_tasks(nobody, PARTS).endings["7"]
     assert ending.fate is Outcome.INCOMPLETE
-    assert describe_ending(ending, None) == "terminó bien sin todas las «reserve» que le corresponden"
+    assert "ningún diario tiene su id, así que no se puede comprobar «reserve»" in describe_ending(ending, None)
 
 
 def test_a_misnamed_hop_is_no_loss() -> None:
