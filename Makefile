@@ -29,8 +29,8 @@ run: venv/.requirements ## Arranca toda la suite (make run PORT=8080 elige otro 
 # Allow bytecode caching: the tests start thousands of processes, and each would otherwise recompile the program.
 test test-unit coverage faults docs: export PYTHONDONTWRITEBYTECODE :=
 
-test: venv/.requirements-dev ## Ejecuta las pruebas de la suite (ALL=1, también con otros brokers, máquinas, aplicaciones y herramientas)| Runs the test suite (ALL=1: also with other brokers, hosts, applications and tools)
-	@exec $(BIN)/python -m pytest -m "not slow$(if $(ALL),, and not elsewhere)" $(PARALLEL) --durations=15
+test: venv/.requirements-dev ## Ejecuta las pruebas de la suite (AREA=proof, solo un tema; ALL=1, también con otros brokers, máquinas, aplicaciones y herramientas)| Runs the test suite (AREA=proof: one subject; ALL=1: also with other brokers, hosts, applications and tools)
+	@exec $(BIN)/python -m pytest -m "not slow$(if $(ALL),, and not elsewhere)" $(if $(AREA),--area=$(AREA)) $(PARALLEL) --durations=15
 
 test-unit: venv/.requirements-dev ## Ejecuta solo las pruebas unitarias: sin broker| Runs the unit tests only: no broker
 	@exec $(BIN)/python -m pytest tests/unit -n auto

@@ -14,6 +14,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.areas import AREAS, list_areas
+
 os.environ["LANGUAGE"] = "es"  # tests assert on Spanish messages, whatever the locale
 os.environ["EXPERIMENTO_COMMAND"] = "python -m experimento"  # in hints, wherever the interpreter is
 os.environ["BROKER_URL"] = "redis://127.0.0.1:1/0"  # another test may have a broker at the default URL
@@ -37,6 +39,16 @@ gc.disable()  # during test collection, which creates little garbage
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--write-docs", action="store_true", help="write the output of the manual's commands into it")
     parser.addoption("--pages", default="", help="run only the tests of these pages of the manual: NAME,NAME")
+    parser.addoption("--area", choices=AREAS, help="collect only the test files of this subject")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Skip the test files outside `--area` without importing them. None leaves the decision to pytest."""
+    area = config.getoption("area")
+    if not area or not collection_path.match("test_*.py"):
+        return None
+    path = collection_path.relative_to(config.rootpath).as_posix()
+    return None if area in list_areas(path) else True
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
