@@ -18,10 +18,11 @@ from pathlib import Path
 from comun.installation import ROOT
 from experimento.causes.model import Trial
 from experimento.diagnosis import history
-from experimento.faults.instances import find_instances
-from experimento.faults.sandbox import find_free_port, wait_until
+from experimento.faults.sandbox import find_free_port
 from experimento.journal.worker_records import read_workers
-from experimento.proof.restarter import Restarter
+from experimento.processes.instance import find_instances
+from experimento.processes.restarter import Restarter
+from experimento.processes.waiting import wait_until
 from experimento.supervision.broker import find_binary
 from experimento.system.reading import read_system
 

@@ -1,10 +1,16 @@
-"""Two-step Ctrl-C: the first requests a graceful stop, the second aborts."""
+"""Let a command clean up after Ctrl-C, or after another signal that would end it."""
 
 import signal
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from types import FrameType, TracebackType
 from typing import Self
 
+from comun.errors import SuiteError
+
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
+_ENDING_SIGNALS = _SIGNALS if sys.platform == "win32" else (*_SIGNALS, signal.SIGHUP)
 
 
 class Interrupt:
@@ -31,3 +37,31 @@ class Interrupt:
         if self.asked:
             raise KeyboardInterrupt
         self.asked = True
+
+
+@contextmanager
+def interrupt_on_signals() -> Iterator[None]:
+    """Treat SIGTERM and SIGHUP like Ctrl-C, so that an injected fault is undone before the program exits.
+
+    The interrupt may land in a library that turns it into its own error, as pydantic does while it serializes. That
+    error is raised as KeyboardInterrupt again.
+    """
+    is_interrupted = False
+
+    def interrupt(_number: int, _frame: object) -> None:
+        nonlocal is_interrupted
+        is_interrupted = True
+        raise KeyboardInterrupt
+
+    handled = [number for number in _ENDING_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]  # nohup
+    previous = [(number, signal.signal(number, interrupt)) for number in handled]
+    try:
+        yield
+    except Exception as exc:
+        is_cleanup_error = isinstance(exc, SuiteError) or isinstance(exc.__context__, KeyboardInterrupt)
+        if is_interrupted and not is_cleanup_error:
+            raise KeyboardInterrupt from exc
+        raise
+    finally:
+        for number, handler in previous:
+            signal.signal(number, handler)

@@ -34,6 +34,7 @@ from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats
 from experimento.judgement.wording import explain_status_only
 from experimento.output.terminal import echo, make_painter
+from experimento.processes.pids import find_pids
 from experimento.proof.siblings import Siblings
 from experimento.reports import account as render
 from experimento.runs import trails
@@ -41,7 +42,7 @@ from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.formatting import format_duration
 from experimento.supervision import running
 from experimento.supervision.external_workers import read_consumers
-from experimento.system import processes, sources, suite
+from experimento.system import sources, suite
 from experimento.system.answers import Answer
 from experimento.system.application import ApplicationEvidence, get_declared_longest
 from experimento.system.containers import describe_unreadable_journals
@@ -174,8 +175,8 @@ def _check_redirect(system: System, answer: Answer, *, is_accepted: bool) -> Ite
 
 def _check_process(system: System, process: Process) -> Iterator[CheckResult]:
     """Find a `[[process]]`, and check what can be checked of its commands without running them. Raises SuiteError."""
-    from experimento.faults.instances import describe_shared_container, find_instances, require_instance  # noqa: PLC0415 slow to import
-    from experimento.faults.restart import plan_restart  # noqa: PLC0415
+    from experimento.processes.instance import describe_shared_container, find_instances, require_instance  # noqa: PLC0415 slow to import
+    from experimento.processes.restart_plan import plan_restart  # noqa: PLC0415
 
     if process.has_commands:
         instances = [require_instance(system, process.name)]
@@ -184,7 +185,7 @@ def _check_process(system: System, process: Process) -> Iterator[CheckResult]:
         if why := describe_shared_container(instances[0]):
             raise SuiteError(why)
     else:
-        pids, instances = processes.find_pids(process, system.folder), find_instances(system, process.name)
+        pids, instances = find_pids(process, system.folder), find_instances(system, process.name)
         yield True, _("[[process]] {name}: PID {pid}", name=process.name, pid=pids[0])
     if why := next(filter(None, (instance.describe_missing_wrapper() for instance in instances)), ""):
         yield False, f"[[process]] {why}"

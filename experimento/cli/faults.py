@@ -39,10 +39,10 @@ from experimento.faults.catalogue import FAULTS, Fault, SandboxKind
 from experimento.faults.detection import estimate_min_seconds
 from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, build_experiment
 from experimento.faults.rerun import choose_deciding_options
-from experimento.faults.restart import list_restart_warnings
-from experimento.faults.runner import FaultRun, interrupt_on_signals, make_unsupported_error, run_fault
+from experimento.faults.runner import FaultRun, make_unsupported_error, run_fault
 from experimento.faults.sandbox import Sandbox, open_sandbox
 from experimento.faults.target import STOCK, FaultScope, describe_missing_fault, list_faults
+from experimento.interrupt import interrupt_on_signals
 from experimento.output.document import Table
 from experimento.output.terminal import (
     WIDE,
@@ -53,8 +53,10 @@ from experimento.output.terminal import (
     shorten_path,
     to_rich_table,
 )
+from experimento.processes.restart_plan import list_restart_warnings
 from experimento.runs import records
 from experimento.supervision import fault_history, rollback
+from experimento.supervision.fault_events import lock_faults
 from experimento.supervision.running import is_alive, read_supervised
 from experimento.system.reading import System
 from experimento.workload.next_step import replace_options
@@ -302,13 +304,13 @@ def _open_target(
 ) -> Iterator[Sandbox]:
     if system:  # already running, in its own environment
         history = fault_history.create(settings.var_dir, system.file)
-        with sandboxes.lock_faults(history):
+        with lock_faults(history):
             yield Sandbox(history, settings, variables=FaultScope(settings, system.file.resolve()).environment)
         return
     if here:
         suite = require_running_suite(settings)
         suite_settings = replace(settings, logs_dir=suite.logs_dir)
-        with sandboxes.lock_faults(settings.var_dir):
+        with lock_faults(settings.var_dir):
             yield Sandbox(settings.var_dir, suite_settings)
         return
     folder = settings.var_dir / rollback.FOLDER / f"suite-{os.getpid()}-{kind.value}"

@@ -32,11 +32,11 @@ from experimento.cli import localized
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds
 from experimento.discovery.from_curl import DiscoveryRequest, Reporter, discover
-from experimento.discovery.paths import PathSpeller
 from experimento.discovery.queue_targets import describe_queue_targets
 from experimento.discovery.redirects import read_redirect
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_painter
+from experimento.processes.paths import PathSpeller
 from experimento.runs.records import NAME
 from experimento.system.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
 from experimento.system.suite import OWN, is_own_suite, split_url_option

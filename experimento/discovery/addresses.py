@@ -14,7 +14,7 @@ from comun.i18n.language import _
 from comun.secrets import MASK
 from experimento.account.evidence import TaskState
 from experimento.account.witnesses.result_backend import ResultBackends
-from experimento.discovery.machine import LocalProcess, make_relative
+from experimento.processes.machine import LocalProcess, make_relative
 from experimento.system import env_file, sources
 from experimento.system.schema import Witness
 

@@ -15,9 +15,9 @@ from comun.brokers.connection import connect, make_redis_client
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.text import clean
-from experimento.discovery import restart
-from experimento.discovery.machine import DENIED, find_clients, find_server
 from experimento.discovery.vault import Vault
+from experimento.processes import describe
+from experimento.processes.machine import DENIED, find_clients, find_server
 
 _PORTS = {"redis": 6379, "amqp": 5672, "pyamqp": 5672}
 _LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
@@ -56,7 +56,7 @@ def describe_broker(url: str, folder: Path, vault: Vault, ours: Mapping[str, str
             words = _rebuild_redis_command(url, server.pid, title[1])
             server, ours = replace(server, words=words, environment={"PATH": ours.get("PATH", "")}), {}
             locator = {"command": rf"^\S*{Path(title[1]).name} \S+:{port}\b"}
-        plan = restart.describe_process(server, folder, vault, ours, locator=locator)
+        plan = describe.describe_process(server, folder, vault, ours, locator=locator)
         return (server.pid, plan.keys) if plan.is_complete else None
     return None
 

@@ -15,13 +15,15 @@ from comun.installation import accounting_install_command
 from comun.messages import DEADLINE
 from comun.secrets import mask_url
 from comun.text import clean
-from experimento.discovery import addresses, applications, broker_process, machine, restart, toml_text, web_process
-from experimento.discovery.machine import LocalProcess, make_relative
-from experimento.discovery.vault import Vault, holds_secret
+from experimento.discovery import addresses, applications, broker_process, toml_text, web_process
+from experimento.discovery.vault import Vault
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats
 from experimento.journal.workers import Worker
+from experimento.processes import describe, machine
+from experimento.processes.machine import LocalProcess, make_relative
 from experimento.runs.latency import END_TO_END, GET
+from experimento.system.credentials import holds_secret
 from experimento.system.schema import derive_hop_name
 
 _UTILISATION = 0.5  # share of the workers' capacity that the proposed load takes
@@ -217,7 +219,7 @@ class Draft:
                                "docs/es/crash-proof.md tiene la receta para Compose.", node=node))  # fmt: skip
             if worker.key not in local:
                 continue
-            keys, remark, is_complete, is_guess = restart.describe_worker(
+            keys, remark, is_complete, is_guess = describe.describe_worker(
                 local[worker.key], self.folder, self.vault, self.ours, self.server
             )
             if any(
@@ -297,7 +299,7 @@ class Draft:
             self._add_service("relay", _("Proceso que publica"), relay, remark, doubt)
 
     def _add_service(self, name: str, title: str, process: LocalProcess, remark: str, doubt: str) -> None:
-        plan = restart.describe_process(
+        plan = describe.describe_process(
             process, self.folder, self.vault, self.ours, locator=None, has_title=web_process.has_title(process)
         )
         if why := doubt or ("" if plan.is_complete else plan.remark):

@@ -18,7 +18,7 @@ from comun.installation import accounting_install_command, shell_join
 from comun.messages import DEADLINE
 from comun.secrets import mask
 from comun.text import clean
-from experimento.discovery import curl, machine, toml_text
+from experimento.discovery import curl, toml_text
 from experimento.discovery.browsing import Browser
 from experimento.discovery.call import Call, RequestPart, mark_reference
 from experimento.discovery.draft import Draft
@@ -28,6 +28,7 @@ from experimento.discovery.redirects import Redirect, read_redirect
 from experimento.discovery.vault import Vault
 from experimento.journal.trace import Trace
 from experimento.judgement.wording import capitalise_first, explain_status_only
+from experimento.processes import machine
 from experimento.system import env_file
 from experimento.system.scaffold import suggest_where
 from experimento.system.schema import MARK

@@ -9,11 +9,12 @@ from urllib.parse import urlsplit
 from celery_accounting.event import Event, Kind
 from comun.config.settings import is_loopback
 from comun.http.client import Response
-from experimento.discovery import applications, machine
+from experimento.discovery import applications
 from experimento.discovery.trace import locate_id
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats
+from experimento.processes import machine
 from experimento.workload.client import GRACE
 
 _POLL = 0.05  # seconds

@@ -8,12 +8,9 @@ from comun.inputs.variables import escape_for_query, escape_literal
 from comun.secrets import is_secret, register
 from experimento.discovery.call import REFERENCE, Call, RequestPart, RequestValue, mark_reference
 from experimento.discovery.words import Lookup
+from experimento.system.credentials import holds_secret
 
-JWT = re.compile(r"eyJ[\w-]{6,}\.[\w-]{6,}\.[\w-]*")
 SCHEME = re.compile(r"(?:(?:Bearer|Token|JWT|Basic|Api-?Key) +)?", re.IGNORECASE)  # of an Authorization header
-_LOGIN_IN_URL = re.compile(r"://[^/\s]*@")
-_NAMED = re.compile(r"""([\w-]{1,64})\\?["']?\s*[=:>]""")  # `password=…`, `"token": …`, `<secret>…`
-_OPAQUE = re.compile(r"(?=.*\d)(?=.*[a-z])(?=.*[A-Z])[\w+/=-]{24,}|[a-z]{2,4}[_-](?:live|test)?[_-]?\w{24,}")
 _SHORTEST_IN_PATH = 12  # characters; `/auth/login` holds no secret
 
 
@@ -71,13 +68,3 @@ def _is_respelled(value: RequestValue) -> bool:
         part is RequestPart.PATH or not name
     )  # a segment may keep its slashes, and a bare parameter everything
     return escaped != spelling or not text.isprintable() or (has_own_rules and text != spelling)
-
-
-def holds_secret(text: str) -> bool:
-    """Return whether a text looks like a credential or contains one."""
-    return bool(
-        JWT.search(text)
-        or _LOGIN_IN_URL.search(text)
-        or (len(text) < 4_096 and _OPAQUE.fullmatch(text) and not text.startswith("/"))
-        or any(map(is_secret, _NAMED.findall(text)))
-    )

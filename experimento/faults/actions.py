@@ -29,19 +29,19 @@ from comun.ids import get_key
 from comun.messages import QUEUES
 from comun.store.outbox import Outbox
 from experimento.exits import Exit
-from experimento.faults import detection, events
+from experimento.faults import detection
 from experimento.faults import report as table
 from experimento.faults.catalogue import Fault
 from experimento.faults.experiment import RepeatPlan
 from experimento.faults.injections import FULL, INJECTIONS, QUIET, has_records, release_clients, start_load
 from experimento.faults.runner import measure_fault
-from experimento.faults.sandbox import wait_until
 from experimento.faults.target import FaultScope, get_running_suite, is_table_running
 from experimento.faults.trial import ExperimentState
+from experimento.processes.waiting import wait_until
 from experimento.runs import run_folder
 from experimento.runs.events import EventKind
 from experimento.runs.records import RequestOutcome
-from experimento.supervision import rollback
+from experimento.supervision import fault_events, rollback
 from experimento.supervision.running import Running
 from experimento.system.reading import System
 from experimento.workload.client import send_one_request
@@ -247,7 +247,9 @@ def _inject(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int,
     if _states and (pointer := _states[0].pointer) and pointer.exists():  # written before the load's first request
         target.load_began = pointer.stat().st_mtime_ns // 1_000
     _active.add(fault)
-    events.record_fault_event("" if scope.system else target.broker_url, target.history, fault, EventKind.INJECTED)
+    fault_events.record_fault_event(
+        "" if scope.system else target.broker_url, target.history, fault, EventKind.INJECTED
+    )
     start = now()
     INJECTIONS[definition.action](target, **definition.arguments)
     return start, now()
@@ -265,7 +267,7 @@ def _undo(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int, i
     release_clients()
     end = now()
     if was_active:
-        events.record_fault_event(
+        fault_events.record_fault_event(
             "" if scope.system else get_running_suite(scope.settings).store, scope.history, fault, EventKind.UNDONE
         )
     return start, end

@@ -16,12 +16,12 @@ from celery_accounting.event import Event, Kind
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.faults.catalogue import Fault
-from experimento.faults.sandbox import wait_until
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
 from experimento.journal.tail import JournalTail
 from experimento.journal.worker_records import is_running, read_workers
+from experimento.processes.pids import list_process_tree, match_pid
+from experimento.processes.waiting import wait_until
 from experimento.supervision import rollback
-from experimento.system import processes
 from experimento.system.reading import System
 
 BUSY_TIMEOUT = 20.0  # seconds to wait for a running task, and then for a reserved message
@@ -58,12 +58,6 @@ def list_busy_faults(system: System | None) -> dict[str, Fault]:
         title = _("kill -9 al proceso hijo de «{name}» que ejecuta una tarea", name=name)
         faults.append(Fault(f"{name}-kill-child", title, "kill", {"process": name, "busy": "child"}, 0))
     return {fault.name: fault for fault in faults}
-
-
-def list_process_tree(system: System, name: str) -> list[int]:
-    """Return the PIDs of a process of the experiment file and of its descendants. Raises SuiteError."""
-    process = next(process for process in system.tables.process if process.name == name)
-    return processes.find_pids(process.model_copy(update={"part": "group"}), system.folder)
 
 
 def kill_busy_process(target: _Target, system: System, name: str, victim: str) -> list[int]:
@@ -158,24 +152,6 @@ class RunningTasks:
 
 def _get_time(event: Event) -> int:
     return int(event.time)
-
-
-def match_pid(process: str, pids: Iterable[int]) -> int | None:
-    """Return which of these PIDs is the process that a journal calls `PID.START_TIME-…`, also inside a container."""
-    own_pid, _dot, token = process.partition(".")
-    for pid in pids:
-        if rollback.born(pid) in ("", token.partition("-")[0]) and str(_read_innermost_pid(pid)) == own_pid:
-            return pid
-    return None
-
-
-def _read_innermost_pid(pid: int) -> int:
-    """Return the PID that a process has in its own PID namespace (proc(5), NSpid)."""
-    with suppress(OSError):
-        for line in Path(f"/proc/{pid}/status").read_text("utf-8", errors="replace").splitlines():
-            if line.startswith("NSpid:"):
-                return int(line.split()[-1])
-    return pid
 
 
 def suspend_busy_process(

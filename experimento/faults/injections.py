@@ -23,11 +23,12 @@ from comun.installation import WORK_DIR, python_command
 from comun.signals import make_parent_death_hook
 from comun.store import receptor_choice
 from experimento.faults.busy_worker import wait_for_running_task
-from experimento.faults.instances import require_instance
 from experimento.faults.proxy import get_ack_path
-from experimento.faults.restart import plan_restart
-from experimento.faults.sandbox import CABLE, CLOCK, CONTROL, SLOW, wait_until
+from experimento.faults.sandbox import CABLE, CLOCK, CONTROL, SLOW
 from experimento.faults.target import FaultTarget
+from experimento.processes.instance import require_instance
+from experimento.processes.restart_plan import plan_restart
+from experimento.processes.waiting import wait_until
 from experimento.runs import records
 from experimento.supervision import rollback
 from experimento.system.deploys import record_deploy

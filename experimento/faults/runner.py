@@ -5,9 +5,8 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -20,7 +19,6 @@ from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.installation import python_command
 from experimento.exits import Exit
-from experimento.faults import events
 from experimento.faults.catalogue import Fault
 from experimento.faults.detection import estimate_end
 from experimento.faults.experiment import (
@@ -44,14 +42,12 @@ from experimento.output.terminal import echo
 from experimento.runs import detection, records, run_folder, trails
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
-from experimento.supervision import rollback
+from experimento.supervision import fault_events, rollback
 from experimento.supervision.running import find
 from experimento.system.application import ApplicationEvidence
 from experimento.system.reading import read_system
 from experimento.system.suite import make_variable_lookup
 from experimento.workload.load import MonotonicClock
-
-_SIGNALS = (signal.SIGINT, signal.SIGTERM, *([signal.SIGHUP] if sys.platform != "win32" else []))
 
 HOUR = 3_600_000_000  # microseconds
 _PROGRESS = 1.0  # seconds between two updates of the progress bar
@@ -76,34 +72,6 @@ class FaultRun:
     def exit(self) -> Exit:
         """The verdict, as an exit code."""
         return decide_exit(self.fault, self.result) if self.result else Exit.UNAVAILABLE
-
-
-@contextmanager
-def interrupt_on_signals() -> Iterator[None]:
-    """Treat SIGTERM and SIGHUP like Ctrl-C, so that an injected fault is undone before the program exits.
-
-    The interrupt may land in a library that turns it into its own error, as pydantic does while it serializes. That
-    error is raised as KeyboardInterrupt again.
-    """
-    is_interrupted = False
-
-    def interrupt(_number: int, _frame: object) -> None:
-        nonlocal is_interrupted
-        is_interrupted = True
-        raise KeyboardInterrupt
-
-    handled = [number for number in _SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]  # nohup
-    previous = [(number, signal.signal(number, interrupt)) for number in handled]
-    try:
-        yield
-    except Exception as exc:
-        is_cleanup_error = isinstance(exc, SuiteError) or isinstance(exc.__context__, KeyboardInterrupt)
-        if is_interrupted and not is_cleanup_error:
-            raise KeyboardInterrupt from exc
-        raise
-    finally:
-        for number, handler in previous:
-            signal.signal(number, handler)
 
 
 def run_fault(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -> FaultRun:
@@ -134,7 +102,7 @@ def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -
         raise
     finally:
         messages = rollback.replay(sandbox.var_dir, experiments=False)
-        events.record_missing_ends(sandbox.var_dir)  # before printing, which fails on a closed terminal
+        fault_events.record_missing_ends(sandbox.var_dir)  # before printing, which fails on a closed terminal
         for message in messages:
             echo(message)
     try:

@@ -11,8 +11,7 @@ import signal
 import socket
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -23,8 +22,8 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.installation import WORK_DIR, python_command
 from comun.signals import make_parent_death_hook
-from experimento.faults import events
 from experimento.faults.catalogue import SandboxKind
+from experimento.processes.waiting import READY, wait_until
 from experimento.supervision import broker as embedded
 from experimento.supervision import rollback
 from experimento.supervision.running import Running, read_supervised
@@ -32,7 +31,6 @@ from experimento.supervision.running import Running, read_supervised
 CONTROL, CABLE, CLOCK, SLOW = "link.json", "cable", "clock", "slow"  # control files in `VAR_DIR/faults`
 DISK = "96m"  # size of the log manager's tmpfs
 UP = ("experimento", "up")  # the program that starts a suite
-READY = 60.0  # seconds allowed for a suite to start, and to stop
 _SOURCES = Path(__file__).parent / "preload"
 _NAMES = ("suite", "broker")  # of the two hosts
 _ADDRESSES = {"suite": "10.79.0.1", "broker": "10.79.0.2"}
@@ -252,14 +250,6 @@ def start_program(
     )
 
 
-def wait_until(condition: Callable[[], bool], seconds: float) -> bool:
-    """Poll `condition` for up to `seconds`, and return whether it became true."""
-    until = time.monotonic() + seconds
-    while not (is_met := condition()) and time.monotonic() < until:
-        time.sleep(0.05)
-    return is_met
-
-
 def _stop_process(process: subprocess.Popen[bytes]) -> None:
     process.send_signal(signal.SIGTERM)
     try:
@@ -287,19 +277,3 @@ def find_free_port() -> int:
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return int(probe.getsockname()[1])
-
-
-@contextmanager
-def lock_faults(var_dir: Path) -> Iterator[None]:
-    """Hold the lock that allows one fault at a time. A second fault would save the first one's changes as the state to
-    restore.
-    """
-    folder = var_dir / rollback.FOLDER
-    folder.mkdir(files.OWN_DIRECTORY, exist_ok=True)
-    if (lock := files.take_lock(folder / "lock")) is None:
-        raise SuiteError(_("Otro «faults run» está inyectando un fallo aquí: espere a que termine."))
-    try:
-        events.record_missing_ends(var_dir)  # for faults of a killed run that have since been undone
-        yield
-    finally:
-        os.close(lock)

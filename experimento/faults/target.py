@@ -22,14 +22,15 @@ from experimento.faults.busy_worker import (
     list_busy_faults,
 )
 from experimento.faults.catalogue import FAULTS, Fault, build_application_faults, make_command_fault
-from experimento.faults.instances import Instance, find_instances, require_instance
-from experimento.faults.restart import plan_restart
-from experimento.faults.sandbox import READY, wait_until
+from experimento.processes.instance import Instance, find_instances, require_instance
+from experimento.processes.pids import find_pids
+from experimento.processes.restart_plan import plan_restart
+from experimento.processes.waiting import READY, wait_until
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.probes import Probes
 from experimento.supervision.restart import wait_for_replacement
 from experimento.supervision.running import Running, read_supervised
-from experimento.system import containers, processes
+from experimento.system import containers
 from experimento.system.commands import run_fault_command
 from experimento.system.reading import System, read_system
 from experimento.system.schema import Process
@@ -273,7 +274,7 @@ class ApplicationTarget(FaultTarget):
         return is_process_running(self._processes[name], self._folder)
 
     def pids(self, name: str) -> list[int]:
-        return processes.find_pids(self._processes[name], self._folder)
+        return find_pids(self._processes[name], self._folder)
 
     def run_command(self, name: str, *, undo: bool = False) -> None:
         table = self._commands[name]
@@ -309,7 +310,7 @@ class ApplicationTarget(FaultTarget):
 
     def restart(self, name: str) -> None:
         process = self._processes[name]
-        (main, *_children) = processes.find_pids(process.model_copy(update={"part": "main"}), self._folder)
+        (main, *_children) = find_pids(process.model_copy(update={"part": "main"}), self._folder)
         self.started_again(name, ending=main)
         with self.signalling(name):
             psutil.Process(main).terminate()
@@ -380,6 +381,6 @@ def is_table_running(system: System, process: Process) -> bool:
 def is_process_running(process: Process, folder: Path) -> bool:
     """Return whether a process of this host is running. One that an earlier fault left suspended is not."""
     try:
-        return bool(psutil.Process(processes.find_pids(process, folder)[0]).status() != psutil.STATUS_STOPPED)
+        return bool(psutil.Process(find_pids(process, folder)[0]).status() != psutil.STATUS_STOPPED)
     except (SuiteError, psutil.NoSuchProcess):
         return False

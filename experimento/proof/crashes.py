@@ -14,11 +14,12 @@ from comun.i18n.language import _
 from experimento.account.brokers.snapshot import read_snapshot
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes.model import Trial
-from experimento.faults.instances import BROKER, Instance, find_instances
-from experimento.faults.sandbox import wait_until
 from experimento.journal.tasks import SECOND, Stage
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import TaskSettings, Worker
+from experimento.processes.instance import BROKER, Instance, find_instances
+from experimento.processes.restarter import RedisChanged, Restarter
+from experimento.processes.waiting import wait_until
 from experimento.proof.effects import has_missing
 from experimento.proof.follower import Follower
 from experimento.proof.outcome import (
@@ -35,7 +36,6 @@ from experimento.proof.points import (
     CrashRow,
 )
 from experimento.proof.probe import CONFIRMATION, Missed, Probe, return_held_messages
-from experimento.proof.restarter import RedisChanged, Restarter
 from experimento.system.containers import list_containers
 
 _TRIES = 3  # requests per point: another client's task may take the pause

@@ -12,15 +12,15 @@ from celery_accounting.event import CHORD_UNLOCK, Kind
 from comun.config.settings import Settings
 from comun.i18n.language import _
 from experimento.causes.model import Trial
-from experimento.faults.instances import BROKER, Instance, find_instances
-from experimento.faults.sandbox import READY
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats
+from experimento.processes.instance import BROKER, Instance, find_instances
+from experimento.processes.services import RELAY_PROCESS, WEB_PROCESS, find_services
+from experimento.processes.waiting import READY
 from experimento.proof.effects import Baseline, EffectJudge, has_missing, suggests_relay
 from experimento.proof.outcome import Crash, make_row
 from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, plan_crashes
 from experimento.proof.probe import CONFIRMATION, Missed, Probe, Unreachable, WaitListener
-from experimento.proof.services import RELAY_PROCESS, WEB_PROCESS, find_services
 from experimento.proof.siblings import Siblings
 from experimento.proof.steps import CrashStep
 from experimento.system.application import ApplicationEvidence

@@ -21,26 +21,29 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Fact, Trial
-from experimento.faults.instances import BROKER, find_instances
-from experimento.faults.runner import interrupt_on_signals, run_fault
-from experimento.faults.sandbox import READY, Sandbox, lock_faults, wait_until
+from experimento.faults.runner import run_fault
+from experimento.faults.sandbox import Sandbox
 from experimento.faults.target import FaultScope
+from experimento.interrupt import interrupt_on_signals
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import Worker, select_current_workers
 from experimento.output.terminal import GrowingLine, echo
+from experimento.processes.instance import BROKER, find_instances
+from experimento.processes.restarter import Restarter
+from experimento.processes.services import RELAY_PROCESS, WEB_PROCESS, find_services, has_opt_in, is_serving
+from experimento.processes.waiting import READY, wait_until
 from experimento.proof import under_load
 from experimento.proof.crashes import ResponseWaits, TaskCrasher
 from experimento.proof.follower import Follower
 from experimento.proof.outcome import blame_later_failure
 from experimento.proof.pauses import PauseControl
 from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, RequestEffect, name_effect
-from experimento.proof.restarter import Restarter
-from experimento.proof.services import RELAY_PROCESS, WEB_PROCESS, find_services, has_opt_in, is_serving
 from experimento.proof.steps import CrashStep
 from experimento.proof.under_load import Proof
 from experimento.proof.web import WebCrasher
 from experimento.proof.wording import format_outcome, format_point
 from experimento.supervision import fault_history, rollback
+from experimento.supervision.fault_events import lock_faults
 from experimento.system.reading import System
 
 _NAMES_PER_NOTE = 4  # a report cuts a longer text

@@ -14,13 +14,13 @@ from experimento.account.outcomes import Outcome, load_counts
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, from_documents, to_document
 from experimento.causes.model import Trial
-from experimento.faults.busy_worker import list_process_tree
 from experimento.faults.catalogue import NOTHING, Fault
 from experimento.faults.experiment import FaultLoad
-from experimento.faults.instances import require_instance
 from experimento.faults.runner import FaultRun
 from experimento.faults.target import is_table_running, list_faults
 from experimento.journal.workers import Worker
+from experimento.processes.instance import require_instance
+from experimento.processes.pids import list_process_tree
 from experimento.proof.points import CrashRow, merge_findings
 from experimento.system.reading import System
 

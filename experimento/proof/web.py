@@ -11,14 +11,14 @@ from celery_accounting import pause
 from comun.i18n.language import _
 from experimento.account.outcomes import Ending, Outcome
 from experimento.causes.findings import to_document
-from experimento.faults.instances import find_instances
+from experimento.processes.instance import find_instances
+from experimento.processes.restarter import Restarter
 from experimento.proof.effects import EffectJudge, has_missing
 from experimento.proof.follower import Follower
 from experimento.proof.outcome import Aftermath, Crash, explain_effects, judge_request
 from experimento.proof.pauses import PauseControl
 from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, Deviation, NextEffect
 from experimento.proof.probe import CONFIRMATION, Missed, Probe
-from experimento.proof.restarter import Restarter
 from experimento.runs.records import RequestOutcome
 
 _TRIES = 8  # requests per point: each of the server's processes may load the agent only during its first one

@@ -19,8 +19,8 @@ import redis
 from celery import Celery
 
 from experimento.journal.worker_records import read_workers
+from experimento.processes.pids import find_pids
 from experimento.supervision import rollback
-from experimento.system import processes
 from experimento.system.reading import read_system
 from tests.support import forks
 from tests.support.accounted import ROOT
@@ -108,7 +108,7 @@ def discover(app, url, *options):
     assert code == 0, output
     system = read_system(app.folder / "experiment.toml", {}.get)
     tables = (process for process in system.tables.process if process.name != "web")
-    return output, system, [processes.find_pids(process, system.folder)[0] for process in tables]
+    return output, system, [find_pids(process, system.folder)[0] for process in tables]
 
 
 def test_without_journals_it_prints_how_to_enable_them_and_overwrites_nothing(tmp_path):
@@ -170,20 +170,20 @@ def test_the_written_process_finds_and_restarts_only_this_worker(tmp_path):
             assert "hidden" not in (app.folder / "experiment.toml").read_text() + output
             system = read_system(app.folder / "experiment.toml", {}.get)
             process, broker, _web = system.tables.process
-            assert processes.find_pids(broker, system.folder) == [app.client.info()["process_id"]]
+            assert find_pids(broker, system.folder) == [app.client.info()["process_id"]]
             assert (system.broker.url, system.tables.witness) == (app.url, ())
-            assert processes.find_pids(process, system.folder)[0] == worker.pid
+            assert find_pids(process, system.folder)[0] == worker.pid
             app.kill(worker)
             rollback.keep(tmp_path / "var", "kill", [rollback.start(process.start, system.folder)])
             rollback.replay(tmp_path / "var", "kill")
             try:
                 (again,) = wait_until(lambda: [one for one in read_workers([app.journal]) if one.is_alive], 60)
-                assert processes.find_pids(process, system.folder)[0] == again.pid != twin.pid
+                assert find_pids(process, system.folder)[0] == again.pid != twin.pid
                 assert psutil.Process(again.pid).environ()["API_KEY"] == "it's hidden"
                 code, output = experimento(app.folder, "check", "experiment.toml", "--wait", "2min")
                 assert code == 0, output
             finally:
-                for pid in processes.find_pids(process, system.folder):
+                for pid in find_pids(process, system.folder):
                     with suppress(psutil.NoSuchProcess):
                         psutil.Process(pid).kill()
                     wait_until(lambda pid=pid: is_gone(pid), 30)
@@ -253,7 +253,7 @@ def test_a_shared_broker_is_written_commented_out_with_the_reason(tmp_path):
         start, end = text.index("# [[process]]"), text.index("[load]")
         system.file.write_text(text[:start] + re.sub(r"(?m)^# (?=\[\[|\w+ = )", "", text[start:end]) + text[end:])
         broker = read_system(system.file, {}.get).tables.process[1]
-        assert processes.find_pids(broker, system.folder) == [app.client.info()["process_id"]]
+        assert find_pids(broker, system.folder) == [app.client.info()["process_id"]]
 
 
 @pytest.mark.elsewhere

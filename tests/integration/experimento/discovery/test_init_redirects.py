@@ -9,8 +9,9 @@ from click.testing import CliRunner
 
 from comun.errors import ConfigurationError
 from experimento.cli import check, init
-from experimento.discovery import machine, observation
+from experimento.discovery import observation
 from experimento.exits import Exit
+from experimento.processes import machine
 from experimento.runs.records import RequestOutcome
 from experimento.system.reading import read_system
 from experimento.workload.client import send_one_request

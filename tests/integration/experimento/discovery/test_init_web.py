@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from comun.shell import start_command
-from experimento.system import processes
+from experimento.processes.pids import find_pids, find_top_pid
 from tests.integration.experimento.discovery.test_init_curl import discover, experimento, listens, proxy
 from tests.support.flawed import APP, flawed
 from tests.support.pasting import write_files
@@ -87,7 +87,7 @@ def started(app, command, port=0, environment=None):
 
 def find_top(system, name):
     (table,) = (process for process in system.tables.process if process.name == name)
-    return table, processes.find_top_pid(table, processes.find_pids(table, system.folder)[0])
+    return table, find_top_pid(table, find_pids(table, system.folder)[0])
 
 
 @pytest.mark.parametrize("server", SERVERS)

@@ -14,12 +14,13 @@ import pytest
 
 from celery_accounting.event import Event
 from comun.shell import running_command
-from experimento.discovery import machine, restart
 from experimento.discovery.draft import Draft
 from experimento.discovery.vault import Vault
 from experimento.journal.tail import JournalEntry
 from experimento.journal.trace import Trace
-from experimento.system import processes
+from experimento.processes import machine
+from experimento.processes.describe import describe_worker, loops_over_celery
+from experimento.processes.pids import find_top_pid
 from experimento.system.schema import Process
 from tests.support.waiting import free_port, wait_until
 
@@ -78,7 +79,7 @@ def test_a_system_that_hides_its_processes_gives_a_note_and_no_fault_target(tmp_
     ],
 )
 def test_only_a_foreground_loop_counts_as_a_supervisor(script, restarts):
-    assert restart.loops_over_celery(script) == restarts
+    assert loops_over_celery(script) == restarts
 
 
 TITLE = "[celeryd: w@h:MainProcess] -active- (-A shop -b redis://:hidden@h/0 worker -Q mail)"
@@ -95,11 +96,13 @@ def titled(tmp_path, monkeypatch):
     library.write_bytes(b"\0")
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin/python").symlink_to(sys.executable)
-    monkeypatch.setattr(restart, "_find_supervisor", lambda _pid: ("", ""))  # the test run may have one
+    monkeypatch.setattr(
+        "experimento.processes.describe._find_supervisor", lambda _pid: ("", "")
+    )  # the test run may have one
 
     def describe(title, server):
         worker = machine.LocalProcess(os.getpid(), (title, "", ""), tmp_path, {})
-        return restart.describe_worker(worker, tmp_path, Vault({}.get), {}, server)
+        return describe_worker(worker, tmp_path, Vault({}.get), {}, server)
 
     with library.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ):
         yield describe
@@ -145,9 +148,9 @@ def test_a_shell_is_a_wrapper_only_if_it_runs_nothing_else(tmp_path, script, is_
             return len(sleepers) == script.count("sleep") and sleepers
 
         (pid,) = (one.pid for one in wait_until(find_sleepers, 30) if one.cmdline()[1] == "61")
-        keys = restart.describe_worker(machine.LocalProcess.of(pid), tmp_path, Vault({}.get), {}).keys
+        keys = describe_worker(machine.LocalProcess.of(pid), tmp_path, Vault({}.get), {}).keys
         assert ("wrapper" in keys, "sh -c" in keys["start"]) == (is_wrapped, is_wrapped)
-        assert processes.find_top_pid(Process(name="w", **keys), pid) == (shell.pid if is_wrapped else pid)
+        assert find_top_pid(Process(name="w", **keys), pid) == (shell.pid if is_wrapped else pid)
 
 
 def make_checkout(folder):
@@ -163,13 +166,15 @@ def make_checkout(folder):
 
 @pytest.mark.parametrize("is_activated", [True, False])
 def test_the_table_finds_and_starts_the_worker_in_another_checkout(tmp_path, monkeypatch, is_activated):
-    monkeypatch.setattr(restart, "_find_supervisor", lambda _pid: ("", ""))
-    monkeypatch.setattr(restart, "_build_redirection", lambda *_arguments: "")  # this process stands in for the worker
+    monkeypatch.setattr("experimento.processes.describe._find_supervisor", lambda _pid: ("", ""))
+    monkeypatch.setattr(
+        "experimento.processes.describe._build_redirection", lambda *_arguments: ""
+    )  # this process stands in for the worker
     here, there = tmp_path / "here", tmp_path / "there"
     (words, path), (other_words, other_path) = make_checkout(here), make_checkout(there)
     environment = {"PATH": path if is_activated else os.defpath, "PYTHONPATH": f"{here}/lib"}
     worker = machine.LocalProcess(os.getpid(), words, here / "src", environment)
-    keys = restart.describe_worker(worker, here, Vault({}.get), {}).keys
+    keys = describe_worker(worker, here, Vault({}.get), {}).keys
     assert str(tmp_path) not in str(keys)
     assert ("venv" in keys["start"]) != is_activated
     output = subprocess.check_output(["/bin/sh", "-c", keys["start"]], cwd=there, env={"PATH": other_path}, text=True)

@@ -21,9 +21,10 @@ from experimento.faults import report as table
 from experimento.faults.catalogue import FAULTS, NOTHING, Fault
 from experimento.faults.experiment import FaultLoad, build_experiment, is_steady_after, list_errors, read_fault_times
 from experimento.faults.outcome import FaultResult, find_longest_wait, list_shortfalls, measure_result
-from experimento.faults.runner import FaultRun, interrupt_on_signals
+from experimento.faults.runner import FaultRun
 from experimento.faults.sandbox import Sandbox
 from experimento.faults.target import STOCK, load_described_system
+from experimento.interrupt import interrupt_on_signals
 from experimento.judgement.wording import explain_assumption
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run

@@ -10,8 +10,8 @@ import pytest
 
 from comun.errors import SuiteError
 from experimento.faults.actions import inject
+from experimento.processes.pids import find_pids
 from experimento.supervision import rollback
-from experimento.system.processes import find_pids
 from experimento.system.schema import Process
 from tests.support.waiting import missing, wait_until
 

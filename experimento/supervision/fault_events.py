@@ -1,13 +1,19 @@
-"""Record the start and end of a fault: in the store for the dashboard, and in the event log for run reports."""
+"""Allow one fault at a time, and record its start and end.
+
+The events go to the store for the dashboard, and to the event log for run reports.
+"""
 
 import json
+import os
 import sys
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from comun import store
-from comun.errors import StoreUnavailable
+from comun import files, store
+from comun.errors import StoreUnavailable, SuiteError
+from comun.i18n.language import _
 from experimento.runs.events import EventKind
 from experimento.supervision import rollback
 from experimento.supervision.event_log import EventLog, read_events
@@ -46,3 +52,19 @@ def record_missing_ends(var_dir: Path) -> None:
 
 def _ignore_error(_text: str) -> None:
     """Ignore event log errors, since the injected fault may be a full disk."""
+
+
+@contextmanager
+def lock_faults(var_dir: Path) -> Iterator[None]:
+    """Hold the lock that allows one fault at a time. A second fault would save the first one's changes as the state to
+    restore.
+    """
+    folder = var_dir / rollback.FOLDER
+    folder.mkdir(files.OWN_DIRECTORY, exist_ok=True)
+    if (lock := files.take_lock(folder / "lock")) is None:
+        raise SuiteError(_("Otro «faults run» está inyectando un fallo aquí: espere a que termine."))
+    try:
+        record_missing_ends(var_dir)  # for faults of a killed run that have since been undone
+        yield
+    finally:
+        os.close(lock)

@@ -23,13 +23,13 @@ from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.i18n.language import _
 from experimento.account.brokers.snapshot import read_snapshot
 from experimento.causes.deploy import Deploy
-from experimento.faults.busy_worker import match_pid
-from experimento.faults.sandbox import READY, wait_until
 from experimento.journal.containers import Container, ProcessId, mark_ended
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import Worker
+from experimento.processes.pids import describe_missing_wrapper, find_main_pids, find_pids, find_top_pid, match_pid
+from experimento.processes.waiting import READY, wait_until
 from experimento.supervision import rollback
-from experimento.system import containers, processes
+from experimento.system import containers
 from experimento.system.commands import COMMAND_TIMEOUT, run_fault_command
 from experimento.system.reading import System
 from experimento.system.schema import Process
@@ -198,14 +198,14 @@ class LocalInstance(Instance):
         self._signal(self.tree[:1], lambda member: member.send_signal(0))
 
     def describe_missing_wrapper(self) -> str:
-        return processes.describe_missing_wrapper(self.process, self.top)
+        return describe_missing_wrapper(self.process, self.top)
 
     def list_ending_steps(self) -> list[rollback.Step]:
         """The suite may die before it has signalled anything, and the user may then start another by hand."""
         mains = [pid for worker in self.workers if (pid := match_pid(worker.process, self.pids))] or [self.top]
         steps = [*map(rollback.terminate, mains), *map(rollback.wait, filter(rollback.born, self.pids))]
         with suppress(psutil.Error):
-            if self.process.pid_file or len(processes.find_main_pids(self.process, self.system.folder)) == 1:
+            if self.process.pid_file or len(find_main_pids(self.process, self.system.folder)) == 1:
                 steps.append(rollback.unless_replaced(self.top))
         return steps
 
@@ -474,7 +474,7 @@ def require_instance(system: System, name: str) -> Instance:
     if process.exec:
         containers.inspect_container(process, system.folder)
     elif not process.has_commands:
-        processes.find_pids(process, system.folder)
+        find_pids(process, system.folder)
     raise SuiteError(_("«{name}» no está en marcha.", name=name))
 
 
@@ -499,9 +499,9 @@ def is_broker_up(system: System) -> bool:
 
 
 def _find_locally(system: System, process: Process, unassigned: list[Worker]) -> Iterator[Instance]:
-    for main in processes.find_main_pids(process, system.folder):
+    for main in find_main_pids(process, system.folder):
         with suppress(psutil.Error):  # it has just ended
-            top = processes.find_top_pid(process, main)
+            top = find_top_pid(process, main)
             tree = [psutil.Process(top), *psutil.Process(top).children(recursive=True)]
             pids = [member.pid for member in tree]
             workers = [one for one in unassigned if one.is_alive is not False and match_pid(one.process, pids)]

@@ -17,8 +17,8 @@ from comun.brokers.connection import resolve_direct_url
 from comun.config.settings import get_user_environment
 from comun.errors import SuiteError
 from comun.i18n.language import _
-from experimento.faults.instances import BROKER, Instance, find_instances
-from experimento.faults.sandbox import READY, wait_until
+from experimento.processes.instance import BROKER, Instance, find_instances
+from experimento.processes.waiting import READY, wait_until
 from experimento.supervision import redis_settings, rollback
 from experimento.system.commands import find_obstacle, split_commands
 from experimento.system.reading import System

@@ -9,10 +9,10 @@ from pydantic import ValidationError
 
 from comun.errors import SuiteError
 from experimento.faults.actions import end, inject
-from experimento.faults.instances import require_instance
 from experimento.faults.target import list_faults
 from experimento.journal.containers import Container, ContainerProcess
-from experimento.proof.restarter import Restarter
+from experimento.processes.instance import require_instance
+from experimento.processes.restarter import Restarter
 from experimento.system import containers
 from experimento.system.schema import Process
 from tests.support import compose

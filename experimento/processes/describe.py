@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import psutil
 
@@ -16,10 +16,10 @@ from celery_accounting.settings import PAUSES_VARIABLE
 from comun.i18n.language import _
 from comun.inputs.variables import escape_literal
 from comun.secrets import is_secret
-from experimento.discovery.machine import DENIED, LocalProcess, make_relative
-from experimento.discovery.paths import PathSpeller, escape_pattern
-from experimento.discovery.vault import Vault, holds_secret
-from experimento.system.processes import MAX_WRAPPERS
+from experimento.processes.machine import DENIED, LocalProcess, make_relative
+from experimento.processes.paths import PathSpeller, escape_pattern
+from experimento.processes.pids import MAX_WRAPPERS
+from experimento.system.credentials import holds_secret
 
 _SUPERVISORS = re.compile(r"(?:^|[/\\ ])(supervisord|runsv|s6-supervise|supervise|circusd|PM2|watchmedo)\b")
 _WORKER = r"\bcelery\b[^\n;&]*\bworker\b"
@@ -43,6 +43,13 @@ _HARMLESS_NAME = re.compile(r"CELERY_(?:LOADER|ACCOUNTING_\w+)|\w*PATH|\w*_(?:MO
 _HARMLESS_VALUE = re.compile(r"(?i:true|false|[\d.]{0,5}|(?:rediss?|amqps?|sqlite|db\+sqlite|rpc)://[\w./:-]*)")
 
 
+class SecretStore(Protocol):
+    """Keeps secrets out of the experiment file."""
+
+    def variable(self, name: str, value: str) -> str:
+        """Store a value under a name like this one, and return its `${NAME}`."""
+
+
 class RestartPlan(NamedTuple):
     """A worker's `[[process]]` keys, a remark about them, and whether a fault can be undone."""
 
@@ -53,7 +60,7 @@ class RestartPlan(NamedTuple):
 
 
 def describe_worker(
-    worker: LocalProcess, folder: Path, vault: Vault, ours: Mapping[str, str], server: Sequence[LocalProcess] = ()
+    worker: LocalProcess, folder: Path, vault: SecretStore, ours: Mapping[str, str], server: Sequence[LocalProcess] = ()
 ) -> RestartPlan:
     """Describe a worker for the experiment file in `folder`. `ours` is this process's environment."""
     locator, title = _build_locator(worker, folder), parse_title(worker.words)
@@ -71,7 +78,7 @@ def describe_worker(
 def describe_process(
     process: LocalProcess,
     folder: Path,
-    vault: Vault,
+    vault: SecretStore,
     ours: Mapping[str, str],
     *,
     locator: Mapping[str, str] | None,
@@ -232,7 +239,7 @@ def _explain_no_start_command(worker: LocalProcess, *, has_title: bool) -> str:
 
 
 def _build_start_command(
-    worker: LocalProcess, folder: Path, vault: Vault, ours: Mapping[str, str], *, keeps_path: bool
+    worker: LocalProcess, folder: Path, vault: SecretStore, ours: Mapping[str, str], *, keeps_path: bool
 ) -> str:
     """Return the shell command that starts the process again.
 
@@ -256,7 +263,7 @@ def _build_start_command(
     )
 
 
-def _iter_env_arguments(environment: dict[str, str], vault: Vault, ours: Mapping[str, str]) -> Iterator[str]:
+def _iter_env_arguments(environment: dict[str, str], vault: SecretStore, ours: Mapping[str, str]) -> Iterator[str]:
     """Yield the arguments of `env`. A value stays in the file only if it is plainly no secret."""
     environment.pop(PAUSES_VARIABLE, None)  # a proof sets it, and has to be able to leave it out again
     unset = (name for name in sorted(ours) if _OVERRIDING.fullmatch(name) and name != PAUSES_VARIABLE)

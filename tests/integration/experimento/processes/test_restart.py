@@ -13,8 +13,8 @@ import redis
 
 from comun.errors import SuiteError
 from experimento.faults.actions import end, inject
-from experimento.faults.instances import find_instances
-from experimento.proof.restarter import Restarter
+from experimento.processes.instance import find_instances
+from experimento.processes.restarter import Restarter
 from experimento.supervision import rollback
 from experimento.supervision.broker import find_binary
 from experimento.system.reading import read_system

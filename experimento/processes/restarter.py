@@ -15,7 +15,9 @@ from comun.config.durations import spoken
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import _
 from comun.shell import start_command
-from experimento.faults.instances import (
+from experimento.journal.worker_records import read_workers
+from experimento.journal.workers import Worker
+from experimento.processes.instance import (
     BROKER,
     Instance,
     describe_shared_container,
@@ -23,11 +25,9 @@ from experimento.faults.instances import (
     is_broker_up,
     require_instance,
 )
-from experimento.faults.restart import Restart, plan_restart
-from experimento.faults.sandbox import READY, wait_until
-from experimento.journal.worker_records import read_workers
-from experimento.journal.workers import Worker
-from experimento.proof.services import is_serving
+from experimento.processes.restart_plan import Restart, plan_restart
+from experimento.processes.services import is_serving
+from experimento.processes.waiting import READY, wait_until
 from experimento.supervision import redis_settings, rollback
 from experimento.system.commands import quote_last_line, read_output
 from experimento.system.reading import System

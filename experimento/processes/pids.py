@@ -3,6 +3,7 @@
 import json
 import re
 import subprocess
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
@@ -13,6 +14,8 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.inputs import quantities, text_reader
 from comun.inputs.text_reader import UnreadableText
+from experimento.supervision import rollback
+from experimento.system.reading import System
 from experimento.system.schema import Process
 
 _CLOCK_TOLERANCE = 60.0  # seconds a process may appear younger than its PID file, to allow for clock changes
@@ -142,3 +145,27 @@ def _query_pid(*argv: str) -> int:
     if pid <= 0:
         raise ValueError(pid)
     return pid
+
+
+def match_pid(process: str, pids: Iterable[int]) -> int | None:
+    """Return which of these PIDs is the process that a journal calls `PID.START_TIME-…`, also inside a container."""
+    own_pid, _dot, token = process.partition(".")
+    for pid in pids:
+        if rollback.born(pid) in ("", token.partition("-")[0]) and str(_read_innermost_pid(pid)) == own_pid:
+            return pid
+    return None
+
+
+def _read_innermost_pid(pid: int) -> int:
+    """Return the PID that a process has in its own PID namespace (proc(5), NSpid)."""
+    with suppress(OSError):
+        for line in Path(f"/proc/{pid}/status").read_text("utf-8", errors="replace").splitlines():
+            if line.startswith("NSpid:"):
+                return int(line.split()[-1])
+    return pid
+
+
+def list_process_tree(system: System, name: str) -> list[int]:
+    """Return the PIDs of a process of the experiment file and of its descendants. Raises SuiteError."""
+    process = next(process for process in system.tables.process if process.name == name)
+    return find_pids(process.model_copy(update={"part": "group"}), system.folder)

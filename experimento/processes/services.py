@@ -7,8 +7,8 @@ from urllib.parse import urlsplit
 import psutil
 
 from celery_accounting.settings import PAUSES_VARIABLE
-from experimento.faults.instances import BROKER, Instance, LocalInstance, find_instances
 from experimento.journal.worker_records import read_beats, read_publishers
+from experimento.processes.instance import BROKER, Instance, LocalInstance, find_instances
 from experimento.system.reading import System
 
 WEB_PROCESS = "web"  # the name that `init` gives the web server's `[[process]]`

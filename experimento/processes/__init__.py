@@ -1,0 +1,1 @@
+"""Find, stop and restart the processes of an application."""

@@ -1,0 +1,20 @@
+"""Recognise the credentials that must not be written into an experiment file."""
+
+import re
+
+from comun.secrets import is_secret
+
+JWT = re.compile(r"eyJ[\w-]{6,}\.[\w-]{6,}\.[\w-]*")
+_LOGIN_IN_URL = re.compile(r"://[^/\s]*@")
+_NAMED = re.compile(r"""([\w-]{1,64})\\?["']?\s*[=:>]""")  # `password=…`, `"token": …`, `<secret>…`
+_OPAQUE = re.compile(r"(?=.*\d)(?=.*[a-z])(?=.*[A-Z])[\w+/=-]{24,}|[a-z]{2,4}[_-](?:live|test)?[_-]?\w{24,}")
+
+
+def holds_secret(text: str) -> bool:
+    """Return whether a text looks like a credential or contains one."""
+    return bool(
+        JWT.search(text)
+        or _LOGIN_IN_URL.search(text)
+        or (len(text) < 4_096 and _OPAQUE.fullmatch(text) and not text.startswith("/"))
+        or any(map(is_secret, _NAMED.findall(text)))
+    )
