@@ -8,14 +8,14 @@ from typing import Any
 import click
 from rich.console import Console
 
-from benchmarks import contestants, report, scenarios
+from benchmarks import contestants, instructions, report, scenarios
 from benchmarks import queues as many_queues
 from benchmarks import targets as many_targets
 from benchmarks.contestants import ASKED_FOR, CONTESTANTS
 from benchmarks.generators import in_turn
 from benchmarks.measure import Measured
 from benchmarks.scenarios import Plan
-from benchmarks.stand import Stand
+from benchmarks.stand import BenchmarkFailed, Stand
 from comun.errors import SuiteError
 from experimento.exits import Exit
 
@@ -77,6 +77,12 @@ INTERVAL, QUICK_INTERVAL = 10.0, 2.0  # seconds between the checks of each targe
     help="En su lugar, mide la suite junto a la de otra copia del proyecto; con --targets, el coste de vigilarlos; "
     "con --generators, su generador.",
 )
+@click.option(
+    "--instructions",
+    "only_instructions",
+    is_flag=True,
+    help="Con --beside, solo cuenta las instrucciones por consulta. Necesita valgrind, pero no una máquina libre.",
+)
 @click.option("--output", default=RESULTS, type=click.Path(path_type=Path), help="Carpeta de los resultados.")
 def main(
     *,
@@ -93,6 +99,7 @@ def main(
     targets: int | None,
     queues: int | None,
     beside: Path | None,
+    only_instructions: bool,
     output: Path,
 ) -> int:
     """Mide la suite junto a otras maneras de hacer el mismo trabajo, en esta máquina.
@@ -107,6 +114,8 @@ def main(
     rabbitmq la suite con los mensajes en un RabbitMQ; solo corre si se pide con --only
     cell     la suite detrás de un HAProxy, como en examples/cells; también solo si se pide
     """
+    if only_instructions and not beside:
+        raise click.UsageError("--instructions necesita --beside.")
     plan = Plan(1, 1, 10, 1) if quick else Plan(rounds, seconds, IDLE_SAMPLES, STARTS)
     tables: list[report.Rows] = []
     facts: dict[str, Any] = {"plan": plan}
@@ -132,8 +141,12 @@ def main(
         tables.append(report.targets_rows(watched))
         facts["costs"] = costs = [] if quick else many_targets.compare_cost(targets, interval, plan.rounds, _say)
         tables += [report.cost_rows(costs)] if costs else []
-    if not (startup or growth or verify or generators or receptors or targets or queues):
+    has_mode = any((startup, growth, verify, generators, receptors, targets, queues, only_instructions))
+    if not has_mode:
         _side_by_side(tables, facts, plan, connections, only or tuple(CONTESTANTS), beside=beside)
+    is_full_comparison = not has_mode and not quick
+    if beside and (only_instructions or is_full_comparison):
+        _count_instructions(tables, facts, beside, is_required=only_instructions)
     for rows in tables:
         report.show(rows)
     report.save(output, tables, facts)
@@ -160,6 +173,19 @@ def _side_by_side(
         tables.append(report.figures_rows(figures))
         if len(ratios := report.ratios_rows(figures)) > 1:
             tables.append(ratios)
+
+
+def _count_instructions(tables: list[report.Rows], facts: dict[str, Any], beside: Path, *, is_required: bool) -> None:
+    """Add the instructions per check. Unless they are required, a failure only leaves them out of the results."""
+    try:
+        counts = list(instructions.compare_checkouts(beside, _say))
+    except BenchmarkFailed as exc:
+        if is_required:
+            raise
+        _say(str(exc))
+        return
+    facts["instructions"] = counts
+    tables.append(report.instructions_rows(*counts))
 
 
 def _generators(

@@ -18,6 +18,7 @@ from rich.table import Table
 
 from benchmarks.figures import COLUMNS, RATIOS, Column, Figures, Goals, goal, middle, ratios
 from benchmarks.generators import Driven
+from benchmarks.instructions import BATCH_SIZE, InstructionCounts
 from benchmarks.queues import WatchedQueues
 from benchmarks.scenarios import Shared, Slice
 from benchmarks.targets import PUNCTUAL, Cost, Watched
@@ -45,6 +46,19 @@ def ratios_rows(figures: Sequence[Figures]) -> Rows:
         if each := ratios(figures, ratio):
             shown = [f"{median(each):.2f}", " · ".join(f"{one:.2f}" for one in each)]
             rows.append([ratio.title, _goal("≥", ratio.goals, figures[0].connections), *shown])
+    return rows
+
+
+def instructions_rows(suite: InstructionCounts, beside: InstructionCounts) -> Rows:
+    """Tabulate the instructions per check of two checkouts: a row per stage, and their total."""
+
+    def build_row(title: str, here: float, there: float) -> list[str]:
+        return [title, _number(here), _number(there), f"{here / there:.3f}"]
+
+    rows = [[f"Instrucciones por consulta, en lotes de {BATCH_SIZE}", suite.contestant, beside.contestant, "Razón"]]
+    for stage, count in suite.per_check.items():
+        rows.append(build_row(stage, count, beside.per_check[stage]))
+    rows.append(build_row("total", sum(suite.per_check.values()), sum(beside.per_check.values())))
     return rows
 
 

@@ -10,10 +10,12 @@ from typing import Any
 
 import pytest
 
+from benchmarks import instructions
 from benchmarks.contestants import CONTESTANTS
 from benchmarks.figures import COLUMNS, RATIOS, Figures
 from benchmarks.generators import SERVERS
 from comun.config.settings import ROOT
+from comun.messages import Route
 from experimento.exits import Exit
 from tests.support.waiting import missing
 
@@ -129,3 +131,20 @@ def test_a_few_tasks_with_and_without_a_journal_give_the_table_of_its_cost() -> 
     rows = [line.strip("| ").split(" | ") for line in done.stdout.splitlines()]
     assert [row[0] for row in rows] == ["task", "---", "does nothing", "10 ms of CPU"]
     assert {len(row) for row in rows} == {5}
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1_200)
+def test_the_instructions_per_check_repeat_within_one_percent():
+    if shutil.which("valgrind") is None:
+        missing("valgrind is not installed: apt-get install valgrind")
+    first, second = instructions.compare_checkouts(ROOT, print)
+    assert list(first.per_check) == ["api", *(route.task for route in Route)]
+    assert min(first.per_check.values()) > 0
+    assert sum(first.per_check.values()) == pytest.approx(sum(second.per_check.values()), rel=0.01)
+
+
+def test_counting_instructions_without_valgrind_names_the_package(tmp_path):
+    done = bench("--instructions", "--beside", str(ROOT), "--output", str(tmp_path), PATH=str(tmp_path))
+    assert done.returncode == Exit.UNAVAILABLE
+    assert "apt install valgrind" in done.stderr
