@@ -3,7 +3,7 @@ PYTHON ?= python3
 PORT ?=
 ARGS ?=# more options for `up`, such as --reload
 JOBS ?= 6# parallel test workers; most tests wait on subprocesses
-UV ?= $(shell command -v uv)# installs in seconds; `make UV=` uses pip
+UV ?= uv# the installer, fetched if it is missing; `make UV=` uses pip
 BIN := venv/bin
 # A worker takes whole files, so a module's fixtures are built once. tests/conftest.py orders the files.
 PARALLEL = -n $(JOBS) --dist loadfile --no-loadscope-reorder
@@ -83,12 +83,12 @@ clean: ## Borra venv/, dist/ y las cachés; conserva los datos (var/, runs/, log
 	rm -rf venv dist .mypy_cache .pytest_cache .ruff_cache .hypothesis .coverage*
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-# Installs a lock file. pip takes over if uv fails, because uv does not read pip.conf (a mirror, a certificate).
-# Neither compiles bytecode: most of numpy and scipy is never imported.
+# Installs a lock file with uv, or with pip if that fails. Neither compiles bytecode: most of scipy is never imported.
+announce = echo "$(call say,Instalando $(1) en venv/ con,Installing $(1) into venv/ with) $(2)…"
 define install
-@echo "$(call say,Instalando $(1) en venv/ con,Installing $(1) into venv/ with) $(if $(UV),uv,pip)…"
-@$(if $(UV),"$(UV)" pip install --quiet --python $(BIN)/python --require-hashes -r $(1) ||) \
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r $(1)
+@$(if $(UV),$(call announce,$(1),uv); $(BIN)/python tools/install_with_uv.py $(1) "$(UV)" ||) { \
+	$(call announce,$(1),pip); \
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r $(1); }
 endef
 
 # The stamps record which lock files venv/ has; the installer runs again only when one has changed.

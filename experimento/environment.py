@@ -98,10 +98,10 @@ def _create_venv() -> None:
 
 
 def _install() -> bool:
-    """Install the locked requirements like the Makefile: with uv if it is present and works, otherwise with pip."""
-    lock = ("--quiet", "--require-hashes", "-r", "requirements.txt")
-    if shutil.which("uv") and _run("uv", "pip", "install", "--python", str(PYTHON), *lock):
+    """Install the locked requirements like the Makefile: with uv, or with pip if that fails."""
+    if _run(str(PYTHON), "tools/install_with_uv.py", "requirements.txt"):
         return True
+    lock = ("--quiet", "--require-hashes", "-r", "requirements.txt")
     return _run(str(PYTHON), "-m", "pip", "install", "--disable-pip-version-check", "--no-compile", *lock)
 
 

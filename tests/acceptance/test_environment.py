@@ -22,6 +22,8 @@ def project(tmp_path: Path) -> Path:
     """A project whose only program asks for the environment, and then for a package."""
     (tmp_path / "experimento").mkdir()
     shutil.copy(ROOT / "experimento" / "environment.py", tmp_path / "experimento")
+    (tmp_path / "tools").mkdir()
+    shutil.copy(ROOT / "tools" / "install_with_uv.py", tmp_path / "tools")
     (tmp_path / "comun").mkdir()
     for name in ("__init__.py", "aliases.txt", *FIRST_SHARED_MODULES):
         shutil.copy(ROOT / "comun" / name, tmp_path / "comun")

@@ -16,6 +16,7 @@ case "$*" in
   *version_info*) exit {refuses} ;;
   *python_version*) case "$*" in *"es la"*) echo "es la 3.10.12" ;; *) echo "is 3.10.12" ;; esac ;;
   "-m venv"*) mkdir -p venv/bin && cp "$0" venv/bin/python ;;
+  tools/*) exec "{python}" "{root}/$1" "$2" "$3" ;;
   "-m pip"*) echo pip >> installers ;;
 esac
 """
@@ -39,7 +40,7 @@ def run(project: Path, python: str, uv: str | None = "", **variables: str) -> su
 
 def fake(project: Path, *, refuses: int) -> str:
     path = project / "python"
-    path.write_text(FAKE.format(refuses=refuses))
+    path.write_text(FAKE.format(refuses=refuses, python=sys.executable, root=ROOT))
     path.chmod(0o755)
     return str(path)
 
