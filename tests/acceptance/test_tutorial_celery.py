@@ -19,6 +19,7 @@ pytestmark = pytest.mark.elsewhere
 PORTS = [6379, 8000]
 HEADLINE, REPORT, CRASHES = "^shop: ", "^(Informe|Report): ", r"^\d+ (caídas|crashes) \("
 HARMLESS, OFFER = "^✓ .* (daño|harm)", (r"^\[\[accept", "^reason")
+FIRST_ROW = (CRASHES, r"store\.py:\d+")  # only the tutorial shows the whole table
 
 
 def start_and_diagnose(page: Page) -> Output:
@@ -62,7 +63,7 @@ def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page,
     diagnosis = start_and_diagnose(page)
     losses = page.run("--prove", Exit.NOT_MET).keep((CRASHES, HARMLESS), OFFER, HEADLINE, REPORT)
     assert losses.has(r"store\.ship (empezada trabajador ✕ perdida|started worker ✕ lost)")
-    page.copy(losses, "README").keep((CRASHES, HARMLESS), HEADLINE)
+    page.copy(losses, "README").keep(FIRST_ROW, HEADLINE)
 
     module = page.directory / "shop" / "store.py"
     module.write_text(
@@ -83,7 +84,7 @@ def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page,
         page.run(command).keep()
     page.copy(diagnosis, "diagnose")
     progress = ("^(Caídas|Crashes): ", r"^\[1/")
-    page.copy(losses, "crash-proof").keep(progress, (CRASHES, HARMLESS), (HEADLINE, "^$"), REPORT)
+    page.copy(losses, "crash-proof").keep(progress, FIRST_ROW, (HEADLINE, "^$"), REPORT)
     for guide in ("crash-proof", "remedies"):
         page.copy(repeats, guide).keep((CRASHES, HARMLESS))
     if not page.is_written:
