@@ -16,37 +16,34 @@ from celery_accounting.effects import drivers, files, processes, sockets
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import RECORDER, guard, make_unseen
 
-# A library's module → the module of this package and the function that receives it.
-_WATCHERS = {
+# Each table maps a library's module to the function of this package that receives it.
+# These watchers find out which task and which code of the application cause an effect.
+_CONTEXT_WATCHERS = {
     "celery.app.base": "celery.watch_application",
     "celery.app.trace": "celery.watch_tracer",
     "celery.worker.worker": "celery.watch_worker",
-    "kombu.messaging": "celery.watch_producer",
     "threading": "threads.watch_threads",
     "concurrent.futures.thread": "threads.watch_executor",
     "flask.app": "web.watch_flask",
     "fastapi.applications": "web.watch_fastapi",
     "starlette.background": "web.watch_background_tasks",
     "django.conf": "django.watch_settings",
-    "django.db.backends.utils": "django.watch_cursors",
-    "django.db.backends.base.base": "django.watch_connections",
-    "sqlalchemy.engine.default": "sqlalchemy.watch_dialects",
-    "sqlalchemy.pool.base": "sqlalchemy.watch_pool",
-    "sqlalchemy.orm.session": "sqlalchemy.watch_sessions",
-    "sqlite3.dbapi2": "sqlite.watch",
-    "sqlite3": "sqlite.watch",
-    "aiosqlite.core": "sqlite.watch_aiosqlite",
+}
+# These report the use of anything whose effects the agent cannot see.
+_UNSEEN_WATCHERS = {
     "psycopg2": "psycopg2.watch",
-    "smtplib": "smtp.watch",
-    "http.client": "http_calls.watch_http_client",
-    "httpx._transports.default": "http_calls.watch_httpx",
-    **dict.fromkeys(("redis.client", "redis.asyncio.client", "valkey.client", "valkey.asyncio.client"), "redis.watch"),
     **dict.fromkeys(sockets.CLASSES, "sockets.watch"),
     "uvloop": "sockets.watch_uvloop",
-    **dict.fromkeys(("subprocess", "gevent.subprocess"), "processes.watch_subprocess"),
-    **dict.fromkeys(("multiprocessing.process", "billiard.process"), "processes.watch_multiprocessing"),
+    "subprocess": "processes.watch_subprocess",
+    "gevent.subprocess": "processes.watch_subprocess",
+    "multiprocessing.process": "processes.watch_multiprocessing",
+    "billiard.process": "processes.watch_multiprocessing",
     **dict.fromkeys(drivers.MODULES, "drivers.watch"),
 }
+# These record effects. They are merged last, so a new kind takes over a driver that was unseen.
+_EFFECT_WATCHERS = {name: watcher for kind in EffectKind for name, watcher in kind.watchers.items()}
+_WATCHERS = _CONTEXT_WATCHERS | _UNSEEN_WATCHERS | _EFFECT_WATCHERS
+
 _AUDITED: dict[str, Callable[..., Any]] = {**files.AUDITED, **processes.AUDITED, **sockets.AUDITED, **drivers.AUDITED}
 
 

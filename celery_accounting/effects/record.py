@@ -18,22 +18,73 @@ _ENCODER = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 
 
 class EffectKind(_StrEnum):
-    """What an effect changes. Each comment gives the form of its target."""
+    """What an effect changes. A new kind needs one row here, and its module in this package.
 
-    SQL = "sql"  # the table: `shop_order`
-    MAIL = "mail"  # the server: `smtp.example.com:587`
-    HTTP = "http"  # the method and the masked URL: `POST api.example.com/v1/charges/*`
-    REDIS = "redis"  # the command and the masked key: `INCR visits:*`
-    FILE = "file"  # the masked path: `invoices/*.pdf`
-    PUBLISH = "publish"  # the task's name
-    DRIVER = "driver"  # unseen: the module of a driver that is not watched, such as `psycopg2`
-    CONNECTION = "connection"  # unseen: the peer of a socket that no watched library uses, `host:port`
-    PROCESS = "process"  # unseen: the name of a child process's program
+    A row has the kind's stored name and its watchers. `{"smtplib": "smtp.watch"}` means that
+    `watch` in `smtp.py` receives the module `smtplib` when the application imports it.
+    """
+
+    watchers: Mapping[str, str]
+
+    # The target is the table: `shop_order`.
+    SQL = (
+        "sql",
+        {
+            "django.db.backends.utils": "django.watch_cursors",
+            "django.db.backends.base.base": "django.watch_connections",
+            "sqlalchemy.engine.default": "sqlalchemy.watch_dialects",
+            "sqlalchemy.pool.base": "sqlalchemy.watch_pool",
+            "sqlalchemy.orm.session": "sqlalchemy.watch_sessions",
+            "sqlite3.dbapi2": "sqlite.watch",
+            "sqlite3": "sqlite.watch",
+            "aiosqlite.core": "sqlite.watch_aiosqlite",
+        },
+    )
+    # The target is the server: `smtp.example.com:587`.
+    MAIL = "mail", {"smtplib": "smtp.watch"}
+    # The target is the method and the masked URL: `POST api.example.com/v1/charges/*`.
+    HTTP = (
+        "http",
+        {
+            "http.client": "http_calls.watch_http_client",
+            "httpx._transports.default": "http_calls.watch_httpx",
+        },
+    )
+    # The target is the command and the masked key: `INCR visits:*`.
+    REDIS = (
+        "redis",
+        {
+            "redis.client": "redis.watch",
+            "redis.asyncio.client": "redis.watch",
+            "valkey.client": "redis.watch",
+            "valkey.asyncio.client": "redis.watch",
+        },
+    )
+    # The target is the masked path: `invoices/*.pdf`. Audit events replace a watcher.
+    FILE = "file"
+    # The target is the task's name.
+    PUBLISH = "publish", {"kombu.messaging": "celery.watch_producer"}
+
+    # The unseen kinds: the agent knows that something was used, but not what that changed.
+    DRIVER = "driver"  # the module of a driver that is not watched, such as `psycopg2`
+    CONNECTION = "connection"  # the peer of a socket that no watched library uses: `host:port`
+    PROCESS = "process"  # the name of a child process's program
+
+    def __new__(cls, value: str, watchers: Mapping[str, str] | None = None) -> EffectKind:
+        kind = str.__new__(cls, value)
+        kind._value_ = value
+        kind.watchers = watchers or {}
+        return kind
 
     @property
     def is_seen(self) -> bool:
         """Whether the agent knows what such an operation did."""
         return self not in (EffectKind.DRIVER, EffectKind.CONNECTION, EffectKind.PROCESS)
+
+    @property
+    def is_store(self) -> bool:
+        """Whether it changes data that a later write can replace or delete, unlike a sent message."""
+        return self.is_seen and self not in (EffectKind.MAIL, EffectKind.HTTP, EffectKind.PUBLISH)
 
 
 class Action(_StrEnum):

@@ -15,7 +15,7 @@ from experimento.proof.points import Deviation, EffectDifference
 
 WEB = ""  # the owner of the web server's effects
 RELAY = "\0"  # the owner of what another process does after a crash. Its effects can only make up for missing ones
-_STORES = (EffectKind.SQL, EffectKind.REDIS, EffectKind.FILE)
+_STORES = tuple(kind for kind in EffectKind if kind.is_store)
 _COMPARED_WORDS = MAX_WORDS * 3 // 4  # a few more words may push the last ones out of the record
 
 _Site = tuple[str, str]  # the owner, and `Effect.site`

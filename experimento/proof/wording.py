@@ -117,6 +117,8 @@ def _name_line(where: str, caller: str) -> str:
 
 
 def _name_effect(kind: EffectKind, target: str) -> str:
+    if kind not in _EFFECTS:  # a new kind needs no text of its own
+        return f"{kind} {clean(target, 120)}"
     return _(_EFFECTS[kind], target=clean(target, 120))
 
 
