@@ -24,6 +24,7 @@ from experimento.account.outcomes import Account, Outcome, Reason
 from experimento.account.structure import collect_end_times
 from experimento.account.waiting import examine_queues
 from experimento.causes.catalogue import DIAGNOSES
+from experimento.causes.endings import describe_ending, describe_waits, format_outcome
 from experimento.discovery.redirect_pattern import build_pattern
 from experimento.discovery.redirects import read_redirect
 from experimento.discovery.toml_text import format_value
@@ -292,8 +293,8 @@ def _follow_in_application(
         )
         yield True, message
     else:
-        cause = render.describe_ending(ending, account.tasks.get(ending.task))
-        yield False, f"{render.format_outcome(ending.fate, 1)}: {cause}"
+        cause = describe_ending(ending, account.tasks.get(ending.task))
+        yield False, f"{format_outcome(ending.fate, 1)}: {cause}"
         yield from ((False, line) for line in _explain_wait(system, account, record.intended / SECOND))
 
 
@@ -352,7 +353,7 @@ def _explain_wait(system: System, account: Account, sent_at: float) -> Iterator[
         yield f"{DIAGNOSES[finding['diagnosis']].title}: {text['evidence']} {text['remedy']}"
     own_age = time.time() - sent_at
     queues = {queue: replace(wait, age=wait.age or own_age) for queue, wait in account.queues.items()}
-    yield from render.describe_waits(replace(account, queues=queues))
+    yield from describe_waits(replace(account, queues=queues))
 
 
 def _hint_at_latest_request(account: Account) -> str:

@@ -14,6 +14,7 @@ from comun.brokers.connection import resolve_direct_url
 from comun.config.settings import Settings, get_user_environment, variable
 from comun.errors import SuiteError
 from comun.i18n.language import _
+from comun.process_start import read_start_time
 from experimento.faults.busy_worker import (
     catch_running_task,
     follow_load,
@@ -167,7 +168,7 @@ class FaultTarget:
     def is_running(self, name: str) -> bool:
         """Return whether a process is running and, where that can be known, ready. Raises SuiteError."""
         process = get_running_suite(self.settings).processes[name]
-        return process.state == "ready" and process.pid is not None and rollback.born(process.pid) is not None
+        return process.state == "ready" and process.pid is not None and read_start_time(process.pid) is not None
 
     @contextmanager
     def signalling(self, name: str) -> Iterator[None]:
@@ -191,7 +192,7 @@ class FaultTarget:
         """Kill a process; with `busy`, a "worker" or its "child" in the middle of a task. Raises SuiteError."""
         instances = find_instances(self.system, name) if self.system else []
         pids = kill_busy_process(self, self.system, name, busy) if busy and self.system else self._kill_now(name)
-        if not wait_until(lambda: all(rollback.born(pid) is None for pid in pids), _DEATH):
+        if not wait_until(lambda: all(read_start_time(pid) is None for pid in pids), _DEATH):
             raise SuiteError(_("«{name}» no termina.", name=name))
         for instance in instances:
             instance.mark_if_ended()
@@ -314,7 +315,7 @@ class ApplicationTarget(FaultTarget):
         self.started_again(name, ending=main)
         with self.signalling(name):
             psutil.Process(main).terminate()
-        if not wait_until(lambda: rollback.born(main) is None, READY):
+        if not wait_until(lambda: read_start_time(main) is None, READY):
             raise SuiteError(_("«{name}» no termina.", name=name))
 
 

@@ -13,9 +13,9 @@ from celery_accounting import beat_record, publisher_record
 from celery_accounting.worker_record import SUFFIX, VERSION
 from comun.formats import check_version
 from comun.inputs.text_reader import UnreadableText, read_text
+from comun.process_start import read_start_time
 from experimento.journal.containers import ENDED, Container, find_record_files, name_mark
 from experimento.journal.workers import Beat, Publisher, Worker
-from experimento.supervision.rollback import born
 
 if TYPE_CHECKING:
     from pydantic import TypeAdapter
@@ -91,7 +91,7 @@ def is_running(process: str) -> bool | None:
     namespace = rest.rpartition("-")[0]  # absent in older journals
     if namespace and not (_NAMESPACE.exists() and namespace == str(_NAMESPACE.stat().st_ino)):
         return None
-    start_time = born(int(pid)) if pid.isdecimal() else None
+    start_time = read_start_time(int(pid)) if pid.isdecimal() else None
     return start_time is not None and (not dash or start_time in (recorded_start, ""))
 
 

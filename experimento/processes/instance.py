@@ -21,6 +21,7 @@ from celery_accounting.settings import PAUSES_VARIABLE
 from comun.config.settings import get_user_environment
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.i18n.language import _
+from comun.process_start import read_start_time
 from experimento.account.brokers.snapshot import read_snapshot
 from experimento.causes.deploy import Deploy
 from experimento.journal.containers import Container, ProcessId, mark_ended
@@ -203,7 +204,7 @@ class LocalInstance(Instance):
     def list_ending_steps(self) -> list[rollback.Step]:
         """The suite may die before it has signalled anything, and the user may then start another by hand."""
         mains = [pid for worker in self.workers if (pid := match_pid(worker.process, self.pids))] or [self.top]
-        steps = [*map(rollback.terminate, mains), *map(rollback.wait, filter(rollback.born, self.pids))]
+        steps = [*map(rollback.terminate, mains), *map(rollback.wait, filter(read_start_time, self.pids))]
         with suppress(psutil.Error):
             if self.process.pid_file or len(find_main_pids(self.process, self.system.folder)) == 1:
                 steps.append(rollback.unless_replaced(self.top))
@@ -526,5 +527,5 @@ def _wait_for_exit(members: Sequence[psutil.Process], seconds: float) -> bool:
 def _is_alive(member: psutil.Process) -> bool:
     """Return whether a process exists. A zombie still has its connections until its last thread has ended."""
     with suppress(psutil.NoSuchProcess):
-        return bool(member.is_running() and (rollback.born(member.pid) is not None or member.num_threads() > 1))
+        return bool(member.is_running() and (read_start_time(member.pid) is not None or member.num_threads() > 1))
     return False

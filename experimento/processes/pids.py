@@ -14,7 +14,7 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.inputs import quantities, text_reader
 from comun.inputs.text_reader import UnreadableText
-from experimento.supervision import rollback
+from comun.process_start import read_start_time
 from experimento.system.reading import System
 from experimento.system.schema import Process
 
@@ -151,7 +151,7 @@ def match_pid(process: str, pids: Iterable[int]) -> int | None:
     """Return which of these PIDs is the process that a journal calls `PID.START_TIME-…`, also inside a container."""
     own_pid, _dot, token = process.partition(".")
     for pid in pids:
-        if rollback.born(pid) in ("", token.partition("-")[0]) and str(_read_innermost_pid(pid)) == own_pid:
+        if read_start_time(pid) in ("", token.partition("-")[0]) and str(_read_innermost_pid(pid)) == own_pid:
             return pid
     return None
 

@@ -16,6 +16,7 @@ from experimento.causes.catalogue import DIAGNOSES, Remedy, find_crash_cause
 from experimento.causes.crashed import OTHER_CONTENT, UNCOUNTED_REPEAT
 from experimento.causes.deploy import Deploy
 from experimento.causes.duplicates import NOT_IDEMPOTENT
+from experimento.causes.endings import describe_ending
 from experimento.causes.findings import Finding, to_document
 from experimento.causes.held import explain_hold
 from experimento.causes.model import UNDECIDED, Case, CrashFacts, Fact, Trial
@@ -25,7 +26,6 @@ from experimento.journal.tasks import SECOND, Stage
 from experimento.journal.workers import Worker
 from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, Deviation, EffectDifference
 from experimento.proof.steps import CrashStep
-from experimento.reports.account import describe_ending
 
 _MAX_FACTS = 5  # effects that a finding names
 _FINDING_OUTCOMES = {

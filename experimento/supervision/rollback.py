@@ -20,6 +20,7 @@ import redis
 from comun import files, store
 from comun.errors import StoreUnavailable
 from comun.i18n.language import _
+from comun.process_start import read_start_time
 from comun.reasons import reason
 from comun.shell import running_command, start_command
 from experimento.supervision import redis_settings
@@ -33,17 +34,17 @@ Step = Mapping[str, Any]
 
 def resume(pid: int) -> Step:
     """Return a step that resumes a suspended process."""
-    return {"do": "resume", "pid": pid, "born": born(pid)}
+    return {"do": "resume", "pid": pid, "born": read_start_time(pid)}
 
 
 def wait(pid: int) -> Step:
     """Return a step that waits for a process to exit."""
-    return {"do": "wait", "pid": pid, "born": born(pid)}
+    return {"do": "wait", "pid": pid, "born": read_start_time(pid)}
 
 
 def terminate(pid: int) -> Step:
     """Return a step that sends SIGTERM to a process, if it still runs."""
-    return {"do": "terminate", "pid": pid, "born": born(pid)}
+    return {"do": "terminate", "pid": pid, "born": read_start_time(pid)}
 
 
 def unless_replaced(pid: int) -> Step:
@@ -93,7 +94,9 @@ def keep(var_dir: Path, name: str, steps: Sequence[Step]) -> Path:
     folder = var_dir / FOLDER
     folder.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
     path = _record(var_dir, name)
-    files.replace(path, json.dumps({"fault": name, "by": os.getpid(), "born": born(os.getpid()), "steps": steps}))
+    files.replace(
+        path, json.dumps({"fault": name, "by": os.getpid(), "born": read_start_time(os.getpid()), "steps": steps})
+    )
     return path
 
 
@@ -136,7 +139,7 @@ def _replay_file(path: Path, own: str, *, last: bool) -> Iterator[str]:
     except (OSError, ValueError, LookupError, TypeError) as exc:
         yield _("{path}: no dice qué deshacer ({why}).", path=path, why=exc)
         return
-    is_alive = owner[1] is not None and born(owner[0]) == owner[1]
+    is_alive = owner[1] is not None and read_start_time(owner[0]) == owner[1]
     if is_alive and (owner[0], name) != (os.getpid(), own):
         return  # its experiment is still running
     errors = []
@@ -175,20 +178,20 @@ def _is_replaced(step: Step) -> bool:
 
 
 def _terminate(step: Step) -> None:
-    if step["born"] is not None and born(step["pid"]) == step["born"]:
+    if step["born"] is not None and read_start_time(step["pid"]) == step["born"]:
         with suppress(psutil.NoSuchProcess):
             psutil.Process(step["pid"]).terminate()
 
 
 def _resume(step: Step) -> None:
-    if born(step["pid"]) == step["born"]:  # the PID has not been reused
+    if read_start_time(step["pid"]) == step["born"]:  # the PID has not been reused
         with suppress(psutil.NoSuchProcess):
             psutil.Process(step["pid"]).resume()
 
 
 def _wait(step: Step) -> None:
     until = time.monotonic() + _TIMEOUT
-    while step["born"] is not None and born(step["pid"]) == step["born"]:
+    while step["born"] is not None and read_start_time(step["pid"]) == step["born"]:
         if time.monotonic() > until:
             raise TimeoutError(_("el proceso {pid} no termina", pid=step["pid"]))
         time.sleep(0.05)
@@ -240,22 +243,3 @@ _HANDLERS: Mapping[str, Callable[[Step], None]] = {
     do.__name__.removeprefix("_"): do
     for do in (_resume, _terminate, _wait, _write, _remove, _command, _run, _attempt, _start, _configure)
 }
-
-
-def born(pid: int) -> str | None:
-    """Return a token that distinguishes a process from a later one with its PID; None if it is gone or a zombie.
-
-    The token is the start time in clock ticks since boot (proc(5), field 22). Undo records and journals store it, and
-    unlike psutil's `create_time` it does not move when the clock is set. Without /proc it is empty.
-    """
-    try:
-        if psutil.Process(pid).status() in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD):
-            return None
-    except psutil.AccessDenied:
-        pass  # it exists, and belongs to another user
-    except (psutil.NoSuchProcess, ValueError, OverflowError):
-        return None
-    try:
-        return Path(f"/proc/{pid}/stat").read_text("utf-8", errors="replace").rpartition(")")[2].split()[19]
-    except OSError:
-        return None if Path("/proc/self/stat").exists() else ""  # with /proc, it has just ended

@@ -27,6 +27,7 @@ from experimento.account.outcomes import Account, Outcome, store_counts
 from experimento.account.structure import collect_end_times
 from experimento.account.witnesses.databases import query_rows
 from experimento.account.witnesses.result_backend import ResultBackends
+from experimento.causes.endings import describe_ending, format_outcome, group_by_reason, list_notes
 from experimento.causes.findings import diagnose, diagnose_retries, to_document
 from experimento.interrupt import Interrupt
 from experimento.journal.gaps import Damage
@@ -35,8 +36,6 @@ from experimento.journal.tasks import Task, find_request
 from experimento.journal.worker_records import read_beats
 from experimento.journal.workers import collect_versions, select_current_workers
 from experimento.output.progress import ProgressBar
-from experimento.reports import account as render
-from experimento.reports.account import describe_ending
 from experimento.runs import records, run_folder, trails
 from experimento.runs.events import Event
 from experimento.runs.records import Record, UnreadableRun
@@ -369,11 +368,11 @@ class ApplicationEvidence:
             for gap in account.gaps
             if gap.damage is not Damage.PUBLISHER or gap.name in task_names - {tables.put.task}
         ]
-        notes = render.list_notes(replace(account, gaps=gaps, strangers=account.strangers if tables.app else 0))
-        unknown = render.group_by_reason(account, Outcome.INCOMPLETE)[:_MAX_REASONS]
+        notes = list_notes(replace(account, gaps=gaps, strangers=account.strangers if tables.app else 0))
+        unknown = group_by_reason(account, Outcome.INCOMPLETE)[:_MAX_REASONS]
         return [
             *notes,
-            *(joined(render.format_outcome(Outcome.INCOMPLETE, len(ids)), ": ", cause) for cause, ids in unknown),
+            *(joined(format_outcome(Outcome.INCOMPLETE, len(ids)), ": ", cause) for cause, ids in unknown),
         ]
 
 

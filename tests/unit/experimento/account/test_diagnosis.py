@@ -14,6 +14,7 @@ from experimento.account.evidence import BrokerDetails
 from experimento.account.graph import build_task_graph
 from experimento.account.outcomes import BrokerSnapshot, Ending, Outcome
 from experimento.causes.catalogue import Diagnosis, Remedy, choose_remedy
+from experimento.causes.endings import describe_ending
 from experimento.causes.findings import (
     describe_finding,
     diagnose,
@@ -323,7 +324,7 @@ def test_a_message_held_under_gevent_is_not_promised_to_return():
 
 
 def test_an_unknown_outcome_is_not_described_as_a_loss():
-    text = account.describe_ending(Ending(Outcome.INCOMPLETE, Stage.HANDED_OVER, "a"), task("a"))
+    text = describe_ending(Ending(Outcome.INCOMPLETE, Stage.HANDED_OVER, "a"), task("a"))
     assert "ningún diario" in text
     assert "perdió" not in text
 

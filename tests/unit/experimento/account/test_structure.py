@@ -4,9 +4,9 @@ import pytest
 
 from experimento.account.outcomes import Account, Ending, Outcome, Reason
 from experimento.account.structure import DeclaredTask, check_declared_tasks, collect_end_times
+from experimento.causes.endings import describe_ending
 from experimento.journal.gaps import Gap
 from experimento.journal.tasks import Stage, Task
-from experimento.reports.account import describe_ending
 
 PARTS = (DeclaredTask("reserve", 2), DeclaredTask("charge"), DeclaredTask("gift", optional=True), DeclaredTask("ship"))
 

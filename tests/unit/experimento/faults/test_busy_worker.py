@@ -10,10 +10,10 @@ import psutil
 import pytest
 
 from celery_accounting.event import compose
+from comun.process_start import read_start_time
 from experimento.faults import busy_worker
 from experimento.faults.busy_worker import LoadRequests, RunningTasks
 from experimento.journal.workers import Worker
-from experimento.supervision import rollback
 from experimento.system.reading import read_system
 
 
@@ -46,7 +46,7 @@ def test_a_backlog_and_a_periodic_task_are_not_victims(tmp_path):
 @pytest.fixture
 def sleeper():
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as process:
-        yield process.pid, f"{process.pid}.{rollback.born(process.pid)}-0-token"
+        yield process.pid, f"{process.pid}.{read_start_time(process.pid)}-0-token"
         process.kill()
 
 

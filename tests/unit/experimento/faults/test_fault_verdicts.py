@@ -14,6 +14,7 @@ from click.testing import CliRunner
 from celery_accounting.event import Event
 from comun.errors import SuiteError
 from comun.messages import Status
+from comun.process_start import read_start_time
 from experimento.cli import capacity, faults
 from experimento.cli import load as cli_load
 from experimento.exits import Exit
@@ -297,4 +298,4 @@ def test_liveness_without_proc_sends_no_signal(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(Path, "read_text", no_proc)
     monkeypatch.setattr(Path, "exists", lambda _path: False)
     monkeypatch.setattr(os, "kill", lambda *_args: pytest.fail("a signal was sent"))
-    assert (rollback.born(os.getpid()), rollback.born(ended.pid)) == ("", None)
+    assert (read_start_time(os.getpid()), read_start_time(ended.pid)) == ("", None)
