@@ -3,10 +3,12 @@
 A worker pauses only if it was started with `CELERY_ACCOUNTING_PAUSES=1`. Even then, the suite must ask for each pause
 through files in the journal's folder:
 
-- `pause-STEP.request` describes a task. The first process that has one at that step renames it to `pause-STEP.claim`.
-  With `"skip": N`, the first N such tasks that no task published go on, and each leaves a `pause-STEP.skipped-K`.
-  For an effect it holds `task`, `site`, `occurrence` and `token`: each process counts its matching operations anew
-  for each token.
+- `pause-STEP.request` describes a task. The first process in which such a task reaches that step
+  renames the file to `pause-STEP.claim`.
+  With `"skip": N`, only tasks without a parent match. The first N are not paused, and each leaves a
+  file `pause-STEP.skipped-K`.
+  For an effect, the request holds `task`, `site`, `occurrence` and `token`. Each process counts the
+  operations that match, and starts again when the token changes.
 - That process writes `pause-STEP.status`, and waits until the claim is removed.
 - `pause.lease` is touched by the suite. A few seconds after the last touch, pauses end and requests are ignored.
   Its content is for `celery_accounting.effects.digests`.
@@ -22,7 +24,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 from types import FrameType
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from celery_accounting.identity import carried_by
 
@@ -53,6 +55,11 @@ class Writer(Protocol):
     def process(self) -> str: ...
 
 
+class _RunningTask(NamedTuple):
+    id: str
+    state: str | None  # None until its body returns
+
+
 class Pauses:
     """The signal receivers that pause. They run after those of the journal, which has then recorded the step."""
 
@@ -62,8 +69,8 @@ class Pauses:
         if writer:
             self._journal = writer
         self._matches: tuple[object, int] = (None, 0)  # a request's token, and the operations that have matched it
-        self._requests: list[Any] = []  # Celery's, of the messages that this worker received during the lease
-        self._held: Any = None  # the one that was paused last
+        self._received: list[Any] = []  # Celery's `Request` for each message received during the lease
+        self._held: Any = None  # the `Request` that was paused last
 
     def listen(self, journal: Writer) -> None:
         """Connect the receivers. Safe to repeat."""
@@ -82,72 +89,98 @@ class Pauses:
     def pause_before_effect(self, task_id: str, site: str) -> None:
         """Block this thread, if the suite asked for that before this operation. It needs no Celery."""
         try:
-            wanted = json.loads(self._get_path(EFFECT, "request").read_text("utf-8"))
-            if (wanted["task"], wanted["site"]) != (task_id, site) or not self._is_leased():
+            wanted = self._read_request(EFFECT)
+            if wanted["task"] != task_id or wanted["site"] != site or not self._is_leased():
                 return
-            token, matches = self._matches
-            self._matches = (wanted["token"], matches + 1 if token == wanted["token"] else 1)
-            if self._matches[1] != wanted["occurrence"]:
+            occurrence = self._count_match(wanted["token"])
+            if occurrence != wanted["occurrence"]:
                 return
-            self._get_path(EFFECT, "request").replace(self._get_path(EFFECT, "claim"))
+            self._rename_to_claim(EFFECT)
         except (OSError, ValueError, LookupError, TypeError):
             return
-        self._wait(EFFECT, {"task": task_id, "has_returned": False})
+        self._wait_for_release(EFFECT, task_id, has_returned=False)
+
+    def _count_match(self, token: object) -> int:
+        """Count one more operation that matches the request with this token, and return the total."""
+        previous_token, previous_total = self._matches
+        total = previous_total + 1 if token == previous_token else 1
+        self._matches = (token, total)
+        return total
 
     def _on_received(self, sender: Any, request: Any, **_others: Any) -> None:
+        """Remember a message that the worker received, and hold it if the suite asked for that."""
         if not self._is_leased():
-            self._requests = []
+            self._received = []
             return
-        self._requests = [*(other for other in self._requests if not other.message.acknowledged), request]
-        facts = {"name": request.type, "attempt": _get_attempt(request), "request": carried_by(request.message.headers)}
-        if not self._skip(request, facts) and self._claim(RESERVED, facts):
-            self._hold(sender, request)
+        self._received = [*self._list_unacknowledged(), request]
+        facts = {
+            "name": request.type,
+            "attempt": _get_attempt(request),
+            "request": carried_by(request.message.headers),
+        }
+        if self._try_skip(request, facts):
+            return
+        if self._try_claim(RESERVED, facts):
+            self._hold_message(sender, request)
 
-    def _skip(self, request: Any, facts: dict[str, Any]) -> bool:
-        """Return whether a task is one of those that the request lets pass. Only one process can create each file."""
+    def _list_unacknowledged(self) -> list[Any]:
+        return [request for request in self._received if not request.message.acknowledged]
+
+    def _try_skip(self, request: Any, facts: dict[str, Any]) -> bool:
+        """Return whether `"skip": N` lets a task pass. A matching task without a parent uses up one skip."""
         with suppress(OSError, ValueError, AttributeError, TypeError):
-            skips = json.loads(self._get_path(RESERVED, "request").read_text("utf-8")).get("skip", 0)
-            if skips and (request.parent_id or not self._is_requested(RESERVED, facts)):
+            skips = self._read_request(RESERVED).get("skip", 0)
+            if not skips:
+                return False
+            if request.parent_id or not self._is_requested(RESERVED, facts):
                 return True
             for number in range(skips):
-                with suppress(FileExistsError):
+                with suppress(FileExistsError):  # only one process can create each file
                     self._get_path(RESERVED, f"skipped-{number}").touch(exist_ok=False)
                     return True
         return False
 
-    def _hold(self, consumer: Any, request: Any) -> None:
+    def _hold_message(self, consumer: Any, request: Any) -> None:
         """Keep a message from the pool without blocking the worker, and report on it until the lease ends."""
         from celery.exceptions import TaskRevokedError  # noqa: PLC0415
-        from celery.worker.state import active_requests  # noqa: PLC0415
 
-        deferred: list[Any] = []
+        was_deferred = False
 
         def defer(*_arguments: Any, **_options: Any) -> None:
-            deferred.append(request)
+            nonlocal was_deferred
+            was_deferred = True
             raise TaskRevokedError(request.id)  # the worker's only reaction is to free the pool's slot
 
-        def report(previous: dict[str, Any] | None = None) -> None:
-            is_leased = self._is_leased() and request is self._held
-            is_claimed = is_leased and self._get_path(RESERVED, "claim").exists()
-            status = {
-                "task": request.id,
-                "is_paused": is_claimed,
-                "is_active": request in active_requests,
-                "message": request.message._state,
-                "unacknowledged": [
-                    [other.id, _get_attempt(other)] for other in self._requests if not other.message.acknowledged
-                ],
-            }
-            if status != previous and request is self._held:
-                self._write_status(RESERVED, status)
-            if is_leased:
-                consumer.timer.call_after(_POLL, report, (status,))
-            if not is_claimed and vars(request).pop("execute_using_pool", None) and deferred:
+        def release() -> None:
+            was_held = vars(request).pop("execute_using_pool", None)
+            if was_held and was_deferred:
                 consumer.on_task_request(request)
+
+        def poll(previous_status: dict[str, Any] | None = None) -> None:
+            is_followed = self._is_leased() and request is self._held
+            is_paused = is_followed and self._get_path(RESERVED, "claim").exists()
+            status = self._describe_held_message(request, is_paused=is_paused)
+            if status != previous_status and request is self._held:
+                self._write_status(RESERVED, status)
+            if is_followed:
+                consumer.timer.call_after(_POLL, poll, (status,))
+            if not is_paused:
+                release()
 
         self._held = request  # a later hold takes over the status file
         request.execute_using_pool = defer
-        consumer.timer.call_after(_POLL, report)
+        consumer.timer.call_after(_POLL, poll)
+
+    def _describe_held_message(self, request: Any, *, is_paused: bool) -> dict[str, Any]:
+        from celery.worker.state import active_requests  # noqa: PLC0415
+
+        return {
+            "task": request.id,
+            "is_paused": is_paused,
+            "is_active": request in active_requests,
+            "message": request.message._state,
+            "unacknowledged": [[other.id, _get_attempt(other)] for other in self._list_unacknowledged()],
+        }
 
     def _on_prerun(self, task: Any, task_id: str, **_others: Any) -> None:
         if task.request.is_eager or not self._is_leased():
@@ -157,7 +190,7 @@ class Pauses:
             self._pause_before_result(task.backend, task_id)
 
     def _pause_before_result(self, backend: Any, task_id: str) -> None:
-        """Intercept the storing of one result. No signal lies between a task's body and that."""
+        """Make the backend pause once, before it stores this task's result. Celery has no signal there."""
         mark_as_done = backend.mark_as_done
 
         def pause_and_mark(done_id: str, *arguments: Any, **options: Any) -> Any:
@@ -169,12 +202,18 @@ class Pauses:
         backend.mark_as_done = pause_and_mark
 
     def _before_publish(self, **_others: Any) -> None:
-        if self._is_leased() and (run := _find_run()) and run["state"] == "SUCCESS":
-            self._pause(FINISHED, run["uuid"])  # a canvas is continued before the result is stored
+        """Pause a finished task before Celery continues its canvas, which precedes storing its result."""
+        if not self._is_leased():
+            return
+        task = _find_running_task()
+        if task and task.state == "SUCCESS":
+            self._pause(FINISHED, task.id)
 
     def _after_publish(self, **_others: Any) -> None:
-        if self._is_leased() and (run := _find_run()):
-            self._pause(PUBLISHED, run["uuid"], has_returned=run["state"] is not None)
+        if not self._is_leased():
+            return
+        if task := _find_running_task():
+            self._pause(PUBLISHED, task.id, has_returned=task.state is not None)
 
     def _on_postrun(self, task_id: str, **_others: Any) -> None:
         if self._is_leased():
@@ -182,10 +221,13 @@ class Pauses:
 
     def _pause(self, step: str, task_id: str, *, has_returned: bool = False) -> None:
         """Block this run, if the suite asked for that."""
-        if self._claim(step, {"task": task_id}):
-            self._wait(step, {"task": task_id, "has_returned": has_returned or step in (FINISHED, STORED)})
+        if self._try_claim(step, {"task": task_id}):
+            has_returned = has_returned or step in (FINISHED, STORED)
+            self._wait_for_release(step, task_id, has_returned=has_returned)
 
-    def _wait(self, step: str, status: dict[str, Any]) -> None:
+    def _wait_for_release(self, step: str, task_id: str, *, has_returned: bool) -> None:
+        """Report a pause, and sleep until the suite removes the claim or its lease ends."""
+        status = {"task": task_id, "has_returned": has_returned}
         self._write_status(step, {**status, "is_paused": True})
         try:
             while self._get_path(step, "claim").exists() and self._is_leased():
@@ -195,31 +237,44 @@ class Pauses:
             raise
         self._write_status(step, {**status, "is_paused": False})
 
-    def _claim(self, step: str, facts: dict[str, Any]) -> bool:
-        """Take a step's request if it describes this task. Only one process can rename the file."""
+    def _try_claim(self, step: str, facts: dict[str, Any]) -> bool:
+        """Take a step's request if it describes this task, and return whether this process got it."""
         with suppress(OSError):
             if self._is_requested(step, facts):
-                self._get_path(step, "request").replace(self._get_path(step, "claim"))
+                self._rename_to_claim(step)
                 return True
         return False
 
+    def _rename_to_claim(self, step: str) -> None:
+        """Claim a step's request. Raises OSError if another process was first."""
+        self._get_path(step, "request").replace(self._get_path(step, "claim"))
+
+    def _read_request(self, step: str) -> Any:
+        return json.loads(self._get_path(step, "request").read_text("utf-8"))
+
     def _is_requested(self, step: str, facts: dict[str, Any]) -> bool:
+        """Return whether a step has a request whose every condition matches these facts of a task."""
         with suppress(OSError, ValueError, AttributeError):
-            wanted = json.loads(self._get_path(step, "request").read_text("utf-8"))
-            return bool(wanted) and all(facts.get(key) == value for key, value in wanted.items() if key != "skip")
+            if wanted := self._read_request(step):
+                return all(facts.get(key) == value for key, value in wanted.items() if key != "skip")
         return False
 
     def _is_leased(self) -> bool:
+        """Return whether the suite has touched the lease in the last few seconds."""
         with suppress(OSError):
-            return abs(time.time() - (self._journal.folder / LEASE).stat().st_mtime) < LEASE_SECONDS
+            touched_at = (self._journal.folder / LEASE).stat().st_mtime
+            return abs(time.time() - touched_at) < LEASE_SECONDS
         return False
 
     def _write_status(self, step: str, status: dict[str, Any]) -> None:
+        """Replace a step's status file atomically."""
         temporary = self._get_path(step, "tmp")
         with suppress(OSError):
-            if (self._journal.folder / LEASE).exists():  # otherwise the suite has finished, and cleaned up
-                temporary.write_text(json.dumps({**status, "process": self._journal.process}), "utf-8")
-                temporary.replace(self._get_path(step, "status"))
+            if not (self._journal.folder / LEASE).exists():
+                return  # the suite has finished, and cleaned up
+            text = json.dumps({**status, "process": self._journal.process})
+            temporary.write_text(text, "utf-8")
+            temporary.replace(self._get_path(step, "status"))
 
     def _get_path(self, step: str, kind: str) -> Path:
         return get_path(self._journal.folder, step, kind)
@@ -232,13 +287,13 @@ def _get_attempt(request: Any) -> int:
     return int(request.request_dict.get("retries") or 0) + 1
 
 
-def _find_run() -> dict[str, Any] | None:
-    """Return the id and the state of the task that runs in this thread. The state is None until its body returns."""
+def _find_running_task() -> _RunningTask | None:
+    """Return the outermost task on this thread's stack. Any inner one was called eagerly by its body."""
     frame: FrameType | None = sys._getframe()
-    run = None
-    while frame:  # the outermost one: a body may call other tasks eagerly
+    task = None
+    while frame:
         is_tracer = frame.f_code.co_name == "trace_task" and frame.f_globals.get("__name__") == "celery.app.trace"
         if is_tracer and "state" in frame.f_locals:
-            run = {name: frame.f_locals[name] for name in ("uuid", "state")}
+            task = _RunningTask(frame.f_locals["uuid"], frame.f_locals["state"])
         frame = frame.f_back
-    return run
+    return task

@@ -7,33 +7,38 @@ from functools import partial
 from typing import Any
 
 from celery_accounting.effects.origin import add_callback, add_package
+from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.record import EffectKind
-from celery_accounting.effects.recorder import Intent, describe_unseen, guard, locate, replace, watch_before
+from celery_accounting.effects.recorder import Intent, describe_unseen, guard, locate_call
 from celery_accounting.effects.transactions import Connection, is_watched
 
 
 def watch_settings(module: Any) -> None:
-    replace(module.Settings, "__init__", _load_settings)
+    wrap(module.Settings, "__init__", _load_settings)
     if module.settings.configured:
         _add_packages(module.settings)
 
 
 def watch_cursors(module: Any) -> None:
-    replace(module.CursorWrapper, "_execute", partial(_execute, is_many=False))
-    replace(module.CursorWrapper, "_executemany", partial(_execute, is_many=True))
-    watch_before(module.CursorWrapper, "callproc", lambda cursor, *_args, **_kwargs: _describe_unwatched(cursor))
+    wrap(module.CursorWrapper, "_execute", partial(_execute, is_many=False))
+    wrap(module.CursorWrapper, "_executemany", partial(_execute, is_many=True))
+    watch_before(module.CursorWrapper, "callproc", _describe_unseen_use)
     watch_before(module.CursorWrapper, "__getattr__", _check_attribute)
 
 
 def watch_connections(module: Any) -> None:
-    replace(module.BaseDatabaseWrapper, "_commit", _commit)
+    wrap(module.BaseDatabaseWrapper, "_commit", _commit)
     watch_before(module.BaseDatabaseWrapper, "on_commit", _note_callback)
     for name in ("_rollback", "close", "connect"):
-        watch_before(module.BaseDatabaseWrapper, name, lambda database: _get_connection(database).transaction.clear())
+        watch_before(module.BaseDatabaseWrapper, name, _discard_writes)
+
+
+def _discard_writes(database: Any) -> None:
+    _get_connection(database).transaction.clear()
 
 
 def _note_callback(_database: Any, func: object, *_args: Any, **_kwargs: Any) -> None:
-    add_callback(func, locate())
+    add_callback(func, locate_call())
 
 
 def _load_settings(load: Callable[..., None], settings: Any, /, *args: Any, **kwargs: Any) -> None:
@@ -42,11 +47,13 @@ def _load_settings(load: Callable[..., None], settings: Any, /, *args: Any, **kw
 
 
 def _add_packages(settings: Any) -> None:
+    """Count the packages of Django's settings and URLs as the application's code."""
     for name in ("SETTINGS_MODULE", "ROOT_URLCONF"):
         add_package(getattr(settings, name, ""))
 
 
 def _get_connection(database: Any) -> Connection:
+    """Return the recorder's state for a Django connection, creating it on first use."""
     if "_accounting_connection" not in vars(database):
         database._accounting_connection = Connection()
     connection: Connection = database._accounting_connection
@@ -54,16 +61,17 @@ def _get_connection(database: Any) -> Connection:
 
 
 def _execute(execute: Callable[..., Any], cursor: Any, sql: Any, parameters: Any, *others: Any, is_many: bool) -> Any:
+    """Run and record a statement of a Django cursor, unless another watcher records it."""
     if is_watched(cursor.db.connection):
         return execute(cursor, sql, parameters, *others)
-    return _get_connection(cursor.db).execute(
-        lambda values: execute(cursor, sql, values, *others),
-        cursor.cursor,
-        guard(sql.as_string, cursor.cursor) if hasattr(sql, "as_string") else sql,  # composed with psycopg
-        parameters,
-        is_many=is_many,
-        autocommits=cursor.db.autocommit,
-    )
+
+    def send(values: Any) -> Any:
+        return execute(cursor, sql, values, *others)
+
+    is_composed = hasattr(sql, "as_string")  # with `psycopg.sql`
+    text = guard(sql.as_string, cursor.cursor) if is_composed else sql
+    connection = _get_connection(cursor.db)
+    return connection.execute(send, cursor.cursor, text, parameters, is_many=is_many, autocommits=cursor.db.autocommit)
 
 
 def _commit(commit: Callable[..., Any], database: Any) -> Any:
@@ -73,10 +81,13 @@ def _commit(commit: Callable[..., Any], database: Any) -> Any:
 
 
 def _check_attribute(cursor: Any, name: str) -> Intent | None:
-    return _describe_unwatched(cursor) if name == "executescript" else None
+    """Report `cursor.executescript` as unseen, because Django passes it straight to the driver."""
+    return _describe_unseen_use(cursor) if name == "executescript" else None
 
 
-def _describe_unwatched(cursor: Any) -> Intent | None:
+def _describe_unseen_use(cursor: Any, *_args: Any, **_kwargs: Any) -> Intent | None:
+    """Report a use of a cursor's driver as unseen, unless another watcher records it."""
     if is_watched(cursor.db.connection):
         return None
-    return describe_unseen(EffectKind.DRIVER, cursor.db.Database.__name__.partition(".")[0], locate())
+    driver = cursor.db.Database.__name__.partition(".")[0]
+    return describe_unseen(EffectKind.DRIVER, driver, locate_call())

@@ -3,25 +3,23 @@
 from __future__ import annotations
 
 import os
-import sys
 import weakref
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from celery_accounting.effects.files import is_exempt
+from celery_accounting.effects.origin import find_calling_module
+from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import (
     RECORDER,
     Intent,
     describe_unseen,
     guard,
-    is_driven,
-    locate,
+    in_watched_call,
+    locate_call,
     make_unseen,
-    replace,
-    watch_before,
 )
 
 # A module → the methods through which every use passes.
@@ -58,34 +56,38 @@ MODULES = (*_USES, *_CONNECTS, *_IMPORTS)
 
 
 def watch(module: Any) -> None:
-    driver = module.__name__.partition(".")[0]
-    for path in _USES.get(module.__name__, "").split():
-        owner, _dot, method = path.partition(".")
-        if hasattr(module, owner):
-            watch_before(getattr(module, owner), method, partial(on_copy if "copy" in method else on_use, driver))
-    if module.__name__ in _CONNECTS:
-        replace(module, _CONNECTS[module.__name__], partial(_connect, driver))
-    if module.__name__ in _IMPORTS and not _is_imported_by_kombu():
-        RECORDER.add_open_end(driver, make_unseen(EffectKind.DRIVER, driver), lambda: True)
+    """Watch one of `MODULES` in the way that its table describes."""
+    name = module.__name__
+    driver = name.partition(".")[0]
+    for path in _USES.get(name, "").split():
+        class_name, _dot, method = path.partition(".")
+        describe = describe_copy if "copy" in method else describe_use
+        if hasattr(module, class_name):
+            watch_before(getattr(module, class_name), method, partial(describe, driver))
+    if name in _CONNECTS:
+        wrap(module, _CONNECTS[name], partial(_connect, driver))
+    if name in _IMPORTS and not _is_imported_by_framework():
+        RECORDER.add_blind_spot(driver, make_unseen(EffectKind.DRIVER, driver))
 
 
-def _is_imported_by_kombu() -> bool:
-    frame: Any = sys._getframe()
-    while frame and str(frame.f_globals.get("__name__")).startswith(("celery_accounting", "importlib", "_frozen")):
-        frame = frame.f_back
-    return frame is not None and str(frame.f_globals.get("__name__")).startswith(("kombu.", "tornado."))
+def _is_imported_by_framework() -> bool:
+    importer = find_calling_module(skipping=("celery_accounting", "importlib", "_frozen"))
+    return importer.startswith(("kombu.", "tornado."))
 
 
-def on_use(driver: str, /, *_args: Any, **_kwargs: Any) -> Intent | None:
-    if is_driven.get():
+def describe_use(driver: str, /, *_args: Any, **_kwargs: Any) -> Intent | None:
+    """Report a call of a driver as unseen, unless a watched library such as Django makes it."""
+    if in_watched_call.get():
         return None
-    origin = locate()
-    return None if origin.is_watched else describe_unseen(EffectKind.DRIVER, driver, origin)
+    origin = locate_call()
+    if origin.is_watched:
+        return None
+    return describe_unseen(EffectKind.DRIVER, driver, origin)
 
 
-def on_copy(driver: str, /, *_args: Any, **_kwargs: Any) -> Intent | None:
-    """`COPY` is no statement that Django or SQLAlchemy would show, even when they pass it on."""
-    return describe_unseen(EffectKind.DRIVER, driver, locate())
+def describe_copy(driver: str, /, *_args: Any, **_kwargs: Any) -> Intent | None:
+    """Report a `COPY` as unseen, even through Django or SQLAlchemy, whose watchers never see it."""
+    return describe_unseen(EffectKind.DRIVER, driver, locate_call())
 
 
 def _connect(driver: str, connect: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -95,20 +97,23 @@ def _connect(driver: str, connect: Callable[..., Any], /, *args: Any, **kwargs: 
 
 
 def _on_connect(driver: str, connection: Any) -> Intent | None:
-    origin = locate()
-    if is_driven.get() or origin.is_watched or origin.is_private:
+    """Report a new connection as unseen, now and in later runs, if the application itself opened it."""
+    origin = locate_call()
+    if in_watched_call.get() or origin.is_watched or origin.is_private:
         return None
     add_connection(driver, connection, origin.stack)
     return describe_unseen(EffectKind.DRIVER, driver, origin)
 
 
 def add_connection(driver: str, connection: Any, stack: tuple[str, ...] = ()) -> None:
-    """Count a connection in every run until it is closed or collected; for ever if neither can be known."""
-    is_open: Callable[[], bool] = partial(bool, True)
-    key: object = (driver, stack)
-    with suppress(TypeError):  # keeping it alive would keep its transaction open
-        is_open, key = partial(_is_open, weakref.ref(connection)), id(connection)
-    RECORDER.add_open_end(key, make_unseen(EffectKind.DRIVER, driver, stack), is_open)
+    """Report a connection as unseen in every run, until it is closed or collected."""
+    effect = make_unseen(EffectKind.DRIVER, driver, stack)
+    try:
+        reference = weakref.ref(connection)  # a strong one would keep its transaction open
+    except TypeError:  # its end cannot be known, so it counts for ever
+        RECORDER.add_blind_spot((driver, stack), effect)
+    else:
+        RECORDER.add_blind_spot(id(connection), effect, partial(_is_open, reference))
 
 
 def _is_open(reference: Callable[[], Any]) -> bool:
@@ -126,7 +131,7 @@ def is_transient(database: Any) -> bool:
 
 def _on_sqlite_connect(database: Any) -> Intent | None:
     """Report a connection that did not come from the watched `sqlite3.connect`."""
-    return None if is_transient(database) else _on_connect("sqlite3", None)
+    return None if is_transient(database) else _on_connect("sqlite3", connection=None)
 
 
 AUDITED: dict[str, Callable[..., Any]] = {"sqlite3.connect": _on_sqlite_connect}

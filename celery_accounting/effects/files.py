@@ -12,83 +12,106 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Any
+from types import FrameType
+from typing import Any, NamedTuple
 
+from celery_accounting.effects.origin import find_calling_frame
 from celery_accounting.effects.record import SUFFIX, Action, Effect, EffectKind
-from celery_accounting.effects.recorder import RECORDER, Caller, Intent, locate
+from celery_accounting.effects.recorder import RECORDER, Caller, Intent, locate_call
 from celery_accounting.effects.runs import RUNS, Run
 from celery_accounting.effects.targets import generalise_path
 
 _WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _NOT_FILES = ("/proc/", "/sys/", "/dev/fd/", "/dev/std")
 _DESCRIPTORS = "/proc/self/fd" if sys.platform == "linux" else "/dev/fd"
+_STDOUT_AND_STDERR = (1, 2)
 _MAX_OPENED = 1_024  # paths that are remembered until the next run starts
+
+
+class _OpenCall(NamedTuple):
+    """A call that opens a file, identified by its place in the running code."""
+
+    path: str
+    frame_id: int
+    instruction: int
+
 
 _temporary: set[str] = set()  # the files and directories that `tempfile` made
 _opened: dict[str, Effect] = {}  # the files opened for writing since a run last started
-_held: dict[int, tuple[os.stat_result, Effect]] = {}  # those that were still open then, by descriptor
-_opening: ContextVar[tuple[str, int, int] | None] = ContextVar("opening", default=None)
-"""The path, frame and instruction of the latest `open`, which reports again if its opener is `os.open`."""
+_held: dict[int, tuple[os.stat_result, Effect]] = {}  # the files that stay open across runs, by descriptor
+_latest_open: ContextVar[_OpenCall | None] = ContextVar("latest_open", default=None)
 
 
 def _on_open(file: Any, mode: str | None, flags: int) -> Intent | None:
-    if isinstance(file, int) or (isinstance(file, str) and file.endswith(SUFFIX)):
+    """Describe the opening of a file for writing. For reading, only remember its path."""
+    is_descriptor = isinstance(file, int)
+    if is_descriptor or (isinstance(file, str) and file.endswith(SUFFIX)):
         return None
-    if not flags & _WRITING:
-        if RUNS.running:
-            for run in RUNS.find():
-                run.read_paths.add(_resolve(file))
+    if flags & _WRITING:
+        return _on_open_for_writing(_resolve_path(file), mode, flags)
+    if RUNS.running:
+        for run in RUNS.find():
+            run.read_paths.add(_resolve_path(file))
+    return None
+
+
+def _on_open_for_writing(path: str, mode: str | None, flags: int) -> Intent | None:
+    if mode is not None:  # the built-in `open`; `os.open` has no mode
+        _latest_open.set(_identify_open_call(path, find_calling_frame()))
+    elif _is_opener_of_latest_open(path):
         return None
-    path = _resolve(file)
-    if _is_repeated(path, is_low_level=mode is None) or is_exempt(path) or (origin := locate()).is_private:
+    if is_exempt(path):
         return None
-    if flags & (os.O_APPEND | os.O_EXCL):
-        action = Action.ADD
-    else:
-        action = Action.UNSURE if flags & os.O_RDWR and not flags & os.O_TRUNC else _judge_overwrite(path)
-    effect = _describe(Caller(origin, RECORDER.read_digests()), path, action)
+    origin = locate_call()
+    if origin.is_private:
+        return None
+
+    caller = Caller(origin, RECORDER.read_digests())
+    effect = _make_effect(caller, path, _judge_open(path, flags))
     if len(_opened) < _MAX_OPENED:
         _opened[path] = effect
-    if origin.is_background:  # a module that a task imports may keep it open
-        size = info.st_size if not flags & os.O_TRUNC and (info := _stat(path)) else 0
-        for run in list(RUNS.running):
-            run.at_end[path] = partial(_check_new_file, run, path, size)
+    if origin.is_background:
+        _watch_new_file(path, flags)
         return None
-
-    def will_open() -> bool:
-        if os.path.lexists(path):
-            return not flags & os.O_EXCL and os.access(path, os.W_OK)
-        return bool(flags & os.O_CREAT) and _can_create(path)
-
-    return _expect([effect], will_open)
+    return _make_intent([effect], partial(_can_open, path, flags))
 
 
 def _on_rename(source: Any, destination: Any, source_directory: int, destination_directory: int) -> Intent | None:
-    old, new = _resolve(source, source_directory), _resolve(destination, destination_directory)
-    changes = [(new, _judge_overwrite(new)), (old, Action.REMOVE)]
-    return _change(changes, lambda: os.path.lexists(old) and _can_create(new) and _share_device(old, new))
+    old_path = _resolve_path(source, source_directory)
+    new_path = _resolve_path(destination, destination_directory)
+    changes = [(new_path, _judge_overwrite(new_path)), (old_path, Action.REMOVE)]
+    return _describe_changes(changes, partial(_can_rename, old_path, new_path))
 
 
 def _on_link(_source: Any, destination: Any, *directories: int) -> Intent | None:
-    path = _resolve(destination, directories[-1])
-    return _change([(path, Action.ADD)], lambda: not os.path.lexists(path) and _can_create(path))
+    path = _resolve_path(destination, directories[-1])
+
+    def can_link() -> bool:
+        return not os.path.lexists(path) and _is_folder_writable(path)
+
+    return _describe_changes([(path, Action.ADD)], can_link)
 
 
 def _on_remove(file: Any, directory: int) -> Intent | None:
-    path = _resolve(file, directory)
-    intent = _change([(path, Action.REMOVE)], lambda: os.path.lexists(path) and _can_create(path))
+    path = _resolve_path(file, directory)
+
+    def can_remove() -> bool:
+        return os.path.lexists(path) and _is_folder_writable(path)
+
+    intent = _describe_changes([(path, Action.REMOVE)], can_remove)
     _temporary.discard(path)
     return intent
 
 
 def _on_truncate(file: Any, _length: int) -> Intent | None:
-    if isinstance(file, int):  # its opening was recorded
+    if isinstance(file, int):  # a descriptor, whose opening was recorded
         return None
-    return _change([(_resolve(file), Action.SET)], partial(os.access, file, os.W_OK))
+    can_truncate = partial(os.access, file, os.W_OK)
+    return _describe_changes([(_resolve_path(file), Action.SET)], can_truncate)
 
 
 def _on_temporary(path: Any) -> None:
-    _temporary.add(_resolve(path))
+    _temporary.add(_resolve_path(path))
 
 
 AUDITED: dict[str, Callable[..., Any]] = {
@@ -98,96 +121,150 @@ AUDITED: dict[str, Callable[..., Any]] = {
     "os.symlink": _on_link,
     "os.remove": _on_remove,
     "os.truncate": _on_truncate,
-    "os.rmdir": lambda path, directory: _temporary.discard(_resolve(path, directory)),
+    "os.rmdir": lambda path, directory: _temporary.discard(_resolve_path(path, directory)),
     "tempfile.mkstemp": _on_temporary,
     "tempfile.mkdtemp": _on_temporary,
 }
 
 
 def watch_held_files(run: Run) -> None:
-    """Record at a run's end the files that it changed through a handle that was opened before it."""
+    """Arrange to record, when a run ends, its writes to files that were open before it began."""
     if _opened:
-        _find_held_files()
-    for descriptor, (opened, effect) in list(_held.items()):
-        if (before := _stat(descriptor)) and os.path.samestat(before, opened):
-            run.at_end[descriptor] = partial(_check_held_file, run, descriptor, before, effect)
-        else:
+        _update_held_files()
+    for descriptor, (held_info, effect) in list(_held.items()):
+        info = _stat(descriptor)
+        if info and os.path.samestat(info, held_info):
+            run.at_end[descriptor] = partial(_check_held_file, run, descriptor, info, effect)
+        else:  # it has been closed
             _held.pop(descriptor, None)
 
 
-def _find_held_files() -> None:
-    opened = {}
+def _update_held_files() -> None:
+    """Empty `_opened`, and add to `_held` its files that are still open, except stdout and stderr."""
+    effect_by_inode = {}
     while _opened:
         path, effect = _opened.popitem()
         if info := _stat(path):
-            opened[info.st_dev, info.st_ino] = Effect(effect.kind, effect.target, effect.stack[:1], Action.UNSURE)
-    with suppress(OSError):
-        descriptors = {int(name): _stat(int(name)) for name in os.listdir(_DESCRIPTORS)} if opened else {}
-        outputs = [(info.st_dev, info.st_ino) for number in (1, 2) if (info := descriptors.get(number))]
-        for descriptor, info in descriptors.items():
-            if info and (identity := (info.st_dev, info.st_ino)) in opened and identity not in outputs:
-                _held[descriptor] = (info, opened[identity])
+            unsure_write = Effect(effect.kind, effect.target, effect.stack[:1], Action.UNSURE)
+            effect_by_inode[info.st_dev, info.st_ino] = unsure_write
+    if not effect_by_inode:
+        return
+    for descriptor in _STDOUT_AND_STDERR:
+        if info := _stat(descriptor):
+            effect_by_inode.pop((info.st_dev, info.st_ino), None)
+    for descriptor in _list_descriptors():
+        info = _stat(descriptor)
+        if info and (info.st_dev, info.st_ino) in effect_by_inode:
+            _held[descriptor] = (info, effect_by_inode[info.st_dev, info.st_ino])
+
+
+def _list_descriptors() -> list[int]:
+    try:
+        return [int(name) for name in os.listdir(_DESCRIPTORS)]
+    except OSError:
+        return []
 
 
 def _check_held_file(run: Run, descriptor: int, before: os.stat_result, effect: Effect) -> None:
+    """Record a write if an open file was changed or closed during a run."""
     after = _stat(descriptor)
-    if not after or (after.st_size, after.st_mtime_ns) != (before.st_size, before.st_mtime_ns):
+    if not after or after.st_size != before.st_size or after.st_mtime_ns != before.st_mtime_ns:
         RECORDER.note(effect, run)
 
 
-def _check_new_file(run: Run, path: str, size: int) -> None:
-    _find_held_files()
-    if (after := _stat(path)) and after.st_size != size:
-        for opened, effect in list(_held.values()):
-            if os.path.samestat(opened, after):
-                RECORDER.note(effect, run)
+def _watch_new_file(path: str, flags: int) -> None:
+    """Check a file when the running tasks end. A module that a task imports may keep it open."""
+    info = None if flags & os.O_TRUNC else _stat(path)
+    initial_size = info.st_size if info else 0
+    for run in list(RUNS.running):
+        run.at_end[path] = partial(_check_new_file, run, path, initial_size)
 
 
-def _change(changes: list[tuple[str, Action]], will_succeed: Callable[[], bool]) -> Intent | None:
+def _check_new_file(run: Run, path: str, initial_size: int) -> None:
+    """Record a write if a file that was opened during a run is still open, and has another size."""
+    _update_held_files()
+    info = _stat(path)
+    if not info or info.st_size == initial_size:
+        return
+    for held_info, effect in list(_held.values()):
+        if os.path.samestat(held_info, info):
+            RECORDER.note(effect, run)
+
+
+def _describe_changes(changes: list[tuple[str, Action]], will_succeed: Callable[[], bool]) -> Intent | None:
+    """Describe changes to paths as one operation, leaving out the exempt paths."""
     changes = [(path, action) for path, action in changes if not is_exempt(path)]
-    if not changes or not (caller := RECORDER.find_caller()):
+    if not changes:
         return None
-    return _expect([_describe(caller, path, action) for path, action in changes], will_succeed)
+    caller = RECORDER.find_caller()
+    if not caller:
+        return None
+    effects = [_make_effect(caller, path, action) for path, action in changes]
+    return _make_intent(effects, will_succeed)
 
 
-def _expect(effects: list[Effect], will_succeed: Callable[[], bool]) -> Intent:
-    return Intent(effects[0], lambda _result, _error: effects if will_succeed() else [])
+def _make_intent(effects: list[Effect], will_succeed: Callable[[], bool]) -> Intent:
+    """Return an intent whose effects count only if the coming call is predicted to succeed."""
+
+    def conclude(_result: Any, _error: BaseException | None) -> list[Effect]:
+        return effects if will_succeed() else []
+
+    return Intent(effects[0], conclude)
 
 
-def _describe(caller: Caller, path: str, action: Action) -> Effect:
+def _make_effect(caller: Caller, path: str, action: Action) -> Effect:
     target = generalise_path(path, caller.origin.files)
     return caller.make_effect(EffectKind.FILE, target, action, caller.digests.identify(path))
 
 
+def _judge_open(path: str, flags: int) -> Action:
+    """Return what a repeat of a write would do, given the flags that open the file."""
+    if flags & (os.O_APPEND | os.O_EXCL):  # the modes "a" and "x"
+        return Action.ADD
+    if flags & os.O_RDWR and not flags & os.O_TRUNC:  # the mode "r+"
+        return Action.UNSURE
+    return _judge_overwrite(path)
+
+
 def _judge_overwrite(path: str) -> Action:
-    """What a run writes to a file that it has read may depend on what was there, as with a counter."""
-    return Action.UNSURE if any(path in run.read_paths for run in RUNS.find()) else Action.SET
+    """Return `SET`, or `UNSURE` if the run has read the file: it may be increasing a counter there."""
+    was_read = any(path in run.read_paths for run in RUNS.find())
+    return Action.UNSURE if was_read else Action.SET
 
 
-def _is_repeated(path: str, *, is_low_level: bool) -> bool:
-    frame: Any = sys._getframe()
-    while frame.f_back and frame.f_globals.get("__package__") == __package__:
-        frame = frame.f_back
-    if not is_low_level:
-        _opening.set((path, id(frame), frame.f_lasti))
-        return False
-    return any(_opening.get() == (path, id(one), one.f_lasti) for one in (frame, frame.f_back) if one)
+def _identify_open_call(path: str, frame: FrameType) -> _OpenCall:
+    return _OpenCall(path, id(frame), frame.f_lasti)
+
+
+def _is_opener_of_latest_open(path: str) -> bool:
+    """Return whether this `os.open` serves an `open(path, opener=...)`, which has had its own event."""
+    frame = find_calling_frame()
+    # The opener is either `os.open` itself, or a function that calls it.
+    calls = [_identify_open_call(path, caller) for caller in (frame, frame.f_back) if caller]
+    return _latest_open.get() in calls
 
 
 def is_exempt(path: str) -> bool:
     """Return whether an absolute path is temporary, a device, bytecode or the agent's own."""
     if path.startswith(_NOT_FILES) or path.endswith((SUFFIX, ".pyc")) or "\0" in path:
         return True
-    parent = path
-    while _temporary and parent:
-        if parent in _temporary:
-            return True
-        parent = parent.rpartition(os.sep)[0]
+    if _is_temporary(path):
+        return True
     info = _stat(path)
     return info is not None and stat.S_ISCHR(info.st_mode)
 
 
-def _resolve(file: Any, directory: int | None = None) -> str:
+def _is_temporary(path: str) -> bool:
+    """Return whether `tempfile` made a path or one of its parents."""
+    while _temporary and path:
+        if path in _temporary:
+            return True
+        path = path.rpartition(os.sep)[0]
+    return False
+
+
+def _resolve_path(file: Any, directory: int | None = None) -> str:
+    """Return a file's absolute path. `directory` is the call's `dir_fd`, negative if it has none."""
     path = os.fsdecode(file)
     if directory is not None and directory >= 0:
         with suppress(OSError):
@@ -195,12 +272,21 @@ def _resolve(file: Any, directory: int | None = None) -> str:
     return os.path.abspath(path)
 
 
-def _can_create(path: str) -> bool:
-    return os.access(os.path.dirname(path), os.W_OK)
+def _can_open(path: str, flags: int) -> bool:
+    if os.path.lexists(path):
+        return not flags & os.O_EXCL and os.access(path, os.W_OK)
+    return bool(flags & os.O_CREAT) and _is_folder_writable(path)
 
 
-def _share_device(source: str, destination: str) -> bool:
+def _can_rename(source: str, destination: str) -> bool:
+    if not os.path.lexists(source) or not _is_folder_writable(destination):
+        return False
+    # A rename cannot cross file systems.
     return os.lstat(source).st_dev == os.stat(os.path.dirname(destination)).st_dev
+
+
+def _is_folder_writable(path: str) -> bool:
+    return os.access(os.path.dirname(path), os.W_OK)
 
 
 def _stat(file: str | int) -> os.stat_result | None:

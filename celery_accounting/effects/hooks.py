@@ -48,13 +48,16 @@ _AUDITED: dict[str, Callable[..., Any]] = {**files.AUDITED, **processes.AUDITED,
 
 
 class _Finder:
-    """Finds what the other finders find, and has it watched once it is loaded."""
+    """An import hook that lets the other finders find a watched module, and wraps its loader."""
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
         if name not in _WATCHERS:
             return None
-        for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
-            if spec := hasattr(finder, "find_spec") and finder.find_spec(name, path, target):
+        later_finders = sys.meta_path[sys.meta_path.index(self) + 1 :]
+        for finder in later_finders:
+            if not hasattr(finder, "find_spec"):
+                continue
+            if spec := finder.find_spec(name, path, target):
                 if hasattr(spec.loader, "exec_module"):
                     spec.loader = _Loader(spec.loader)  # type: ignore[assignment]
                 return spec
@@ -62,6 +65,8 @@ class _Finder:
 
 
 class _Loader:
+    """Loads a module with its real loader, and then passes it to its watcher."""
+
     def __init__(self, loader: Any) -> None:
         self._loader = loader
 
@@ -69,7 +74,7 @@ class _Loader:
         return getattr(self._loader, name)
 
     def exec_module(self, module: Any) -> None:
-        if module.__spec__.loader is self:
+        if module.__spec__.loader is self:  # the module must see only its real loader
             module.__loader__ = module.__spec__.loader = self._loader
         self._loader.exec_module(module)
         _watch(module.__spec__.name, module)
@@ -85,23 +90,31 @@ def install_hooks(journal: Any = None) -> None:
         return
     sys.meta_path.insert(0, _FINDER)
     sys.addaudithook(_audit)
-    for name in [name for name in _WATCHERS if sys.modules.get(name)]:
+    imported_names = [name for name in _WATCHERS if sys.modules.get(name)]
+    for name in imported_names:
         _watch(name, sys.modules[name])
-    if journal:
+    if journal:  # the `.pth` file did not run, so the application has already started
         guard(import_module(f"{__package__}.late").catch_up)
 
 
 def _watch(name: str, module: ModuleType) -> None:
-    if vars(module).get("_celery_accounting") is module.__spec__ is not None:  # another import hook found it twice
-        return
+    """Pass a library's module to its watcher, once. If that fails, report the library as unseen."""
+    watched_spec = vars(module).get("_celery_accounting")
+    if watched_spec is not None and watched_spec is module.__spec__:
+        return  # another import hook found it twice
     vars(module)["_celery_accounting"] = module.__spec__
-    watcher, _dot, function = _WATCHERS[name].partition(".")
+    watcher_name, _dot, function_name = _WATCHERS[name].partition(".")
     try:
-        getattr(import_module(f"{__package__}.{watcher}"), function)(module)
+        watcher = import_module(f"{__package__}.{watcher_name}")
+        getattr(watcher, function_name)(module)
     except Exception:  # noqa: BLE001 - a version that the agent does not know
-        guard(RECORDER.add_open_end, name, make_unseen(EffectKind.DRIVER, name.partition(".")[0]), lambda: True)
+        library = name.partition(".")[0]
+        guard(RECORDER.add_blind_spot, name, make_unseen(EffectKind.DRIVER, library))
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
-    if event in _AUDITED and (intent := guard(_AUDITED[event], *arguments)):
+    """Pass one of Python's audit events to its handler, and record the operation that it returns."""
+    if event not in _AUDITED:
+        return
+    if intent := guard(_AUDITED[event], *arguments):
         RECORDER.record(intent)

@@ -9,18 +9,16 @@ from typing import Any
 from urllib.parse import unquote_plus
 
 from celery_accounting.effects.digests import make_unknown
+from celery_accounting.effects.patching import watch_before, watch_call, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import (
     RECORDER,
-    Begun,
     Caller,
     Intent,
-    doubt,
+    OpenOperation,
     guard,
-    replace,
+    mark_unsure,
     was_never_sent,
-    watch_before,
-    watch_call,
 )
 from celery_accounting.effects.runs import current_run
 from celery_accounting.effects.targets import generalise_url
@@ -28,68 +26,99 @@ from celery_accounting.effects.targets import generalise_url
 _READS = frozenset(("GET", "HEAD", "OPTIONS", "TRACE", "CONNECT", "PROPFIND", "REPORT", "SEARCH", "QUERY"))
 _ACTIONS = {"POST": Action.ADD, "PATCH": Action.ADD, "PUT": Action.SET, "DELETE": Action.REMOVE}
 _IDEMPOTENCY_HEADER = re.compile(r"idempoten|^paypal-request-id$|^repeatability-request-id$")
-_SIGNATURE = re.compile(r"(?i)(?<=[?&])(?:x-amz-|x-goog-|signature=|expires=|sig=|se=|st=)[^&]*")  # differs each time
+# The query parameters of a signed URL (AWS, Google Cloud, Azure), which differ in every request.
+_SIGNATURE = re.compile(r"(?i)(?<=[?&])(?:x-amz-|x-goog-|signature=|expires=|sig=|se=|st=)[^&]*")
+_ABSOLUTE_URL = re.compile(r"https?://(?P<host>[^/?]*)(?P<path>.*)")
+_DEFAULT_PORTS = (None, 80, 443)
+_NO_RESPONSE = 0  # in place of a status
+_SUCCESSES = range(1, 400)
+_REFUSALS = frozenset((307, 308, *range(400, 500)))  # the first two ask to send the request elsewhere
 _MAX_BODY = 262_144  # bytes that are searched for times; the rest is compared as it is
-_CALL = "_accounting_call"
+_CALL = "_accounting_call"  # the attribute of a connection that holds its current `_Call`
 
 
 class _Call:
     """One request, as it is being written."""
 
     def __init__(self, caller: Caller, method: str, host: str, path: str) -> None:
-        self._caller, self._method, self._host, self._path = caller, method, host, path
-        self._target = f"{method if method.isalpha() else '*'} {generalise_url(host, path, caller.origin.files)}"
-        self._key = self._content_type = ""
-        self._body, self._overflow = bytearray(), blake2b()
-        self.begun: Begun | None = None
-        self.is_in_body = False
+        self._caller = caller
+        self._method = method
+        self._host = host
+        self._path = path
+        masked_method = method if method.isalpha() else "*"
+        self._target = f"{masked_method} {generalise_url(host, path, caller.origin.files)}"
+        self._idempotency_key = ""
+        self._content_type = ""
+        self._body = bytearray()
+        self._overflow = blake2b()  # of the bytes beyond `_MAX_BODY`
+        self.operation: OpenOperation | None = None
+        self.is_in_body = False  # the headers have been sent
 
     def add_header(self, name: Any, value: Any) -> None:
         name = _decode(name).lower()
         if name == "content-type":
             self._content_type = _decode(value)
         elif _IDEMPOTENCY_HEADER.search(name):
-            self._key = _decode(value)
+            self._idempotency_key = _decode(value)
 
     def add_body(self, data: Any) -> None:
-        if self._caller.digests:
-            chunk = bytes(data) if isinstance(data, (bytes, bytearray, memoryview)) else make_unknown().encode()
-            room = _MAX_BODY - len(self._body)
-            self._body += chunk[:room]
-            self._overflow.update(chunk[room:])
+        """Keep a chunk of the body during a proof. A stream cannot be read, so it equals no other body."""
+        if not self._caller.digests:
+            return
+        is_readable = isinstance(data, (bytes, bytearray, memoryview))
+        chunk = bytes(data) if is_readable else make_unknown().encode()
+        room = _MAX_BODY - len(self._body)
+        self._body += chunk[:room]
+        self._overflow.update(chunk[room:])
 
     def make_intent(self, get_status: Callable[[Any], int]) -> Intent:
-        def conclude(response: Any, error: BaseException | None) -> list[Effect]:
-            status = 0 if response is None else get_status(response)
-            if was_never_sent(error) or 400 <= status < 500 or status in (307, 308):  # those two ask for it elsewhere
-                return []
-            return [self._describe()] if 0 < status < 400 else doubt([self._describe()])
+        """Return the call's intent. The response's status decides whether the effect happened."""
 
-        return Intent(self._caller.make_effect(EffectKind.HTTP, self._target, self._action), conclude)
+        def conclude(response: Any, error: BaseException | None) -> list[Effect]:
+            status = _NO_RESPONSE if response is None else get_status(response)
+            if was_never_sent(error) or status in _REFUSALS:
+                return []
+            effects = [self._make_effect()]
+            return effects if status in _SUCCESSES else mark_unsure(effects)
+
+        preview = self._caller.make_effect(EffectKind.HTTP, self._target, self._action)
+        return Intent(preview, conclude)
 
     @property
     def _action(self) -> Action:
-        return Action.SET if self._key else _ACTIONS.get(self._method, Action.UNSURE)
+        if self._idempotency_key:
+            return Action.SET
+        return _ACTIONS.get(self._method, Action.UNSURE)
 
-    def _describe(self) -> Effect:
-        digests, url, values = self._caller.digests, self._host + _SIGNATURE.sub("", self._path), {}
-        body = self._read_body()
-        if self._key:
-            item = digests.identify(self._host, self._key)
-        elif self._action in (Action.SET, Action.REMOVE):
+    def _make_effect(self) -> Effect:
+        """Return the effect of the complete request, identified by its key, its URL or its content."""
+        digests = self._caller.digests
+        url = self._host + _SIGNATURE.sub("", self._path)
+        text = self._decode_body()
+        body = [text, self._overflow.hexdigest()]
+        values = {}
+        if self._idempotency_key:
+            item = digests.identify(self._host, self._idempotency_key)
+        elif self._method == "PUT":
             item = digests.identify(url)
-            values = digests.describe_fields(url, [("body", body)] if self._method == "PUT" else [])
+            values = digests.describe_fields(url, [("body", body)])
+        elif self._method == "DELETE":
+            item = digests.identify(url)
         else:
             item = digests.identify_content(self._method, url, body)
         effect = self._caller.make_effect(EffectKind.HTTP, self._target, self._action, item, values)
-        return effect._replace(content=digests.describe_words(url.replace("/", " "), body[0]))
+        content = digests.describe_words(url.replace("/", " "), text)
+        return effect._replace(content=content)
 
-    def _read_body(self) -> list[str]:
+    def _decode_body(self) -> str:
+        """Return the body as text, without URL encoding and without the random multipart boundary."""
         text = self._body.decode("utf-8", "surrogateescape")
-        if boundary := self._content_type.partition("boundary=")[2].strip('"'):  # random
+        boundary = self._content_type.partition("boundary=")[2].strip('"')
+        if boundary:
             text = text.replace(boundary, "")
-        text = unquote_plus(text, errors="surrogateescape") if "urlencoded" in self._content_type else text
-        return [text, self._overflow.hexdigest()]
+        if "urlencoded" in self._content_type:
+            text = unquote_plus(text, errors="surrogateescape")
+        return text
 
 
 def _decode(value: Any) -> str:
@@ -97,81 +126,103 @@ def _decode(value: Any) -> str:
 
 
 def _start_call(method: Any, host: str, port: int | None, path: str) -> _Call | None:
+    """Return a new call, or None if the request only reads or does not count as an effect."""
     method = _decode(method).upper()
-    if method in _READS or not (caller := RECORDER.find_caller()):
+    if method in _READS:
         return None
-    if absolute := re.match(r"https?://([^/?]*)(.*)", path):  # to a proxy
-        return _Call(caller, method, absolute[1], absolute[2])
-    return _Call(caller, method, host if port in (None, 80, 443) else f"{host}:{port}", path)
+    caller = RECORDER.find_caller()
+    if not caller:
+        return None
+    if url := _ABSOLUTE_URL.match(path):  # the request goes through a proxy
+        return _Call(caller, method, url["host"], url["path"])
+    if port not in _DEFAULT_PORTS:
+        host = f"{host}:{port}"
+    return _Call(caller, method, host, path)
 
 
 def watch_http_client(module: Any) -> None:
     connection = module.HTTPConnection
-    watch_before(connection, "putrequest", _put_request)
-    watch_before(connection, "putheader", _put_header)
-    watch_call(connection, "send", _send)
-    watch_before(connection, "close", _close)
-    replace(connection, "endheaders", _end_headers)
-    replace(connection, "getresponse", _get_response)
+    watch_before(connection, "putrequest", _note_request)
+    watch_before(connection, "putheader", _note_header)
+    watch_call(connection, "send", _note_sent_data)
+    watch_before(connection, "close", _end_unanswered_call)
+    wrap(connection, "endheaders", _end_headers)
+    wrap(connection, "getresponse", _get_response)
 
 
-def _put_request(connection: Any, method: Any, url: Any, *_args: Any, **_kwargs: Any) -> None:
-    _close(connection)
-    host, port = connection.host, connection.port
+def _note_request(connection: Any, method: Any, url: Any, *_args: Any, **_kwargs: Any) -> None:
+    """Attach a new call to a connection, in place of its previous one."""
+    _end_unanswered_call(connection)
     if connection._tunnel_host:
-        host, port = connection._tunnel_host, connection._tunnel_port
-    setattr(connection, _CALL, _start_call(method, host, port, _decode(url)))
+        call = _start_call(method, connection._tunnel_host, connection._tunnel_port, _decode(url))
+    else:
+        call = _start_call(method, connection.host, connection.port, _decode(url))
+    setattr(connection, _CALL, call)
 
 
-def _put_header(connection: Any, header: Any, *values: Any) -> None:
-    if values and (call := getattr(connection, _CALL, None)):
+def _note_header(connection: Any, header: Any, *values: Any) -> None:
+    call = getattr(connection, _CALL, None)
+    if call and values:
         call.add_header(header, values[0])
 
 
-def _send(connection: Any, data: Any) -> None:
-    if call := getattr(connection, _CALL, None):
-        if call.is_in_body:
-            call.add_body(data)
-        elif isinstance(data, bytes) and not data.startswith(b"CONNECT "):
-            call.is_in_body = True
-            call.add_body(data.partition(b"\r\n\r\n")[2])  # botocore sends a short body with the headers
+def _note_sent_data(connection: Any, data: Any) -> None:
+    """Add what a connection sends to its call's body, skipping the headers and a proxy's `CONNECT`."""
+    call = getattr(connection, _CALL, None)
+    if not call:
+        return
+    if call.is_in_body:
+        call.add_body(data)
+    elif isinstance(data, bytes) and not data.startswith(b"CONNECT "):
+        call.is_in_body = True
+        _headers, _blank_line, body = data.partition(b"\r\n\r\n")
+        call.add_body(body)  # botocore sends a short body with the headers
 
 
-def _close(connection: Any) -> None:
-    """End a call whose response nobody read."""
-    if (call := getattr(connection, _CALL, None)) and call.begun:
+def _end_unanswered_call(connection: Any) -> None:
+    """End the operation of a call whose response nobody read."""
+    call = getattr(connection, _CALL, None)
+    if call and call.operation:
         setattr(connection, _CALL, None)
-        call.begun.end()
+        call.operation.end()
 
 
 def _end_headers(end_headers: Callable[..., Any], connection: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Begin the operation, and send the request. The operation ends with the response, or with the run."""
     call = getattr(connection, _CALL, None)
-    if not call or not (begun := RECORDER.begin(guard(call.make_intent, lambda response: response.status))):
+    if not call:
+        return end_headers(connection, *args, **kwargs)
+    intent = guard(call.make_intent, lambda response: response.status)
+    operation = RECORDER.begin(intent)
+    if not operation:
         return end_headers(connection, *args, **kwargs)
     try:
         result = end_headers(connection, *args, **kwargs)
     except BaseException as exc:
-        is_unconnected = connection.sock is None and isinstance(exc, Exception)
-        begun.end(None, ConnectionRefusedError() if is_unconnected else exc)
+        if connection.sock is None and isinstance(exc, Exception):  # it never connected
+            operation.end(error=ConnectionRefusedError())
+        else:
+            operation.end(error=exc)
         raise
-    call.begun = begun
+    call.operation = operation
     if run := current_run.get():
-        run.at_end[begun] = begun.end
+        run.at_end[operation] = operation.end
     return result
 
 
 def _get_response(get_response: Callable[..., Any], connection: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Read the response, and end the call's operation with it."""
     call = vars(connection).pop(_CALL, None)
-    if not (call and call.begun):
+    if not call or not call.operation:
         return get_response(connection, *args, **kwargs)
     response = None
     try:
         response = get_response(connection, *args, **kwargs)
         return response
     finally:
-        call.begun.end(response)
+        call.operation.end(response)
         if run := current_run.get():
-            run.at_end.pop(call.begun, None)
+            run.at_end.pop(call.operation, None)
 
 
 def watch_httpx(module: Any) -> None:
@@ -180,7 +231,9 @@ def watch_httpx(module: Any) -> None:
 
 
 def _describe_httpx(_transport: Any, request: Any) -> Intent | None:
-    if not (call := _start_call(request.method, request.url.host, request.url.port, _decode(request.url.raw_path))):
+    url = request.url
+    call = _start_call(request.method, url.host, url.port, _decode(url.raw_path))
+    if not call:
         return None
     for name, value in request.headers.raw:
         call.add_header(name, value)

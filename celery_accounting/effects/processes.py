@@ -9,17 +9,17 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from celery_accounting.effects.origin import find_calling_frame, get_module_name
+from celery_accounting.effects.patching import call_watched, wrap
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import (
     RECORDER,
     Intent,
     describe_unseen,
     guard,
-    is_driven,
-    locate,
+    in_watched_call,
+    locate_call,
     make_unseen,
-    perform,
-    replace,
 )
 from celery_accounting.effects.targets import mask
 
@@ -27,33 +27,38 @@ _PROGRAM = re.compile(r"[\w.+-]{1,40}")
 
 
 def watch_subprocess(module: Any) -> None:
-    replace(module.Popen, "__init__", _open)
+    wrap(module.Popen, "__init__", _start_subprocess)
 
 
 def watch_multiprocessing(module: Any) -> None:
-    replace(module.BaseProcess, "start", partial(_start, module.__name__.partition(".")[0]))
+    library = module.__name__.partition(".")[0]
+    wrap(module.BaseProcess, "start", partial(_start_child, library))
 
 
-def _open(start: Callable[..., Any], child: Any, /, *args: Any, **kwargs: Any) -> Any:
-    program = guard(_name_program, args[0] if args else kwargs.get("args"))
-    return _start(program or "*", start, child, *args, **kwargs)
+def _start_subprocess(start: Callable[..., Any], child: Any, /, *args: Any, **kwargs: Any) -> Any:
+    command = args[0] if args else kwargs.get("args")
+    program = guard(_name_program, command) or "*"
+    return _start_child(program, start, child, *args, **kwargs)
 
 
-def _start(program: str, start: Callable[..., Any], child: Any, /, *args: Any, **kwargs: Any) -> Any:
-    origin = guard(locate)
-    RECORDER.record(origin and describe_unseen(EffectKind.PROCESS, program, origin))
-    if program in ("multiprocessing", "billiard"):  # a forked child never returns, and must not inherit `is_driven`
+def _start_child(program: str, start: Callable[..., Any], child: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Start a child process, and report it as unseen now and for as long as it lives."""
+    origin = guard(locate_call)
+    if origin:
+        RECORDER.record(describe_unseen(EffectKind.PROCESS, program, origin))
+    if program in ("multiprocessing", "billiard"):
+        # A forked child never returns from this call, so it would keep `in_watched_call` set.
         result = start(child, *args, **kwargs)
     else:
-        result = perform(None, start, child, *args, **kwargs)
+        result = call_watched(None, start, child, *args, **kwargs)
     if origin and not origin.is_private:
         effect = make_unseen(EffectKind.PROCESS, program, origin.stack)
-        guard(lambda: RECORDER.add_open_end(child.pid, effect, partial(_is_alive, child.pid)))
+        guard(lambda: RECORDER.add_blind_spot(child.pid, effect, partial(_is_alive, child.pid)))
     return result
 
 
 def _is_alive(pid: int) -> bool:
-    """Check without reaping it, which is the application's business."""
+    """Return whether a child process is running, without reaping it: the application needs its exit code."""
     if not hasattr(os, "waitid"):
         return os.name == "posix" and _exists(pid)
     try:
@@ -71,21 +76,25 @@ def _exists(pid: int) -> bool:
 
 
 def _name_program(command: Any) -> str:
-    first = command[0] if isinstance(command, (list, tuple)) and command else command
-    words = os.fsdecode(first).split() if isinstance(first, (str, bytes, os.PathLike)) else []
-    name = os.path.basename(next((word for word in words[:1] if "=" not in word), "sh"))
+    """Return a command's program, such as `convert` for `/usr/bin/convert a.png`; `*` for an odd name."""
+    if isinstance(command, (list, tuple)) and command:
+        command = command[0]
+    is_text = isinstance(command, (str, bytes, os.PathLike))
+    words = os.fsdecode(command).split() if is_text else []
+    starts_with_program = words and "=" not in words[0]  # unlike `TOKEN=secret program`
+    name = os.path.basename(words[0]) if starts_with_program else "sh"
     return mask(name) if _PROGRAM.fullmatch(name) else "*"
 
 
 def describe_start(command: Any = None, *_others: Any) -> Intent | None:
-    if is_driven.get():
+    """Report a process that starts through a low-level call, such as `os.system` or `os.fork`."""
+    if in_watched_call.get():
         return None
-    frame: Any = sys._getframe()
-    while frame.f_back and frame.f_globals.get("__package__") == __package__:
-        frame = frame.f_back
-    if str(frame.f_globals.get("__name__")).startswith(("multiprocessing.popen", "billiard.popen")):
-        return None  # `_start` has recorded it
-    return describe_unseen(EffectKind.PROCESS, _name_program(command or sys.executable), locate())
+    calling_module = get_module_name(find_calling_frame())
+    if calling_module.startswith(("multiprocessing.popen", "billiard.popen")):
+        return None  # `_start_child` has recorded it
+    program = _name_program(command or sys.executable)
+    return describe_unseen(EffectKind.PROCESS, program, locate_call())
 
 
 AUDITED: dict[str, Callable[..., Any]] = {

@@ -10,8 +10,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from celery_accounting.effects.drivers import add_connection, on_copy, on_use
-from celery_accounting.effects.recorder import combine, guard, replace, watch_before
+from celery_accounting.effects.drivers import add_connection, describe_copy, describe_use
+from celery_accounting.effects.patching import make_watched_class, watch_before, wrap
+from celery_accounting.effects.recorder import guard
 
 _driver = sys.modules["psycopg2._psycopg"]
 _Cursor = type("cursor", (_driver.cursor,), {})
@@ -19,10 +20,10 @@ _Cursor = type("cursor", (_driver.cursor,), {})
 
 def watch(module: Any) -> None:
     for method in ("execute", "executemany"):
-        watch_before(_Cursor, method, partial(on_use, "psycopg2"))
+        watch_before(_Cursor, method, partial(describe_use, "psycopg2"))
     for method in ("callproc", "copy_from", "copy_expert"):
-        watch_before(_Cursor, method, partial(on_copy, "psycopg2"))
-    replace(module, "_connect", _connect)  # `connect` calls it, even if the application has imported that already
+        watch_before(_Cursor, method, partial(describe_copy, "psycopg2"))
+    wrap(module, "_connect", _connect)  # `connect` calls it, even if the application has imported that already
 
 
 class _Connection(_driver.connection):  # type: ignore[misc,name-defined]
@@ -37,12 +38,17 @@ def _connect(connect: Callable[..., Any], /, dsn: Any, connection_factory: Any =
 
 
 def _add_watcher(factory: Any, watcher: type) -> Any:
+    """Return a factory of connections or cursors whose uses are reported.
+
+    A class gets the watcher as a base. Any other factory cannot, so what it creates is reported in
+    every run until it is closed.
+    """
     if isinstance(factory, type) and issubclass(factory, watcher.__bases__):
-        return combine(factory, watcher)
+        return make_watched_class(factory, watcher)
 
     def create(*args: Any, **kwargs: Any) -> Any:
-        created = factory(*args, **kwargs)
-        guard(add_connection, "psycopg2", created)
-        return created
+        instance = factory(*args, **kwargs)
+        guard(add_connection, "psycopg2", instance)
+        return instance
 
     return create

@@ -93,7 +93,7 @@ class Action(_StrEnum):
     ADD = "add"  # something more each time: a mail, an INSERT, a POST, an append, `n = n + 1`
     SET = "set"  # nothing, if `item` and `values` are the same: an UPDATE, a PUT, a POST with an idempotency key
     REMOVE = "remove"  # it deletes `item`
-    CACHE = "cache"  # never compared, since a cache may lose any entry. It may still guard another effect
+    CACHE = "cache"  # never compared, since a cache may lose any entry. It may still prevent a repeat
     UNSURE = "unsure"  # the agent cannot tell
 
 
@@ -105,7 +105,8 @@ class Effect(NamedTuple):
     stack: tuple[str, ...]  # the application's frames as `file:line`, the innermost first
     action: Action = Action.ADD
     item: str = ""  # digest of what is changed: a row's condition, a key, a path, a mail's recipients and subject
-    # By the digest of a field's name. Values that share a digest are equal; one that the database computes has none.
+    # Maps the digest of a field's name to the digests of its value. Two values are equal if they
+    # share a digest. A value that the database computes has no digests.
     values: Mapping[str, Sequence[str]] = {}
     rows: int = 1  # how many items it changed
     content: Sequence[str] = ()  # digests of the words of a mail or an HTTP call
@@ -117,13 +118,14 @@ class Effect(NamedTuple):
 
     @property
     def site(self) -> str:
-        """What is the same for this effect in every request, and in every turn of a loop."""
+        """The call site: a key that identifies this effect in every request and every turn of a loop."""
         has_fixed_target = self.kind in (EffectKind.SQL, EffectKind.PUBLISH)
-        return " ".join((self.kind, self.target if has_fixed_target else "", *self.stack))
+        target = self.target if has_fixed_target else ""
+        return " ".join((self.kind, target, *self.stack))
 
 
 class Operation(NamedTuple):
-    """One line."""
+    """One line of the file: the start or the end of an operation."""
 
     process: str  # as in the journal
     number: int  # the same in both lines of an operation, and in no other of its process
@@ -148,17 +150,37 @@ def parse(line: bytes) -> Operation:
         if version != VERSION:
             raise ValueError(version)
         return Operation(
-            str(process), int(number), int(time), bool(has_ended), [_parse_effect(*effect) for effect in effects],
-            str(task), str(name), str(run), uncommitted and _parse_effect(*uncommitted),
-        )  # fmt: skip
+            process=str(process),
+            number=int(number),
+            time=int(time),
+            has_ended=bool(has_ended),
+            effects=[_parse_effect(*effect) for effect in effects],
+            task=str(task),
+            name=str(name),
+            run=str(run),
+            uncommitted=uncommitted and _parse_effect(*uncommitted),
+        )
     except (TypeError, AttributeError, OverflowError, RecursionError) as exc:
         raise ValueError(line[:100]) from exc
 
 
 def _parse_effect(  # noqa: PLR0917 - the columns of a line
-    kind: str, target: str, stack: Sequence[str], action: str, item: str, values: Mapping[str, Sequence[str]],
-    rows: int, content: Sequence[str] = (),
-) -> Effect:  # fmt: skip
-    digests = {field: tuple(map(str, value)) for field, value in values.items()}
-    effect = Effect(EffectKind(kind), str(target), tuple(map(str, stack)), Action(action), str(item), digests)
-    return effect._replace(rows=int(rows), content=tuple(map(str, content)))
+    kind: str,
+    target: str,
+    stack: Sequence[str],
+    action: str,
+    item: str,
+    values: Mapping[str, Sequence[str]],
+    rows: int,
+    content: Sequence[str] = (),
+) -> Effect:
+    return Effect(
+        kind=EffectKind(kind),
+        target=str(target),
+        stack=tuple(map(str, stack)),
+        action=Action(action),
+        item=str(item),
+        values={field: tuple(map(str, digests)) for field, digests in values.items()},
+        rows=int(rows),
+        content=tuple(map(str, content)),
+    )

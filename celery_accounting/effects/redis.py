@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from types import FrameType
 from typing import Any
 
+from celery_accounting.effects.origin import get_module_name
+from celery_accounting.effects.patching import watch_call
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_accounting.effects.recorder import RECORDER, Caller, Intent, doubt, is_driven, was_never_sent, watch_call
+from celery_accounting.effects.recorder import RECORDER, Caller, Intent, in_watched_call, mark_unsure, was_never_sent
 from celery_accounting.effects.targets import generalise_key
 
 _READS = frozenset(
@@ -37,94 +40,168 @@ _COUNTED = frozenset(
 )
 _SCRIPTS = ("EVAL", "EVALSHA", "FCALL")
 _ZADD_OPTIONS = ("NX", "XX", "GT", "LT", "CH", "INCR")
+_MAX_ZADD_OPTIONS = 4  # in one command
+_MAX_OPTION_LENGTH = 3  # of the options that change the meaning of a reply, such as NX and GET
+_TTL = "\0ttl"  # stands for a key's expiry, as if it were a field
+# After one of these errors, no command has run.
+_ABORT_ERRORS = frozenset(("WatchError", "ExecAbortError", "NoScriptError", "DataError", "AuthenticationError"))
+
+_Fields = Sequence[tuple[Any, Any]]  # names with their values
 
 
 def watch(module: Any) -> None:
-    watch_call(getattr(module, "Valkey", None) or module.Redis, "execute_command", _describe_command)
+    client_class = getattr(module, "Valkey", None) or module.Redis
+    watch_call(client_class, "execute_command", _describe_command)
     watch_call(module.Pipeline, "immediate_execute_command", _describe_command)
     watch_call(module.Pipeline, "execute", _describe_pipeline)
 
 
 def _describe_command(_client: Any, *command: Any, **_options: Any) -> Intent | None:
-    return _describe([command], is_pipeline=False)
+    return _describe_commands([command], is_pipeline=False)
 
 
 def _describe_pipeline(pipeline: Any, *_args: Any, **_kwargs: Any) -> Intent | None:
-    return _describe([command for command, _options in pipeline.command_stack], is_pipeline=True)
+    commands = [command for command, _options in pipeline.command_stack]
+    return _describe_commands(commands, is_pipeline=True)
 
 
-def _describe(commands: Sequence[Sequence[Any]], *, is_pipeline: bool) -> Intent | None:
-    if is_driven.get():  # by a publication
+def _describe_commands(commands: Sequence[Sequence[Any]], *, is_pipeline: bool) -> Intent | None:
+    """Describe the writes among some commands as one operation; None if they only read."""
+    if in_watched_call.get():  # Celery is publishing a task
         return None
     names = [_decode(command[0]).upper().partition(" ")[0] for command in commands]
-    if _READS.issuperset(names) or not (caller := RECORDER.find_caller()):
+    if _READS.issuperset(names):
         return None
-    effects = {
-        at: _describe_write(caller, name, commands[at][1:]) for at, name in enumerate(names) if name not in _READS
-    }
+    caller = RECORDER.find_caller()
+    if not caller:
+        return None
+    write_indexes = [index for index, name in enumerate(names) if name not in _READS]
+    effects = [_describe_write(caller, names[index], commands[index][1:]) for index in write_indexes]
 
     def conclude(result: Any, error: BaseException | None) -> list[Effect]:
-        if error is None:
-            replies = result if is_pipeline else [result]
-            return [effect for at, effect in effects.items() if _has_changed(names[at], commands[at], replies[at])]
-        kinds = {kind.__name__ for kind in type(error).__mro__}
-        is_refused = "ResponseError" in kinds and not is_pipeline and names[0] not in _SCRIPTS
-        is_aborted = kinds & {"WatchError", "ExecAbortError", "NoScriptError", "DataError", "AuthenticationError"}
-        return [] if is_refused or is_aborted or was_never_sent(error) else doubt(list(effects.values()))
+        if error is not None:
+            can_fail_midway = is_pipeline or names[0] in _SCRIPTS
+            if _may_have_written(error, can_fail_midway=can_fail_midway):
+                return mark_unsure(effects)
+            return []
+        replies = result if is_pipeline else [result]
+        return [
+            effect
+            for index, effect in zip(write_indexes, effects)
+            if _has_changed(names[index], commands[index], replies[index])
+        ]
 
-    return Intent(next(iter(effects.values())), conclude)
+    return Intent(effects[0], conclude)
+
+
+def _may_have_written(error: BaseException, *, can_fail_midway: bool) -> bool:
+    """Return whether the server may have changed something although the call raised."""
+    error_classes = {cls.__name__ for cls in type(error).__mro__}
+    if error_classes & _ABORT_ERRORS or was_never_sent(error):
+        return False
+    is_refused = "ResponseError" in error_classes
+    return can_fail_midway or not is_refused
 
 
 def _has_changed(name: str, command: Sequence[Any], reply: Any) -> bool:
+    """Return whether a write changed anything, as far as its reply shows."""
     if isinstance(reply, Exception):
-        return name in _SCRIPTS
-    options = {_decode(word).upper() for word in command[2:] if isinstance(word, (str, bytes)) and len(word) < 4}
-    if name == "SET" and "GET" in options:  # the reply is the previous value
-        return reply is None if "NX" in options else reply is not None or "XX" not in options
-    if name in _COUNTED or name == "SET" or (name == "ZADD" and options & {"NX", "CH"} and "INCR" not in options):
+        return name in _SCRIPTS  # a script keeps what it wrote before the error
+    options = _read_options(command)
+    if name == "SET" and "GET" in options:
+        key_existed = reply is not None  # the reply is the previous value
+        if "NX" in options:
+            return not key_existed
+        return key_existed or "XX" not in options
+    is_counted_zadd = name == "ZADD" and options & {"NX", "CH"} and "INCR" not in options
+    if name in _COUNTED or name == "SET" or is_counted_zadd:
         return bool(reply)
-    return reply is not None or not ("POP" in name or "MOVE" in name or name in ("GETDEL", "GETEX"))
+    if "POP" in name or "MOVE" in name or name in ("GETDEL", "GETEX"):
+        return reply is not None
+    return True
+
+
+def _read_options(command: Sequence[Any]) -> set[str]:
+    """Return the short words after a command's name and key, in upper case."""
+    words = [word for word in command[2:] if isinstance(word, (str, bytes))]
+    return {_decode(word).upper() for word in words if len(word) <= _MAX_OPTION_LENGTH}
 
 
 def _describe_write(caller: Caller, name: str, arguments: Sequence[Any]) -> Effect:
-    digests, action = caller.digests, _ACTIONS.get(name, Action.UNSURE)
-    if name in _SCRIPTS:
-        arguments = arguments[2:] if int(arguments[1]) else ()
-    key, rest = (arguments[0], arguments[1:]) if arguments else ("", ())
-    if lock_method := _find_lock_method():  # its token is random, and its scripts are known
-        action, rest = Action.REMOVE if lock_method == "do_release" else Action.SET, ()
-    elif name == "ZADD" and "INCR" in map(_decode, rest[:4]):
+    """Return the effect of one command that writes."""
+    key, operands = _split_key(name, arguments)
+    if lock_method := _find_lock_method():
+        action = Action.REMOVE if lock_method == "do_release" else Action.SET
+        operands = ()  # a lock's token is random, so it is not compared
+    elif name == "ZADD" and "INCR" in map(_decode, operands[:_MAX_ZADD_OPTIONS]):
         action = Action.ADD
-    members, fields = _split_arguments(name, rest) if action is Action.SET and rest else (rest, [])
-    item = digests.identify_content(name, key, *rest) if action is Action.ADD else digests.identify(key, *members)
-    target = f"{name if name.replace('.', '').isalpha() else '*'} {generalise_key(_decode(key), caller.origin.files)}"
-    return caller.make_effect(EffectKind.REDIS, target.strip(), action, item, digests.describe_fields(key, fields))
+    else:
+        action = _ACTIONS.get(name, Action.UNSURE)
+
+    digests = caller.digests
+    values = {}
+    if action is Action.ADD:
+        item = digests.identify_content(name, key, *operands)
+    elif action is Action.SET and operands:
+        members, fields = _split_operands(name, operands)
+        item = digests.identify(key, *members)
+        values = digests.describe_fields(key, fields)
+    else:
+        item = digests.identify(key, *operands)
+
+    masked_name = name if name.replace(".", "").isalpha() else "*"
+    masked_key = generalise_key(_decode(key), caller.origin.files)
+    target = f"{masked_name} {masked_key}".strip()
+    return caller.make_effect(EffectKind.REDIS, target, action, item, values)
 
 
-def _split_arguments(name: str, rest: Sequence[Any]) -> tuple[Sequence[Any], Sequence[tuple[Any, Any]]]:
-    """Return what a command sets inside its key, and the values that it sets. A time to live is no value."""
-    if name in ("SET", "SETNX", "GETSET", "SETEX", "PSETEX"):
-        return (), [("", rest[-1] if name.endswith("EX") else rest[0])]
-    if name in ("MSET", "MSETNX"):
-        return rest[1::2], list(zip(("", *rest[1::2]), rest[::2]))
-    if name == "ZADD":
-        pairs = [word for word in rest if not (isinstance(word, (str, bytes)) and _decode(word) in _ZADD_OPTIONS)]
+def _split_key(name: str, arguments: Sequence[Any]) -> tuple[Any, Sequence[Any]]:
+    """Return a command's first key and the arguments after it; both are empty if it has no key."""
+    if name in _SCRIPTS:  # EVAL script key_count key ...
+        key_count = int(arguments[1])
+        arguments = arguments[2:] if key_count else ()
+    if not arguments:
+        return "", ()
+    return arguments[0], arguments[1:]
+
+
+def _split_operands(name: str, operands: Sequence[Any]) -> tuple[Sequence[Any], _Fields]:  # noqa: PLR0911 - one per syntax
+    """Return the members that a command sets inside its key, and the fields with their new values.
+
+    `HSET key a 1` gives `["a"]` and `[("a", 1)]`. The key's own value is the field "".
+    """
+    if name in ("SET", "SETNX", "GETSET"):  # value option ...
+        return (), [("", operands[0])]
+    if name in ("SETEX", "PSETEX"):  # ttl value
+        return (), [("", operands[-1])]
+    if name in ("MSET", "MSETNX"):  # value key value ...
+        other_keys = operands[1::2]
+        return other_keys, list(zip(("", *other_keys), operands[::2]))
+    if name == "ZADD":  # option ... score member ...
+        pairs = [word for word in operands if not _is_zadd_option(word)]
         return pairs[1::2], list(zip(pairs[1::2], pairs[::2]))
-    if name in ("HSET", "HMSET", "HSETNX", "SETBIT", "SETRANGE", "LSET", "JSON.SET"):
-        return rest[::2], list(zip(rest[::2], rest[1::2]))
-    if name.endswith("AT"):
-        return ("\0ttl",), [("\0ttl", rest[0])]
-    return (("\0ttl",), []) if "EX" in name else (rest, [])
+    if name in ("HSET", "HMSET", "HSETNX", "SETBIT", "SETRANGE", "LSET", "JSON.SET"):  # field value ...
+        return operands[::2], list(zip(operands[::2], operands[1::2]))
+    if name in ("EXPIREAT", "PEXPIREAT"):
+        return (_TTL,), [(_TTL, operands[0])]
+    if name in ("EXPIRE", "PEXPIRE", "GETEX"):  # a time to live is not compared
+        return (_TTL,), []
+    return operands, []
+
+
+def _is_zadd_option(word: Any) -> bool:
+    return isinstance(word, (str, bytes)) and _decode(word) in _ZADD_OPTIONS
 
 
 def _find_lock_method() -> str:
     """Return the method of redis-py's `Lock` that is sending the command; empty if there is none."""
-    frame: Any = sys._getframe()
-    while frame and (module := str(frame.f_globals.get("__name__"))).startswith(
-        ("celery_accounting", "redis", "valkey")
-    ):
-        if module.endswith(".lock"):
-            return str(frame.f_code.co_name)
+    frame: FrameType | None = sys._getframe(1)
+    while frame:
+        module_name = get_module_name(frame)
+        if not module_name.startswith(("celery_accounting", "redis", "valkey")):
+            break
+        if module_name.endswith(".lock"):
+            return frame.f_code.co_name
         frame = frame.f_back
     return ""
 

@@ -10,17 +10,19 @@ from typing import Any
 
 
 class Run:
-    """One execution of a task. All that happens outside tasks, as in a web process, has a run with no task."""
+    """One execution of a task. Everything outside tasks, as in a web process, shares `OUTSIDE_TASKS`."""
 
     def __init__(self, task: str = "", name: str = "", package: str = "") -> None:
-        self.task, self.name, self.package = task, name, package
+        self.task = task  # the task's id
+        self.name = name
+        self.package = package  # the top package that defines the task
         self.id = os.urandom(6).hex() if task else ""
-        self.read_paths: set[str] = set()
-        self.last_effect: object = None  # the first of its latest operation
-        self.at_end: dict[object, Callable[[], None]] = {}
+        self.read_paths: set[str] = set()  # the files that it has opened for reading
+        self.last_effect: object = None  # the first effect of its latest operation
+        self.at_end: dict[object, Callable[[], None]] = {}  # callbacks that record its last effects
 
 
-OUTSIDE = Run()
+OUTSIDE_TASKS = Run()
 THREAD_RUN = "_celery_accounting_run"  # the attribute of a thread that holds the run that started it
 
 current_run: ContextVar[Run | None] = ContextVar("current_run", default=None)
@@ -30,28 +32,39 @@ class Runs:
     """The tasks that this process is running."""
 
     def __init__(self) -> None:
-        self.running: dict[Run, None] = {}
+        self.running: dict[Run, None] = {}  # an ordered set
         self.is_worker = False
 
     def find(self) -> list[Run]:
-        """Return the run of the calling code. There are several if it is ambiguous, and none in an idle worker."""
+        """Return the runs that the calling code may belong to: usually one, and none in an idle worker.
+
+        A thread or a coroutine that outlives its task may be finishing that task's work, or serving
+        any task that is running now.
+        """
         if run := current_run.get():
-            # A coroutine keeps the context of the task that created it, like the threads below.
-            is_outlived = run not in self.running and "asyncio" in sys.modules
-            return [run, *self.running] if is_outlived and sys.modules["asyncio"]._get_running_loop() else [run]
+            if run not in self.running and _is_in_event_loop():
+                return [run, *self.running]
+            return [run]
         if not self.is_worker:
-            return [OUTSIDE]
-        starter = get_thread_run()
-        if starter and starter in self.running:
-            return [starter]
-        # A thread that outlives its task may be finishing that task's work, or serving a later one.
-        return [*([starter] if starter else []), *self.running]
+            return [OUTSIDE_TASKS]
+        thread_run = get_thread_run()
+        if not thread_run:
+            return list(self.running)
+        if thread_run in self.running:
+            return [thread_run]
+        return [thread_run, *self.running]
 
 
 RUNS = Runs()
 
 
 def get_thread_run() -> Run | None:
-    """Return the run that started this thread. `current_thread` would register a greenlet as a thread."""
+    """Return the run that started this thread."""
     threading: Any = sys.modules["threading"]
-    return getattr(threading._active.get(threading.get_ident()), THREAD_RUN, None)
+    # `current_thread()` would register a greenlet as a thread.
+    thread = threading._active.get(threading.get_ident())
+    return getattr(thread, THREAD_RUN, None)
+
+
+def _is_in_event_loop() -> bool:
+    return "asyncio" in sys.modules and sys.modules["asyncio"]._get_running_loop() is not None

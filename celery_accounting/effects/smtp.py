@@ -4,24 +4,42 @@ from __future__ import annotations
 
 import email
 import re
+from functools import partial
 from typing import Any
 
+from celery_accounting.effects.patching import ignore_call, watch_before, watch_call
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_accounting.effects.recorder import RECORDER, Intent, doubt, watch_before, watch_call
+from celery_accounting.effects.recorder import RECORDER, Intent, mark_unsure
 from celery_accounting.effects.targets import mask
 
-_SUBJECT = re.compile(rb"^subject:(.*(?:\n[ \t].*)*)", re.IGNORECASE | re.MULTILINE)
+_SUBJECT = re.compile(rb"^subject:(.*(?:\n[ \t].*)*)", re.IGNORECASE | re.MULTILINE)  # with its folded lines
 _END_OF_HEADERS = re.compile(rb"\r?\n\r?\n")
 _ENCODED = re.compile(rb"multipart/|base64|quoted-printable", re.IGNORECASE)
-_MARKUP = re.compile(r"<style\b.*?</style>|<(?!a\b)/?\w[^<>]*>", re.IGNORECASE | re.DOTALL)  # links are kept
+_MARKUP = re.compile(
+    r"""
+    <style\b.*?</style>      # a style sheet
+    | <(?!a\b)/?\w[^<>]*>    # any tag but <a>, whose link is content
+    """,
+    re.IGNORECASE | re.DOTALL | re.VERBOSE,
+)
+_ACCEPTED = 250  # SMTP reply codes
+_FIRST_REFUSAL = 400
 
 
 def watch(module: Any) -> None:
-    watch_before(module.SMTP, "mail", lambda client, *_args, **_kwargs: _get_recipients(client).clear())
-    watch_before(module.SMTP, "rcpt", lambda client, recip, *_args, **_kwargs: _get_recipients(client).append(recip))
+    watch_before(module.SMTP, "mail", _clear_recipients)
+    watch_before(module.SMTP, "rcpt", _add_recipient)
     watch_before(module.SMTP, "docmd", _describe_command)
-    watch_call(module.SMTP, "send", lambda *_args, **_kwargs: None)  # spares its socket a look at the stack
+    ignore_call(module.SMTP, "send")  # so that the watcher of sockets need not read the stack
     watch_call(module.SMTP, "data", _describe_mail)
+
+
+def _clear_recipients(client: Any, *_args: Any, **_kwargs: Any) -> None:
+    _get_recipients(client).clear()
+
+
+def _add_recipient(client: Any, recip: Any, *_args: Any, **_kwargs: Any) -> None:
+    _get_recipients(client).append(recip)
 
 
 def _get_recipients(client: Any) -> list[Any]:
@@ -30,45 +48,74 @@ def _get_recipients(client: Any) -> list[Any]:
 
 
 def _describe_mail(client: Any, msg: Any) -> Intent | None:
-    if not client.sock or not (caller := RECORDER.find_caller()):
+    """Describe a call of `SMTP.data`. A mail is identified by its recipients and its subject."""
+    if not client.sock:
+        return None
+    caller = RECORDER.find_caller()
+    if not caller:
         return None
     message = msg.encode(errors="replace") if isinstance(msg, str) else bytes(msg)
-    subject = _SUBJECT.search(_END_OF_HEADERS.split(message, 1)[0])
-    heading = (sorted(map(str, _get_recipients(client))), subject and subject[1].strip())
-    content = caller.digests.describe_words(*heading, *_read_texts(message)) if caller.digests else ()
-    item = caller.digests.identify_content(*heading)
-    effect = caller.make_effect(EffectKind.MAIL, _name_server(client), Action.ADD, item)._replace(content=content)
+    recipients = sorted(map(str, _get_recipients(client)))
+    subject = _read_subject(message)
+    item = caller.digests.identify_content(recipients, subject)
+    effect = caller.make_effect(EffectKind.MAIL, _name_server(client), Action.ADD, item)
+    if caller.digests:
+        content = caller.digests.describe_words(recipients, subject, *_read_texts(message))
+        effect = effect._replace(content=content)
+    return Intent(effect, partial(_conclude_mail, effect))
 
-    def conclude(reply: Any, error: BaseException | None) -> list[Effect]:
-        if error is None:
-            return [effect] if reply[0] == 250 else [] if reply[0] >= 400 else doubt([effect])
-        return [] if hasattr(error, "smtp_code") or isinstance(error, UnicodeError) else doubt([effect])
 
-    return Intent(effect, conclude)
+def _conclude_mail(effect: Effect, reply: Any, error: BaseException | None) -> list[Effect]:
+    """Return the mail if the server accepted it, nothing if it was refused, and otherwise an unsure mail."""
+    if error is None:
+        code = reply[0]
+        if code == _ACCEPTED:
+            return [effect]
+        is_refused = code >= _FIRST_REFUSAL
+    else:
+        is_refused = hasattr(error, "smtp_code") or isinstance(error, UnicodeError)
+    return [] if is_refused else mark_unsure([effect])
+
+
+def _read_subject(message: bytes) -> bytes | None:
+    headers = _END_OF_HEADERS.split(message, maxsplit=1)[0]
+    match = _SUBJECT.search(headers)
+    return match[1].strip() if match else None
 
 
 def _read_texts(message: bytes) -> list[str]:
     """Return a mail's texts without their markup, and the type of each attachment."""
-    headers, *bodies = _END_OF_HEADERS.split(message, 1)
+    headers, *bodies = _END_OF_HEADERS.split(message, maxsplit=1)
     if _ENCODED.search(headers):
-        parts: Any = email.message_from_bytes(message).walk()
-        bodies = [
-            part.get_payload(decode=True) if part.get_content_maintype() == "text" else part.get_content_type().encode()
-            for part in parts
-        ]
+        bodies = [_read_text_or_type(part) for part in email.message_from_bytes(message).walk()]
     return [_MARKUP.sub(" ", body.decode("utf-8", "surrogateescape")) for body in bodies]
+
+
+def _read_text_or_type(part: Any) -> Any:
+    if part.get_content_maintype() == "text":
+        return part.get_payload(decode=True)
+    return part.get_content_type().encode()
 
 
 def _describe_command(client: Any, cmd: str, *_args: Any, **_kwargs: Any) -> Intent | None:
     """Describe a mail that the application sends command by command."""
-    caller = RECORDER.find_caller() if cmd.lower().startswith(("data", "bdat")) else None
-    return caller and Intent(caller.make_effect(EffectKind.MAIL, _name_server(client), Action.UNSURE))
+    if not cmd.lower().startswith(("data", "bdat")):
+        return None
+    caller = RECORDER.find_caller()
+    if not caller:
+        return None
+    return Intent(caller.make_effect(EffectKind.MAIL, _name_server(client), Action.UNSURE))
 
 
 def _name_server(client: Any) -> str:
+    """Return the mail server as `host:port`, preferring its configured name to its IP address."""
     try:
         peer = client.sock.getpeername()
     except (OSError, AttributeError):
         peer = None
-    host = str(getattr(client, "_host", ""))
-    return mask(f"{host.partition(':')[0] or peer[0]}:{peer[1]}" if isinstance(peer, tuple) else host)
+    configured_host = str(getattr(client, "_host", ""))
+    if not isinstance(peer, tuple):
+        return mask(configured_host)
+    address, port = peer[:2]
+    host = configured_host.partition(":")[0] or address
+    return mask(f"{host}:{port}")

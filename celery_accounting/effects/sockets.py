@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable
 from typing import Any
 
+from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.processes import describe_start
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import (
@@ -13,11 +14,9 @@ from celery_accounting.effects.recorder import (
     Intent,
     describe_unseen,
     guard,
-    is_driven,
-    locate,
+    in_watched_call,
+    locate_call,
     make_unseen,
-    replace,
-    watch_before,
 )
 from celery_accounting.effects.targets import generalise_path, mask
 
@@ -36,37 +35,51 @@ _outbound: dict[int, tuple[int, Any]] = {}  # by descriptor: the inode, since nu
 
 
 def watch(module: Any) -> None:
-    name, methods = CLASSES[module.__name__]
+    class_name, methods = CLASSES[module.__name__]
+    socket_class = getattr(module, class_name)
     for method in methods.split():
-        if hasattr(getattr(module, name), method):
-            watch_before(getattr(module, name), method, _on_send)
+        if hasattr(socket_class, method):
+            watch_before(socket_class, method, _on_send)
 
 
 def watch_uvloop(module: Any) -> None:
-    """Its sockets are written in C, so each connection counts for as long as it is open."""
+    """Report uvloop's connections for as long as they are open, because it sends from C code."""
     for method in ("create_connection", "create_unix_connection", "create_datagram_endpoint"):
-        replace(module.Loop, method, _connect_with_uvloop)
+        wrap(module.Loop, method, _connect_with_uvloop)
     for method in ("subprocess_exec", "subprocess_shell"):
         watch_before(module.Loop, method, lambda _loop, _protocol, *command, **_options: describe_start(*command))
 
 
 def add_outbound(connection: Any, address: Any) -> None:
-    if (descriptor := connection.fileno()) >= 0:
+    """Remember the peer of a socket that this process connects."""
+    descriptor = connection.fileno()
+    if descriptor >= 0:
         _outbound[descriptor] = (_read_inode(descriptor), address)
 
 
 def _on_send(connection: Any, *_args: Any, **_kwargs: Any) -> Intent | None:
-    if is_driven.get() or not _outbound or (descriptor := connection.fileno()) < 0:
+    if in_watched_call.get() or not _outbound:
+        return None
+    return _describe_send(_find_peer(connection.fileno()))
+
+
+def _find_peer(descriptor: int) -> Any:
+    """Return the peer of an outbound socket; None for a closed or an accepted socket."""
+    if descriptor < 0:
         return None
     inode = _read_inode(descriptor)
-    known_inode, address = _outbound.get(descriptor, (None, None))
-    if known_inode != inode:  # an accepted socket, or a duplicate of an outbound one
-        address = next((peer for other, peer in list(_outbound.values()) if other == inode and inode), None)
-    return _describe(address)
+    outbound_inode, peer = _outbound.get(descriptor, (None, None))
+    if outbound_inode == inode:
+        return peer
+    # A duplicate of an outbound socket has another descriptor, but the same inode.
+    for outbound_inode, peer in list(_outbound.values()):
+        if inode and outbound_inode == inode:
+            return peer
+    return None
 
 
 def _on_send_to(_connection: Any, address: Any) -> Intent | None:
-    return None if is_driven.get() else _describe(address)
+    return None if in_watched_call.get() else _describe_send(address)
 
 
 AUDITED: dict[str, Callable[..., Any]] = {
@@ -76,19 +89,24 @@ AUDITED: dict[str, Callable[..., Any]] = {
 }
 
 
-def _describe(address: Any) -> Intent | None:
-    if address is None or (isinstance(address, tuple) and address[1:2] == (_DNS_PORT,)):
+def _describe_send(address: Any) -> Intent | None:
+    """Report a send to an address as unseen, unless it is only a read or is recorded elsewhere."""
+    is_dns = isinstance(address, tuple) and address[1:2] == (_DNS_PORT,)
+    if address is None or is_dns:
         return None
-    origin = locate()
+    origin = locate_call()
     if origin.is_private or origin.is_watched or origin.is_callback or origin.cache_method in _CACHE_READS:
         return None
     return describe_unseen(EffectKind.CONNECTION, _name_peer(address), origin)
 
 
 def _name_peer(address: Any) -> str:
+    """Return `host:port`, or the masked path of a Unix socket."""
     if isinstance(address, tuple):
         return mask(":".join(map(str, address[:2])))
-    return generalise_path(os.fsdecode(address), ()) if isinstance(address, (str, bytes)) else "*"
+    if isinstance(address, (str, bytes)):
+        return generalise_path(os.fsdecode(address), files=())
+    return "*"
 
 
 def _read_inode(descriptor: int) -> int:
@@ -105,9 +123,11 @@ async def _connect_with_uvloop(connect: Callable[..., Any], /, *args: Any, **kwa
 
 
 def _add_transport(transport: Any) -> Intent | None:
-    origin = locate()
-    if is_driven.get() or origin.is_private or origin.is_watched:
+    """Report a new uvloop connection as unseen, now and until it closes."""
+    origin = locate_call()
+    if in_watched_call.get() or origin.is_private or origin.is_watched:
         return None
-    effect = make_unseen(EffectKind.CONNECTION, _name_peer(transport.get_extra_info("peername")), origin.stack)
-    RECORDER.add_open_end(id(transport), effect, lambda: not transport.is_closing())
+    peer = _name_peer(transport.get_extra_info("peername"))
+    effect = make_unseen(EffectKind.CONNECTION, peer, origin.stack)
+    RECORDER.add_blind_spot(id(transport), effect, lambda: not transport.is_closing())
     return describe_unseen(effect.kind, effect.target, origin)

@@ -2,52 +2,51 @@
 
 from __future__ import annotations
 
-import re
-import time
-from collections.abc import Iterator, Mapping, Sequence
-from decimal import Decimal
+from collections.abc import Iterator, Sequence
 from enum import Enum, auto
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from celery_accounting.effects.digests import make_unknown
-from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_accounting.effects.recorder import Caller
-
-_MAX_ROWS = 200  # of one statement that are described one by one
-_MAX_CACHED = 4_096  # characters of a statement
-
-_TOKEN = re.compile(
-    r"""\s+|--[^\n]*|/\*.*?\*/
-    |(?P<text>[Ee]'(?:[^'\\]|''|\\.)*'|[NnXxBb]?'(?:[^']|'')*'|\$(?P<tag>(?:[A-Za-z_]\w*)?)\$.*?\$(?P=tag)\$)
-    |(?P<name>"(?:[^"]|"")*"|`[^`]*`|(?<![\w\])])\[[A-Za-z_][\w ]*\])
-    |(?P<number>\d+\.?\d*(?:[eE][+-]?\d+)?|\.\d+)
-    |(?P<word>[^\W\d][\w$]*)
-    |(?P<cast>::)
-    |(?P<parameter>\?\d*|%[sbt]|%\([^)]+\)[sbt]|[:@$]\w+)
-    |(?P<sign>%%|.)""",
-    re.VERBOSE | re.DOTALL,
+from celery_accounting.effects.record import Action
+from celery_accounting.effects.sql_tokens import (
+    Tokens,
+    find_word,
+    get_word,
+    has_word,
+    is_call,
+    list_calls,
+    skip_qualifiers,
+    split_tokens,
+    tokenize,
 )
 
+_MAX_CACHED = 4_096  # characters of a statement
+_MAX_CREATE_PREFIX = 7  # words of a `CREATE` within which `IF NOT EXISTS` ends
 
-def _words(text: str) -> frozenset[str]:
+
+def _split_words(text: str) -> frozenset[str]:
     return frozenset(text.split())
 
 
-_READS = _words("""
+# The first words of statements that change no data.
+_READS = _split_words("""
     pragma set reset show describe desc lock unlock vacuum analyze listen unlisten declare fetch move close attach
     detach use discard deallocate reindex checkpoint""")
-_WRITES = _words("insert update delete merge replace")
-_NOW = _words("""
+_WRITES = _split_words("insert update delete merge replace")
+NOW_FUNCTIONS = _split_words("""
     now current_timestamp localtimestamp clock_timestamp statement_timestamp transaction_timestamp sysdate getdate
     utc_timestamp""")
-_RANDOM = _words("random rand randomblob gen_random_uuid uuid uuid_generate_v4 uuidv4 uuidv7 newid nextval")
-_KEYWORDS = _words("""
+RANDOM_FUNCTIONS = _split_words(
+    "random rand randomblob gen_random_uuid uuid uuid_generate_v4 uuidv4 uuidv7 newid nextval"
+)
+_KEYWORDS = _split_words("""
     null true false default case when then else end and or not is in like ilike between as interval at time zone
     current_date current_time array collate distinct from epoch second minute hour day week month year""")
-_CASE_WORDS = _words("when then else end and or")
-_UNITS = _words("time zone epoch second minute hour day week month year")
-_PURE = _words("""
+_TABLE_MODIFIERS = _split_words("or into from only ignore table low_priority")  # between a verb and its table
+_CASE_WORDS = _split_words("when then else end and or")
+_UNITS = _split_words("time zone epoch second minute hour day week month year")
+# Functions that write nothing, and keywords that look like calls.
+_PURE = _split_words("""
     cast coalesce nullif ifnull lower upper trim abs round floor ceil concat length substr substring replace greatest
     least min max sum count avg exists date time datetime strftime julianday unixepoch timezone extract date_trunc
     to_timestamp make_interval json jsonb json_object json_array to_json to_jsonb json_build_object jsonb_build_object
@@ -56,7 +55,7 @@ _PURE = _words("""
     current_database current_setting set_config convert_tz lastval currval last_insert_id to_regtype to_regclass
     hashtext get_lock release_lock sleep txid_current""")
 # What else may precede a parenthesis in a query: keywords, types, and the databases' own functions.
-_BUILT_IN = _words("""
+_BUILT_IN = _split_words("""
     from by having union intersect except limit offset within partition group order rollup cube sets grouping some only
     materialized recursive with escape similar to index key use force tablesample system bernoulli position overlay mod
     div power pow sqrt exp ln log sign trunc truncate ceiling pi sin cos tan cot asin acos atan atan2 radians degrees
@@ -72,7 +71,7 @@ _BUILT_IN_PREFIXES = tuple(
     """pg_ st_ json array_ regexp_ to_ ts_ date_ time_ string_ str_ bool_ bit_ var_ stddev_ covar_ regr_ percentile_
     make_ generate_ current_ row_to_ plainto_ phraseto_ websearch_ has_ quote_""".split()  # noqa: SIM905 - a long list
 )
-_BOUNDS = _words("greatest least max min coalesce ifnull")  # applying one again to its own result changes nothing
+_BOUNDS = _split_words("greatest least max min coalesce ifnull")  # applying one again to its own result changes nothing
 _PURE_PREFIXES = ("pg_advisory", "pg_try_advisory", "pg_sleep", "pg_get", "pg_is", "pg_backend", "pg_table", "postgis_")
 
 
@@ -89,19 +88,16 @@ class Verb(Enum):
     ROLLBACK_TO = auto()
 
 
-class _Token(NamedTuple):
-    kind: str  # a group of `_TOKEN`
-    text: str  # a word is in lower case, and a name has no quotes
-    depth: int  # in parentheses
-    key: int | str = 0  # of a parameter
+_TRANSACTION_VERBS = {
+    "begin": Verb.BEGIN,
+    "start": Verb.BEGIN,
+    "commit": Verb.COMMIT,
+    "end": Verb.COMMIT,
+    "savepoint": Verb.SAVEPOINT,
+    "release": Verb.RELEASE,
+}
 
-    @property
-    def word(self) -> str:
-        return self.text if self.kind in ("word", "sign") else ""
-
-
-_Tokens = Sequence[_Token]
-_Fields = Sequence[tuple[str, _Tokens]]  # columns with their expressions
+_Fields = Sequence[tuple[str, Tokens]]  # columns with their expressions
 
 
 class Statement(NamedTuple):
@@ -110,14 +106,14 @@ class Statement(NamedTuple):
     verb: Verb
     name: str = ""  # a table or a savepoint
     action: Action = Action.UNSURE
-    first_word: str = ""  # empty unless it can change nothing but rows
-    rows: Sequence[_Fields] = ()  # that it inserts
-    assignments: _Fields = ()
-    condition: _Tokens = ()  # what chooses its rows, unless `rows` does
-    conflict_key: Sequence[str] = ()
-    returns_rows: bool = False
+    first_word: str = ""  # empty if it may change more than rows, as `ALTER TABLE` does
+    rows: Sequence[_Fields] = ()  # its `VALUES` clause
+    assignments: _Fields = ()  # its `SET` clause
+    condition: Tokens = ()  # what selects its rows, if it has no `VALUES`
+    conflict_key: Sequence[str] = ()  # the columns by which an upsert finds an existing row
+    returns_rows: bool = False  # it has `RETURNING`
     may_skip: bool = True  # it can succeed and change nothing
-    function: str = ""  # one of the application's own that a query calls, and that may write
+    function: str = ""  # a user-defined function that a query calls, and that may write
 
     @property
     def counts_rows(self) -> bool:
@@ -125,348 +121,351 @@ class Statement(NamedTuple):
         return self.first_word in _WRITES
 
 
+class _ColumnUse(NamedTuple):
+    name: str
+    is_only_tested: bool  # it stands between `WHEN` and `THEN`
+
+
+PLAIN_READ = Statement(Verb.READ)
+_UNKNOWN_WRITE = Statement(Verb.WRITE, "*")
+
+
 def parse(sql: str) -> Statement:
     """Parse one statement, or a script, which is a single `UNSURE` write if any part of it writes."""
-    return _parse_cached(sql) if len(sql) < _MAX_CACHED else _parse(sql)
+    return _parse_cached(sql) if len(sql) < _MAX_CACHED else _parse_script(sql)
 
 
-def _parse(sql: str) -> Statement:
+def _parse_script(sql: str) -> Statement:
     statements = []
-    for tokens in filter(None, _split(list(_tokenize(sql)), ";")):
+    for tokens in split_tokens(list(tokenize(sql)), ";"):
+        if not tokens:
+            continue
         try:
             statements.append(_parse_statement(tokens))
         except (LookupError, ValueError, StopIteration):
-            statements.append(Statement(Verb.WRITE, "*"))
+            statements.append(_UNKNOWN_WRITE)
     if len(statements) == 1:
         return statements[0]
+    return _merge_statements(statements)
+
+
+_parse_cached = lru_cache(maxsize=2_048)(_parse_script)
+
+
+def _merge_statements(statements: Sequence[Statement]) -> Statement:
+    """Reduce a script to an unsure write to its first table, or else to a commit or a read."""
     writes = [statement for statement in statements if statement.verb is Verb.WRITE]
-    if not writes and any(statement.verb is Verb.COMMIT for statement in statements):
+    if writes:
+        changes_only_rows = all(write.first_word for write in writes)
+        first_word = "script" if changes_only_rows else ""
+        return Statement(Verb.WRITE, writes[0].name, first_word=first_word)
+    if any(statement.verb is Verb.COMMIT for statement in statements):
         return Statement(Verb.COMMIT)
-    if not writes:
-        return Statement(Verb.READ)
-    return Statement(Verb.WRITE, writes[0].name, first_word="script" if all(one.first_word for one in writes) else "")
+    return PLAIN_READ
 
 
-_parse_cached = lru_cache(maxsize=2_048)(_parse)
-
-
-def _tokenize(sql: str) -> Iterator[_Token]:
-    depth = position = 0
-    matches = list(_TOKEN.finditer(sql))
-    uses_percent = any(match.lastgroup == "parameter" and match[0][0] == "%" for match in matches)
-    for match in matches:
-        kind, text = match.lastgroup, match[0]
-        if kind == "parameter" and uses_percent and text[0] != "%":  # such as PostgreSQL's operator `?`
-            kind = "sign"
-        if kind == "parameter":
-            name = text[2:-2] if text.startswith("%(") else "" if text[0] == "%" else text[1:]
-            yield _Token(kind, str(position), depth, int(name) - 1 if name.isdecimal() else name or position)
-            position += 1
-        elif kind:
-            depth -= text in (")", "]")
-            yield _Token(kind, text if kind == "text" else (text[1:-1] if kind == "name" else text).lower(), depth)
-            depth += text in ("(", "[")
-
-
-def _split(tokens: _Tokens, separator: str = ",") -> list[_Tokens]:
-    parts: list[list[_Token]] = [[]]
-    for token in tokens:
-        if token.word == separator and token.depth == tokens[0].depth:
-            parts.append([])
-        else:
-            parts[-1].append(token)
-    return list(parts)
-
-
-def _find(tokens: _Tokens, *words: str, start: int = 0) -> int:
-    """Return the position of the first of these words outside parentheses, or the end."""
-    return next(
-        (at for at in range(start, len(tokens)) if not tokens[at].depth and tokens[at].word in words), len(tokens)
-    )
-
-
-def _parse_statement(tokens: _Tokens) -> Statement:  # noqa: PLR0911 - one per kind of statement
+def _parse_statement(tokens: Tokens) -> Statement:  # noqa: PLR0911 - one per kind of statement
+    """Parse a single statement, according to its first word."""
     words = [token.word for token in tokens]
-    first = next(word for word in words if word != "(")
-    if control := _parse_control(first, words, tokens[-1].text):
-        return control
-    if first in _READS or (first == "explain" and not ("analyze" in words and _WRITES.intersection(words))):
-        return Statement(Verb.READ)
-    if first == "create" and (words[1] in ("temp", "temporary") or "exists" in words[:7]):
-        return Statement(Verb.READ)  # `IF NOT EXISTS` prepares the database, and only the first time
-    if first == "with":
-        main = _find(tokens, "select", *_WRITES)
-        nested = [at for at in range(1, main) if words[at] in _WRITES and words[at - 1] == "(" and words[at + 1] != "("]
-        if nested:
-            return Statement(Verb.WRITE, _read_table(tokens, nested[0])[0])
-        if words[main] != "select":  # the rows come from a query
-            statement = _parse_statement(tokens[main:])
-            action = Action.ADD if words[main] == "insert" and statement.action is Action.ADD else Action.UNSURE
-            return statement._replace(action=action, first_word="with", rows=(), assignments=(), condition=tokens)
-    if first in ("select", "with", "values", "table"):
-        read = Statement(Verb.READ, function=_find_own_function(tokens))
-        return Statement(Verb.WRITE, "*", first_word="select") if _may_write(tokens) else read
-    if first in _WRITES:
-        return _parse_write(tokens)._replace(first_word=first, returns_rows="returning" in words)
-    if first == "truncate":
-        return Statement(Verb.WRITE, _read_table(tokens, 0)[0], Action.REMOVE, condition=tokens)
-    return Statement(Verb.READ) if first == "copy" and "stdout" in words else Statement(Verb.WRITE, "*")
+    first_word = next(word for word in words if word != "(")
+    if first_word in ("rollback", "abort"):
+        if "to" in words:
+            return Statement(Verb.ROLLBACK_TO, name=tokens[-1].text)
+        return Statement(Verb.ROLLBACK)
+    if first_word in _TRANSACTION_VERBS:
+        return Statement(_TRANSACTION_VERBS[first_word], name=tokens[-1].text)
+    if first_word == "with":
+        return _parse_with(tokens)
+    if first_word in ("select", "values", "table"):
+        return _parse_query(tokens)
+    if first_word in _WRITES:
+        return _parse_write(tokens)._replace(first_word=first_word, returns_rows="returning" in words)
+    if first_word == "truncate":
+        table, _end = _read_table(tokens)
+        return Statement(Verb.WRITE, table, Action.REMOVE, condition=tokens)
+    return PLAIN_READ if _is_harmless_command(first_word, words) else _UNKNOWN_WRITE
 
 
-def _parse_control(first: str, words: Sequence[str], name: str) -> Statement | None:
-    if first in ("rollback", "abort"):
-        return Statement(Verb.ROLLBACK_TO, name) if "to" in words else Statement(Verb.ROLLBACK)
-    verbs = {
-        "begin": Verb.BEGIN, "start": Verb.BEGIN, "commit": Verb.COMMIT, "end": Verb.COMMIT,
-        "savepoint": Verb.SAVEPOINT, "release": Verb.RELEASE,
-    }  # fmt: skip
-    return Statement(verbs[first], name) if first in verbs else None
+def _is_harmless_command(first_word: str, words: Sequence[str]) -> bool:
+    """Return whether a command such as `EXPLAIN`, `CREATE` or `COPY` leaves the data unchanged."""
+    if first_word == "explain":  # `EXPLAIN ANALYZE` runs its statement
+        return "analyze" not in words or _WRITES.isdisjoint(words)
+    if first_word == "create":  # `IF NOT EXISTS` prepares the database, and only the first time
+        return words[1] in ("temp", "temporary") or "exists" in words[:_MAX_CREATE_PREFIX]
+    if first_word == "copy":
+        return "stdout" in words
+    return first_word in _READS
 
 
-def _may_write(query: _Tokens) -> bool:
+def _parse_with(tokens: Tokens) -> Statement:
+    """Parse `WITH name AS (...) statement`, in which either part may write."""
+    main_index = find_word(tokens, "select", *_WRITES)
+    nested_writes = [index for index in range(1, main_index) if _is_nested_write(tokens, index)]
+    if nested_writes:
+        table, _end = _read_table(tokens, verb_index=nested_writes[0])
+        return Statement(Verb.WRITE, table)
+    main_verb = tokens[main_index].word
+    if main_verb == "select":
+        return _parse_query(tokens)
+    # The rows come from a query, so only a plain insert has a known result when it is repeated.
+    statement = _parse_statement(tokens[main_index:])
+    is_plain_insert = main_verb == "insert" and statement.action is Action.ADD
+    action = Action.ADD if is_plain_insert else Action.UNSURE
+    return statement._replace(action=action, first_word="with", rows=(), assignments=(), condition=tokens)
+
+
+def _is_nested_write(tokens: Tokens, index: int) -> bool:
+    """Return whether a token starts a write in parentheses: `(DELETE ...`, but not the call `(replace(...`."""
+    return tokens[index].word in _WRITES and tokens[index - 1].word == "(" and tokens[index + 1].word != "("
+
+
+def _parse_query(query: Tokens) -> Statement:
+    if _may_write(query):
+        return Statement(Verb.WRITE, "*", first_word="select")
+    return Statement(Verb.READ, function=_find_user_function(query))
+
+
+def _may_write(query: Tokens) -> bool:
     """Return whether a query fills a table, or exists only to call a function that may write."""
-    if _find(query, "into") < len(query):
+    if find_word(query, "into") < len(query):
         return True
-    has_table = any(
-        token.word == "from" and query[at + 1].word != "(" and not _is_call(query, _skip_name(query, at + 1) - 1)
-        for at, token in enumerate(query[:-1])
-    )
-    calls = [token.text for at, token in enumerate(query) if _is_call(query, at)]
-    if has_table:
-        return any(name in ("pg_notify", "setval") for name in calls)
-    return any(not _is_pure(name) and name not in _RANDOM for name in calls)
+    if _reads_table(query):
+        return any(function in ("pg_notify", "setval") for function in list_calls(query))
+    return _calls_unknown_function(query)
 
 
-def _find_own_function(query: _Tokens) -> str:
-    """Return the first function of a query that is not known to be built in, and is no alias with its columns."""
-    for at, token in enumerate(query):
-        is_alias = at > 0 and query[at - 1].word in ("as", "with", "recursive", ")")
-        is_known = _is_pure(token.text) or token.text in _BUILT_IN or token.text in _RANDOM
-        if _is_call(query, at) and not (is_alias or is_known or token.text.startswith(_BUILT_IN_PREFIXES)):
+def _reads_table(query: Tokens) -> bool:
+    """Return whether any `FROM` names a table, as opposed to a subquery or a function."""
+    for index, token in enumerate(query[:-1]):
+        if token.word != "from":
+            continue
+        is_subquery = query[index + 1].word == "("
+        is_function = is_call(query, skip_qualifiers(query, index + 1))
+        if not is_subquery and not is_function:
+            return True
+    return False
+
+
+def _find_user_function(query: Tokens) -> str:
+    """Return the first function that a query calls and that is not built in; empty if there is none."""
+    for index, token in enumerate(query):
+        if not is_call(query, index):
+            continue
+        is_alias = get_word(query, index - 1) in ("as", "with", "recursive", ")")  # `AS name(a, b)`
+        if not is_alias and not _is_built_in(token.text):
             return token.text
     return ""
 
 
-def _is_bounded(column: str, tokens: _Tokens) -> bool:
-    """Return whether an expression only keeps a column within a bound, as `GREATEST(n, 5)` does."""
-    calls = [token.text for at, token in enumerate(tokens) if _is_call(tokens, at) and token.text != "cast"]
-    is_plain = all(token.kind != "sign" or token.text in "(),." for token in tokens)
-    is_own = all(name == column for name, _is_test in _list_columns(tokens))
-    return bool(calls) and _BOUNDS.issuperset(calls) and is_plain and is_own and _is_call(tokens, 0)
+def _calls_unknown_function(tokens: Tokens) -> bool:
+    return not all(map(_is_harmless_function, list_calls(tokens)))
 
 
-def _is_call(tokens: _Tokens, at: int) -> bool:
-    return tokens[at].kind in ("word", "name") and at + 1 < len(tokens) and tokens[at + 1].word == "("
+def _is_harmless_function(name: str) -> bool:
+    """Return whether a function is known to change no rows."""
+    if name in _PURE or name in _KEYWORDS or name.startswith(_PURE_PREFIXES):
+        return True
+    return name in NOW_FUNCTIONS or name in RANDOM_FUNCTIONS
 
 
-def _is_pure(function: str) -> bool:
-    return function in _PURE or function in _KEYWORDS or function in _NOW or function.startswith(_PURE_PREFIXES)
+def _is_built_in(name: str) -> bool:
+    return _is_harmless_function(name) or name in _BUILT_IN or name.startswith(_BUILT_IN_PREFIXES)
 
 
-def _skip_name(tokens: _Tokens, at: int) -> int:
-    while at + 2 < len(tokens) and tokens[at + 1].word == ".":
-        at += 2
-    return at + 1
+def _read_table(tokens: Tokens, verb_index: int = 0) -> tuple[str, int]:
+    """Return the table that follows a verb (`*` if it is not a name), and the index after the table."""
+    index = verb_index + 1
+    while tokens[index].word in _TABLE_MODIFIERS:
+        if tokens[index].word == "or":  # it takes another word, as in `INSERT OR REPLACE`
+            index += 1
+        index += 1
+    index = skip_qualifiers(tokens, index)
+    table = tokens[index].text if tokens[index].is_identifier else "*"
+    return table, index + 1
 
 
-def _read_table(tokens: _Tokens, verb: int) -> tuple[str, int]:
-    """Return the table after a verb, and the position after it."""
-    at = verb + 1
-    while tokens[at].word in ("or", "into", "from", "only", "ignore", "table", "low_priority"):
-        at += 2 if tokens[at].word == "or" else 1
-    end = _skip_name(tokens, at)
-    return (tokens[end - 1].text if tokens[end - 1].kind in ("word", "name") else "*"), end
-
-
-def _parse_write(tokens: _Tokens) -> Statement:
-    table, at = _read_table(tokens, 0)
-    verb, modifiers = tokens[0].word, [token.word for token in tokens[1 : at - 1]]
-    rest = tokens[at : _find(tokens, "returning")]
+def _parse_write(tokens: Tokens) -> Statement:
+    """Parse an `INSERT`, `UPDATE`, `DELETE`, `MERGE` or `REPLACE`."""
+    verb = tokens[0].word
+    table, table_end = _read_table(tokens)
+    modifiers = [token.word for token in tokens[1 : table_end - 1]]
+    clauses = tokens[table_end : find_word(tokens, "returning")]
     if verb in ("merge", "replace") or "replace" in modifiers:
-        return Statement(Verb.WRITE, table, condition=rest)
+        return Statement(Verb.WRITE, table, Action.UNSURE, condition=clauses)
     if verb == "insert":
-        return _parse_insert(table, rest, ignores="ignore" in modifiers)
-    words = {token.word for token in rest}
-    if verb == "delete":  # with a limit, each repeat deletes other rows
-        is_limited = words & {"limit", "top", "fetch", "min", "max"}
-        return Statement(Verb.WRITE, table, Action.ADD if is_limited else Action.REMOVE, condition=rest)
-    start = _find(rest, "set") + 1
-    end = _find(rest, "where", "from", "order", "limit", start=start)
-    assignments, condition = _parse_assignments(rest[start:end]), rest[end:]
-    action = _judge_assignments(assignments)
-    if any(token.word in ("select", "limit") for token in condition):
-        action = Action.ADD
+        return _parse_insert(table, clauses, ignores_conflicts="ignore" in modifiers)
+    if verb == "delete":
+        return _parse_delete(table, clauses)
+    return _parse_update(table, clauses)
+
+
+def _parse_delete(table: str, clauses: Tokens) -> Statement:
+    # With a limit, each repeat deletes other rows.
+    is_limited = has_word(clauses, "limit", "top", "fetch", "min", "max")
+    action = Action.ADD if is_limited else Action.REMOVE
+    return Statement(Verb.WRITE, table, action, condition=clauses)
+
+
+def _parse_update(table: str, clauses: Tokens) -> Statement:
+    start = find_word(clauses, "set") + 1
+    end = find_word(clauses, "where", "from", "order", "limit", start=start)
+    assignments = _parse_assignments(clauses[start:end])
+    condition = clauses[end:]
+    may_select_other_rows = has_word(condition, "select", "limit")  # when it is repeated
+    action = Action.ADD if may_select_other_rows else _judge_assignments(assignments)
     return Statement(Verb.WRITE, table, action, assignments=assignments, condition=condition)
 
 
-def _parse_insert(table: str, tokens: _Tokens, *, ignores: bool) -> Statement:
-    conflict = _find(tokens, "conflict", "duplicate") - 1
-    conflict = conflict if conflict + 1 < len(tokens) and tokens[conflict].word == "on" else len(tokens)
-    source = _find(tokens, "values", "select", "default", "with", "set")
-    columns = [token.text for token in tokens[:source] if token.depth == 1 and token.kind != "sign"]
-    rows = []
-    if source < conflict and tokens[source].word == "values":
-        for row in _split(tokens[source + 1 : conflict]):
-            expressions = _split(row[1 : _find(row, ")")])
-            rows.append(list(zip(columns or map(str, range(len(expressions))), expressions)))
-    clause = tokens[conflict:]
-    statement = Statement(
-        Verb.WRITE, table, Action.ADD, rows=rows, condition=() if rows else tokens,
-        may_skip=bool(ignores or clause or not rows),
-    )  # fmt: skip
-    update = _find(clause, "update")
-    if update == len(clause):
-        return statement
-    start = update + 1 + (clause[update + 1].word == "set")
-    assignments = _parse_assignments(clause[start : _find(clause, "where", start=start)])
+def _parse_insert(table: str, clauses: Tokens, *, ignores_conflicts: bool) -> Statement:
+    """Parse what follows the table of an insert or an upsert."""
+    conflict_index = _find_conflict_clause(clauses)
+    conflict_clause = clauses[conflict_index:]
+    rows = _parse_rows(clauses, end=conflict_index)
+    condition = () if rows else clauses
+    may_skip = ignores_conflicts or bool(conflict_clause) or not rows
+    insert = Statement(Verb.WRITE, table, Action.ADD, rows=rows, condition=condition, may_skip=may_skip)
+
+    assignments = _parse_conflict_update(conflict_clause)
+    if not assignments:
+        return insert
     action = _judge_assignments(assignments)
-    inserted = [column for column, _expression in rows[0]] if rows else []
-    key = [token.text for token in clause[: _find(clause, "where", "do", "update")] if token.depth]
-    key = [column for column in key if column in inserted] or [
-        column for column in inserted if column not in dict(assignments)
-    ]
-    if action is Action.SET and not rows and not any(token.word == "unnest" for token in tokens):
+    if action is Action.SET and not rows and not has_word(clauses, "unnest"):
         action = Action.UNSURE  # the values come from a query
-    return statement._replace(action=action, assignments=assignments, conflict_key=key)
+    conflict_key = _find_conflict_key(conflict_clause, rows[0], assignments) if rows else []
+    return insert._replace(action=action, assignments=assignments, conflict_key=conflict_key)
 
 
-def _parse_assignments(tokens: _Tokens) -> _Fields:
+def _find_conflict_clause(tokens: Tokens) -> int:
+    """Return the index of `ON CONFLICT` or `ON DUPLICATE KEY`; `len(tokens)` if there is neither."""
+    index = find_word(tokens, "conflict", "duplicate")
+    if index < len(tokens) and tokens[index - 1].word == "on":
+        return index - 1
+    return len(tokens)
+
+
+def _parse_rows(tokens: Tokens, end: int) -> list[_Fields]:
+    """Parse `(a, b) VALUES (1, 2), (3, 4)`. Unnamed columns are numbered, and a query gives no rows."""
+    source_index = find_word(tokens, "values", "select", "default", "with", "set")
+    if source_index >= end or tokens[source_index].word != "values":
+        return []
+    columns = [token.text for token in tokens[:source_index] if token.depth == 1 and token.kind != "sign"]
+    rows: list[_Fields] = []
+    for row in split_tokens(tokens[source_index + 1 : end]):
+        expressions = split_tokens(row[1 : find_word(row, ")")])
+        names = columns or [str(number) for number in range(len(expressions))]
+        rows.append(list(zip(names, expressions)))
+    return rows
+
+
+def _parse_conflict_update(conflict_clause: Tokens) -> _Fields:
+    """Return the assignments that an insert makes on a conflict; none for `DO NOTHING`."""
+    update_index = find_word(conflict_clause, "update")
+    if update_index == len(conflict_clause):
+        return []
+    start = update_index + 1
+    if conflict_clause[start].word == "set":  # MySQL has no `SET` here
+        start += 1
+    end = find_word(conflict_clause, "where", start=start)
+    return _parse_assignments(conflict_clause[start:end])
+
+
+def _find_conflict_key(conflict_clause: Tokens, row: _Fields, assignments: _Fields) -> list[str]:
+    """Return the columns of `ON CONFLICT (a, b)`, or else those that are inserted but not updated."""
+    inserted_columns = [column for column, _expression in row]
+    target = conflict_clause[: find_word(conflict_clause, "where", "do", "update")]
+    named_columns = [token.text for token in target if token.depth and token.text in inserted_columns]
+    if named_columns:
+        return named_columns
+    updated_columns = {column for column, _expression in assignments}
+    return [column for column in inserted_columns if column not in updated_columns]
+
+
+def _parse_assignments(tokens: Tokens) -> _Fields:
+    """Parse `a = 1, b = 2`. Raises ValueError for another form, such as `(a, b) = (1, 2)`."""
     assignments = []
-    for assignment in _split(tokens):
-        equals = _find(assignment, "=")
-        if assignment[0].word == "(" or not assignment[equals + 1 :]:
+    for assignment in split_tokens(tokens):
+        equals_index = find_word(assignment, "=")
+        expression = assignment[equals_index + 1 :]
+        if assignment[0].word == "(" or not expression:
             raise ValueError("not a single column")
-        assignments.append((assignment[equals - 1].text, assignment[equals + 1 :]))
+        column = assignment[equals_index - 1].text
+        assignments.append((column, expression))
     return assignments
 
 
 def _judge_assignments(assignments: _Fields) -> Action:
-    assigned = {column for column, _expression in assignments}
+    """Return what repeating a `SET` clause does.
+
+    `n = 5` is `SET`. `n = n + 1` is `ADD`, like any value computed from the row. A subquery or an
+    unknown function is `UNSURE`.
+    """
+    assigned_columns = {column for column, _expression in assignments}
     action = Action.SET
-    for column, tokens in assignments:
-        if _get_excluded(tokens) or _is_bounded(column, tokens):
+    for column, expression in assignments:
+        if get_excluded_column(expression) or _is_bounded(column, expression):
             continue
-        columns = list(_list_columns(tokens))
-        has_query = any(token.word == "select" for token in tokens)
-        if any(name in assigned or not (is_test or has_query) for name, is_test in columns):
-            return Action.ADD
-        calls = [token.text for at, token in enumerate(tokens) if _is_call(tokens, at)]
-        if has_query or any(not _is_pure(name) and name not in _RANDOM for name in calls):
+        has_subquery = has_word(expression, "select")
+        for use in _list_column_uses(expression):
+            is_computed_from_row = not use.is_only_tested and not has_subquery
+            if use.name in assigned_columns or is_computed_from_row:
+                return Action.ADD
+        if has_subquery or _calls_unknown_function(expression):
             action = Action.UNSURE
     return action
 
 
-def _list_columns(tokens: _Tokens) -> Iterator[tuple[str, bool]]:
-    """Yield the stored columns that an expression reads, and whether each is only tested in a `WHEN`."""
-    is_test = is_type = False
-    for at, token in enumerate(tokens):
-        is_test = token.word == "when" or (is_test and token.word != "then")
-        is_name = token.kind in ("word", "name")
-        is_type = token.kind == "cast" or token.word == "as" or (is_type and is_name and token.word not in _CASE_WORDS)
-        is_qualifier = at + 1 < len(tokens) and tokens[at + 1].word == "."
-        is_new = at > 1 and tokens[at - 1].word == "." and tokens[at - 2].text == "excluded"
-        is_keyword = _is_unit(tokens, at) if token.word in _UNITS else token.word in _NOW or token.word in _KEYWORDS
-        if is_name and not (is_type or is_qualifier or is_new or is_keyword or _is_call(tokens, at)):
-            yield token.text, is_test
+def _is_bounded(column: str, expression: Tokens) -> bool:
+    """Return whether an expression only keeps a column within a bound, as `GREATEST(n, 5)` does."""
+    functions = set(list_calls(expression)) - {"cast"}
+    if not functions or not functions <= _BOUNDS or not is_call(expression, 0):
+        return False
+    has_operator = any(token.kind == "sign" and token.text not in "(),." for token in expression)
+    reads_other_column = any(use.name != column for use in _list_column_uses(expression))
+    return not has_operator and not reads_other_column
 
 
-def _is_unit(tokens: _Tokens, at: int) -> bool:
-    """Tell `INTERVAL 1 DAY`, `AT TIME ZONE` and `EXTRACT(DAY FROM …)` from a column with such a name."""
-    follows_amount = at > 0 and (tokens[at - 1].kind in ("text", "number", "parameter"))
-    follows_word = at > 0 and tokens[at - 1].word in ("at", "time")
-    return follows_amount or follows_word or (at + 1 < len(tokens) and tokens[at + 1].word == "from")
+def _list_column_uses(expression: Tokens) -> Iterator[_ColumnUse]:
+    """Yield the stored columns that an expression reads."""
+    is_in_test = False
+    is_in_type = False  # a type can have several words, as in `::double precision`
+    for index, token in enumerate(expression):
+        if token.word == "when":
+            is_in_test = True
+        elif token.word == "then":
+            is_in_test = False
+
+        if token.kind == "cast" or token.word == "as":
+            is_in_type = True
+        elif not token.is_identifier or token.word in _CASE_WORDS:
+            is_in_type = False
+
+        if not is_in_type and _is_stored_column(expression, index):
+            yield _ColumnUse(token.text, is_in_test)
 
 
-def _get_excluded(tokens: _Tokens) -> str:
-    """Return the column of `excluded.column` or MySQL's `VALUES(column)`; empty for any other expression."""
-    texts = [token.text for token in tokens]
-    is_excluded = len(texts) == 3 and texts[1] == "." and texts[0] in ("excluded", "new")
-    return texts[2] if is_excluded or (len(texts) == 4 and texts[:2] == ["values", "("]) else ""
+def _is_stored_column(tokens: Tokens, index: int) -> bool:
+    """Return whether a token is a column, and not a function, a table, a keyword or `excluded.column`."""
+    token = tokens[index]
+    if not token.is_identifier or get_word(tokens, index + 1) in ("(", "."):
+        return False
+    if index >= 2 and tokens[index - 2].text == "excluded" and tokens[index - 1].word == ".":
+        return False
+    if token.word in _UNITS:
+        return not _is_unit(tokens, index)
+    return token.word not in NOW_FUNCTIONS and token.word not in _KEYWORDS
 
 
-def describe(statement: Statement, parameter_sets: Sequence[Any], caller: Caller) -> list[Effect]:
-    """Return the effects of a write that changes rows: one for an insert, and one for each item of the others."""
-    table, digests, action = statement.name, caller.digests, statement.action
-
-    def make_effect(item: str, fields: Sequence[tuple[str, object]], action: Action = action) -> Effect:
-        computed = statement.assignments if digests and action is not Action.SET else ()
-        values: dict[str, tuple[str, ...]] = {digests.identify_column(table, name): () for name, _tokens in computed}
-        values |= digests.describe_fields(table, fields, are_columns=True)
-        return caller.make_effect(EffectKind.SQL, table, action, item, values)
-
-    if not digests or not parameter_sets:
-        return [make_effect("", ())]
-    rows = [
-        (parameters, {column: _evaluate(tokens, parameters) for column, tokens in row})
-        for parameters in parameter_sets
-        for row in statement.rows or [()]
-    ]
-    if statement.rows and not statement.assignments:
-        item = digests.identify_content(table, [row for _parameters, row in rows])
-        return [make_effect(item, [field for _parameters, row in rows[:_MAX_ROWS] for field in row.items()])]
-    changes = []
-    for parameters, row in rows:
-        fields = [
-            (column, row.get(new) if (new := _get_excluded(tokens)) else _evaluate(tokens, parameters, row))
-            for column, tokens in (statement.assignments if action is Action.SET else ())
-        ]
-        if row and any(digests.describe(value) not in ((), digests.describe(row.get(name))) for name, value in fields):
-            action = Action.UNSURE  # the first run inserts one value, and a repeat assigns another
-        key = [row[column] for column in statement.conflict_key]
-        changes.append((key or _spell_out(statement.condition, parameters), fields))
-    identify = digests.identify if statement.conflict_key else digests.identify_condition
-    if len(changes) > _MAX_ROWS:
-        changes = [([key for key, _fields in changes], [("*", [fields for _key, fields in changes])])]
-    return [make_effect(identify(table, key), fields, action) for key, fields in changes]
+def _is_unit(tokens: Tokens, index: int) -> bool:
+    """Return whether a word is a unit, as in `INTERVAL 1 DAY`, `AT TIME ZONE` or `EXTRACT(DAY FROM x)`."""
+    follows_amount = index > 0 and tokens[index - 1].kind in ("text", "number", "parameter")
+    is_in_time_zone = get_word(tokens, index - 1) in ("at", "time")
+    is_extracted = get_word(tokens, index + 1) == "from"
+    return follows_amount or is_in_time_zone or is_extracted
 
 
-def _evaluate(tokens: _Tokens, parameters: Any, inserted: Mapping[str, object] | None = None) -> object:
-    """Return an expression's value if it is one literal or parameter, and otherwise something that stands for it."""
-    if len(tokens) == 1 and tokens[0].kind == "parameter":
-        return _get_value(tokens[0], parameters)
-    bare = [token for token in tokens if token.word not in ("(", ")", "cast")]
-    if len(bare) > 1 and (bare[1].kind == "cast" or bare[1].word == "as"):
-        is_type = all(token.kind != "parameter" and token.word not in ("+", "-", "*", "/", "|") for token in bare[1:])
-        bare = bare[:1] if is_type else bare
-    if any(token.word in _RANDOM for token in bare):
-        return make_unknown()
-    if _is_now(bare):
-        return time.time()
-    if len(bare) == 2 and bare[0].word == "-" and bare[1].kind == "number":
-        return -Decimal(bare[1].text)
-    if len(bare) == 1:
-        return _get_value(bare[0], parameters)
-    new = [inserted.get(token.text) for token in tokens if token.text in inserted] if inserted else []
-    return [*_spell_out(tokens, parameters), *new]
-
-
-def _is_now(tokens: _Tokens) -> bool:
-    """Return whether an expression is the current time in any format, with nothing added."""
-    texts = [token.text.lower() for token in tokens]
-    has_offset = any(text in ("+", "-", "interval") or re.match(r"'[+-]?\d", text) for text in texts)
-    has_now = any(token.word in (*_NOW, "unixepoch") for token in tokens) or "'now'" in texts
-    return has_now and not has_offset and all(token.kind != "parameter" for token in tokens) and "case" not in texts
-
-
-def _spell_out(tokens: _Tokens, parameters: Any) -> list[object]:
-    """Return a clause with its values, the same with or without quotes and table names."""
-    return [
-        _get_value(token, parameters)
-        for at, token in enumerate(tokens)
-        if token.text not in ("(", ")", ".") and not (at + 1 < len(tokens) and tokens[at + 1].text == ".")
-    ]
-
-
-def _get_value(token: _Token, parameters: Any) -> object:
-    if token.kind == "parameter":
-        try:
-            if hasattr(parameters, "keys"):
-                return parameters[token.key if isinstance(token.key, str) else str(token.key + 1)]
-            return parameters[int(token.text) if isinstance(token.key, str) else token.key]
-        except (LookupError, TypeError):  # an operator that looks like a parameter
-            return "?" if token.key == int(token.text) else make_unknown()
-    if token.kind == "text":
-        return token.text[token.text.find("'") + 1 : -1].replace("''", "'")
-    if token.kind == "number":
-        return Decimal(token.text)
-    return {"null": None, "true": True, "false": False}.get(token.word, token.text)
+def get_excluded_column(expression: Tokens) -> str:
+    """Return the column of an upsert's `excluded.column`, `new.column` or `VALUES(column)`; else empty."""
+    texts = [token.text for token in expression]
+    is_qualified = len(texts) == 3 and texts[:2] in (["excluded", "."], ["new", "."])
+    is_values_call = len(texts) == 4 and texts[:2] == ["values", "("]
+    return texts[2] if is_qualified or is_values_call else ""

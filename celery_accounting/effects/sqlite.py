@@ -6,7 +6,7 @@ Its classes are written in C and cannot be patched, so `connect` creates subclas
 from __future__ import annotations
 
 import sys
-from _sqlite3 import Connection, Cursor
+from _sqlite3 import Connection, Cursor, ProgrammingError
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,38 +16,51 @@ from typing import Any
 
 from celery_accounting.effects.drivers import is_transient
 from celery_accounting.effects.origin import carried_origin
+from celery_accounting.effects.patching import call_watched, make_watched_class, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_accounting.effects.recorder import RECORDER, Intent, combine, doubt, guard, locate, perform, replace
-from celery_accounting.effects.sql import Statement, Verb
-from celery_accounting.effects.transactions import Transaction, Write, open_writes, prepare
+from celery_accounting.effects.recorder import RECORDER, Intent, guard, locate_call, mark_unsure
+from celery_accounting.effects.sql import PLAIN_READ, Statement, Verb
+from celery_accounting.effects.transactions import (
+    UNKNOWN_ROWS,
+    Savepoint,
+    Transaction,
+    Write,
+    open_writes,
+    prepare_statement,
+)
 
 _LEGACY = -1  # `sqlite3.LEGACY_TRANSACTION_CONTROL`, the only mode before Python 3.12
-_FACTORY = 5  # its position among the arguments of `connect`
+_FACTORY_INDEX = 5  # the position of `factory` among the arguments of `connect`
 
 
 def watch(module: Any) -> None:
-    replace(module, "connect", _connect)
+    wrap(module, "connect", _connect)
 
 
 def watch_aiosqlite(module: Any) -> None:
-    replace(module.Connection, "_execute", _execute_in_thread)
+    wrap(module.Connection, "_execute", _execute_in_thread)
 
 
 def _connect(connect: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    factory = args[_FACTORY] if len(args) > _FACTORY else kwargs.get("factory", Connection)
+    """Call `sqlite3.connect` with a watched subclass of the requested connection class."""
+    is_positional = len(args) > _FACTORY_INDEX
+    factory = args[_FACTORY_INDEX] if is_positional else kwargs.get("factory", Connection)
     if not (isinstance(factory, type) and issubclass(factory, Connection)):
         return connect(*args, **kwargs)  # the audit hook reports it as unseen
-    is_unwatched = guard(is_transient, args[0] if args else kwargs.get("database"))
-    factory = combine(factory, _TransientConnection if is_unwatched else _Connection)
-    if len(args) > _FACTORY:
-        return perform(None, connect, *args[:_FACTORY], factory, *args[_FACTORY + 1 :], **kwargs)
-    return perform(None, connect, *args, **{**kwargs, "factory": factory})
+    database = args[0] if args else kwargs.get("database")
+    watcher = _TransientConnection if guard(is_transient, database) else _Connection
+    factory = make_watched_class(factory, watcher)
+    if is_positional:
+        args = (*args[:_FACTORY_INDEX], factory, *args[_FACTORY_INDEX + 1 :])
+    else:
+        kwargs["factory"] = factory
+    return call_watched(None, connect, *args, **kwargs)
 
 
 async def _execute_in_thread(execute: Any, connection: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
     """Carry the caller's stack and context to aiosqlite's thread, and its open writes back."""
     context = copy_context()
-    context.run(carried_origin.set, guard(locate))
+    context.run(carried_origin.set, guard(locate_call))
     try:
         return await execute(connection, partial(context.run, function), *args, **kwargs)
     finally:
@@ -55,20 +68,23 @@ async def _execute_in_thread(execute: Any, connection: Any, function: Any, /, *a
 
 
 class _TransientConnection(Connection):
-    """Nothing outlives its process, so it has no effects."""
+    """A connection to a temporary or in-memory database, whose writes are not effects."""
 
     _accounting_transaction = None
 
 
 class _Connection(Connection):
+    """A connection that keeps its writes, and records them when they are committed."""
+
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         self._accounting_transaction = Transaction()
         self._accounting_changes = 0  # `total_changes` after the last watched statement
         super().__init__(*args, **kwargs)
 
     def cursor(self, factory: Any = Cursor) -> Any:
-        is_class = isinstance(factory, type) and issubclass(factory, Cursor)
-        return super().cursor(combine(factory, _Cursor) if is_class else factory)
+        if isinstance(factory, type) and issubclass(factory, Cursor):
+            factory = make_watched_class(factory, _Cursor)
+        return super().cursor(factory)
 
     def execute(self, *args: Any) -> Any:
         return _make_cursor(self).execute(*args)
@@ -80,11 +96,11 @@ class _Connection(Connection):
         return _make_cursor(self).executescript(*args)
 
     def commit(self) -> None:
-        _commit(self, super().commit)
+        _commit(self, super().commit, is_ignored_in_autocommit=True)
 
     def rollback(self) -> None:
         super().rollback()
-        _roll_back(self)
+        _note_rollback(self)
 
     def close(self) -> None:
         guard(_add_missed_changes, self)
@@ -97,21 +113,28 @@ class _Connection(Connection):
         try:
             return super().__exit__(*error)
         finally:
-            _roll_back(self)
+            _note_rollback(self)
 
     def __setattr__(self, name: str, value: Any) -> None:
+        """Record the commit that SQLite makes when autocommit is turned on."""
         if (name == "isolation_level" and value is None) or (name == "autocommit" and value is True):
             _commit(self, partial(super().__setattr__, name, value))
         else:
             super().__setattr__(name, value)
 
     def __del__(self) -> None:
-        vars(self).get("_accounting_transaction", Transaction()).clear()
-        getattr(super(), "__del__", lambda: None)()
+        if transaction := vars(self).get("_accounting_transaction"):
+            transaction.clear()
+        if finalise := getattr(super(), "__del__", None):
+            finalise()
 
 
 class _Cursor(Cursor):
-    """SQLite counts and commits a write with `RETURNING` only at its last row, so those rows are fetched at once."""
+    """A cursor that records its writes.
+
+    SQLite counts and commits a write with `RETURNING` only at its last row. So those rows are
+    fetched at once, and served from `_accounting_rows`.
+    """
 
     _accounting_rows: deque[Any] | None = None
 
@@ -123,21 +146,24 @@ class _Cursor(Cursor):
 
     def executescript(self, *args: Any) -> Any:
         connection: Any = self.connection
-        if getattr(connection, "autocommit", _LEGACY) == _LEGACY and connection._accounting_transaction.writes:
-            _Connection.commit(connection)  # as the script is about to
+        if _is_legacy_mode(connection) and connection._accounting_transaction.writes:
+            _Connection.commit(connection)  # sqlite3 would commit before the script, unrecorded
         return _execute(self, super().executescript, args, is_many=False, is_script=True)
 
     def fetchone(self) -> Any:
         return self._accounting_rows.popleft() if self._accounting_rows else super().fetchone()
 
     def fetchmany(self, *args: Any, **kwargs: Any) -> list[Any]:
-        if not (rows := self._accounting_rows):
+        rows = self._accounting_rows
+        if not rows:
             return super().fetchmany(*args, **kwargs)
         size = args[0] if args else kwargs.get("size", self.arraysize)
-        return [rows.popleft() for _row in range(min(size, len(rows)) if size > 0 else len(rows))]
+        row_count = min(size, len(rows)) if size > 0 else len(rows)
+        return [rows.popleft() for _row in range(row_count)]
 
     def fetchall(self) -> list[Any]:
-        rows, self._accounting_rows = self._accounting_rows, None
+        rows = self._accounting_rows
+        self._accounting_rows = None
         return list(rows) if rows else super().fetchall()
 
     def __next__(self) -> Any:
@@ -149,123 +175,186 @@ class _Cursor(Cursor):
 
 
 def _make_cursor(connection: _Connection) -> Any:
-    """Python called a subclass's `cursor` for its shortcuts until 3.11."""
-    return _Connection.cursor(connection) if sys.version_info[:2] >= (3, 11) else connection.cursor()
+    """Return a cursor for a shortcut such as `connection.execute`, in the way that sqlite3 does."""
+    calls_overridden_method = sys.version_info < (3, 11)
+    return connection.cursor() if calls_overridden_method else _Connection.cursor(connection)
 
 
 def _execute(
     cursor: _Cursor, execute: Callable[..., Any], args: tuple[Any, ...], *, is_many: bool, is_script: bool = False
 ) -> Any:
+    """Run a statement, record it if it writes or commits, and keep track of its transaction."""
     connection: Any = cursor.connection
     transaction = connection._accounting_transaction
     cursor._accounting_rows = None
-    if not args or not isinstance(args[0], str) or _read_state(connection) is None:
-        return execute(*args)  # it raises
+    if not args or not isinstance(args[0], str) or not _is_open(connection):
+        return execute(*args)  # let sqlite3 raise its own error
     guard(_add_missed_changes, connection)
-    prepared = guard(prepare, args[0], args[1] if args[1:] else (), is_many=is_many, queries_write=False)
-    statement, write = prepared or (Statement(Verb.READ), None)
-    is_outermost = not transaction.is_explicit and transaction.savepoints[:1] == [(statement.name, 0)]
-    if statement.verb is Verb.COMMIT or (statement.verb is Verb.RELEASE and is_outermost):
+
+    text = args[0]
+    has_parameters = len(args) > 1
+    parameters = args[1] if has_parameters else ()
+    prepared = guard(prepare_statement, text, parameters, is_many=is_many, can_queries_write=False)
+    statement, write = prepared or (PLAIN_READ, None)
+    if _is_commit(statement, transaction):
         return _commit(connection, partial(execute, *args))
-    was_open = connection.in_transaction
+    if write and has_parameters:
+        args = (text, write.parameters, *args[2:])
+
+    was_in_transaction = connection.in_transaction
     try:
         if write:
-            send = partial(execute, args[0], *([write.parameters] if args[1:] else []), *args[2:])
-            return _write(cursor, send, statement, write, is_script=is_script)
+            return _run_write(cursor, partial(execute, *args), write, is_script=is_script)
         result = execute(*args)
         if statement.verb is Verb.WRITE and statement.returns_rows:
-            cursor._accounting_rows = deque(Cursor.fetchall(cursor))
+            _buffer_rows(cursor)  # not an effect, but its changes must be counted now
         elif statement.verb not in (Verb.READ, Verb.WRITE):
-            transaction.is_explicit |= was_open and not transaction.savepoints
-            transaction.follow(statement)
+            if was_in_transaction and not transaction.savepoints:
+                transaction.is_explicit = True  # sqlite3 sent the `BEGIN` itself
+            transaction.apply_control(statement)
         return result
     except BaseException:
-        # The traceback keeps this cursor alive, and its statement would keep the locks of a closed connection.
-        with suppress(Exception):
-            Cursor.execute(cursor, "")
+        _reset_cursor(cursor)
         raise
     finally:
-        if state := _read_state(connection):
-            connection._accounting_changes = state[1]
-            if not state[0]:
-                transaction.clear()
+        _note_statement_end(connection)
 
 
-def _write(cursor: _Cursor, send: Callable[[], Any], statement: Statement, write: Write, *, is_script: bool) -> Any:
+def _is_commit(statement: Statement, transaction: Transaction) -> bool:
+    """Return whether a statement is `COMMIT`, or releases the savepoint that began the transaction."""
+    if statement.verb is Verb.RELEASE and transaction.savepoints and not transaction.is_explicit:
+        return transaction.savepoints[0] == Savepoint(statement.name, earlier_writes=0)
+    return statement.verb is Verb.COMMIT
+
+
+def _buffer_rows(cursor: _Cursor) -> None:
+    cursor._accounting_rows = deque(Cursor.fetchall(cursor))
+
+
+def _reset_cursor(cursor: _Cursor) -> None:
+    """Drop a failed statement. The traceback keeps its cursor alive, and so its locks, even after `close`."""
+    with suppress(Exception):
+        Cursor.execute(cursor, "")
+
+
+def _run_write(cursor: _Cursor, send: Callable[[], Any], write: Write, *, is_script: bool) -> Any:
+    """Run a write. Record it now if it autocommits, and otherwise keep its effects for the commit."""
     connection: Any = cursor.connection
-    changes = connection.total_changes
+    changes_before = connection.total_changes
 
     def send_and_fetch() -> Any:
         result = send()
-        if statement.returns_rows and not is_script:
-            cursor._accounting_rows = deque(Cursor.fetchall(cursor))
+        if write.statement.returns_rows and not is_script:
+            _buffer_rows(cursor)
         return result
 
     def conclude(_result: Any, error: BaseException | None) -> list[Effect]:
-        changed = connection.total_changes - changes
-        if error is not None or is_script:  # `executemany` and a script keep what they did before an error
-            return doubt(write.describe(changed or (0 if error or statement.first_word else -1)))
-        if not statement.counts_rows:
-            return write.describe(changed or (0 if statement.first_word else -1))
-        rows = len(cursor._accounting_rows) if cursor._accounting_rows else cursor.rowcount
-        effects = write.describe(rows if rows > 0 else changed)
-        has_triggers = changed > rows and statement.action is Action.SET
-        return doubt(effects) if has_triggers else effects
+        changed_rows = connection.total_changes - changes_before
+        if error is not None:  # `executemany` and a script keep what they did before an error
+            return mark_unsure(write.describe(changed_rows))
+        return _describe_success(cursor, write, changed_rows, is_script=is_script)
 
-    is_legacy = getattr(connection, "autocommit", _LEGACY) == _LEGACY
-    begins = is_legacy and connection.isolation_level is not None and statement.counts_rows and not is_script
-    if not (connection.in_transaction or begins):
-        return perform(guard(lambda: Intent(write.preview(), conclude)), send_and_fetch)
-    error = None
+    has_implicit_begin = _is_legacy_mode(connection) and connection.isolation_level is not None
+    begins_transaction = has_implicit_begin and write.statement.counts_rows and not is_script
+    if not connection.in_transaction and not begins_transaction:
+        intent = guard(write.make_intent, conclude)
+        return call_watched(intent, send_and_fetch)
+
+    def keep_effects(error: BaseException | None = None) -> None:
+        connection._accounting_transaction.add(conclude(None, error))
+
     try:
-        return send_and_fetch()
+        result = send_and_fetch()
     except BaseException as exc:
-        error = exc
+        guard(keep_effects, exc)
         raise
-    finally:
-        guard(lambda: connection._accounting_transaction.add(conclude(None, error)))
-        error = None  # it refers to this frame
-
-
-def _commit(connection: Any, commit: Callable[[], Any]) -> Any:
-    guard(_add_missed_changes, connection)
-    transaction = connection._accounting_transaction
-    try:
-        is_ignored = getattr(commit, "__name__", "") == "commit" and getattr(connection, "autocommit", None) is True
-        result = perform(None if is_ignored else transaction.describe_commit(lambda _error: False), commit)
-    except BaseException:
-        if (state := _read_state(connection)) and not state[0]:  # a busy database leaves the transaction open
-            transaction.clear()
-        raise
-    if not is_ignored:
-        transaction.clear()
+    guard(keep_effects)
     return result
 
 
-def _roll_back(connection: Any) -> None:
-    if state := _read_state(connection):
-        connection._accounting_changes = state[1]
-        if not state[0] or getattr(connection, "autocommit", None) is not True:
+def _describe_success(cursor: _Cursor, write: Write, changed_rows: int, *, is_script: bool) -> list[Effect]:
+    """Return the effects of a write that succeeded. `changed_rows` includes the rows of its triggers."""
+    statement = write.statement
+    if not changed_rows and not statement.first_word:
+        changed_rows = UNKNOWN_ROWS  # a statement such as `DROP TABLE` has an effect without rows
+    if is_script:
+        return mark_unsure(write.describe(changed_rows))
+    if not statement.counts_rows:
+        return write.describe(changed_rows)
+
+    direct_rows = len(cursor._accounting_rows) if cursor._accounting_rows else cursor.rowcount
+    rows = direct_rows if direct_rows > 0 else changed_rows
+    effects = write.describe(rows)
+    has_triggers = changed_rows > direct_rows
+    if has_triggers and statement.action is Action.SET:  # a trigger may add something at each repeat
+        return mark_unsure(effects)
+    return effects
+
+
+def _commit(connection: Any, commit: Callable[[], Any], *, is_ignored_in_autocommit: bool = False) -> Any:
+    """Call `commit`, and record the transaction's writes as one operation.
+
+    With `autocommit=True`, sqlite3 ignores the method `commit()`, but not a `COMMIT` statement.
+    """
+    guard(_add_missed_changes, connection)
+    transaction = connection._accounting_transaction
+    try:
+        if is_ignored_in_autocommit and _is_autocommit_mode(connection):
+            return call_watched(None, commit)
+        intent = transaction.describe_commit(may_have_committed=lambda _error: False)
+        result = call_watched(intent, commit)
+    except BaseException:
+        # Keep the writes if the transaction is still open, as when the database is busy.
+        if _is_open(connection) and not connection.in_transaction:
+            transaction.clear()
+        raise
+    transaction.clear()
+    return result
+
+
+def _note_statement_end(connection: Any) -> None:
+    """Mark all changes so far as seen, and forget the transaction if it has ended."""
+    with suppress(ProgrammingError):  # the connection is closed
+        connection._accounting_changes = connection.total_changes
+        if not connection.in_transaction:
             connection._accounting_transaction.clear()
 
 
-def _read_state(connection: Any) -> tuple[bool, int] | None:
-    """Return whether a transaction is open, and the rows changed so far; None if the connection is closed."""
+def _note_rollback(connection: Any) -> None:
+    """Forget the writes after `rollback()`, unless `autocommit=True` made sqlite3 ignore that call."""
+    if not _is_open(connection):
+        return
+    connection._accounting_changes = connection.total_changes
+    was_ignored = connection.in_transaction and _is_autocommit_mode(connection)
+    if not was_ignored:
+        connection._accounting_transaction.clear()
+
+
+def _is_open(connection: Any) -> bool:
     try:
-        return connection.in_transaction, connection.total_changes
-    except connection.ProgrammingError:
-        return None
+        return connection.total_changes is not None
+    except ProgrammingError:  # sqlite3 shows that it is closed only by raising
+        return False
+
+
+def _is_legacy_mode(connection: Any) -> bool:
+    return getattr(connection, "autocommit", _LEGACY) == _LEGACY
+
+
+def _is_autocommit_mode(connection: Any) -> bool:
+    return getattr(connection, "autocommit", None) is True
 
 
 def _add_missed_changes(connection: Any) -> None:
-    """Account for rows that were changed through a cursor that is not watched, such as `sqlite3.Cursor(connection)`."""
-    state = _read_state(connection)
-    if not state or state[1] == connection._accounting_changes:
+    """Add an unsure write if an unwatched cursor, such as `sqlite3.Cursor(connection)`, changed rows."""
+    if not _is_open(connection) or connection.total_changes == connection._accounting_changes:
         return
-    connection._accounting_changes = state[1]
-    if caller := RECORDER.find_caller():
-        effect = caller.make_effect(EffectKind.SQL, "*", Action.UNSURE)
-        if state[0]:
-            connection._accounting_transaction.add([effect])
-        else:
-            RECORDER.record(Intent(effect))
+    connection._accounting_changes = connection.total_changes
+    caller = RECORDER.find_caller()
+    if not caller:
+        return
+    effect = caller.make_effect(EffectKind.SQL, "*", Action.UNSURE)
+    if connection.in_transaction:
+        connection._accounting_transaction.add([effect])
+    else:
+        RECORDER.record(Intent(effect))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from celery_accounting.effects.recorder import replace, watch_before
+from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.runs import THREAD_RUN, current_run, get_thread_run
 
 
@@ -14,23 +14,28 @@ def watch_threads(module: Any) -> None:
 
 
 def watch_executor(module: Any) -> None:
-    replace(module.ThreadPoolExecutor, "submit", _submit)
+    wrap(module.ThreadPoolExecutor, "submit", _submit)
 
 
 def _inherit_run(thread: Any) -> None:
-    if run := current_run.get() or get_thread_run():
+    """Mark a new thread with the run that is starting it."""
+    run = current_run.get() or get_thread_run()
+    if run:
         setattr(thread, THREAD_RUN, run)
 
 
 def _submit(submit: Callable[..., Any], executor: Any, /, *args: Any, **kwargs: Any) -> Any:
-    if not args or not (run := current_run.get()):
+    """Submit a function to a thread pool, so that its effects belong to the current run."""
+    run = current_run.get()
+    if not args or not run:
         return submit(executor, *args, **kwargs)
+    function, *function_args = args
 
-    def work(*its_args: Any, **its_kwargs: Any) -> Any:
+    def work(*call_args: Any, **call_kwargs: Any) -> Any:
         token = current_run.set(run)
         try:
-            return args[0](*its_args, **its_kwargs)
+            return function(*call_args, **call_kwargs)
         finally:
             current_run.reset(token)
 
-    return submit(executor, work, *args[1:], **kwargs)
+    return submit(executor, work, *function_args, **kwargs)

@@ -4,23 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, NamedTuple
 
 from celery_accounting.effects import sql
+from celery_accounting.effects.patching import call_watched
 from celery_accounting.effects.record import Effect, EffectKind
 from celery_accounting.effects.recorder import (
     RECORDER,
     Caller,
+    Conclude,
     Intent,
     describe_unseen,
-    doubt,
     guard,
-    is_driven,
-    locate,
-    perform,
+    in_watched_call,
+    locate_call,
+    mark_unsure,
 )
-from celery_accounting.effects.sql import Statement, Verb
+from celery_accounting.effects.sql import PLAIN_READ, Statement, Verb
+from celery_accounting.effects.sql_effects import describe_write
 
+UNKNOWN_ROWS = -1  # DB-API's `rowcount` when the driver cannot tell
 _FAILED_TRANSACTION = 3  # libpq's PQTRANS_INERROR: a commit then rolls back
 
 open_writes: ContextVar[tuple[Callable[[], Effect | None], ...]] = ContextVar("open_writes", default=())
@@ -29,11 +32,21 @@ open_writes: ContextVar[tuple[Callable[[], Effect | None], ...]] = ContextVar("o
 
 def find_uncommitted() -> Effect | None:
     """Return the first write of this context that is not committed yet."""
-    return next(filter(None, (find() for find in open_writes.get())), None)
+    for find_write in open_writes.get():
+        if write := find_write():
+            return write
+    return None
 
 
-def add_open_write(find: Callable[[], Effect | None]) -> None:
-    open_writes.set((*(other for other in open_writes.get() if other != find and other()), find))
+def add_open_write(find_write: Callable[[], Effect | None]) -> None:
+    """Add a transaction to `open_writes`, and drop the transactions that have ended."""
+    still_open = [find_other for find_other in open_writes.get() if find_other != find_write and find_other()]
+    open_writes.set((*still_open, find_write))
+
+
+class Savepoint(NamedTuple):
+    name: str
+    earlier_writes: int  # how many writes of its transaction precede it
 
 
 class Transaction:
@@ -41,86 +54,130 @@ class Transaction:
 
     def __init__(self) -> None:
         self.writes: list[Effect] = []
-        self.savepoints: list[tuple[str, int]] = []  # each with the number of writes before it
+        self.savepoints: list[Savepoint] = []
         self.is_explicit = False  # it began with a `BEGIN` statement
 
     def add(self, effects: Sequence[Effect]) -> None:
-        writes = self.writes  # the connection's next transaction has another list, and may belong to another context
+        """Keep writes until the commit, and let `find_uncommitted` see them in this context."""
+        if not effects:
+            return
+        # Bind this list: the connection's next transaction has another, and may belong to another context.
+        writes = self.writes
+
+        def find_first_write() -> Effect | None:
+            return writes[0] if writes else None
+
         is_first = not writes
-        writes += effects
-        if effects and (is_first or not find_uncommitted()):
-            add_open_write(lambda: writes[0] if writes else None)
+        writes.extend(effects)
+        if is_first or not find_uncommitted():
+            add_open_write(find_first_write)
 
     def clear(self) -> None:
-        self.writes.clear()
-        self.writes, self.savepoints, self.is_explicit = [], [], False
+        """Forget the transaction, after its commit or rollback."""
+        self.writes.clear()  # `open_writes` still refers to this list
+        self.writes = []
+        self.savepoints = []
+        self.is_explicit = False
 
-    def follow(self, statement: Statement) -> None:
-        """Apply a statement that succeeded and is no write."""
-        names = [name for name, _writes in self.savepoints]
+    def apply_control(self, statement: Statement) -> None:
+        """Apply a successful `BEGIN`, `COMMIT`, `ROLLBACK`, `SAVEPOINT` or `RELEASE`."""
         if statement.verb is Verb.BEGIN:
             self.is_explicit = True
         elif statement.verb in (Verb.ROLLBACK, Verb.COMMIT):
             self.clear()
         elif statement.verb is Verb.SAVEPOINT:
-            self.savepoints.append((statement.name, len(self.writes)))
-        elif statement.name in names:
-            at = len(names) - 1 - names[::-1].index(statement.name)
-            if statement.verb is Verb.ROLLBACK_TO:
-                del self.writes[self.savepoints[at][1] :]
-            del self.savepoints[at + (statement.verb is Verb.ROLLBACK_TO) :]
+            self.savepoints.append(Savepoint(statement.name, len(self.writes)))
+        else:
+            self._leave_savepoint(statement)
+
+    def _leave_savepoint(self, statement: Statement) -> None:
+        """Release, or roll back to, the latest savepoint with the statement's name."""
+        indexes = [index for index, savepoint in enumerate(self.savepoints) if savepoint.name == statement.name]
+        if not indexes:
+            return
+        latest = indexes[-1]
+        if statement.verb is Verb.ROLLBACK_TO:
+            del self.writes[self.savepoints[latest].earlier_writes :]
+            del self.savepoints[latest + 1 :]  # the savepoint itself remains
+        else:
+            del self.savepoints[latest:]
 
     def describe_commit(self, may_have_committed: Callable[[BaseException], bool]) -> Intent | None:
+        """Describe the commit as one operation with all the writes; None if there are none."""
+        if not self.writes:
+            return None
         writes = list(self.writes)
 
         def conclude(_result: Any, error: BaseException | None) -> list[Effect]:
-            return writes if error is None else doubt(writes) if may_have_committed(error) else []
+            if error is None:
+                return writes
+            return mark_unsure(writes) if may_have_committed(error) else []
 
-        return Intent(writes[0], conclude) if writes else None
+        return Intent(writes[0], conclude)
 
 
 class Write:
     """One execution of a statement that writes."""
 
     def __init__(self, statement: Statement, parameters: Any, caller: Caller, *, is_many: bool) -> None:
-        self._statement, self._caller = statement, caller
-        self._parameter_sets: list[Any] = [] if is_many else [parameters]
-        self.parameters = parameters  # to pass on, since an iterator can be read only once
-        if is_many and isinstance(parameters, Iterator):
-            self.parameters = self._remember(parameters)
-        elif is_many and isinstance(parameters, Iterable):
-            self._parameter_sets += parameters
+        self.statement = statement
+        self.parameters = parameters  # what the driver must receive
+        self._caller = caller
+        self._parameter_sets: list[Any] = []
+        if not is_many:
+            self._parameter_sets.append(parameters)
+        elif isinstance(parameters, Iterator):  # it can be read only once
+            self.parameters = self._copy_while_read(parameters)
+        elif isinstance(parameters, Iterable):
+            self._parameter_sets.extend(parameters)
 
-    def preview(self) -> Effect:
-        return sql.describe(self._statement, (), self._caller)[0]
+    def make_intent(self, conclude: Conclude) -> Intent:
+        """Describe the write as an operation by itself, for a connection in autocommit mode."""
+        (preview,) = describe_write(self.statement, parameter_sets=(), caller=self._caller)
+        return Intent(preview, conclude)
 
     def describe(self, rows: int) -> list[Effect]:
-        """Return its effects, given how many rows it changed; a negative number if that is unknown."""
+        """Return the write's effects, given how many rows it changed, or `UNKNOWN_ROWS`."""
         if not rows:
             return []
-        effects = sql.describe(self._statement, self._parameter_sets, self._caller)
+        effects = describe_write(self.statement, self._parameter_sets, self._caller)
         if rows < 0:
-            return doubt(effects) if self._statement.may_skip and self._statement.counts_rows else effects
-        share = max(1, rows // len(effects))
-        return effects if share == 1 else [effect._replace(rows=share) for effect in effects]
+            may_have_changed_nothing = self.statement.may_skip and self.statement.counts_rows
+            return mark_unsure(effects) if may_have_changed_nothing else effects
+        rows_per_effect = rows // len(effects)
+        if rows_per_effect <= 1:
+            return effects
+        return [effect._replace(rows=rows_per_effect) for effect in effects]
 
-    def _remember(self, parameter_sets: Iterator[Any]) -> Iterator[Any]:
+    def _copy_while_read(self, parameter_sets: Iterator[Any]) -> Iterator[Any]:
+        """Yield each set of parameters, and keep a copy, since a generator may reuse its list or dict."""
         for parameters in parameter_sets:
-            self._parameter_sets.append(parameters.copy() if isinstance(parameters, (list, dict)) else parameters)
+            snapshot = parameters.copy() if isinstance(parameters, (list, dict)) else parameters
+            self._parameter_sets.append(snapshot)
             yield parameters
 
 
-def prepare(
-    text: object, parameters: Any, *, is_many: bool, queries_write: bool = True
+def prepare_statement(
+    text: object, parameters: Any, *, is_many: bool, can_queries_write: bool = True
 ) -> tuple[Statement, Write | None]:
-    """Parse a statement, and return its write if that is an effect."""
-    statement = sql.parse(text.decode(errors="replace") if isinstance(text, bytes) else str(text))
-    if statement.first_word == "select" and not queries_write:
-        return Statement(Verb.READ), None
-    if statement.function and queries_write:
-        RECORDER.record(describe_unseen(EffectKind.DRIVER, f"SQL {statement.function}()", locate()))
-    caller = RECORDER.find_caller() if statement.verb is Verb.WRITE else None
-    return statement, caller and Write(statement, parameters, caller, is_many=is_many)
+    """Return a parsed statement, and its `Write` if it has an effect.
+
+    If a query can write, as it can outside SQLite, its call of a user's function is recorded as unseen.
+    """
+    if isinstance(text, bytes):
+        text = text.decode(errors="replace")
+    statement = sql.parse(str(text))
+    if statement.first_word == "select" and not can_queries_write:
+        return PLAIN_READ, None
+    if statement.function and can_queries_write:
+        target = f"SQL {statement.function}()"
+        RECORDER.record(describe_unseen(EffectKind.DRIVER, target, locate_call()))
+    if statement.verb is not Verb.WRITE:
+        return statement, None
+    caller = RECORDER.find_caller()
+    if not caller:
+        return statement, None
+    return statement, Write(statement, parameters, caller, is_many=is_many)
 
 
 class Connection:
@@ -139,54 +196,71 @@ class Connection:
         is_many: bool,
         autocommits: bool,
     ) -> Any:
-        """Run a statement. `send` receives the parameters."""
-        statement, write = guard(prepare, text, parameters, is_many=is_many) or (Statement(Verb.READ), None)
+        """Run a statement with `send(parameters)`. Record a write now if it autocommits, or keep it for the commit."""
+        prepared = guard(prepare_statement, text, parameters, is_many=is_many)
+        statement, write = prepared or (PLAIN_READ, None)
         if statement.verb is Verb.COMMIT:
             return self.commit(lambda: send(parameters), getattr(cursor, "connection", None))
         if not write:
-            result = perform(None, send, parameters)
+            result = call_watched(None, send, parameters)
             if statement.verb not in (Verb.READ, Verb.WRITE):
-                self.transaction.follow(statement)
+                self.transaction.apply_control(statement)
             return result
 
         def conclude(_result: Any, error: BaseException | None) -> list[Effect]:
             if error is None:
                 return write.describe(_count_rows(statement, cursor))
-            return doubt(write.describe(-1)) if is_many or _is_lost_connection(error) else []
+            if is_many or _is_lost_connection(error):  # some rows may have been written
+                return mark_unsure(write.describe(UNKNOWN_ROWS))
+            return []
 
         if autocommits and not self.transaction.is_explicit:
-            return perform(guard(lambda: Intent(write.preview(), conclude)), send, write.parameters)
-        result = perform(None, send, write.parameters)
-        guard(lambda: self.transaction.add(conclude(result, None)))
+            intent = guard(write.make_intent, conclude)
+            return call_watched(intent, send, write.parameters)
+        result = call_watched(None, send, write.parameters)
+        guard(lambda: self.transaction.add(conclude(result, error=None)))
         return result
 
     def commit(self, commit: Callable[[], Any], raw_connection: Any) -> Any:
+        """Call `commit`, and record the transaction's writes as one operation."""
         try:
-            return perform(guard(self._describe_commit, raw_connection), commit)
+            intent = guard(self._describe_commit, raw_connection)
+            return call_watched(intent, commit)
         finally:
             self.transaction.clear()
 
     def _describe_commit(self, raw_connection: Any) -> Intent | None:
+        """Describe a commit; None if it has nothing to write, or cannot succeed."""
         if not self.transaction.writes or getattr(raw_connection, "closed", False):
             return None
-        has_failed = getattr(getattr(raw_connection, "info", None), "transaction_status", 0) == _FAILED_TRANSACTION
-        return None if has_failed else self.transaction.describe_commit(_is_lost_connection)
+        info = getattr(raw_connection, "info", None)
+        if getattr(info, "transaction_status", None) == _FAILED_TRANSACTION:
+            return None
+        return self.transaction.describe_commit(may_have_committed=_is_lost_connection)
 
 
 def is_watched(raw_connection: Any) -> bool:
     """Return whether a call is already recorded: by an outer wrapper, or by the watcher of `sqlite3`."""
-    inner = getattr(getattr(raw_connection, "_connection", None), "_connection", None)  # under aiosqlite
-    return is_driven.get() or hasattr(inner or raw_connection, "_accounting_transaction")
+    # SQLAlchemy's asyncio adapter wraps aiosqlite's connection, which wraps that of sqlite3.
+    async_connection = getattr(raw_connection, "_connection", None)
+    innermost = getattr(async_connection, "_connection", None) or raw_connection
+    return in_watched_call.get() or hasattr(innermost, "_accounting_transaction")
 
 
 def _count_rows(statement: Statement, cursor: Any) -> int:
-    rows = getattr(cursor, "rowcount", -1)
-    is_unfetched = statement.returns_rows and type(getattr(cursor, "connection", None)).__module__ == "sqlite3"
-    return rows if statement.counts_rows and isinstance(rows, int) and not is_unfetched else -1
+    """Return how many rows a statement changed, or `UNKNOWN_ROWS`."""
+    rows = getattr(cursor, "rowcount", UNKNOWN_ROWS)
+    if not statement.counts_rows or not isinstance(rows, int):
+        return UNKNOWN_ROWS
+    if statement.returns_rows:
+        driver = type(getattr(cursor, "connection", None)).__module__
+        if driver == "sqlite3":  # it counts the rows only as they are fetched
+            return UNKNOWN_ROWS
+    return rows
 
 
 def _is_lost_connection(error: BaseException) -> bool:
-    """Return whether the server may have done what was asked. If it answered with an error, it has not."""
+    """Return whether an error may mean a lost answer, as opposed to a refusal by the server."""
     cause = error.__cause__ or error
     if getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None):
         return False

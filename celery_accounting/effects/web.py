@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
-from types import FrameType
 from typing import Any
 
-from celery_accounting.effects.origin import add_package, get_package, scheduling_origin
-from celery_accounting.effects.recorder import locate, replace, watch_before
+from celery_accounting.effects.origin import add_package, find_calling_module, scheduling_origin
+from celery_accounting.effects.patching import watch_before, wrap
+from celery_accounting.effects.recorder import locate_call
 
 
 def watch_flask(module: Any) -> None:
@@ -21,14 +20,15 @@ def watch_fastapi(module: Any) -> None:
 
 def watch_background_tasks(module: Any) -> None:
     watch_before(module.BackgroundTask, "__init__", _note_origin)
-    replace(module.BackgroundTask, "__call__", _run_background_task)
+    wrap(module.BackgroundTask, "__call__", _run_background_task)
 
 
 def _note_origin(task: Any, /, *_args: Any, **_kwargs: Any) -> None:
-    task._accounting_origin = locate()
+    task._accounting_origin = locate_call()
 
 
 async def _run_background_task(run: Callable[..., Any], task: Any) -> Any:
+    """Run a Starlette background task, which keeps the line that scheduled it as its origin."""
     token = scheduling_origin.set(getattr(task, "_accounting_origin", None))
     try:
         return await run(task)
@@ -37,12 +37,9 @@ async def _run_background_task(run: Callable[..., Any], task: Any) -> Any:
 
 
 def watch_constructor(application_class: type) -> None:
-    watch_before(application_class, "__init__", _add_creator)
+    """Count any package that instantiates this class as the application's code."""
+    watch_before(application_class, "__init__", _add_calling_package)
 
 
-def _add_creator(*_args: Any, **_kwargs: Any) -> None:
-    frame: FrameType | None = sys._getframe()
-    while frame and frame.f_globals.get("__name__", "").startswith(("celery_accounting.", "sentry_sdk.")):
-        frame = frame.f_back
-    if frame and get_package(name := frame.f_globals.get("__name__")):
-        add_package(name)
+def _add_calling_package(*_args: Any, **_kwargs: Any) -> None:
+    add_package(find_calling_module(skipping=("celery_accounting.", "sentry_sdk.")))

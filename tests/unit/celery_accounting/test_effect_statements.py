@@ -11,12 +11,13 @@ from celery_accounting.effects import sql
 from celery_accounting.effects.digests import Digests
 from celery_accounting.effects.origin import Origin
 from celery_accounting.effects.recorder import Caller
+from celery_accounting.effects.sql_effects import describe_write
 
 DIGESTS = Digests(b"salt")
 
 
 def describe(text, parameters=()):
-    (effect,) = sql.describe(sql.parse(text), [parameters], Caller(Origin(), DIGESTS))
+    (effect,) = describe_write(sql.parse(text), [parameters], Caller(Origin(), DIGESTS))
     return effect
 
 
