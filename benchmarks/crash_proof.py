@@ -20,7 +20,7 @@ from experimento.causes.model import Trial
 from experimento.diagnosis import history
 from experimento.faults.sandbox import find_free_port
 from experimento.journal.worker_records import read_workers
-from experimento.processes.instance import find_instances
+from experimento.processes.find import find_instances
 from experimento.processes.restarter import Restarter
 from experimento.processes.waiting import wait_until
 from experimento.supervision.broker import find_binary

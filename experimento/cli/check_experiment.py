@@ -176,7 +176,7 @@ def _check_redirect(system: System, answer: Answer, *, is_accepted: bool) -> Ite
 
 def _check_process(system: System, process: Process) -> Iterator[CheckResult]:
     """Find a `[[process]]`, and check what can be checked of its commands without running them. Raises SuiteError."""
-    from experimento.processes.instance import describe_shared_container, find_instances, require_instance  # noqa: PLC0415 slow to import
+    from experimento.processes.find import describe_shared_container, find_instances, require_instance  # noqa: PLC0415 slow to import
     from experimento.processes.restart_plan import plan_restart  # noqa: PLC0415
 
     if process.has_commands:

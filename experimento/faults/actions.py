@@ -35,8 +35,9 @@ from experimento.faults.catalogue import Fault
 from experimento.faults.experiment import RepeatPlan
 from experimento.faults.injections import FULL, INJECTIONS, QUIET, has_records, release_clients, start_load
 from experimento.faults.runner import measure_fault
-from experimento.faults.target import FaultScope, get_running_suite, is_table_running
+from experimento.faults.target import FaultScope, get_running_suite
 from experimento.faults.trial import ExperimentState
+from experimento.processes.find import is_table_running
 from experimento.processes.waiting import wait_until
 from experimento.runs import run_folder
 from experimento.runs.events import EventKind

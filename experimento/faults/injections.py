@@ -26,7 +26,7 @@ from experimento.faults.busy_worker import wait_for_running_task
 from experimento.faults.proxy import get_ack_path
 from experimento.faults.sandbox import CABLE, CLOCK, CONTROL, SLOW
 from experimento.faults.target import FaultTarget
-from experimento.processes.instance import require_instance
+from experimento.processes.find import require_instance
 from experimento.processes.restart_plan import plan_restart
 from experimento.processes.waiting import wait_until
 from experimento.runs import records

@@ -23,7 +23,8 @@ from experimento.faults.busy_worker import (
     list_busy_faults,
 )
 from experimento.faults.catalogue import FAULTS, Fault, build_application_faults, make_command_fault
-from experimento.processes.instance import Instance, find_instances, require_instance
+from experimento.processes.find import find_instances, is_process_running, is_table_running, require_instance
+from experimento.processes.instance import Instance
 from experimento.processes.pids import find_pids
 from experimento.processes.restart_plan import plan_restart
 from experimento.processes.waiting import READY, wait_until
@@ -34,7 +35,6 @@ from experimento.supervision.running import Running, read_supervised
 from experimento.system import containers
 from experimento.system.commands import run_fault_command
 from experimento.system.reading import System, read_system
-from experimento.system.schema import Process
 from experimento.system.suite import make_variable_lookup
 
 STOCK = Path(__file__).resolve().with_name("stock.toml")  # the baseline system, which is supervised like the suite
@@ -368,20 +368,3 @@ class CommandTarget(ApplicationTarget):
         if runner not in mains:
             let_worker_reserve(tasks, None)
         return runner
-
-
-def is_table_running(system: System, process: Process) -> bool:
-    """Return whether a `[[process]]` of any kind is running."""
-    if not process.has_commands:
-        return is_process_running(process, system.folder)
-    with suppress(SuiteError):
-        return bool(find_instances(system, process.name))
-    return False
-
-
-def is_process_running(process: Process, folder: Path) -> bool:
-    """Return whether a process of this host is running. One that an earlier fault left suspended is not."""
-    try:
-        return bool(psutil.Process(find_pids(process, folder)[0]).status() != psutil.STATUS_STOPPED)
-    except (SuiteError, psutil.NoSuchProcess):
-        return False

@@ -1,1 +1,8 @@
-"""Find, stop and restart the processes of an application."""
+"""Find, stop and restart the processes of an application.
+
+- Find: `find` turns `[[process]]` tables into instances, with `pids`. `services` selects those that are not workers.
+- Stop: `instance` defines the ways to end one. `local` implements them with signals, and `container` with commands.
+- Restart: `restart_plan` and `redis_restart` prepare a start, and `restarter` carries it out.
+- Describe: for `init`, `describe` turns a process of this `machine` into a table, with `ancestors`, `titles`,
+  `command_line` and `paths`.
+"""

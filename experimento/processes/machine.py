@@ -11,6 +11,7 @@ from pathlib import Path
 import psutil
 
 from comun.config.settings import is_loopback
+from experimento.journal.containers import ProcessId
 from experimento.journal.worker_records import is_running
 
 JOURNALS = "celery-accounting"
@@ -33,7 +34,9 @@ class LocalProcess:
             facts = psutil.Process(pid).as_dict(["cmdline", "cwd", "environ"])
         except DENIED:
             return cls(pid)
-        return cls(pid, tuple(facts["cmdline"] or ()), Path(facts["cwd"]) if facts["cwd"] else None, facts["environ"])
+        words = tuple(facts["cmdline"] or ())
+        cwd = Path(facts["cwd"]) if facts["cwd"] else None
+        return cls(pid, words, cwd, facts["environ"])
 
     def journals(self) -> Iterator[Path]:
         """Yield the folders in which it may keep its journal: the configured one, and those of its open segments."""
@@ -54,7 +57,8 @@ def find_workers() -> list[LocalProcess]:
     parents = {}
     for process in psutil.process_iter(["cmdline", "ppid"]):
         words = process.info["cmdline"] or [""]
-        if process.pid not in own_pids and "-c" not in words[1:2] and _WORKER.search(" ".join(words)):  # not `sh -c …`
+        is_shell_command = words[1:2] == ["-c"]
+        if process.pid not in own_pids and not is_shell_command and _WORKER.search(" ".join(words)):
             parents[process.pid] = process.info["ppid"]
     # A wrapper such as `uv run celery …` matches too; it has the same folder and does no harm.
     return [
@@ -70,12 +74,18 @@ def find_server(port: int) -> list[LocalProcess]:
     family: list[int] = []
     for pid in _find_owners(lambda connection: _is_listening(connection, port)):
         with suppress(*DENIED):
-            process = psutil.Process(pid)
-            while (parent := process.parent()) and _has_listener(parent, port):
-                process = parent
+            process = _find_master(psutil.Process(pid), port)
             family += [process.pid, *_list_forks(process)]
             family += [child.pid for child in process.children(recursive=True) if _has_listener(child, port)]
     return [LocalProcess.of(pid) for pid in dict.fromkeys(family)]
+
+
+def _find_master(process: psutil.Process, port: int) -> psutil.Process:
+    """Climb from a process through the parents that also listen on a port, and return the highest."""
+    parent = process.parent()
+    if parent and _has_listener(parent, port):
+        return _find_master(parent, port)
+    return process
 
 
 def find_clients(port: int) -> set[int]:
@@ -90,7 +100,9 @@ def find_clients(port: int) -> set[int]:
 
 def find_pid(host: str, process: str) -> int | None:
     """Return the PID of a process that a journal names; None if it has ended, or is in another host or container."""
-    return int(process.partition(".")[0]) if host == socket.gethostname() and is_running(process) else None
+    if host != socket.gethostname() or not is_running(process):
+        return None
+    return int(ProcessId.of(process).pid)
 
 
 def list_family(pids: Iterable[int]) -> set[int]:
@@ -99,7 +111,8 @@ def list_family(pids: Iterable[int]) -> set[int]:
     for pid in pids:
         with suppress(*DENIED):
             process = psutil.Process(pid)
-            if (parent := process.parent()) and parent.cmdline() == process.cmdline():
+            parent = process.parent()
+            if parent and parent.cmdline() == process.cmdline():
                 process = parent
             family |= {pid, process.pid, *_list_forks(process)}
     return family
@@ -124,6 +137,7 @@ def _list_forks(process: psutil.Process) -> list[int]:
 
 
 def _is_fork(pid: int, parent: int) -> bool:
+    """Return whether a process runs its parent's program. A process that cannot be read is assumed to."""
     with suppress(*DENIED):
         words = psutil.Process(pid).cmdline()
         return words == psutil.Process(parent).cmdline() or "PoolWorker" in " ".join(words)
@@ -151,4 +165,5 @@ def _list_connections(process: psutil.Process) -> list[object]:
 
 
 def _is_listening(connection: object, port: int) -> bool:
-    return getattr(connection, "status", "") == psutil.CONN_LISTEN and getattr(connection, "laddr", ())[1:2] == (port,)
+    _host, local_port = getattr(connection, "laddr", None) or ("", None)
+    return getattr(connection, "status", "") == psutil.CONN_LISTEN and local_port == port

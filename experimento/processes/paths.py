@@ -23,7 +23,8 @@ class PathSpeller:
     @classmethod
     def of(cls, folder: Path, cwd: Path | None, search_path: str) -> "PathSpeller":
         """The checkout is the Git repository that holds the experiment file's `folder`, or else that folder."""
-        root = next((one for one in (folder, *folder.parents) if (one / ".git").exists()), folder)
+        repositories = (path for path in (folder, *folder.parents) if (path / ".git").exists())
+        root = next(repositories, folder)
         return cls(root, cwd or folder, search_path)
 
     def spell_path(self, text: str) -> str:
@@ -34,8 +35,9 @@ class PathSpeller:
 
     def spell_variable(self, name: str, value: str) -> str:
         """Make the paths in PYTHONPATH or CELERY_ACCOUNTING_DIR relative. Other variables may need absolute paths."""
-        is_folders = name in ("PYTHONPATH", "CELERY_ACCOUNTING_DIR")
-        return os.pathsep.join(map(self.spell_path, value.split(os.pathsep))) if is_folders else value
+        if name not in ("PYTHONPATH", "CELERY_ACCOUNTING_DIR"):
+            return value
+        return os.pathsep.join(map(self.spell_path, value.split(os.pathsep)))
 
     def spell_command(self, words: Sequence[str]) -> list[str]:
         """Return the command as a user would type it: `/app/venv/bin/python /app/venv/bin/celery` becomes `celery`."""
@@ -49,7 +51,10 @@ class PathSpeller:
         return [program, *(option + self.spell_path(value) for option, value in map(_split_option, arguments))]
 
     def build_pattern(self, word: str, *, is_program: bool) -> str:
-        """Return an expression that matches a word of a command line here, and also once it has been respelled."""
+        """Return a regular expression that matches a word of a command line in this checkout and in any other.
+
+        For example, the pattern of `/app/venv/bin/celery` matches `celery` in any folder.
+        """
         option, path = _split_option(word)
         relative = self.spell_path(path)
         if " " in word:  # spaces separate the words of a command line, so its folder could not be left open
@@ -60,14 +65,18 @@ class PathSpeller:
             return _ANY_FOLDER + escape_pattern(Path(word).name)
         if relative == path:
             return escape_pattern(word)
-        tail = re.sub(r"^(?:\.\.?(?:/|$))+", "", relative)
-        return escape_pattern(option) + (_ANY_FOLDER + escape_pattern(tail) if tail else r"\S+")
+        tail = re.sub(r"^(?:\.\.?(?:/|$))+", "", relative)  # without the leading `./` and `../`
+        if not tail:
+            return escape_pattern(option) + r"\S+"
+        return escape_pattern(option) + _ANY_FOLDER + escape_pattern(tail)
 
     def _is_on_path(self, program: str) -> bool:
         """Return whether PATH finds this program. Compares folders, since virtual environments link to one Python."""
-        found = which(Path(program).name, path=self.search_path) if Path(program).is_absolute() else None
+        if not Path(program).is_absolute():
+            return False
+        on_path = which(Path(program).name, path=self.search_path)
         with suppress(OSError):
-            return found is not None and Path(found).parent.samefile(Path(program).parent)
+            return on_path is not None and Path(on_path).parent.samefile(Path(program).parent)
         return False
 
 
@@ -78,7 +87,8 @@ def escape_pattern(word: str) -> str:
 
 def _split_option(word: str) -> tuple[str, str]:
     """Split `--name=value` after its equals sign. Any other word is all value."""
-    option = match[0] if (match := re.match(r"--[\w-]+=", word)) else ""
+    match = re.match(r"--[\w-]+=", word)
+    option = match[0] if match else ""
     return option, word.removeprefix(option)
 
 

@@ -1,4 +1,4 @@
-"""Find the PIDs of the `[[process]]` entries of an experiment file, for fault injection."""
+"""Find the PIDs of the `[[process]]` entries of an experiment file."""
 
 import json
 import re
@@ -15,6 +15,8 @@ from comun.i18n.language import _
 from comun.inputs import quantities, text_reader
 from comun.inputs.text_reader import UnreadableText
 from comun.process_start import read_start_time
+from experimento.journal.containers import ProcessId
+from experimento.processes.machine import list_own_pids
 from experimento.system.reading import System
 from experimento.system.schema import Process
 
@@ -42,7 +44,9 @@ def find_pids(process: Process, folder: Path) -> list[int]:
         if not children:
             raise SuiteError(_("«{name}» no tiene ningún proceso hijo.", name=process.name))
         return [children[0].pid]
-    return [main.pid, *(child.pid for child in children if process.part == "group")]
+    if process.part == "group":
+        return [main.pid, *(child.pid for child in children)]
+    return [main.pid]
 
 
 def find_main_pids(process: Process, folder: Path) -> list[int]:
@@ -57,14 +61,22 @@ def find_main_pids(process: Process, folder: Path) -> list[int]:
 def find_top_pid(process: Process, main: int) -> int:
     """Return the process that a deploy signals: the `wrapper` above `main`, or else `main` itself."""
     with suppress(psutil.Error):
-        own_pids = {parent.pid for parent in psutil.Process().parents()}
-        for parent in psutil.Process(main).parents()[:MAX_WRAPPERS] if process.wrapper else ():
-            if parent.pid not in own_pids and re.search(process.wrapper, " ".join(parent.cmdline())):
-                return int(parent.pid)
+        main_process = psutil.Process(main)
+        if process.wrapper:
+            suite_ancestors = {parent.pid for parent in psutil.Process().parents()}
+            for parent in main_process.parents()[:MAX_WRAPPERS]:
+                if parent.pid not in suite_ancestors and re.search(process.wrapper, " ".join(parent.cmdline())):
+                    return int(parent.pid)
         # The shell in which the suite ran `start` may match `command` too, and is no part of the application.
-        if process.command and psutil.Process(main).cmdline() == ["/bin/sh", "-c", process.start]:
-            return int(next((child.pid for child in psutil.Process(main).children()), main))
+        if process.command and main_process.cmdline() == ["/bin/sh", "-c", process.start]:
+            children = main_process.children()
+            return int(children[0].pid) if children else main
     return main
+
+
+def shares_pid_namespace(pid: int) -> bool:
+    """Return whether a process is in the suite's PID namespace. Raises OSError."""
+    return Path(f"/proc/{pid}/ns/pid").readlink() == Path("/proc/self/ns/pid").readlink()
 
 
 def describe_missing_wrapper(process: Process, top: int) -> str:
@@ -104,15 +116,17 @@ def _find_main_pid(process: Process, folder: Path) -> int:
 
 def _find_matching_pids(process: Process, folder: Path) -> list[int]:
     """Return the matching processes whose parent does not match: forked children share its command line."""
-    pattern, cwd = re.compile(process.command), folder / process.cwd if process.cwd else None
-    own_pids = {os_process.pid for os_process in (psutil.Process(), *psutil.Process().parents())}
-    parents = {}
+    pattern = re.compile(process.command)
+    own_pids = list_own_pids()
+    parent_by_pid = {}
     for candidate in psutil.process_iter(["cmdline"]):
-        if candidate.pid not in own_pids and pattern.search(" ".join(candidate.info["cmdline"] or ())):
-            with suppress(psutil.Error, OSError):  # it has ended, or belongs to another user
-                if cwd is None or cwd.samefile(candidate.cwd()):
-                    parents[candidate.pid] = candidate.ppid()
-    return sorted(pid for pid, parent in parents.items() if parent not in parents)
+        command_line = " ".join(candidate.info["cmdline"] or ())
+        if candidate.pid in own_pids or not pattern.search(command_line):
+            continue
+        with suppress(psutil.Error, OSError):  # it has ended, or belongs to another user
+            if not process.cwd or (folder / process.cwd).samefile(candidate.cwd()):
+                parent_by_pid[candidate.pid] = candidate.ppid()
+    return sorted(pid for pid, parent in parent_by_pid.items() if parent not in parent_by_pid)
 
 
 def _find_container_pid(process: Process) -> int:
@@ -122,8 +136,9 @@ def _find_container_pid(process: Process) -> int:
     with suppress(OSError, ValueError, psutil.Error):
         if len(identity) >= _SHORT_ID and identity in Path(f"/proc/{pid}/cgroup").read_text("utf-8"):
             return pid
-        is_isolated = Path(f"/proc/{pid}/ns/pid").readlink() != Path("/proc/self/ns/pid").readlink()
-        delay = psutil.Process(pid).create_time() - datetime.fromisoformat(json.loads(started)).timestamp()
+        is_isolated = not shares_pid_namespace(pid)
+        container_start = datetime.fromisoformat(json.loads(started)).timestamp()
+        delay = psutil.Process(pid).create_time() - container_start
         if is_isolated and abs(delay) < _START_TOLERANCE:
             return pid
     raise SuiteError(
@@ -149,9 +164,10 @@ def _query_pid(*argv: str) -> int:
 
 def match_pid(process: str, pids: Iterable[int]) -> int | None:
     """Return which of these PIDs is the process that a journal calls `PID.START_TIME-…`, also inside a container."""
-    own_pid, _dot, token = process.partition(".")
+    wanted = ProcessId.of(process)
     for pid in pids:
-        if read_start_time(pid) in ("", token.partition("-")[0]) and str(_read_innermost_pid(pid)) == own_pid:
+        has_same_start = read_start_time(pid) in ("", wanted.start)  # "" if the system does not show it
+        if has_same_start and str(_read_innermost_pid(pid)) == wanted.pid:
             return pid
     return None
 

@@ -3,10 +3,9 @@
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache
-from operator import attrgetter
 from pathlib import Path
 from typing import IO, NamedTuple
 
@@ -17,14 +16,8 @@ from comun.i18n.language import _
 from comun.shell import start_command
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import Worker
-from experimento.processes.instance import (
-    BROKER,
-    Instance,
-    describe_shared_container,
-    find_instances,
-    is_broker_up,
-    require_instance,
-)
+from experimento.processes.find import describe_shared_container, find_instances, require_instance
+from experimento.processes.instance import BROKER, Instance, is_broker_up, list_workers
 from experimento.processes.restart_plan import Restart, plan_restart
 from experimento.processes.services import is_serving
 from experimento.processes.waiting import READY, wait_until
@@ -53,18 +46,20 @@ class _Launch(NamedTuple):
 
 
 class Restarter:
-    """Starts again the instances that the proof ends, and in the end leaves none that can be paused."""
+    """Ends instances and starts them again, by default with pauses. `restore` turns those pauses off."""
 
     def __init__(self, system: System, history: Path, warn: Callable[[str], object] = lambda _message: None) -> None:
-        self._system, self._history, self._warn = system, history, cache(warn)  # each warning once
-        self._last_read: dict[str, dict[str, str]] = {}  # the latest environment of each `[[process]]`
+        self._system = system
+        self._history = history  # the folder of the undo records
+        self._warn = cache(warn)  # each warning once
+        self._environments: dict[str, dict[str, str]] = {}  # the latest of each `[[process]]`
         self._slowest_start = 0.0  # seconds
-        self._down: dict[str, Restart] = {}  # ended, or about to be, by the instance's key
+        self._down: dict[str, Restart] = {}  # the instances that are ended or about to be, by key
         self._starting: list[_Launch] = []
-        self._known: set[str] = set()  # the workers that were recorded before the first of those went down
-        self._pausable: set[str] = set()  # the workers that were given the variable here
-        self._pausable_services: set[str] = set()  # and the names of the other processes, such as the web server
-        self._records: dict[str, list[rollback.Step]] = {}  # the steps of the undo records, by name
+        self._old_workers: set[str] = set()  # the keys that were recorded before an instance went down
+        self._pausable_workers: set[str] = set()  # the keys of the workers that got the pause variable here
+        self._pausable_services: set[str] = set()  # the names of the other processes that got it
+        self._undo_steps: dict[str, list[rollback.Step]] = {}  # by the name of their record
         self._containers: list[Restart] = []  # that ran at first
         self.changed_settings: set[str] = set()  # those in which a restarted worker differed
 
@@ -72,21 +67,24 @@ class Restarter:
         """Return how an instance would start again, without our pause variable. Raises SuiteError if it could not."""
         instance.check_permission()
         name = instance.process.name
-        own = instance.read_environment() or self._last_read.get(name)  # it may have died already
-        if own is not None:
-            if name in self._pausable_services or any(worker.key in self._pausable for worker in instance.workers):
-                own.pop(PAUSES_VARIABLE, None)
-            self._last_read[name] = own
-        return plan_restart(instance, own)
+        environment = instance.read_environment() or self._environments.get(name)  # it may have died already
+        if environment is not None:
+            if name in self._pausable_services or self._has_pausable_worker(instance):
+                environment.pop(PAUSES_VARIABLE, None)
+            self._environments[name] = environment
+        return plan_restart(instance, environment)
 
     @contextmanager
     def ending(self, instance: Instance) -> Iterator[None]:
-        """Note that the block ends an instance. If this process is killed, an undo record starts it again."""
+        """Wrap a block that ends an instance, so that `start_all` starts it again.
+
+        If the suite is killed first, an undo record starts it.
+        """
         restart = self.plan(instance)
         if restart.warning:
             self._warn(restart.warning)
         if not (self._down or self._starting):
-            self._known = {worker.key for worker in read_workers(self._system.journals)}
+            self._old_workers = {worker.key for worker in read_workers(self._system.journals)}
         self._slowest_start = max(self._slowest_start, instance.measure_start())
         self._keep_undo_record(restart)
         self._down[instance.key] = restart
@@ -98,16 +96,11 @@ class Restarter:
                 rollback.forget(self._history, _name_record(instance))
             raise
 
-    def _keep_undo_record(self, restart: Restart) -> None:
-        if steps := restart.list_steps():
-            name = _name_record(restart.instance)
-            self._records[name] = [*restart.instance.list_ending_steps(), *steps]
-            rollback.keep(self._history, name, self._records[name])
-
     def note_containers(self) -> None:
         """Remember the running containers, since a wrong `stop` or `kill` may end any. Raises SuiteError."""
-        tables = (process for process in self._system.tables.process if process.exec)
-        for instance in [require_instance(self._system, process.name) for process in tables]:
+        names = [process.name for process in self._system.tables.process if process.exec]
+        instances = [require_instance(self._system, name) for name in names]
+        for instance in instances:
             if why := describe_shared_container(instance):
                 raise SuiteError(why)
             with suppress(SuiteError):  # its own crash reports that
@@ -123,10 +116,10 @@ class Restarter:
         return instance.kill_pool_process(process, self._history)
 
     def stop(self, instances: Sequence[Instance]) -> None:
-        """Shut workers down gracefully, past any wrapper; none if one could not start again. Raises SuiteError."""
+        """Shut instances down gracefully. Raises SuiteError before it stops any, if one could not start again."""
         for instance in instances:
             self.plan(instance)
-        if any(worker.pool in ("gevent", "eventlet") for instance in instances for worker in instance.workers):
+        if any(worker.pool in ("gevent", "eventlet") for worker in list_workers(instances)):
             time.sleep(_LATE_ACKNOWLEDGEMENT)  # or the request that has just ended would run again
         for instance in instances:
             with self.ending(instance):
@@ -134,22 +127,21 @@ class Restarter:
 
     def start_broker(self) -> None:
         """Start the broker if it is down, and wait until it answers. Raises SuiteError."""
-        self._start([one for one in self._down.values() if one.instance.process.name == BROKER], can_pause=False)
+        restarts = [restart for restart in self._down.values() if restart.instance.process.name == BROKER]
+        self._start(restarts, can_pause=False)
 
     def start_all(self, *, can_pause: bool = True) -> None:
         """Start whatever is down, and wait until it is ready. Raises SuiteError."""
         self.start_broker()
-        if restarts := list(self._down.values()):
-            self._start(restarts, can_pause=can_pause)
-            for instance in self._list_pausable() if can_pause else ():  # in case this process is killed
+        if not self._down:
+            return
+        self._start(list(self._down.values()), can_pause=can_pause)
+        if can_pause:  # if the suite is killed, these records turn the pauses off
+            for instance in self._list_pausable():
                 self._keep_undo_record(self.plan(instance))
 
-    def _list_pausable(self) -> list[Instance]:
-        services = [one for name in self._pausable_services for one in find_instances(self._system, name)]
-        return services + [one for one in find_instances(self._system) if self._pausable & {w.key for w in one.workers}]
-
     def restore(self) -> None:
-        """Leave everything running, with workers as their `start` command makes them. Raises SuiteError."""
+        """Start whatever is down, and restart without pauses whatever got them here. Raises SuiteError."""
         with suppress(SuiteError):  # the other instances are still to be restored
             self._wait_until_ready(can_pause=True)
         try:
@@ -162,94 +154,188 @@ class Restarter:
         finally:
             self.start_all(can_pause=False)
         self._pausable_services.clear()
-        for name in self._records:  # of workers that ended by themselves
+        for name in self._undo_steps:  # a worker that ended by itself has left its record
             rollback.forget(self._history, name)
 
+    def _keep_undo_record(self, restart: Restart) -> None:
+        """Store the steps that end an instance and start it again."""
+        if start_steps := restart.list_steps():
+            name = _name_record(restart.instance)
+            self._undo_steps[name] = restart.instance.list_ending_steps() + start_steps
+            rollback.keep(self._history, name, self._undo_steps[name])
+
+    def _has_pausable_worker(self, instance: Instance) -> bool:
+        return any(key in self._pausable_workers for key in instance.worker_keys)
+
+    def _list_pausable(self) -> list[Instance]:
+        """Return the running instances that got the pause variable here."""
+        instances = []
+        for name in self._pausable_services:
+            instances += find_instances(self._system, name)
+        instances += filter(self._has_pausable_worker, find_instances(self._system))
+        return instances
+
     def _start(self, restarts: Sequence[Restart], *, can_pause: bool) -> None:
+        """Start several instances together, and wait until all are ready."""
         with ExitStack() as stack:
             for restart in restarts:
-                instance, command = restart.instance, None
+                instance = restart.instance
                 instance.kill()  # an interrupt may have come in the middle of a deploy
-                errors = stack.enter_context(tempfile.TemporaryFile()) if instance.process.has_commands else None
-                for path in restart.stale_files:
-                    path.unlink(missing_ok=True)
-                if restart.command:
-                    variables = {**restart.environment, **({PAUSES_VARIABLE: "1"} if can_pause else {})}
-                    options = {"env": variables, "stderr": errors or subprocess.DEVNULL}
-                    command = start_command(restart.command, self._system.folder, detached=True, **options)
-                    if can_pause and not instance.workers and PAUSES_VARIABLE not in restart.environment:
-                        self._pausable_services.add(instance.process.name)
-                self._starting.append(_Launch(restart, command, errors))
+                errors = None
+                if instance.process.has_commands:
+                    errors = stack.enter_context(tempfile.TemporaryFile())
+                launch = self._launch(restart, errors, can_pause=can_pause)
+                self._starting.append(launch)
                 del self._down[instance.key]
-                if can_pause and command and (steps := self._records.get(_name_record(instance))):
-                    ending = [rollback.terminate(command.pid), rollback.wait(command.pid)]
-                    rollback.keep(self._history, _name_record(instance), [*ending, *steps])  # until it is ready
-                else:
-                    rollback.forget(self._history, _name_record(instance))
+                self._update_undo_record(launch, can_pause=can_pause)
             self._wait_until_ready(can_pause=can_pause)
             for restart in restarts:
                 rollback.forget(self._history, _name_record(restart.instance))
 
+    def _launch(self, restart: Restart, errors: IO[bytes] | None, *, can_pause: bool) -> _Launch:
+        """Run an instance's `start` command in the background, if it has one."""
+        if not restart.command:
+            return _Launch(restart, command=None, errors=errors)
+        for path in restart.stale_files:
+            path.unlink(missing_ok=True)
+        environment = dict(restart.environment)
+        if can_pause:
+            environment[PAUSES_VARIABLE] = "1"
+        stderr = errors or subprocess.DEVNULL
+        command = start_command(restart.command, self._system.folder, detached=True, env=environment, stderr=stderr)
+        is_service = not restart.instance.workers
+        if can_pause and is_service and PAUSES_VARIABLE not in restart.environment:
+            self._pausable_services.add(restart.instance.process.name)
+        return _Launch(restart, command, errors)
+
+    def _update_undo_record(self, launch: _Launch, *, can_pause: bool) -> None:
+        """Make the undo record also end a command that was launched with pauses. Any other launch needs no undo."""
+        name = _name_record(launch.restart.instance)
+        steps = self._undo_steps.get(name)
+        if can_pause and launch.command and steps:
+            pid = launch.command.pid
+            rollback.keep(self._history, name, [rollback.terminate(pid), rollback.wait(pid), *steps])
+        else:
+            rollback.forget(self._history, name)
+
     def _wait_until_ready(self, *, can_pause: bool) -> None:
-        if not (launches := self._starting):
+        """Wait for the instances that are starting. Raises SuiteError if one fails or takes too long."""
+        if not self._starting:
             return
-        instances = [launch.restart.instance for launch in launches]
-        expected = sum(len(instance.workers) for instance in instances)
-        changed: set[str] = set()  # Redis's settings
-
-        def list_new_workers() -> list[Worker]:
-            workers = (worker for worker in read_workers(self._system.journals) if worker.is_alive is not False)
-            new = [worker for worker in workers if worker.key not in self._known]
-            return list({one.key: one for instance in instances for one in instance.select_successors(new)}.values())
-
-        def is_ready() -> bool:
-            if instances[0].process.name != BROKER:
-                services = [instance.process.name for instance in instances if not instance.workers]
-                are_running = all(find_instances(self._system, name) for name in services)
-                has_workers = not expected or len(list_new_workers()) >= expected
-                return has_workers and are_running and (not services or is_serving(self._system))
-            with suppress(StoreUnavailable):
-                for restart in (launch.restart for launch in launches if launch.restart.redis_settings):
-                    changed.update(redis_settings.restore_settings(restart.redis_url, restart.redis_settings))
-                return is_broker_up(self._system)
-            return False
-
-        def list_failures() -> list[_Launch]:
-            return [launch for launch in launches if launch.command and launch.command.poll()]
-
-        default = max(READY, _START_MARGIN * self._slowest_start)
-        timeout = max(instance.process.start_timeout or default for instance in instances)
-        has_ended = wait_until(lambda: bool(list_failures()) or is_ready(), timeout)
-        failures = list_failures()
-        has_started = is_ready() if failures else has_ended
-        commands = [(launch.restart, launch.command) for launch in launches if launch.command]
-        if can_pause and any(PAUSES_VARIABLE not in restart.environment for restart, _command in commands):
-            self._pausable |= {worker.key for worker in list_new_workers() if worker.can_pause}
-        if has_started and expected:
-            self._compare_settings([worker for one in instances for worker in one.workers], list_new_workers())
+        startup = _Startup(self._system, self._starting, self._old_workers)
+        default_timeout = max(READY, _START_MARGIN * self._slowest_start)
+        failure = startup.wait(default_timeout)
+        if can_pause and startup.needed_pause_variable:
+            self._pausable_workers |= {worker.key for worker in startup.list_new_workers() if worker.can_pause}
+        if not failure:
+            self.changed_settings |= startup.list_changed_settings()
         self._starting = []
-        # A worker that came up later would keep the pause variable, so `restore` has to start it anew.
-        for restart, command in commands if can_pause and not has_started else ():
-            restart.instance.abandon_start(command)
-            self._down[restart.instance.key] = restart
-        if not has_started:
-            raise SuiteError(_describe_failure(failures[0]) if failures else _describe_delay(instances[0], timeout))
-        if "appendonly" in changed:
+        if failure:
+            if can_pause:
+                self._abandon(startup.launches)
+            raise SuiteError(failure)
+        if "appendonly" in startup.restored_redis_settings:
             raise RedisChanged(
                 _("Redis volvió con otro valor de «appendonly», que se ha repuesto: corrija su arranque.")
             )
 
-    def _compare_settings(self, before: Sequence[Worker], after: Sequence[Worker]) -> None:
+    def _abandon(self, launches: Sequence[_Launch]) -> None:
+        """Kill these starts, and leave them to `restore`. A worker that came up later would keep its pauses."""
+        for launch in launches:
+            if launch.command:
+                instance = launch.restart.instance
+                instance.abandon_start(launch.command)
+                self._down[instance.key] = launch.restart
+
+
+class _Startup:
+    """Watches the instances that start together: either the broker, or workers and services."""
+
+    def __init__(self, system: System, launches: Sequence[_Launch], old_workers: Collection[str]) -> None:
+        self._system = system
+        self._old_workers = old_workers
+        self._instances = [launch.restart.instance for launch in launches]
+        self._replaced_workers = list_workers(self._instances)
+        self.launches = launches
+        self.restored_redis_settings: set[str] = set()
+
+    @property
+    def needed_pause_variable(self) -> bool:
+        """Whether the suite started an instance whose own environment lacks the pause variable."""
+        environments = [launch.restart.environment for launch in self.launches if launch.command]
+        return any(PAUSES_VARIABLE not in environment for environment in environments)
+
+    def wait(self, default_timeout: float) -> str:
+        """Wait until the instances are ready. Return why they are not, or "" if they are."""
+        timeout = max(instance.process.start_timeout or default_timeout for instance in self._instances)
+        is_in_time = wait_until(lambda: bool(self._list_failures()) or self._is_ready(), timeout)
+        if failures := self._list_failures():
+            return "" if self._is_ready() else _describe_failure(failures[0])
+        return "" if is_in_time else _describe_delay(self._instances[0], timeout)
+
+    def list_new_workers(self) -> list[Worker]:
+        """Return the workers that have replaced the ended ones so far."""
+        candidates = [
+            worker
+            for worker in read_workers(self._system.journals)
+            if worker.is_alive is not False and worker.key not in self._old_workers
+        ]
+        successors = {}
+        for instance in self._instances:
+            for worker in instance.select_successors(candidates):
+                successors[worker.key] = worker
+        return list(successors.values())
+
+    def list_changed_settings(self) -> set[str]:
+        """Return the settings in which a new worker differs from all the workers that were ended."""
+        if not self._replaced_workers:
+            return set()
+        new_workers = self.list_new_workers()
+        changed = set()
         for name in _SETTINGS:
-            read = attrgetter(name if hasattr(Worker, name) else f"defaults.{name}")
-            if any(read(worker) not in map(read, before) for worker in after):
-                self.changed_settings.add(name)
+            old_values = [_get_setting(worker, name) for worker in self._replaced_workers]
+            if any(_get_setting(worker, name) not in old_values for worker in new_workers):
+                changed.add(name)
+        return changed
+
+    def _list_failures(self) -> list[_Launch]:
+        """Return the launches whose command has exited with an error."""
+        return [launch for launch in self.launches if launch.command and launch.command.poll()]
+
+    def _is_ready(self) -> bool:
+        if self._instances[0].process.name == BROKER:
+            return self._restore_broker()
+        services = [instance.process.name for instance in self._instances if not instance.workers]
+        if not all(find_instances(self._system, name) for name in services):
+            return False
+        if self._replaced_workers and len(self.list_new_workers()) < len(self._replaced_workers):
+            return False
+        return not services or is_serving(self._system)
+
+    def _restore_broker(self) -> bool:
+        """Try to put Redis's settings back, and return whether the broker answers."""
+        with suppress(StoreUnavailable):
+            for launch in self.launches:
+                if redis := launch.restart.redis:
+                    restored = redis_settings.restore_settings(redis.url, redis.settings)
+                    self.restored_redis_settings.update(restored)
+            return is_broker_up(self._system)
+        return False
+
+
+def _get_setting(worker: Worker, name: str) -> object:
+    owner = worker if hasattr(Worker, name) else worker.defaults
+    return getattr(owner, name)
 
 
 def _describe_failure(launch: _Launch) -> str:
-    name, code = launch.restart.instance.process.name, launch.command and launch.command.returncode
+    """Report the exit code of a `start` command, with the last line of its errors if they were captured."""
+    name = launch.restart.instance.process.name
+    code = launch.command.returncode if launch.command else None
     message = _("«start» de «{name}» terminó con el código {code}.", name=name, code=code)
-    reason = quote_last_line(read_output(launch.errors)) if launch.errors and not launch.errors.closed else ""
+    if launch.errors is None or launch.errors.closed:
+        return message
+    reason = quote_last_line(read_output(launch.errors))
     return message.removesuffix(".") + reason if reason else message
 
 

@@ -1,4 +1,4 @@
-"""Find the application's processes that are no workers and may have effects: its web server, or an outbox's relay."""
+"""Find the services: the processes other than workers that may have effects, such as a web server or a relay."""
 
 import socket
 from contextlib import suppress
@@ -8,27 +8,35 @@ import psutil
 
 from celery_accounting.settings import PAUSES_VARIABLE
 from experimento.journal.worker_records import read_beats, read_publishers
-from experimento.processes.instance import BROKER, Instance, LocalInstance, find_instances
+from experimento.processes.find import find_instances, list_application_tables
+from experimento.processes.instance import Instance
+from experimento.processes.local import LocalInstance
 from experimento.system.reading import System
 
 WEB_PROCESS = "web"  # the name that `init` gives the web server's `[[process]]`
 RELAY_PROCESS = "relay"
-_CONNECTION = 1.0  # seconds
+_CONNECT_TIMEOUT = 1.0  # seconds
 
 
 def find_services(system: System) -> list[Instance]:
-    """Return the instances that run `celery_accounting`. A file may also name a database or a proxy, for its faults."""
+    """Return the instances that run `celery_accounting`, apart from workers and beat.
+
+    This leaves out a database or a proxy, which a file may name for its faults.
+    """
     publishers = [publisher.process for publisher in read_publishers(system.journals)]
     beats = [beat.process for beat in read_beats(system.journals)]
-    names = [process.name for process in system.tables.process if process.name != BROKER and process.part != "child"]
-    return [
-        instance
-        for name in names
-        for instance in find_instances(system, name)
-        if not instance.workers
-        and not any(map(instance.has, beats))
-        and (name in (WEB_PROCESS, RELAY_PROCESS) or _loads_agent(instance) or any(map(instance.has, publishers)))
-    ]
+
+    def is_service(instance: Instance) -> bool:
+        if instance.workers or any(map(instance.has, beats)):
+            return False
+        if instance.process.name in (WEB_PROCESS, RELAY_PROCESS):
+            return True
+        return _loads_agent(instance) or any(map(instance.has, publishers))
+
+    services: list[Instance] = []
+    for process in list_application_tables(system):
+        services += filter(is_service, find_instances(system, process.name))
+    return services
 
 
 def is_serving(system: System, *, timeout: float = 5.0) -> bool:
@@ -40,8 +48,9 @@ def is_serving(system: System, *, timeout: float = 5.0) -> bool:
     url = urlsplit(system.tables.put.url)
     try:
         if url.hostname:
-            address = (url.hostname, url.port or (443 if url.scheme == "https" else 80))
-            with socket.create_connection(address, _CONNECTION) as connection, suppress(ConnectionResetError):
+            default_port = 443 if url.scheme == "https" else 80
+            address = (url.hostname, url.port or default_port)
+            with socket.create_connection(address, _CONNECT_TIMEOUT) as connection, suppress(ConnectionResetError):
                 host = url.netloc.rpartition("@")[2]
                 connection.settimeout(timeout)
                 connection.sendall(f"OPTIONS * HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
@@ -57,9 +66,13 @@ def has_opt_in(instance: Instance) -> bool:
 
 
 def _loads_agent(instance: Instance) -> bool:
-    """Any program inherits the variable from the shell that started the application, so it must be Python too."""
-    if "celery_accounting" not in (instance.read_environment() or {}).get("CELERY_LOADER", ""):
+    """Return whether an instance is a Python program whose CELERY_LOADER is the agent's."""
+    environment = instance.read_environment() or {}
+    if "celery_accounting" not in environment.get("CELERY_LOADER", ""):
         return False
+    if not isinstance(instance, LocalInstance):
+        return False
+    # Any program inherits the variable from the shell that started the application.
     with suppress(psutil.Error):
-        return isinstance(instance, LocalInstance) and any("python" in one.exe().lower() for one in instance.tree)
+        return any("python" in member.exe().lower() for member in instance.tree)
     return False

@@ -17,7 +17,8 @@ from experimento.causes.model import Trial
 from experimento.journal.tasks import SECOND, Stage
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import TaskSettings, Worker
-from experimento.processes.instance import BROKER, Instance, find_instances
+from experimento.processes.find import find_instances
+from experimento.processes.instance import BROKER, Instance
 from experimento.processes.restarter import RedisChanged, Restarter
 from experimento.processes.waiting import wait_until
 from experimento.proof.effects import has_missing

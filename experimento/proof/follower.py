@@ -14,7 +14,8 @@ from comun.i18n.language import _
 from experimento.causes.model import Trial
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats
-from experimento.processes.instance import BROKER, Instance, find_instances
+from experimento.processes.find import find_instances
+from experimento.processes.instance import BROKER, Instance
 from experimento.processes.services import RELAY_PROCESS, WEB_PROCESS, find_services
 from experimento.processes.waiting import READY
 from experimento.proof.effects import Baseline, EffectJudge, has_missing, suggests_relay

@@ -28,7 +28,8 @@ from experimento.interrupt import interrupt_on_signals
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import Worker, select_current_workers
 from experimento.output.terminal import GrowingLine, echo
-from experimento.processes.instance import BROKER, find_instances
+from experimento.processes.find import find_instances
+from experimento.processes.instance import BROKER
 from experimento.processes.restarter import Restarter
 from experimento.processes.services import RELAY_PROCESS, WEB_PROCESS, find_services, has_opt_in, is_serving
 from experimento.processes.waiting import READY, wait_until

@@ -17,9 +17,9 @@ from experimento.causes.model import Trial
 from experimento.faults.catalogue import NOTHING, Fault
 from experimento.faults.experiment import FaultLoad
 from experimento.faults.runner import FaultRun
-from experimento.faults.target import is_table_running, list_faults
+from experimento.faults.target import list_faults
 from experimento.journal.workers import Worker
-from experimento.processes.instance import require_instance
+from experimento.processes.find import is_table_running, require_instance
 from experimento.processes.pids import list_process_tree
 from experimento.proof.points import CrashRow, merge_findings
 from experimento.system.reading import System

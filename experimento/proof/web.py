@@ -11,7 +11,7 @@ from celery_accounting import pause
 from comun.i18n.language import _
 from experimento.account.outcomes import Ending, Outcome
 from experimento.causes.findings import to_document
-from experimento.processes.instance import find_instances
+from experimento.processes.find import find_instances
 from experimento.processes.restarter import Restarter
 from experimento.proof.effects import EffectJudge, has_missing
 from experimento.proof.follower import Follower

@@ -11,7 +11,7 @@ from comun.errors import SuiteError
 from experimento.faults.actions import end, inject
 from experimento.faults.target import list_faults
 from experimento.journal.containers import Container, ContainerProcess
-from experimento.processes.instance import require_instance
+from experimento.processes.find import require_instance
 from experimento.processes.restarter import Restarter
 from experimento.system import containers
 from experimento.system.schema import Process

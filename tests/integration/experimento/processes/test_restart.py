@@ -13,7 +13,7 @@ import redis
 
 from comun.errors import SuiteError
 from experimento.faults.actions import end, inject
-from experimento.processes.instance import find_instances
+from experimento.processes.find import find_instances
 from experimento.processes.restarter import Restarter
 from experimento.supervision import rollback
 from experimento.supervision.broker import find_binary

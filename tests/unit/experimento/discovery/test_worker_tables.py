@@ -19,7 +19,8 @@ from experimento.discovery.vault import Vault
 from experimento.journal.tail import JournalEntry
 from experimento.journal.trace import Trace
 from experimento.processes import machine
-from experimento.processes.describe import describe_worker, loops_over_celery
+from experimento.processes.ancestors import loops_over_celery
+from experimento.processes.describe import describe_worker
 from experimento.processes.pids import find_top_pid
 from experimento.system.schema import Process
 from tests.support.waiting import free_port, wait_until
@@ -97,7 +98,7 @@ def titled(tmp_path, monkeypatch):
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin/python").symlink_to(sys.executable)
     monkeypatch.setattr(
-        "experimento.processes.describe._find_supervisor", lambda _pid: ("", "")
+        "experimento.processes.describe.find_supervisor", lambda _pid: ("", "")
     )  # the test run may have one
 
     def describe(title, server):
@@ -166,9 +167,9 @@ def make_checkout(folder):
 
 @pytest.mark.parametrize("is_activated", [True, False])
 def test_the_table_finds_and_starts_the_worker_in_another_checkout(tmp_path, monkeypatch, is_activated):
-    monkeypatch.setattr("experimento.processes.describe._find_supervisor", lambda _pid: ("", ""))
+    monkeypatch.setattr("experimento.processes.describe.find_supervisor", lambda _pid: ("", ""))
     monkeypatch.setattr(
-        "experimento.processes.describe._build_redirection", lambda *_arguments: ""
+        "experimento.processes.command_line._build_redirection", lambda *_arguments: ""
     )  # this process stands in for the worker
     here, there = tmp_path / "here", tmp_path / "there"
     (words, path), (other_words, other_path) = make_checkout(here), make_checkout(there)

@@ -1,0 +1,156 @@
+"""Write a process's command line into an experiment file, without its secrets: as a pattern, or as a `start`."""
+
+import os
+import re
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Protocol
+
+import psutil
+
+from celery_accounting.settings import PAUSES_VARIABLE
+from comun.inputs.variables import escape_literal
+from comun.secrets import is_secret
+from experimento.processes.machine import DENIED, LocalProcess, make_relative
+from experimento.processes.paths import PathSpeller
+from experimento.system.credentials import holds_secret
+
+_SECRET_OPTIONS = ("--requirepass", "-setcookie")  # of Redis and of Erlang
+# Variables of the terminal or the login session, which no worker needs.
+_SESSION = re.compile(
+    r"_|PWD|OLDPWD|SHLVL|SHELL|PS[0-4]|PROMPT.*|LINES|COLUMNS|DISPLAY|WINDOWID|STY|MAIL|LESS.*|PAGER|EDITOR|COLORTERM"
+    r"|(?:TERM|TMUX|SSH_|XDG_|DBUS_|GNOME_|VTE_|KONSOLE_|ITERM_|VSCODE_|WT_|XPC_|LS_?COLORS|HIST|PYTEST_|_OLD_).*"
+    r"|no_proxy|NO_PROXY|VIRTUAL_ENV.*"
+)
+# Variables that are written even if this process has them too, because a later command may run in another terminal.
+_APPLICATION = re.compile(
+    r"(?:CELERY|FLASK|DJANGO|DATABASE|DB_|POSTGRES|MYSQL|REDIS|RABBIT|AMQP|BROKER|APP_).*|PYTHONPATH|C_FORCE_ROOT"
+    r"|SECRET_KEY|.*_(?:SETTINGS|CONFIG_PATH)"
+)
+_OVERRIDING = re.compile(r"CELERY_\w+|PYTHONPATH|PYTHONHOME")  # ours would change a worker that lacks them
+_HARMLESS_NAME = re.compile(r"CELERY_(?:LOADER|ACCOUNTING_\w+)|\w*PATH|\w*_(?:MODULE|APP|DIR|HOST)|LANG|LC_\w+|TZ")
+_HARMLESS_VALUE = re.compile(r"(?i:true|false|[\d.]{0,5}|(?:rediss?|amqps?|sqlite|db\+sqlite|rpc)://[\w./:-]*)")
+
+
+class SecretStore(Protocol):
+    """Keeps secrets out of the experiment file."""
+
+    def variable(self, name: str, value: str) -> str:
+        """Store a value under a name like this one, and return its `${NAME}`."""
+
+
+def build_pattern(process: LocalProcess, folder: Path, *, wildcard: str) -> str:
+    """Return a regular expression for a process's command line, with `wildcard` in place of each secret."""
+    speller = _make_speller(process, folder)
+    patterns = []
+    for index, word in enumerate(process.words):
+        if _is_secret_word(process.words, index):
+            patterns.append(wildcard)
+        else:
+            is_program = index < 2  # the second word may be an interpreter's script
+            patterns.append(speller.build_pattern(word, is_program=is_program))
+    return " ".join(patterns)
+
+
+def build_start_command(
+    process: LocalProcess, folder: Path, vault: SecretStore, ours: Mapping[str, str], *, keeps_path: bool
+) -> str:
+    """Return the shell command that starts the process again. `ours` is the suite's environment.
+
+    With `keeps_path`, PATH is left out, because a restart copies it from the running process.
+    """
+    speller = _make_speller(process, folder)
+    environment = dict(process.environment or {})
+    environment.pop(PAUSES_VARIABLE, None)  # a proof sets it, and has to be able to leave it out again
+    if keeps_path:
+        environment.pop("PATH", None)
+    else:
+        speller = replace(speller, search_path="")
+    environment = {name: speller.spell_variable(name, value) for name, value in environment.items()}
+    command = _quote_command(speller.spell_command(process.words), vault)
+    lines = [
+        _build_directory_change(process, folder) + "exec env",
+        *_list_env_arguments(environment, vault, ours),
+        command + _build_redirection(process, speller),
+    ]
+    return " \\\n  ".join(lines)
+
+
+def _make_speller(process: LocalProcess, folder: Path) -> PathSpeller:
+    environment = process.environment or {}
+    return PathSpeller.of(folder, process.cwd, environment.get("PATH", ""))
+
+
+def _quote_command(words: Sequence[str], vault: SecretStore) -> str:
+    """Quote a command for the shell, with a variable in place of each secret."""
+    quoted = []
+    for index, word in enumerate(words):
+        if _is_secret_word(words, index):
+            quoted.append(vault.variable("WORKER_ARGUMENT", word))
+        else:
+            quoted.append(_quote(word))
+    return " ".join(quoted)
+
+
+def _is_secret_word(words: Sequence[str], index: int) -> bool:
+    """Return whether a word looks like a secret, or follows an option such as `--password`."""
+    previous = words[index - 1] if index else ""
+    if previous in _SECRET_OPTIONS or holds_secret(words[index]):
+        return True
+    is_option_value = previous.startswith("--") and "=" not in previous
+    return is_option_value and is_secret(previous)
+
+
+def _build_directory_change(process: LocalProcess, folder: Path) -> str:
+    """Return `cd DIRECTORY && `, or "" if the process runs in the experiment file's folder."""
+    cwd = make_relative(process.cwd or folder, folder)
+    if cwd == ".":
+        return ""
+    if not cwd.startswith((".", "/")):
+        cwd = f"./{cwd}"
+    return f"cd {shlex.quote(cwd)} && "
+
+
+def _list_env_arguments(environment: Mapping[str, str], vault: SecretStore, ours: Mapping[str, str]) -> Iterator[str]:
+    """Yield the arguments with which `env` turns the suite's environment, `ours`, into a process's."""
+    for name in sorted(ours.keys() - environment.keys() - {PAUSES_VARIABLE}):
+        if _OVERRIDING.fullmatch(name):
+            yield f"-u {name}"
+    for name, value in sorted(environment.items()):
+        if _SESSION.fullmatch(name) or not re.fullmatch(r"\w+", name, re.ASCII):
+            continue
+        if ours.get(name) == value and not _APPLICATION.fullmatch(name):
+            continue
+        if _is_harmless(name, value):
+            yield f"{name}={_quote(value)}"
+        else:
+            yield f"{name}={vault.variable(name, value)}"
+
+
+def _is_harmless(name: str, value: str) -> bool:
+    """Return whether a variable is plainly not a secret, so that its value can stay in the file."""
+    if not value:
+        return True
+    if is_secret(name) or holds_secret(value):
+        return False
+    return bool(_HARMLESS_NAME.fullmatch(name) or _HARMLESS_VALUE.fullmatch(value) or _is_path(value))
+
+
+def _quote(word: str) -> str:
+    return escape_literal(shlex.quote(word))
+
+
+def _is_path(value: str) -> bool:
+    return value.startswith("/") and os.path.exists(value)  # noqa: PTH110 - Path.exists raises for a long name
+
+
+def _build_redirection(process: LocalProcess, speller: PathSpeller) -> str:
+    """Return the redirection to the file that has a process's stdout or stderr; "" if there is none."""
+    with suppress(*DENIED):
+        for file in psutil.Process(process.pid).open_files():
+            if file.fd in (1, 2) and os.path.exists(file.path):  # noqa: PTH110
+                return f" >>{shlex.quote(speller.spell_path(file.path))} 2>&1"
+    return ""
