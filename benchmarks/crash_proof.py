@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 
 from comun.installation import ROOT
-from experimento.causes.model import Trial
+from experimento.causes.trials import Trial
 from experimento.diagnosis import history
 from experimento.faults.sandbox import find_free_port
 from experimento.journal.worker_records import read_workers

@@ -17,8 +17,8 @@ from experimento.causes.model import (
     Fact,
     Prediction,
     Rank,
-    Trial,
 )
+from experimento.causes.trials import Trial
 from experimento.journal.tasks import Stage, Task
 from experimento.journal.workers import Worker
 
@@ -183,7 +183,7 @@ def _detect_silent_loss(context: Context, ending: Ending, task: Task) -> Case | 
 
 @KILLED_CHILD.explains_crash(Outcome.LOST, Outcome.FAILED, rank=Rank.SPECIFIC)
 def _explain_dropped_message(crash: CrashFacts) -> Case | None:
-    if crash.trial is not Trial.CHILD_KILL or not crash.is_dropped:
+    if crash.trial is not KILLED_CHILD.trial or not crash.is_dropped:
         return None
     cause = Fact("acked_when_lost") if crash.acks_late else Fact.of("acked_early", task=crash.task)
     return KILLED_CHILD.blame_crash(crash, Fact("child_died"), cause)

@@ -1,7 +1,8 @@
 """What only a deliberate crash reveals: a body that ran twice unobserved, or an effect with other content."""
 
 from comun.i18n.language import N_
-from experimento.causes.model import Advice, Cause, Trial
+from experimento.causes.model import Advice, Cause
+from experimento.causes.trials import Trial
 
 ADD_WITNESS = Advice(
     "add_witness",

@@ -5,7 +5,8 @@ from typing import NamedTuple
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.model import Advice, Case, Cause, Context, CrashFacts, Fact, Rank, Trial
+from experimento.causes.model import Advice, Case, Cause, Context, CrashFacts, Fact, Rank
+from experimento.causes.trials import Trial
 from experimento.journal.tasks import Stage, Task
 from experimento.journal.workers import Worker
 

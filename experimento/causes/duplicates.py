@@ -4,8 +4,9 @@ from collections.abc import Iterator
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
-from experimento.causes.model import Advice, Case, Cause, Context, CrashFacts, Deployment, Fact, Prediction, Rank, Trial
+from experimento.causes.model import Advice, Case, Cause, Context, CrashFacts, Deployment, Fact, Prediction, Rank
 from experimento.causes.redelivery import ETA_BEYOND_TIMEOUT, RUN_BEYOND_TIMEOUT
+from experimento.causes.trials import Trial
 from experimento.journal.tasks import Task
 
 IDEMPOTENCY_KEY = Advice(

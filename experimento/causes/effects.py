@@ -2,7 +2,8 @@
 
 from celery_accounting.effects.record import EffectKind
 from comun.i18n.language import N_
-from experimento.causes.model import Advice, Cause, Trial
+from experimento.causes.model import Advice, Cause
+from experimento.causes.trials import Trial
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 
 OUTBOX = Advice(

@@ -18,8 +18,8 @@ from experimento.causes.model import (
     Fact,
     Prediction,
     Scope,
-    Trial,
 )
+from experimento.causes.trials import Trial
 from experimento.journal.tasks import SECOND, Stage, Task
 from experimento.journal.workers import Worker
 

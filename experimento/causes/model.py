@@ -13,6 +13,7 @@ from celery_accounting.event import Role, Successor
 from comun.i18n.language import N_
 from experimento.account.evidence import QueueWait
 from experimento.account.outcomes import Account, Ending, Outcome, Reason
+from experimento.causes.trials import Trial
 from experimento.journal.gaps import Damage
 from experimento.journal.tasks import SECOND, Stage, Task, find_request
 from experimento.journal.timings import Timing
@@ -51,17 +52,6 @@ class Fact:
     @classmethod
     def of_deliveries(cls, task: Task) -> "Fact":
         return cls.of("deliveries", n=task.received, runs=task.started)
-
-
-class Trial(Enum):
-    """The kinds of fault that `--prove` injects, in order: the least invasive first."""
-
-    BASELINE = "baseline"  # load without a fault
-    CHILD_KILL = "child_kill"  # the pool child that runs a task
-    WORKER_KILL = "worker_kill"  # a busy worker with its pool
-    DEPLOY = "deploy"  # SIGTERM, a grace period and SIGKILL
-    BROKER_KILL = "broker_kill"
-    WEB_KILL = "web_kill"  # the web server, in the middle of a request
 
 
 class Rank(IntEnum):

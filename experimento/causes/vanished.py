@@ -19,8 +19,8 @@ from experimento.causes.model import (
     Prediction,
     Rank,
     Scope,
-    Trial,
 )
+from experimento.causes.trials import Trial
 from experimento.journal.tasks import SECOND, Stage, Task
 from experimento.journal.workers import Worker, name_publishers
 
@@ -341,5 +341,5 @@ def _explain_on_rabbitmq(context: Context, task: Task | None) -> Case:
 
 @BROKER_RESTART.explains_crash(Outcome.LOST, Outcome.FAILED, rank=Rank.SPECIFIC)
 def _explain_broker_crash(crash: CrashFacts) -> Case | None:
-    is_gone = crash.trial is Trial.BROKER_KILL and not crash.was_restarted
+    is_gone = crash.trial is BROKER_RESTART.trial and not crash.was_restarted
     return BROKER_RESTART.blame_crash(crash, Fact("gone_with_broker")) if is_gone else None

@@ -28,7 +28,8 @@ from experimento.faults.sandbox import find_missing_prerequisite
 from experimento.journal.workers import Worker
 from experimento.output.terminal import echo, make_screen, shorten_path
 from experimento.proof import under_load
-from experimento.proof.runner import ProofRequest, ProofResults, recover, run_proof
+from experimento.proof.results import ProofRequest, ProofResults
+from experimento.proof.runner import recover, run_proof
 from experimento.runs import records
 from experimento.system.reading import System
 

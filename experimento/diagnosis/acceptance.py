@@ -12,7 +12,8 @@ from celery_accounting.effects.record import EffectKind
 from experimento.account.outcomes import Outcome
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, to_document
-from experimento.causes.model import Fact, Trial
+from experimento.causes.model import Fact
+from experimento.causes.trials import Trial
 from experimento.diagnosis.model import Acceptance, DiagnosisReport, choose_risk
 from experimento.proof.points import CrashOutcome, CrashRow, Deviation, EffectDifference, name_effect
 
@@ -181,9 +182,11 @@ def _list_all_harms(report: DiagnosisReport) -> Iterator[Harm]:
 
 def _list_load_harms(trial: Trial, findings: Sequence[Finding]) -> list[Harm]:
     """What goes wrong without any fault cannot be accepted, nor can what a crash does to later requests."""
+    if not trial.is_fault:
+        return []
     own = (finding for finding in findings if finding.diagnosis is not Diagnosis.BREAKS_LATER_REQUESTS)
     harmful = (finding for finding in own if finding.outcome in (_LOST, _FAILED, _TWICE))
-    return [] if trial is Trial.BASELINE else [Harm(finding, finding.task) for finding in harmful]
+    return [Harm(finding, finding.task) for finding in harmful]
 
 
 def _list_row_harms(row: CrashRow) -> list[Harm]:

@@ -12,7 +12,7 @@ from comun.i18n.language import _, ngettext
 from comun.text import clean
 from experimento.causes.catalogue import Diagnosis, respell_settings
 from experimento.causes.findings import format_evidence, from_documents
-from experimento.causes.model import Fact, Trial
+from experimento.causes.model import Fact
 from experimento.output import junit
 from experimento.output.document import (
     Columns,
@@ -58,9 +58,10 @@ def describe_coverage(rows: Sequence[CrashRow], effects: int, unexamined: Sequen
     made = [row.point for row in rows if row.was_made and row.is_compared]
     if not made:
         return ""
-    tasks = len({point.task for point in made if point.trial is not Trial.WEB_KILL})
+    tasks = len({point.task for point in made if not point.trial.hits_web})
     places = [ngettext("{n} tarea", "{n} tareas", tasks, n=count(tasks))] if tasks else []
-    places += [_("el servidor web")] if any(point.trial is Trial.WEB_KILL for point in made) else []
+    if any(point.trial.hits_web for point in made):
+        places.append(_("el servidor web"))
     where = _("{first} y {second}", first=places[0], second=places[1]) if len(places) > 1 else places[0]
     parts = [
         ngettext("{n} caída en {where}", "{n} caídas en {where}", len(made), n=count(len(made)), where=where),
@@ -91,7 +92,7 @@ def list_remarks(rows: Sequence[CrashRow], pools: str) -> list[str]:
         remarks.append(
             _("Lo que el agente no ve no se da por bueno: un `[[witness]]` que cuente ese efecto lo decide.")
         )
-    if any(row.point.trial is Trial.WEB_KILL and _is_harmful(row) for row in rows):
+    if any(row.point.trial.hits_web and _is_harmful(row) for row in rows):
         remarks.append(
             _(
                 "Si un efecto no importa, como un registro de auditoría, póngalo en "
@@ -140,7 +141,7 @@ def draw_request(rows: Sequence[CrashRow], effects: Sequence[RequestEffect]) -> 
     """Return the request's tasks side by side, each with its effects and crashes in the order in which they happen."""
     crashes: dict[str, list[CrashRow]] = {}
     for row in (row for row in rows if row.point != BASELINE):
-        crashes.setdefault(list_point_cells(row.point)[0], []).append(row)
+        crashes.setdefault(list_point_cells(row.point).task, []).append(row)
     owners = dict.fromkeys(effect.task for effect in effects if effect.task)
     titles = crashes if crashes.keys() >= owners.keys() else owners | crashes  # with `--task`, some have no crash
     sections = []
@@ -199,8 +200,8 @@ def _fold_harmless(rows: Sequence[CrashRow]) -> Item:
 
 
 def _describe_crash(row: CrashRow) -> Item:
-    dead = _("muere el {process}", process=list_point_cells(row.point)[2])
-    victim = "" if row.point.trial is Trial.DEPLOY else f" · {dead}"
+    dead = _("muere el {process}", process=list_point_cells(row.point).victim)
+    victim = f" · {dead}" if row.point.trial.spec.is_kill else ""
     details: list[Text] = [Untrusted(text, _LONGEST) for text in (*list_main_differences(row), *_list_accepted(row))]
     details += [[_("Causa"), ": ", causes]] if (causes := _link_causes(row)) else []
     outcome = replace(row, effects=(), is_compared=row.is_only_in_records)  # the effects have their own lines

@@ -13,7 +13,7 @@ from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
 from experimento.causes.catalogue import SETTINGS, Diagnosis, respell_settings
 from experimento.causes.findings import Finding, format_count, format_evidence, format_versions
-from experimento.causes.model import Fact, Trial
+from experimento.causes.model import Fact
 from experimento.diagnosis import crash_table, history
 from experimento.diagnosis.acceptance_text import describe_acceptances
 from experimento.diagnosis.model import (
@@ -519,6 +519,4 @@ def explain_test_outcome(report: DiagnosisReport, risk: Risk, state: RiskState) 
         return ""
     if faults or report.is_interrupted:  # the file may well have the process
         return _("No se pudo inyectar {faults}.", faults=faults) if faults else _(NOTES["interrupted"])
-    if trial is Trial.BROKER_KILL:
-        return _("Para probarlo, añada al archivo un `[[process]]` llamado `broker`. El broker perderá sus datos.")
-    return _("Para probarlo, añada al archivo un `[[process]]` por cada trabajador.")
+    return _(trial.spec.untried_hint)

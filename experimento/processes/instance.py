@@ -145,4 +145,5 @@ def is_broker_up(system: System) -> bool:
 
 
 def list_workers(instances: Iterable[Instance]) -> list[Worker]:
+    """Return the Celery workers of all these instances."""
     return [worker for instance in instances for worker in instance.workers]

@@ -2,18 +2,18 @@
 
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
 from celery_accounting.event import Kind
-from experimento.causes.model import Trial
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
-from experimento.proof.comparison import RELAY, WEB, OwnedEffect, Recording, Reference
+from experimento.proof.comparison import Reference
 from experimento.proof.outcome import Crash
 from experimento.proof.points import Deviation, EffectDifference, NextEffect, RequestEffect
 from experimento.proof.probe import Probe
+from experimento.proof.recording import RELAY, WEB, OwnedEffect, Recording
 from experimento.system.reading import System
 
 _QUIET = 0.3  # seconds without an event after which the tasks that have ended are taken to be all
@@ -23,30 +23,45 @@ class Baseline(NamedTuple):
     """A request without a crash, followed while the agent recorded."""
 
     probe: Probe
-    web_processes: Collection[str]  # those of the web server, as journals call them
+    web_processes: Collection[str]  # those of the web server, by their ids in the journals
 
     @property
     def web_operations(self) -> list[Operation]:
-        return [one for one in self.probe.operations if not one.task and one.process in self.web_processes]
+        return [operation for operation in self.probe.operations if self._is_from_web(operation)]
 
-    def count_siblings(self) -> Counter[str]:
-        """Return the names of the tasks without the request's id that the web server has published, however late."""
-        ended = (effect for one in self.web_operations if one.has_ended for effect in one.effects)
-        published = Counter(effect.target for effect in ended if effect.kind is EffectKind.PUBLISH)
-        firsts = {event.task: event.name for event in self.probe.events if not event.parent}
-        with_id = Counter(firsts.values()) - Counter(event.name for event in self.probe.siblings)
-        return Counter({name: n for name, n in (published - with_id).items() if name in firsts.values()})
+    @property
+    def web_sites(self) -> set[str]:
+        return {effect.site for effect in _list_effects(self.web_operations)}
 
     @property
     def has_late_effects(self) -> bool:
         """Whether the web server had an effect after its response."""
-        late = self.probe.operations[self.probe.answered_operations :]
-        return any(not one.task and one.process in self.web_processes for one in late)
+        late_operations = self.probe.operations[self.probe.operations_before_response :]
+        return any(map(self._is_from_web, late_operations))
 
     @property
     def recording(self) -> Recording:
-        sites = {effect.site for one in self.web_operations for effect in one.effects}
-        return _record(self.probe, self.probe.own_tasks, sites, len(self.probe.operations))
+        return _build_recording(self.probe, self.probe.own_tasks, self.web_sites)
+
+    def count_siblings(self) -> Counter[str]:
+        """Count, by name, the tasks without the request's id that the web server has published, however late."""
+        first_tasks = {event.task: event.name for event in self.probe.events if not event.parent}
+        first_names = Counter(first_tasks.values())
+        with_id = first_names - Counter(sibling.name for sibling in self.probe.siblings)
+        publications = _list_publications(self.web_operations)
+        published = Counter(effect.target for effect in publications if effect.target in first_names)
+        return published - with_id
+
+    def _is_from_web(self, operation: Operation) -> bool:
+        return not operation.task and operation.process in self.web_processes
+
+
+class _CompletedOperation(NamedTuple):
+    """The two lines of an operation that changed something."""
+
+    start: Operation
+    end: Operation
+    occurrence: int  # as in `NextEffect`
 
 
 class EffectJudge:
@@ -54,12 +69,17 @@ class EffectJudge:
 
     def __init__(self, system: System, baselines: Sequence[Baseline], *, web: str, followed: Collection[str]) -> None:
         """`web` names the web server's `[[process]]`, and `followed` the tasks whose workers record."""
-        self._baseline, self._web, self.followed = baselines[-1], web, followed
-        app, self._deadline = system.tables.app, system.tables.require.deadline
-        self._longest, ignored = (app.longest, app.ignore) if app else (0.0, ())
-        self._reference = Reference([self._keep_followed(one.recording) for one in baselines], ignored)
-        self._web_sites = {effect.site for one in baselines for each in one.web_operations for effect in each.effects}
-        self._runs = _count_runs(self._baseline.probe, self._baseline.probe.own_tasks)
+        app = system.tables.app
+        self._baseline = baselines[-1]
+        self._web = web
+        self._followed = followed
+        self._deadline = system.tables.require.deadline
+        self._longest = app.longest if app else 0.0
+        ignored_tasks = app.ignore if app else ()
+        recordings = [self._keep_followed(baseline.recording) for baseline in baselines]
+        self._reference = Reference(recordings, ignored_tasks)
+        self._web_sites = {site for baseline in baselines for site in baseline.web_sites}
+        self._usual_runs = _count_runs(self._baseline.probe, self._baseline.probe.own_tasks)
 
     @property
     def effect_count(self) -> int:
@@ -67,173 +87,287 @@ class EffectJudge:
         return self._baseline.recording.count_sites().total()
 
     def list_effects(self) -> list[RequestEffect]:
-        """Return the effects of one request in order, without its writes to a cache."""
-        effects = (
-            RequestEffect(
-                self._web if owner == WEB else owner,
-                *(effect.kind, effect.target, effect.where, effect.site, self._reference.find_caller(effect)),
-            )
-            for owner, effect in self._baseline.recording.effects
-            if effect.action is not Action.CACHE
-        )
+        """Return the distinct effects of one request in order, without its writes to a cache."""
+        effects = []
+        for owner, effect in self._baseline.recording.effects:
+            if effect.action is not Action.CACHE:
+                task = self._name_owner(owner)
+                caller = self._reference.find_caller(effect)
+                effects.append(RequestEffect(task, effect.kind, effect.target, effect.where, effect.site, caller))
         return list(dict.fromkeys(effects))
 
     @property
     def has_early_publication(self) -> bool:
         """Whether a task may run before its data is committed, so that requests may fail without a crash."""
-        return any(one.uncommitted for one in self._baseline.probe.operations)
+        return any(operation.uncommitted for operation in self._baseline.probe.operations)
 
     def is_web_effect(self, effect: Effect) -> bool:
         """Return whether the web server has this effect equally often in every request."""
         return effect.site in self._web_sites and self._reference.is_stable(WEB, effect.site)
 
     def list_task_gaps(self, run: Delivery) -> list[NextEffect]:
-        """Return the effects before which one run of the request without a crash is to be crashed."""
-        operations = [one for one in self._baseline.probe.operations if one.task == run.task]
-        runs = list(dict.fromkeys(one.run for one in operations))  # an attempt that retries has its publication
-        own = [one for one in operations if runs.index(one.run) == run.attempt - 1]
-        events = self._baseline.probe.events
-        has_canvas = any(event.kind == Kind.EXPECTS and event.task == run.task for event in events)
+        """Return the effects before which a run of the baseline is to be crashed: those of its body but the first."""
+        probe = self._baseline.probe
+        has_canvas = any(event.kind == Kind.EXPECTS and event.task == run.task for event in probe.events)
 
-        def is_in_body(operation: Operation, earlier: Sequence[Operation]) -> bool:
-            """Return whether an operation follows another in the task's body. Celery's canvas publications do not."""
+        def is_gap(operation: Operation, earlier: Sequence[Operation]) -> bool:
             effect = operation.effects[0]
-            return bool(earlier) and not (has_canvas and effect.kind is EffectKind.PUBLISH and not effect.stack)
+            is_published_by_celery = has_canvas and effect.kind is EffectKind.PUBLISH and not effect.stack
+            return bool(earlier) and not is_published_by_celery
 
-        return self._list_gaps(run.name, own, is_in_body)
+        return self._list_gaps(run.name, _select_run_operations(probe, run), is_gap)
 
     def list_web_gaps(self) -> list[NextEffect]:
-        """Return the effects before which the web server is to be crashed."""
+        """Return the effects before which the web server is to be crashed: those after a change or the response."""
         probe = self._baseline.probe
 
-        def has_begun(operation: Operation, earlier: Sequence[Operation]) -> bool:
-            is_after_response = probe.operations.index(operation) >= probe.answered_operations
-            return not _is_cache(operation) and (is_after_response or not all(map(_is_cache, earlier)))
+        def is_gap(operation: Operation, earlier: Sequence[Operation]) -> bool:
+            if _is_cache(operation):
+                return False
+            is_after_response = probe.operations.index(operation) >= probe.operations_before_response
+            return is_after_response or not all(map(_is_cache, earlier))
 
-        return self._list_gaps(WEB, self._baseline.web_operations, has_begun)
+        return self._list_gaps(WEB, self._baseline.web_operations, is_gap)
 
     def _list_gaps(
         self, owner: str, lines: Sequence[Operation], is_gap: Callable[[Operation, Sequence[Operation]], bool]
     ) -> list[NextEffect]:
-        """Return the effects to crash before. Of a call site that repeats, as in a loop, keep the first and last."""
-        ends = {(one.process, one.number): one for one in lines if one.has_ended and one.effects}
-        occurrences, by_site, done = Counter[str](), dict[str, list[NextEffect | None]](), list[Operation]()
-        for start in (one for one in lines if not one.has_ended and one.effects):
-            effect = start.effects[0]
-            occurrences[effect.site] += 1
-            end = ends.get((start.process, start.number))
-            if end is None or not self._reference.is_stable(owner, end.effects[0].site):
-                continue
-            is_late = any(one.uncommitted and one.uncommitted.site == effect.site for one in done)
-            caller = self._reference.find_caller(effect)
-            numbers = (occurrences[effect.site], len(done) + 1)
-            gap = NextEffect(effect.kind, effect.target, effect.where, effect.site, *numbers, is_late, caller)
-            by_site.setdefault(effect.site, []).append(gap if is_gap(start, done) else None)
-            done.append(end)
-        gaps = {gap for own in by_site.values() for gap in (own[0], own[-1]) if gap}
-        return sorted(gaps, key=lambda gap: gap.number)
+        """Return the effects to crash before. `is_gap` gets an operation and those that were completed before it.
+
+        Only the sites that every request has equally often count. Of a site that repeats, as in a loop, only the first
+        and the last occurrence count.
+        """
+        completed = [
+            operation
+            for operation in _pair_lines(lines)
+            if self._reference.is_stable(owner, operation.end.effects[0].site)
+        ]
+        sites = [operation.start.effects[0].site for operation in completed]
+        gaps = []
+        for index in _list_first_and_last_indexes(sites):
+            earlier = [operation.end for operation in completed[:index]]
+            if is_gap(completed[index].start, earlier):
+                gaps.append(self._describe_gap(completed[index], earlier))
+        return gaps
+
+    def _describe_gap(self, operation: _CompletedOperation, earlier: Sequence[Operation]) -> NextEffect:
+        effect = operation.start.effects[0]
+        uncommitted_sites = {other.uncommitted.site for other in earlier if other.uncommitted}
+        return NextEffect(
+            effect.kind,
+            effect.target,
+            effect.where,
+            effect.site,
+            occurrence=operation.occurrence,
+            number=len(earlier) + 1,
+            follows_early_publication=effect.site in uncommitted_sites,
+            caller=self._reference.find_caller(effect),
+        )
 
     def has_recorded_up_to(self, probe: Probe, gap: NextEffect) -> bool:
         """Return whether a paused web request recorded every effect before a gap. A late agent misses early ones."""
-        expected = [one for one in self._baseline.web_operations if one.has_ended and one.effects]
-        sites = [one.effects[0].site for one in expected if self._reference.is_stable(WEB, one.effects[0].site)]
-        seen = {effect.site for one in probe.operations if not one.task for effect in one.effects}
-        return seen.issuperset(sites[: gap.number - 1])
+        ends = [operation for operation in self._baseline.web_operations if operation.has_ended]
+        usual_sites = [operation.effects[0].site for operation in ends if operation.effects]
+        stable_sites = [site for site in usual_sites if self._reference.is_stable(WEB, site)]
+        recorded_sites = {effect.site for effect in _list_effects(_select_outside_tasks(probe))}
+        return recorded_sites.issuperset(stable_sites[: gap.number - 1])
 
-    def compare(self, probe: Probe, crash: Crash, *, adopts: bool = False) -> list[EffectDifference]:
+    def compare(self, probe: Probe, crash: Crash, *, with_relayed: bool = False) -> list[EffectDifference]:
         """Return how a request's effects differ from those of the request without a crash.
 
-        With `adopts`, any new task named like one of the request's tasks counts too, since a relay may publish it.
+        `with_relayed` includes every new task that is named like one of the request's, since a relay may publish it.
         """
-        tasks = self._select_tasks(probe, adopts=adopts)
-        unbegun = [crash.point.task] if crash.task and crash.point.step.is_in_pool and not crash.has_begun else []
-        exposed = set(_count_runs(probe, tasks) - self._runs - Counter(unbegun))
-        if crash.point.trial is Trial.WEB_KILL:
+        recording = self.record(probe, with_relayed=with_relayed)
+        exposed = self._find_exposed(probe, crash, with_relayed=with_relayed)
+        differences = self._reference.compare(recording, exposed=exposed)
+        return [replace(difference, task=self._name_owner(difference.task)) for difference in differences]
+
+    def _find_exposed(self, probe: Probe, crash: Crash, *, with_relayed: bool) -> set[str]:
+        """Return the owners of effects whose code ran more often than usual, or was interrupted."""
+        runs = _count_runs(probe, self._select_tasks(probe, with_relayed=with_relayed))
+        if crash.task and crash.point.step.is_in_pool and not crash.has_begun:
+            runs[crash.point.task] -= 1  # the journal has its start, but its body never began
+        exposed = set(runs - self._usual_runs)
+        if crash.point.trial.hits_web:
             exposed.add(WEB)
         elif crash.has_begun and not crash.has_returned:
             exposed.add(crash.point.task)
-        differences = self._reference.compare(self.record(probe, adopts=adopts), exposed=exposed)
-        return [replace(one, task=self._web) if one.task == WEB else one for one in differences]
+        return exposed
 
     def has_repeated_run(self, probe: Probe) -> bool:
         """Return whether a task, perhaps published by a relay, ran more often than without a crash."""
-        return bool(_count_runs(probe, self._select_tasks(probe, adopts=True)) - self._runs)
+        runs = _count_runs(probe, self._select_tasks(probe, with_relayed=True))
+        return bool(runs - self._usual_runs)
 
-    def record(self, probe: Probe, *, adopts: bool) -> Recording:
+    def record(self, probe: Probe, *, with_relayed: bool) -> Recording:
         """Return what a request has done so far."""
-        tasks = self._select_tasks(probe, adopts=adopts)
-        return self._keep_followed(_record(probe, tasks, self._web_sites, probe.crashed_operations))
+        tasks = self._select_tasks(probe, with_relayed=with_relayed)
+        return self._keep_followed(_build_recording(probe, tasks, self._web_sites))
 
     def wait_for_relay(self, probe: Probe, crash: Crash) -> None:
         """Wait until another process has produced the missing effects, or until the deadline."""
-        probe.wait(lambda: not has_missing(self.compare(probe, crash, adopts=True)), self._deadline, is_relay=True)
+
+        def has_all_effects() -> bool:
+            return not has_missing(self.compare(probe, crash, with_relayed=True))
+
+        probe.wait(has_all_effects, self._deadline, is_relay=True)
+
+    def wait_for_web_effect(self, probe: Probe, seconds: float) -> bool:
+        """Wait for one more of the web server's usual effects, and return whether it came."""
+
+        def count_web_effects() -> int:
+            effects = _list_effects(_select_outside_tasks(probe))
+            return len([effect for effect in effects if self.is_web_effect(effect)])
+
+        count_before = count_web_effects()
+        return probe.wait(lambda: count_web_effects() > count_before, seconds)
 
     def wait_for_tasks(self, probe: Probe) -> bool:
         """Wait until the new tasks with the request's names have ended, and return whether they have.
 
-        The probe's own tasks are left out: it has waited for them, and knows which of them a crash has ended.
+        The wait ends at the deadline. While one of them is running, it is renewed up to `[app] longest`.
         """
-        began, count, changed_at = time.monotonic(), -1, 0.0
-
-        def list_open() -> list[Delivery]:
-            nonlocal count, changed_at
-            own = probe.own_tasks
-            events = [one for one in probe.new_events if one.name in self.followed and one.task not in own]
-            if len(events) != count:
-                count, changed_at = len(events), time.monotonic()
-            latest = {one.task: one for one in Deliveries(sorted(events, key=lambda event: int(event.time)))}
-            return [delivery for delivery in latest.values() if delivery.end is None]
-
-        while not probe.wait(lambda: not list_open() and time.monotonic() - changed_at > _QUIET, self._deadline):
-            is_running = any(delivery.state is DeliveryState.RUNNING for delivery in list_open())
+        began = time.monotonic()
+        tasks = _UnlinkedTasks(probe, self._followed)
+        while not probe.wait(tasks.have_ended, self._deadline):
+            is_running = any(delivery.state is DeliveryState.RUNNING for delivery in tasks.list_open())
             if not is_running or time.monotonic() - began > self._longest:
                 return False
         return True
 
     def has_relayed(self, probe: Probe) -> bool:
         """Return whether anything but the web server or a task has published one of the request's tasks."""
-        events = [event for event in probe.new_events if event.name in self.followed]
+        events = [event for event in probe.new_events if event.name in self._followed]
         ids = {event.task for event in events}
-        firsts = {event.task for event in events if event.kind == Kind.RECEIVED and event.parent not in ids}
-        own = [
+        first_tasks = {event.task for event in events if event.kind == Kind.RECEIVED and event.parent not in ids}
+        published_by_web = [
             effect
-            for one in probe.operations
-            for effect in (one.effects if one.has_ended and not one.task else ())
-            if effect.kind is EffectKind.PUBLISH and effect.target in self.followed and effect.site in self._web_sites
+            for effect in _list_publications(_select_outside_tasks(probe))
+            if effect.target in self._followed and effect.site in self._web_sites
         ]
-        return len(firsts) > len(own)
+        return len(first_tasks) > len(published_by_web)
 
-    def _select_tasks(self, probe: Probe, *, adopts: bool) -> dict[str, str]:
-        adopted = {event.task: event.name for event in probe.new_events if adopts and event.name in self.followed}
-        return adopted | probe.own_tasks
+    def _select_tasks(self, probe: Probe, *, with_relayed: bool) -> dict[str, str]:
+        """Return the names, by id, of the tasks whose effects count as the request's."""
+        if not with_relayed:
+            return probe.own_tasks
+        namesakes = {event.task: event.name for event in probe.new_events if event.name in self._followed}
+        return namesakes | probe.own_tasks
 
     def _keep_followed(self, recording: Recording) -> Recording:
-        return recording._replace(tasks={name: n for name, n in recording.tasks.items() if name in self.followed})
+        """Remove from a recording's counts the tasks whose workers record no effects."""
+        counts = {name: count for name, count in recording.tasks.items() if name in self._followed}
+        return recording._replace(tasks=counts)
+
+    def _name_owner(self, owner: str) -> str:
+        return self._web if owner == WEB else owner
+
+
+class _UnlinkedTasks:
+    """Watches the new tasks with certain names that a probe has not linked to its request.
+
+    The probe waits for its own tasks, since it knows which of them a crash has ended.
+    """
+
+    def __init__(self, probe: Probe, names: Collection[str]) -> None:
+        self._probe = probe
+        self._names = names
+        self._event_count: int | None = None
+        self._changed_at = 0.0
+
+    def have_ended(self) -> bool:
+        return not self.list_open() and time.monotonic() - self._changed_at > _QUIET
+
+    def list_open(self) -> list[Delivery]:
+        """Return each task's latest delivery if it has not ended. Also note the time if there are new events."""
+        linked = self._probe.own_tasks
+        events = [event for event in self._probe.new_events if event.name in self._names and event.task not in linked]
+        if len(events) != self._event_count:
+            self._event_count = len(events)
+            self._changed_at = time.monotonic()
+        events.sort(key=lambda event: int(event.time))
+        latest = {delivery.task: delivery for delivery in Deliveries(events)}
+        return [delivery for delivery in latest.values() if delivery.end is None]
 
 
 def has_missing(differences: Iterable[EffectDifference]) -> bool:
-    return any(one.deviation is Deviation.MISSING for one in differences)
+    """Return whether some effect is missing."""
+    return any(difference.deviation is Deviation.MISSING for difference in differences)
 
 
 def suggests_relay(operations: Iterable[Operation]) -> bool:
     """Return whether a request wrote to something that is named like an outbox."""
-    return any("outbox" in effect.target.lower() for one in operations for effect in one.effects)
+    return any("outbox" in effect.target.lower() for effect in _list_effects(operations))
 
 
-def _record(probe: Probe, tasks: dict[str, str], web_sites: Collection[str], crashed: int) -> Recording:
-    """Select a request's effects. `tasks` has its tasks' names by id. From line `crashed` on, a relay may work."""
-    effects, begun = [], dict[tuple[str, int], OwnedEffect]()
+def _build_recording(probe: Probe, tasks: Mapping[str, str], web_sites: Collection[str]) -> Recording:
+    """Select a request's effects among all that a probe has read. `tasks` has the names of its tasks by id."""
+    effects = []
+    unended: dict[tuple[str, int], OwnedEffect] = {}
     for index, operation in enumerate(probe.operations):
-        is_web = not operation.task and any(effect.site in web_sites for effect in operation.effects)
-        owner = tasks.get(operation.task) or (WEB if is_web else RELAY if index >= crashed else None)
+        owner = _find_owner(operation, tasks, web_sites, is_after_crash=index >= probe.operations_before_crash)
         key = (operation.process, operation.number)
         if operation.has_ended:
-            begun.pop(key, None)
-            effects += [OwnedEffect(owner, effect) for effect in operation.effects if owner is not None]
-        elif owner not in (None, RELAY) and operation.effects and not _is_cache(operation):
-            begun[key] = OwnedEffect(str(owner), operation.effects[0])
+            unended.pop(key, None)
+            if owner is not None:
+                effects += [OwnedEffect(owner, effect) for effect in operation.effects]
+        elif owner is not None and owner != RELAY and not _is_cache(operation):
+            unended[key] = OwnedEffect(owner, operation.effects[0])
     started = {event.task for event in probe.new_events if event.kind == Kind.STARTED}
-    return Recording(effects, Counter(name for task, name in tasks.items() if task in started), list(begun.values()))
+    task_counts = Counter(name for task, name in tasks.items() if task in started)
+    return Recording(effects, task_counts, interrupted=list(unended.values()))
+
+
+def _find_owner(
+    operation: Operation, tasks: Mapping[str, str], web_sites: Collection[str], *, is_after_crash: bool
+) -> str | None:
+    """Return a task's name, WEB or RELAY; None if the operation has nothing to do with the request."""
+    if name := tasks.get(operation.task):
+        return name
+    if not operation.task and any(effect.site in web_sites for effect in operation.effects):
+        return WEB
+    return RELAY if is_after_crash else None
+
+
+def _select_run_operations(probe: Probe, run: Delivery) -> list[Operation]:
+    """Return the operations of one attempt of a task."""
+    operations = [operation for operation in probe.operations if operation.task == run.task]
+    # No earlier attempt is missing here, since each has at least published its retry.
+    run_ids = list(dict.fromkeys(operation.run for operation in operations))
+    return [operation for operation in operations if run_ids.index(operation.run) + 1 == run.attempt]
+
+
+def _pair_lines(lines: Sequence[Operation]) -> Iterator[_CompletedOperation]:
+    """Pair the start of each operation with its end. One that changed nothing is counted, but not yielded."""
+    starts = [line for line in lines if line.effects and not line.has_ended]
+    ends = {(line.process, line.number): line for line in lines if line.effects and line.has_ended}
+    occurrences = Counter[str]()
+    for start in starts:
+        site = start.effects[0].site
+        occurrences[site] += 1
+        if end := ends.get((start.process, start.number)):
+            yield _CompletedOperation(start, end, occurrences[site])
+
+
+def _list_first_and_last_indexes(sites: Sequence[str]) -> list[int]:
+    """Return where each site occurs first and last: `a a a b` gives 0, 2 and 3."""
+    last_indexes = {site: index for index, site in enumerate(sites)}
+    first_indexes = [sites.index(site) for site in last_indexes]
+    return sorted({*first_indexes, *last_indexes.values()})
+
+
+def _select_outside_tasks(probe: Probe) -> list[Operation]:
+    return [operation for operation in probe.operations if not operation.task]
+
+
+def _list_effects(operations: Iterable[Operation]) -> list[Effect]:
+    return [effect for operation in operations for effect in operation.effects]
+
+
+def _list_publications(operations: Iterable[Operation]) -> list[Effect]:
+    """Return the publications of tasks that these operations completed."""
+    effects = _list_effects(operation for operation in operations if operation.has_ended)
+    return [effect for effect in effects if effect.kind is EffectKind.PUBLISH]
 
 
 def _count_runs(probe: Probe, tasks: Collection[str]) -> Counter[str]:
@@ -241,4 +375,5 @@ def _count_runs(probe: Probe, tasks: Collection[str]) -> Counter[str]:
 
 
 def _is_cache(operation: Operation) -> bool:
+    """Return whether an operation has no effect other than writes to a cache."""
     return all(effect.action is Action.CACHE for effect in operation.effects)

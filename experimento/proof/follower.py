@@ -5,13 +5,12 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
-from functools import partial
+from typing import NamedTuple
 
 from celery_accounting.effects.record import Action, Effect, Operation
 from celery_accounting.event import CHORD_UNLOCK, Kind
 from comun.config.settings import Settings
 from comun.i18n.language import _
-from experimento.causes.model import Trial
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats
 from experimento.processes.find import find_instances
@@ -19,33 +18,97 @@ from experimento.processes.instance import BROKER, Instance
 from experimento.processes.services import RELAY_PROCESS, WEB_PROCESS, find_services
 from experimento.processes.waiting import READY
 from experimento.proof.effects import Baseline, EffectJudge, has_missing, suggests_relay
-from experimento.proof.outcome import Crash, make_row
-from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, plan_crashes
+from experimento.proof.explanation import make_row
+from experimento.proof.outcome import NO_CRASH
+from experimento.proof.planning import plan_crashes, plan_web_crashes
+from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow
 from experimento.proof.probe import CONFIRMATION, Missed, Probe, Unreachable, WaitListener
 from experimento.proof.siblings import Siblings
-from experimento.proof.steps import CrashStep
 from experimento.system.application import ApplicationEvidence
 from experimento.system.reading import System
 
 _MAX_BASELINES = 8  # requests among which two are sought that have the same effects
-_MAX_FAILURES = 2
-_MIN_REQUESTS = 6  # from which a count of tasks says that they follow the requests
+_MAX_FAILURES = 2  # of requests without a crash, after which the application counts as failing
+_MIN_REQUESTS = 6  # with fewer, a task may be as frequent as the requests by chance
 _RETRY = 0.5  # seconds between two requests to a web server that is starting
+
+
+class CrashPlan(NamedTuple):
+    """The row of a request without a crash, and the crashes to make. There are none if that request went wrong."""
+
+    baseline: CrashRow
+    points: Sequence[CrashPoint] = ()
+
+    @property
+    def task_names(self) -> frozenset[str]:
+        return frozenset(point.task for point in self.points)
+
+
+class _BaselineSearch:
+    """Collects recorded requests until two in a row have the same effects."""
+
+    def __init__(self, siblings: Siblings) -> None:
+        self._siblings = siblings
+        self._recorded: list[Baseline] = []
+        self._usable: list[Baseline] = []
+        self._warm_processes: set[str] | None = None  # of the web server; None until a request has warmed the workers
+
+    def add(self, baseline: Baseline) -> None:
+        """Add a request. A process's first is not usable: it fills caches, and the agent may load halfway through."""
+        self._recorded.append(baseline)
+        if self._learn_missed_siblings():
+            self._usable = []  # they lack those siblings
+        elif self._warm_processes is None:
+            self._warm_processes = set(baseline.web_processes)
+        elif self._warm_processes.issuperset(baseline.web_processes):
+            self._usable.append(baseline)
+        else:
+            self._warm_processes.update(baseline.web_processes)
+
+    @property
+    def has_matching_pair(self) -> bool:
+        if len(self._usable) < 2:
+            return False
+        previous, last = self._usable[-2:]
+        return previous.recording.count_sites() == last.recording.count_sites()
+
+    def choose_baselines(self) -> list[Baseline]:
+        """Return the matching pair, or else all the usable requests, or else the last request."""
+        if self.has_matching_pair:
+            return self._usable[-2:]
+        return self._usable or self._recorded[-1:]
+
+    def _learn_missed_siblings(self) -> bool:
+        """Expect the siblings that the web server published in both last requests, and return whether any is new.
+
+        Without recorded effects, a second call of one task just after the response is taken for another client's.
+        """
+        if len(self._recorded) < 2:
+            return False
+        previous, last = self._recorded[-2:]
+        published = previous.count_siblings() & last.count_siblings()
+        if published <= self._siblings.expected:
+            return False
+        self._siblings.expected |= published
+        return True
 
 
 class Follower:
     """What a proof knows about the application's request. Methods raise SuiteError if the proof cannot go on."""
 
     def __init__(self, system: System, settings: Settings, on_wait: WaitListener) -> None:
-        self.system, self._on_wait = system, on_wait
+        self.system = system
+        self._on_wait = on_wait
         self._evidence = ApplicationEvidence(system, settings, started=time.time())
         self._journals, _query = self._evidence.question((), 0.0)  # kept, so that each account reads only new lines
-        self._siblings = Siblings({*self._journals.ignore}, set())
+        self._siblings = Siblings(excluded=set(self._journals.ignore), earlier=set())
         self._serving: set[str] = set()  # the names of the `[[process]]` tables that ran a task of the request
         self._service_names: dict[str, str] = {}  # the `[[process]]` of each process that had effects outside tasks
-        self._names = {hop.task for hop in system.tables.hop}
-        self._watch, self._requests = Probe(self._evidence, self._journals, Siblings(set(), set()), on_wait), 0
-        self._lingers = False  # the web server may have effects after its response
+        self._task_names = {hop.task for hop in system.tables.hop}
+        # This probe sends nothing, and sees everything that happens during the proof.
+        self._watch = Probe(self._evidence, self._journals, Siblings(excluded=set(), earlier=set()), on_wait)
+        self._request_count = 0  # of those that the application accepted
+        self._expects_late_effects = False  # the web server may have effects after its response
         self._lateness = 0.0  # seconds, if those outlast the usual wait
         self._on_request: Callable[[], object] = lambda: None
         self.queues: set[str] = set()
@@ -55,18 +118,8 @@ class Follower:
 
     @property
     def task_names(self) -> set[str]:
-        """The names that any request has had, or the file declares."""
-        return self._names - {*self._journals.ignore} - self._siblings.relays
-
-    def list_trailing_tasks(self) -> set[str]:
-        """Return the names of the tasks that were published about once per request, too late to be taken as its own."""
-        self._watch.read()
-        beats = {beat.process for beat in read_beats(self.system.journals)}
-        events = (event for event in self._watch.new_events if event.kind == Kind.PUBLISHED)
-        counts = Counter(event.name for event in events if event.process not in beats and event.task != event.parent)
-        others = {*self._journals.ignore, *self._siblings.foreign, *self._siblings.relays, CHORD_UNLOCK}
-        is_known = self._requests >= _MIN_REQUESTS and not self.system.tables.put.task
-        return {name for name, n in counts.items() if is_known and self._requests / 2 < n < self._requests * 2} - others
+        """The names of the tasks that any request has had, or that the file declares."""
+        return self._task_names - set(self._journals.ignore) - self._siblings.relays
 
     @property
     def has_relay(self) -> bool:
@@ -75,191 +128,233 @@ class Follower:
 
     @contextmanager
     def make_probe(self) -> Iterator[Probe]:
+        """Yield the probe for one request. Afterwards, keep its tasks and effects apart from the next request's."""
         probe = Probe(self._evidence, self._journals, self._siblings, self._on_wait)
         self._on_request()
         try:
             yield probe
-            if self._lingers:  # or a late effect would be taken for the next request's
+            if self._expects_late_effects:
                 probe.linger(self._lateness)
         finally:
             probe.close()
-            self._names |= probe.names
-            self._requests += bool(probe.id)
-
-    def list_trailing_effects(self) -> list[tuple[str, Effect]]:
-        """Return the effects outside tasks that came about once per request and were not compared.
-
-        Each has the name of its `[[process]]`. One of an unknown process may be the web server's, unless a relay works.
-        """
-        if not (self.judge and self.web) or self._requests < _MIN_REQUESTS:
-            return []
-        self._watch.read()
-        ended = [one for one in self._watch.operations if one.has_ended and not one.task]
-        self._name_processes(ended)
-        sites: dict[str, list[tuple[str, Effect]]] = defaultdict(list)
-        for operation in ended:
-            for effect in (one for one in operation.effects if one.stack and one.action is not Action.CACHE):
-                sites[effect.site].append((self._service_names.get(operation.process, ""), effect))
-        trailing = []
-        for occurrences in sites.values():
-            names, effect = {name for name, _effect in occurrences if name}, occurrences[0][1]
-            name = self.web if self.web in names else min(names, default="" if self.has_relay else self.web)
-            is_frequent = self._requests / 2 < len(occurrences) < self._requests * 2
-            if name and is_frequent and not self.judge.is_web_effect(effect):
-                trailing.append((name, effect))
-        return trailing
+            self._task_names |= probe.names
+            if probe.id:
+                self._request_count += 1
 
     def list_instances(self) -> list[Instance]:
         """Return the instances that may get one of the request's tasks."""
-        return [
-            instance
-            for instance in find_instances(self.system)
-            if instance.process.name in self._serving or any(self.queues & {*one.queues} for one in instance.workers)
-        ]
+        instances = []
+        for instance in find_instances(self.system):
+            shares_queue = any(self.queues.intersection(worker.queues) for worker in instance.workers)
+            if shares_queue or instance.process.name in self._serving:
+                instances.append(instance)
+        return instances
 
-    def follow_request(self) -> tuple[CrashRow, list[CrashPoint]]:
-        """Follow a request without a crash. Return its row and, if it went well, the crashes to make.
+    def follow_request(self) -> CrashPlan:
+        """Follow a request without a crash, learn its tasks, and plan their crashes.
 
-        If it has independent tasks, a pause and a second request tell them from those of other clients.
+        If it has siblings, an idle period and a second request distinguish them from the tasks of other clients.
         """
         self._journals.read()
         self._siblings.earlier.update(self._journals.sample)
         row, probe = self._follow_once(discovers=True)
-        requests = [probe.siblings]
+        siblings_by_request = [probe.siblings]
         if probe.siblings and row.outcome is CrashOutcome.ONCE:
+            relay_delay = probe.seconds if probe.late_tasks else 0.0
             with self.make_probe() as idle:
-                self._siblings.foreign = idle.list_foreign_tasks(CONFIRMATION + bool(probe.late_tasks) * probe.seconds)
+                self._siblings.foreign = idle.list_foreign_tasks(CONFIRMATION + relay_delay)
             row, probe = self._follow_once(discovers=True)
-            requests.append(probe.siblings)
+            siblings_by_request.append(probe.siblings)
         self.queues |= probe.trace.queues - {""}
         if row.outcome is not CrashOutcome.ONCE:
-            return row, []
-        self._siblings.learn(requests, has_journal=probe.has_journal, has_id=probe.has_id)
-        self._siblings.late, self.request_seconds = probe.late_tasks, row.seconds
-        return row, self._plan(probe)
+            return CrashPlan(row)
+        self._siblings.learn(siblings_by_request, has_journal=probe.has_journal, has_id=probe.has_id)
+        self._siblings.late = probe.late_tasks
+        self.request_seconds = row.seconds
+        return CrashPlan(row, self._plan_task_crashes(probe))
 
-    def record_effects(self, on_request: Callable[[], object]) -> tuple[CrashRow, list[CrashPoint]]:
-        """Follow requests while the agent records, until two have the same effects. Return as `follow_request` does.
+    def record_effects(self, on_request: Callable[[], object]) -> CrashPlan:
+        """Follow requests while the agent records, until two have the same effects. Plan the crashes from them.
 
-        A process's first request is not used: it fills caches, and the agent may load in the middle of it.
         `on_request` is called before each request from now on.
         """
-        baselines, siblings = list[Baseline](), Counter[str]()
-        warm, failures, services = set[str](), 0, find_services(self.system)
-        self._on_request, self._lingers = on_request, bool(services)
+        services = find_services(self.system)
+        self._on_request = on_request
+        self._expects_late_effects = bool(services)
+        search = _BaselineSearch(self._siblings)
+        failures = 0
         for _request in range(_MAX_BASELINES):
-            row, probe = self._follow_once(starts=READY)
-            if row.outcome is CrashOutcome.ONCE and self._suspects_relay(probe, services):
-                self._siblings.awaits_relay = True
-                self.follow_request()
-                row, probe = self._follow_once()
+            row, probe = self._follow_recorded_request(services)
             if row.outcome is not CrashOutcome.ONCE:
-                if (failures := failures + 1) == _MAX_FAILURES:
-                    return row, []
+                failures += 1
+                if failures == _MAX_FAILURES:
+                    return CrashPlan(row)
                 continue
-            baseline, good_row = self._make_baseline(probe, services), row
-            # A second call of one task just after the response was taken for another client's.
-            previous, siblings = siblings, baseline.count_siblings()
-            if (previous & siblings) - self._siblings.expected:
-                self._siblings.expected |= previous & siblings
-                baselines = []
-                continue
-            baselines = [*baselines, baseline] if warm and warm.issuperset(baseline.web_processes) else baselines
-            warm.update(baseline.web_processes, [""])
-            counts = [one.recording.count_sites() for one in baselines[-2:]]
-            if len(counts) == 2 and counts[0] == counts[1]:
-                baselines = baselines[-2:]
+            baseline_row = replace(row, is_compared=True)
+            search.add(self._make_baseline(probe, services))
+            if search.has_matching_pair:
                 break
-        baselines = baselines or [baseline]
-        followed = {point.task for point in self._plan(baselines[-1].probe) if point.process}
-        self.judge = EffectJudge(self.system, baselines, web=self.web, followed=followed)
-        self._lingers = any(one.has_late_effects for one in baselines)
-        if self._lingers:
-            self._lateness = self._measure_lateness(self.judge, baselines)
-        gaps = self.judge.list_web_gaps()
-        web_points = [CrashPoint(self.web, CrashStep.EFFECT, Trial.WEB_KILL, 1, self.web, 1, gap) for gap in gaps]
-        return replace(good_row, is_compared=True), [*web_points, *self._plan(baselines[-1].probe)]
+
+        baselines = search.choose_baselines()
+        judge = self._set_up_judge(baselines)
+        web_points = plan_web_crashes(self.web, judge.list_web_gaps())
+        task_points = self._plan_task_crashes(baselines[-1].probe)
+        return CrashPlan(baseline_row, web_points + task_points)
 
     def check_next_request(self) -> str:
-        """Send a request without a crash, and another if it goes wrong. Return why both did; "" if one went well."""
-        for _try in range(2):
-            row, probe = self._follow_once(starts=READY)
-            missing = self.judge.compare(probe, Crash(BASELINE)) if self.judge and probe.id else []
-            if row.outcome is CrashOutcome.ONCE and not has_missing(missing):
+        """Send a request without a crash, and another if it goes wrong. Return why the second did, or else ""."""
+        for _try in range(_MAX_FAILURES):
+            row, probe = self._follow_once(start_timeout=READY)
+            differences = []
+            if self.judge and probe.id:
+                differences = self.judge.compare(probe, NO_CRASH)
+            if row.outcome is CrashOutcome.ONCE and not has_missing(differences):
                 return ""
-        failures = (event.detail for event in probe.trace.failures)
-        where = (one.where or one.task for one in missing)
-        return next(failures, "") or row.why or _("falta el efecto de {where}", where=next(where, "?"))
+        error = next((event.detail for event in probe.trace.failures), "")
+        where = next((difference.where or difference.task for difference in differences), "?")
+        return error or row.why or _("falta el efecto de {where}", where=where)
 
-    def _follow_once(self, *, discovers: bool = False, starts: float = 0.0) -> tuple[CrashRow, Probe]:
-        """`starts` is the time in which a web server that does not answer may still be starting."""
-        give_up = time.monotonic() + starts
-        with self.make_probe() as probe:
-            try:
-                probe.send()
-            except Missed as exc:
-                if not (isinstance(exc, Unreachable) and time.monotonic() < give_up):
-                    return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(exc), sent_at=probe.sent_at), probe
-            else:
-                return self._follow_tasks(probe, discovers=discovers), probe
-        time.sleep(_RETRY)
-        return self._follow_once(discovers=discovers, starts=give_up - time.monotonic())
+    def list_trailing_tasks(self) -> set[str]:
+        """Return the names of the tasks that were published about once per request, however late."""
+        if self._request_count < _MIN_REQUESTS or self.system.tables.put.task:
+            return set()
+        self._watch.read()
+        beats = {beat.process for beat in read_beats(self.system.journals)}
+        counts = Counter[str]()
+        for event in self._watch.new_events:
+            is_retry = event.task == event.parent
+            if event.kind == Kind.PUBLISHED and event.process not in beats and not is_retry:
+                counts[event.name] += 1
+        unrelated = {*self._journals.ignore, *self._siblings.foreign, *self._siblings.relays, CHORD_UNLOCK}
+        return {name for name, count in counts.items() if self._is_about_once_per_request(count)} - unrelated
 
-    def _follow_tasks(self, probe: Probe, *, discovers: bool) -> CrashRow:
-        if discovers:
-            probe.discover_siblings()
-        began, crash = time.monotonic(), Crash(BASELINE)
-        seconds = probe.seconds  # without the wait for further siblings
-        row = make_row(crash, probe.gather(crash, partial(probe.is_at_rest, crash, {})), probe.id)
-        if row.outcome is CrashOutcome.ONCE and not probe.events:  # such as an answer from a cache
-            row = CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=_("la petición no publicó ninguna tarea nueva"))
-        return replace(row, seconds=seconds + time.monotonic() - began, sent_at=probe.sent_at)
+    def list_trailing_effects(self) -> list[tuple[str, Effect]]:
+        """Return the effects outside tasks that came about once per request and were not compared.
+
+        Each comes with the name of its `[[process]]`.
+        """
+        if not (self.judge and self.web) or self._request_count < _MIN_REQUESTS:
+            return []
+        self._watch.read()
+        operations = [operation for operation in self._watch.operations if operation.has_ended and not operation.task]
+        self._name_processes(operations)
+        first_effects: dict[str, Effect] = {}
+        processes_by_site = defaultdict(list)  # one entry per occurrence
+        for operation in operations:
+            for effect in operation.effects:
+                if effect.stack and effect.action is not Action.CACHE:
+                    first_effects.setdefault(effect.site, effect)
+                    processes_by_site[effect.site].append(operation.process)
+
+        trailing = []
+        for site, effect in first_effects.items():
+            processes = processes_by_site[site]
+            if self.judge.is_web_effect(effect) or not self._is_about_once_per_request(len(processes)):
+                continue
+            if name := self._choose_service(processes):
+                trailing.append((name, effect))
+        return trailing
+
+    def _is_about_once_per_request(self, count: int) -> bool:
+        return self._request_count / 2 < count < self._request_count * 2
+
+    def _choose_service(self, processes: Sequence[str]) -> str:
+        """Return the `[[process]]` to which an effect of these processes is attributed, or ""."""
+        names = {self._service_names[process] for process in processes if process in self._service_names}
+        if self.web in names:
+            return self.web
+        if names:
+            return min(names)
+        # An unknown process is taken for the web server's, unless it could be a relay.
+        return "" if self.has_relay else self.web
+
+    def _follow_recorded_request(self, services: Sequence[Instance]) -> tuple[CrashRow, Probe]:
+        """Follow a request. If it suggests a relay, learn the request's tasks anew and follow another."""
+        row, probe = self._follow_once(start_timeout=READY)
+        if row.outcome is CrashOutcome.ONCE and self._suspects_relay(probe, services):
+            self._siblings.awaits_relay = True
+            self.follow_request()
+            return self._follow_once()
+        return row, probe
+
+    def _follow_once(self, *, discovers: bool = False, start_timeout: float = 0.0) -> tuple[CrashRow, Probe]:
+        """Send one request without a crash, and follow it to its end.
+
+        With `discovers`, look for new siblings. An unreachable web server is retried for `start_timeout` seconds.
+        """
+        deadline = time.monotonic() + start_timeout
+        while True:
+            with self.make_probe() as probe:
+                try:
+                    probe.send()
+                except Missed as exc:
+                    may_be_starting = isinstance(exc, Unreachable) and time.monotonic() < deadline
+                    if not may_be_starting:
+                        return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(exc), sent_at=probe.sent_at), probe
+                else:
+                    if discovers:
+                        probe.discover_siblings()
+                    return _judge_baseline(probe), probe
+            time.sleep(_RETRY)
+
+    def _set_up_judge(self, baselines: Sequence[Baseline]) -> EffectJudge:
+        """Make these requests the reference for all later ones, and learn how late their effects come."""
+        points = self._plan_task_crashes(baselines[-1].probe)
+        followed = {point.task for point in points if point.process}
+        self.judge = EffectJudge(self.system, baselines, web=self.web, followed=followed)
+        self._expects_late_effects = any(baseline.has_late_effects for baseline in baselines)
+        if self._expects_late_effects:
+            self._lateness = self._measure_lateness(self.judge, baselines)
+        return self.judge
 
     def _measure_lateness(self, judge: EffectJudge, baselines: Sequence[Baseline]) -> float:
-        """Return how long after the last request the web server still had effects; 0 if it has none now.
+        """Wait while the web server still has effects. Return the seconds from the last request to the last effect.
 
-        A late effect that seemed to be a request's own may have been that of the one before it.
+        A late effect that seemed to be a request's own may have been the previous request's. If none comes, return 0.
         """
-        sent_at, lateness = baselines[-1].probe.sent_at, 0.0
-        pace = sent_at - baselines[0].probe.sent_at + _RETRY
+        last_sent_at = baselines[-1].probe.sent_at
+        timeout = last_sent_at - baselines[0].probe.sent_at + _RETRY  # late effects are as far apart as the requests
+        lateness = 0.0
         with closing(Probe(self._evidence, self._journals, self._siblings, self._on_wait)) as idle:
-
-            def count() -> int:
-                return sum(any(map(judge.is_web_effect, one.effects)) for one in idle.operations if not one.task)
-
-            def has_more(seen: int) -> bool:
-                return count() > seen
-
-            while lateness < self.system.tables.require.deadline and idle.wait(partial(has_more, count()), pace):
-                lateness = time.time() - sent_at
+            while lateness < self.system.tables.require.deadline and judge.wait_for_web_effect(idle, timeout):
+                lateness = time.time() - last_sent_at
         return lateness
 
     def _suspects_relay(self, probe: Probe, services: Sequence[Instance]) -> bool:
-        """Return whether the request may have a task that comes too late to have been seen."""
-        is_known = self._siblings.awaits_relay or bool(self._siblings.late or self.system.tables.put.task)
-        has_process = any(instance.process.name == RELAY_PROCESS for instance in services)
-        return not is_known and (has_process or suggests_relay(probe.operations))
+        """Return whether there are signs of a relay that the proof has not waited for yet."""
+        if self._siblings.awaits_relay or self.has_relay or self.system.tables.put.task:
+            return False
+        has_relay_process = any(service.process.name == RELAY_PROCESS for service in services)
+        return has_relay_process or suggests_relay(probe.operations)
 
     def _make_baseline(self, probe: Probe, services: Sequence[Instance]) -> Baseline:
-        """Find the web server: the first process that had an effect before the response, or else the one named so."""
+        """Pair a request with the web server's processes, and identify that server if it is still unknown."""
         names = self._name_processes(probe.operations) if services else {}
-        early = {one.process for one in probe.operations[: probe.answered_operations]}
-        candidates = (name for process, name in names.items() if name == WEB_PROCESS or process in early)
-        self.web = self.web or min(candidates, key=lambda name: name != WEB_PROCESS, default="")
-        return Baseline(probe, {process for process, name in names.items() if name == self.web})
+        if not self.web:
+            self.web = _identify_web_server(probe, names)
+        web_processes = {process for process, name in names.items() if name == self.web}
+        return Baseline(probe, web_processes)
 
     def _name_processes(self, operations: Sequence[Operation]) -> dict[str, str]:
-        """Return the `[[process]]` of the living processes that had effects outside tasks, and remember it."""
-        processes = dict.fromkeys(one.process for one in operations if not one.task)
-        services = find_services(self.system) if processes else []  # each time, since a server may have forked
-        names = {process: one.process.name for process in processes for one in reversed(services) if one.has(process)}
+        """Return the `[[process]]` of each living process that had effects outside tasks, and remember it."""
+        processes = dict.fromkeys(operation.process for operation in operations if not operation.task)
+        if not processes:
+            return {}
+        services = find_services(self.system)  # each time, since a server may have forked
+        names: dict[str, str] = {}
+        for process in processes:
+            for service in services:
+                if service.has(process):
+                    names.setdefault(process, service.process.name)
         self._service_names |= names
         return names
 
-    def _plan(self, probe: Probe) -> list[CrashPoint]:
-        strays = [one.task for one in probe.siblings if one.name not in self._siblings.expected]
+    def _plan_task_crashes(self, probe: Probe) -> list[CrashPoint]:
+        """Return the crashes of a request's tasks, without relays and the siblings that other requests lack."""
+        strays = [sibling.task for sibling in probe.siblings if sibling.name not in self._siblings.expected]
         stray_tasks = Trace.of("", probe.trace.entries, *strays).tasks
-        events = [one for one in probe.events if one.task not in stray_tasks and one.name not in self._siblings.relays]
+        relays = self._siblings.relays
+        events = [event for event in probe.events if event.task not in stray_tasks and event.name not in relays]
         workers = {
             worker.process: (instance.process.name, worker)
             for instance in find_instances(self.system)
@@ -270,3 +365,21 @@ class Follower:
         points = plan_crashes(events, workers, has_broker=has_broker, list_gaps=list_gaps)
         self._serving = {point.process for point in points}
         return points
+
+
+def _judge_baseline(probe: Probe) -> CrashRow:
+    """Wait for the end of a request that was sent without a crash, and return its row."""
+    began = time.monotonic() - probe.seconds  # leaves out the wait for further siblings
+    row = make_row(NO_CRASH, probe.gather(), probe.id)
+    if row.outcome is CrashOutcome.ONCE and not probe.events:  # such as an answer from a cache
+        row = CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=_("la petición no publicó ninguna tarea nueva"))
+    return replace(row, seconds=time.monotonic() - began, sent_at=probe.sent_at)
+
+
+def _identify_web_server(probe: Probe, service_by_process: dict[str, str]) -> str:
+    """Return the service that is named `web`, or else the first that had an effect before the response, or ""."""
+    if WEB_PROCESS in service_by_process.values():
+        return WEB_PROCESS
+    early_operations = probe.operations[: probe.operations_before_response]
+    early_processes = {operation.process for operation in early_operations}
+    return next((name for process, name in service_by_process.items() if process in early_processes), "")

@@ -40,19 +40,13 @@ class PauseStatus:
 class PauseControl:
     """The pause requests for some workers and for the processes that publish.
 
-    They hold only inside a `with` block, which leaves no file behind. So does the salt of the effects' digests.
+    The requests, and the salt of the effects' digests, are valid only inside a `with` block. It leaves no file behind.
     """
 
     def __init__(self, journals: Iterable[Path], workers: Iterable[Worker]) -> None:
-        journals, endings = tuple(journals), tuple(f".{worker.process}{SUFFIX}" for worker in workers)
-        records = (path for path in find_record_files(journals, SUFFIX) if path.name.endswith(endings))
-        self._folders = {record.parent: record for record in records}  # each with the record of one of its workers
-        for suffix in (PUBLISHER_SUFFIX, EFFECTS_SUFFIX):
-            for record in find_record_files(journals, suffix):
-                if os.access(record.parent, os.W_OK):  # not a copy of another host's journal
-                    self._folders.setdefault(record.parent, record)
+        self._folders = _find_agent_folders(tuple(journals), workers)
         self._salt = secrets.token_hex(16)
-        self._earlier_tasks: set[str] = set()
+        self._earlier_tasks: set[str] = set()  # the ids of the tasks that have been paused before
         self._is_over = threading.Event()
         self._renewer = threading.Thread(target=self._renew_lease, daemon=True)
 
@@ -70,7 +64,7 @@ class PauseControl:
         self._remove("pause-*")
 
     def mark_request(self) -> None:
-        """Tell the agents that a request begins. The times from now on are its own, and are not compared."""
+        """Tell the agents that a request begins. They leave timestamps from now on out of the comparison."""
         for folder in self._folders:
             self._write(folder / pause.LEASE, f"{self._salt}\n{time.time():.0f}")
 
@@ -89,9 +83,10 @@ class PauseControl:
         for folder in self._folders:
             with suppress(OSError, ValueError):
                 status = json.loads(files.read_text(pause.get_path(folder, step, "status")))
-                if status["task"] in self._earlier_tasks:  # its worker reports on it until it holds another
+                if status["task"] in self._earlier_tasks:  # a worker reports its last paused task until the next
                     continue
-                return PauseStatus(**status | {"unacknowledged": [*map(tuple, status.get("unacknowledged", ()))]})
+                status["unacknowledged"] = [tuple(run) for run in status.get("unacknowledged", ())]
+                return PauseStatus(**status)
         return None
 
     def release(self, step: str) -> None:
@@ -106,6 +101,7 @@ class PauseControl:
         self._remove("pause-*")
 
     def _write(self, path: Path, text: str) -> None:
+        """Write a file atomically, in such a way that the folder's agent can read it and rename it."""
         draft = path.with_name(f"pause-{path.name}.draft")
         draft.unlink(missing_ok=True)
         with files.open_bytes(draft, "xb") as file:
@@ -113,7 +109,8 @@ class PauseControl:
             # The worker may be another user. It reads the file, and in a sticky folder renames only its own.
             os.fchmod(file.fileno(), _READABLE)
             with suppress(OSError):  # only root can give a file away
-                os.fchown(file.fileno(), self._folders[path.parent].stat().st_uid, -1)
+                agent_uid = self._folders[path.parent].stat().st_uid
+                os.fchown(file.fileno(), agent_uid, -1)
         draft.replace(path)
 
     def _renew_lease(self) -> None:
@@ -123,5 +120,20 @@ class PauseControl:
                     (folder / pause.LEASE).touch()
 
     def _remove(self, pattern: str) -> None:
-        for path in (path for folder in self._folders for path in folder.glob(pattern)):
-            path.unlink(missing_ok=True)
+        for folder in self._folders:
+            for path in folder.glob(pattern):
+                path.unlink(missing_ok=True)
+
+
+def _find_agent_folders(journals: Sequence[Path], workers: Iterable[Worker]) -> dict[Path, Path]:
+    """Return the journal folders of these workers and of all publishers, each with a file that an agent wrote there."""
+    endings = tuple(f".{worker.process}{SUFFIX}" for worker in workers)
+    folders = {}
+    for record in find_record_files(journals, SUFFIX):
+        if record.name.endswith(endings):
+            folders[record.parent] = record
+    for suffix in (PUBLISHER_SUFFIX, EFFECTS_SUFFIX):
+        for record in find_record_files(journals, suffix):
+            if os.access(record.parent, os.W_OK):  # not a copy of another host's journal
+                folders.setdefault(record.parent, record)
+    return folders

@@ -1,19 +1,14 @@
 """The points at which a request is crashed, and the stored result of each crash. Durations are in seconds."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
 from celery_accounting.effects.record import EffectKind
-from celery_accounting.event import Event
 from experimento.causes.findings import Finding, from_documents
-from experimento.causes.model import Trial
-from experimento.journal.deliveries import Deliveries, Delivery
-from experimento.journal.workers import Worker
-from experimento.proof.steps import CrashStep, RunShape, list_steps
-
-_MAX_CALLS = 3
+from experimento.causes.trials import Trial
+from experimento.proof.steps import CrashStep
 
 
 class CrashOutcome(StrEnum):
@@ -22,10 +17,14 @@ class CrashOutcome(StrEnum):
     LOST = "lost"
     FAILED = "failed"
     EFFECT_TWICE = "effect_twice"
-    RAN_TWICE = "ran_twice"  # a body did; harmless only if the agent or a witness counted one effect
+    RAN_TWICE = "ran_twice"  # a task's body ran twice; harmless only if the agent or a witness counted one effect
     UNKNOWN = "unknown"
     HELD = "held"  # done once, after the visibility timeout
     ONCE = "once"
+
+
+def choose_worst(outcomes: Iterable[CrashOutcome]) -> CrashOutcome:
+    return min(outcomes, key=list(CrashOutcome).index)
 
 
 class Deviation(StrEnum):
@@ -53,7 +52,7 @@ class EffectDifference:
     where: str  # the application's `file:line`
     count: int = 0  # how often it happened
     expected: int = 0  # and how often without a crash
-    caller: str = ""  # if that line is in a helper that has several callers, the line of this one
+    caller: str = ""  # the calling line, if `where` is in a helper that has several callers
 
     @property
     def is_uncountable(self) -> bool:
@@ -93,7 +92,7 @@ class CrashPoint:
 
     task: str  # its name; in a crash of the web server, the name of that `[[process]]`
     step: CrashStep
-    trial: Trial  # who dies
+    trial: Trial  # the kind of fault
     attempt: int = 1  # above 1, a retry
     process: str = ""  # the `[[process]]` of its worker; empty if the file has none
     call: int = 1  # above 1, a later one of the independent tasks that the request publishes with this name
@@ -139,56 +138,12 @@ class CrashRow:
 
     @property
     def is_undecided(self) -> bool:
-        return self.outcome is CrashOutcome.UNKNOWN or (self.outcome is CrashOutcome.RAN_TWICE and not self.is_counted)
+        if self.outcome is CrashOutcome.RAN_TWICE:
+            return not self.is_counted
+        return self.outcome is CrashOutcome.UNKNOWN
 
 
 BASELINE = CrashPoint("", CrashStep.NONE, Trial.BASELINE)
-
-
-def plan_crashes(
-    events: Sequence[Event],
-    workers: Mapping[str, tuple[str, Worker]],
-    *,
-    has_broker: bool,
-    list_gaps: Callable[[Delivery], Sequence[NextEffect]] = lambda _run: (),
-) -> list[CrashPoint]:
-    """Return the crashes for a request with these events, in the order of its tasks and their steps.
-
-    `workers` has the `[[process]]` and the worker of each process that the suite can kill. Of the tasks with one name,
-    one is crashed; of its retries, the last. If the request itself publishes that name several times, they may do
-    different things, so the first `_MAX_CALLS` and the last are crashed. Between two effects, one kill is enough:
-    that of the pool process if there is one, since it needs no restart.
-    """
-    points, deliveries = [], [delivery for delivery in Deliveries(events) if not delivery.is_poll]
-    runs = sorted((one for one in deliveries if one.start), key=lambda run: int(run.start.time) if run.start else 0)
-    for name in dict.fromkeys(run.name for run in runs):
-        own_runs = [run for run in runs if run.name == name]
-        receivers = (run.receipt.process for run in own_runs if run.receipt)
-        process, worker = next((workers[one] for one in receivers if one in workers), ("", None))
-        impossible = {Trial.BROKER_KILL: not has_broker, Trial.CHILD_KILL: not (worker and worker.pool == "prefork")}
-        chosen = {
-            (attempt, 1): next((run for run in own_runs if run.attempt == attempt), own_runs[0])
-            for attempt in (1, max(run.attempt for run in own_runs))
-        }
-        for (attempt, call), run in (chosen | _choose_later_calls(own_runs)).items():
-            for step in list_steps(RunShape.of(run, events)):
-                trials = [trial for trial in step.spec.trials if not impossible.get(trial)]
-                points += [CrashPoint(name, step, trial, attempt, process, call) for trial in trials]
-                gaps = list_gaps(run) if step is CrashStep.STARTED else ()
-                points += [CrashPoint(name, CrashStep.EFFECT, trials[0], attempt, process, call, gap) for gap in gaps]
-    return points
-
-
-def _choose_later_calls(runs: Sequence[Delivery]) -> dict[tuple[int, int], Delivery]:
-    """Return the runs of one name that are crashed besides the first, by attempt and call."""
-    firsts = {
-        run.task: (run.receipt, run) for run in runs if run.receipt and not run.receipt.parent and run.attempt == 1
-    }
-    calls = sorted(firsts.values(), key=lambda call: int(call[0].time))
-    if len({receipt.request or receipt.task for receipt, _run in calls}) < 2:  # such as the members of a chord
-        return {}
-    numbered = enumerate((run for _receipt, run in calls), 1)
-    return {(1, call): run for call, run in numbered if 1 < call <= _MAX_CALLS or call == len(calls)}
 
 
 def name_effect(kind: str, target: str) -> str:
@@ -201,5 +156,6 @@ def merge_findings(findings: Sequence[Finding]) -> list[Finding]:
     merged: dict[tuple[object, ...], Finding] = {}
     for finding in findings:
         key = (finding.diagnosis, finding.outcome, finding.remedy, finding.task)
-        merged[key] = replace(finding, count=finding.count + merged[key].count) if key in merged else finding
+        earlier_count = merged[key].count if key in merged else 0
+        merged[key] = replace(finding, count=earlier_count + finding.count)
     return list(merged.values())

@@ -1,32 +1,28 @@
 """Send one request to an application, and follow it in the journals and the broker until it comes to rest."""
 
-import json
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
+from typing import NamedTuple
 
-from celery_accounting.effects.record import Action, Operation
+from celery_accounting.effects.record import Action, Effect, Operation
 from celery_accounting.event import CHORD_UNLOCK, Event, Kind
-from comun.brokers.address import BrokerAddress
-from comun.brokers.connection import connect, get_redis_channel, make_redis_client
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.inputs.id_spelling import canonical
 from experimento.account.collect import AccountQuery, take_account
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes.findings import diagnose
-from experimento.journal.deliveries import Deliveries, DeliveryState
+from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
 from experimento.journal.effects import EffectTail
 from experimento.journal.reader import Journals
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import Liveness, read_beats
 from experimento.proof.clocks import ClockAligner
-from experimento.proof.outcome import Aftermath, Branch, Crash
+from experimento.proof.outcome import NO_CRASH, Aftermath, Branch, Crash
 from experimento.proof.points import BASELINE
 from experimento.proof.siblings import Siblings, has_publisher_journal
 from experimento.runs.records import Record, RequestOutcome
@@ -37,6 +33,7 @@ CONFIRMATION = 3.0  # seconds of silence after which a missing step is not merel
 _LATE_SIBLING = 1.5  # seconds after its response in which a request may still publish, as from a thread
 _LONG_WAIT = 10.0  # seconds of silence after which the user is told what the proof waits for
 _POLL = 0.02
+_DEADLINE_MARGIN = 10 * _POLL  # seconds by which a relay is given up before `Probe.wait` times out
 _SESSIONS = "sql django_session"  # written after the view, outside its transaction
 _GATEWAY_ERRORS = (502, 503, 504)  # a proxy's answers while its server starts
 _REREAD = 0.25  # seconds between two accounts, or two queries of `known_as`
@@ -52,47 +49,70 @@ class Unreachable(Missed):
     """Raised when no web server was there to take a request."""
 
 
+class DueDeliveries(NamedTuple):
+    """The deliveries that have to follow a crash."""
+
+    by_task: Mapping[str, int] = {}  # how many, by task id
+    unidentified: int = 0  # the length of RabbitMQ's queues, whose ids cannot be read
+
+
+_NOTHING_DUE = DueDeliveries()
+
+
 class Probe:
     """One request. It follows the journals from its creation, so create it before anything can pause."""
 
     def __init__(
         self, evidence: ApplicationEvidence, journals: Journals, siblings: Siblings, on_wait: WaitListener
     ) -> None:
-        self._evidence, self._journals, self._system = evidence, journals, evidence.system
-        self._siblings, self._on_wait, self._earlier = siblings, on_wait, frozenset(siblings.earlier)
+        self._evidence = evidence
+        self._journals = journals
+        self._siblings = siblings
+        self._on_wait = on_wait
+        self._system = evidence.system
+        self._earlier = frozenset(siblings.earlier)
         self._tail = JournalTail(self._system.journals, relist=_REREAD)
-        self._effects, self._clocks = EffectTail(self._system.journals), ClockAligner()
-        self._entries: list[JournalEntry] = []
-        self._name, self._named_at = "", 0.0  # its id in the journals, and when that was last sought
-        self._answered = self._closed = 0  # as in `Siblings.select`
-        self._created_at = self._changed_at = time.monotonic()
-        self._late: Counter[str] = Counter()  # as in `Siblings`
-        self._answered_at, self._has_announced_wait = 0.0, False
+        self._effects = EffectTail(self._system.journals)
+        self._clocks = ClockAligner()
+        self._entries: list[JournalEntry] = []  # of every task, as they were read
+        self._entries_before_response = 0
+        self._discovery_end = 0  # among this many entries, a task may be a sibling although it is not expected
+        self._journal_id = ""  # the request's id as the journals spell it
+        self._has_announced_wait = False
+
+        # Monotonic times.
+        self._created_at = time.monotonic()
+        self._changed_at = self._created_at
+        self._answered_at = 0.0
+        self._id_sought_at = 0.0
+
         self.id = ""  # as the client knows it
+        self.sent_at = 0.0  # in epoch seconds
         self.trace = Trace(())
-        self.events: list[Event] = []  # its own and its siblings', by time
+        self.events: list[Event] = []  # of the request's tasks, siblings included, by time
         self.deliveries = Deliveries()
         self.siblings: list[Event] = []  # the first event of each
-        self.names: set[str] = set()  # of every task that it has had, also those that were left out since
-        self.has_journal = False  # its publisher
-        self.sent_at = 0.0  # in epoch seconds
-        self.operations: list[Operation] = []  # the lines of every process since its creation
-        self.answered_operations = 0  # how many of them preceded the response
-        self.crashed_operations = sys.maxsize  # and the crash
+        self.names: set[str] = set()  # of every task that the request has had, even if it was left out later
+        self.late_tasks: Counter[str] = Counter()  # the names of the first tasks published after the response
+        self.has_journal = False  # the process that published the request's tasks keeps one
+        self.operations: list[Operation] = []  # of every process, since the probe's creation
+        self.operations_before_response = 0
+        self.operations_before_crash = sys.maxsize
 
     def send(self) -> None:
-        """Raises Missed if the application does not accept the request."""
+        """Send the request, and note which events preceded its response. Raises Missed if it is not accepted."""
         record = self.ask()
         if record.outcome is not RequestOutcome.ACCEPTED or record.id is None:
             why = record.reason or _("no lleva el id donde dice [request.id]")
             error = Unreachable if record.code is None or record.code in _GATEWAY_ERRORS else Missed
             raise error(_("la aplicación no aceptó la petición: {why}", why=why))
-        self._entries += self._clocks.align(self._tail.read())
-        self._read_operations()
-        self.answered_operations = len(self.operations)
-        self.id, self._changed_at, self._answered = record.id, time.monotonic(), len(self._entries)
-        self._answered_at = self._changed_at
-        self._find_name()
+        self._read_new_lines()
+        self.id = record.id
+        self.operations_before_response = len(self.operations)
+        self._entries_before_response = len(self._entries)
+        self._answered_at = time.monotonic()
+        self._changed_at = self._answered_at
+        self._find_journal_id()
         self._select_events()
 
     def ask(self) -> Record:
@@ -101,37 +121,54 @@ class Probe:
         return send_one_request(self._system, self._system.tables.require.deadline)[0]
 
     def discover_siblings(self) -> None:
-        """Look for siblings that are not expected, and leave out those that do not end, such as a reminder.
+        """Wait for siblings that are not expected yet, and exclude those that do not end, such as a reminder."""
+        if self._system.tables.put.task:  # such a request is one message
+            return
+        self._discovery_end = sys.maxsize
+        self._wait_for_publications()
+        self._discovery_end = len(self._entries)
+        self._exclude_unended_siblings()
+        self._select_events()
+
+    def _wait_for_publications(self) -> None:
+        """Wait for the tasks that the request publishes after its response.
 
         An outbox's relay may take until the deadline. It is waited for if one is suspected, or there is no task yet.
         """
-        if self._system.tables.put.task:
-            return
-        deadline, is_at_rest = self._system.tables.require.deadline, partial(self.is_at_rest, Crash(BASELINE), {})
+        deadline = self._system.tables.require.deadline
 
-        def is_stalled() -> bool:
-            return self.silence > deadline and not self.deliveries.select(DeliveryState.RUNNING)
+        def has_late_task() -> bool:
+            are_all_late = bool(self.events) and self._entries_before_response == 0
+            return are_all_late or bool(self.late_tasks)
 
-        self._closed = sys.maxsize
-        self.wait(lambda: False, _LATE_SIBLING)
+        self.follow(_LATE_SIBLING)
         if self._siblings.awaits_relay or not self.events:
             self._siblings.awaits_relay = True
-            if self.wait(lambda: self._late or (self.events and not self._answered), deadline, is_relay=True):
-                self.wait(lambda: False, _LATE_SIBLING)
+            if self.wait(has_late_task, deadline, is_relay=True):
+                self.follow(_LATE_SIBLING)
         if not self.has_journal:  # a task then appears only when a worker has room for it
-            self.wait(lambda: is_at_rest() and self.silence > _LATE_SIBLING, deadline)
-        self._closed = len(self._entries)
-        for seconds in (deadline, None):  # after the deadline, only for a task that is running
-            self.wait(lambda: not self.siblings or is_at_rest() or is_stalled(), seconds)
-        unended = {one.task for one in self.deliveries if one.end is None and not one.is_poll}
+            self.wait(lambda: self.is_at_rest() and self.silence > _LATE_SIBLING, deadline)
+
+    def _exclude_unended_siblings(self) -> None:
+        """Give the siblings time to end, and exclude from the proof the names of those that do not."""
+        deadline = self._system.tables.require.deadline
+
+        def has_ended_or_stalled() -> bool:
+            if not self.siblings or self.is_at_rest():
+                return True
+            return self.silence > deadline and not self.deliveries.select(DeliveryState.RUNNING)
+
+        self.wait(has_ended_or_stalled, deadline)
+        self.wait(has_ended_or_stalled)  # a running task gets longer
+        unended = {delivery.task for delivery in self.unended_deliveries}
         for sibling in self.siblings:
-            if unended & Trace.of(sibling.task, self._entries).tasks.keys():
+            branch_tasks = Trace.of(sibling.task, self._entries).tasks
+            if unended.intersection(branch_tasks):
                 self._siblings.excluded.add(sibling.name)
-        self._select_events()
 
     def list_foreign_tasks(self, seconds: float) -> set[str]:
         """Send nothing for some seconds, and return the names of the first tasks that appear meanwhile."""
-        self.wait(lambda: False, seconds)
+        self.follow(seconds)
         return {event.name for event in self.new_events if not event.parent or self._siblings.awaits_relay}
 
     def close(self) -> None:
@@ -140,7 +177,7 @@ class Probe:
 
     @property
     def seconds(self) -> float:
-        """The time until its last event."""
+        """The seconds from the probe's creation to the request's last event."""
         return self._changed_at - self._created_at
 
     @property
@@ -155,64 +192,86 @@ class Probe:
         return {task: name for task, name in self.trace.tasks.items() if name not in self._siblings.relays}
 
     @property
-    def late_tasks(self) -> Counter[str]:
-        """The names of its first tasks that were published after the response."""
-        return self._late
-
-    @property
     def has_id(self) -> bool:
         """Whether some task has the request's id."""
-        return bool(self._name)
+        return bool(self._journal_id)
 
     @property
-    def missing(self) -> Collection[str]:
+    def missing_siblings(self) -> Collection[str]:
         """The names of the expected siblings that have not appeared."""
         return self._siblings.expected - Counter(event.name for event in self.siblings)
 
     @property
+    def unended_deliveries(self) -> list[Delivery]:
+        """The deliveries without an end, apart from those of a chord's polling task."""
+        return [delivery for delivery in self.deliveries if delivery.end is None and not delivery.is_poll]
+
+    @property
     def is_complete(self) -> bool:
-        """Whether no further sibling is to be waited for, nor a task from a relay."""
-        if self._siblings.late - self.trace.hops:
-            return self.silence > self._system.tables.require.deadline - _POLL * 10  # before `wait` gives up
-        return not self.missing or self.silence > CONFIRMATION
+        """Whether every expected task has appeared, or has been waited for long enough."""
+        awaited_from_relay = self._siblings.late - self.trace.hops
+        if awaited_from_relay:
+            return self.silence > self._system.tables.require.deadline - _DEADLINE_MARGIN
+        return not self.missing_siblings or self.silence > CONFIRMATION
 
     @property
     def silence(self) -> float:
-        """The seconds since its last event."""
+        """The seconds since the request's last event."""
         return time.monotonic() - self._changed_at
 
     def wait(self, condition: Callable[[], object], seconds: float | None = None, *, is_relay: bool = False) -> bool:
         """Follow the journals until a condition holds, and return whether it does.
 
-        By default it gives up after `[require] deadline` of silence, or `[app] longest` if a worker has one of its
-        messages. `is_relay` names what a long wait is for.
+        Give up after `seconds`, or by default after too long a silence. A long wait is announced to the user, as a
+        wait for an outbox if `is_relay`.
         """
-        tables, began = self._system.tables, time.monotonic()
-        longest = max(tables.require.deadline, tables.app.longest if tables.app else 0.0)
+        began = time.monotonic()
         while True:
             self.read()
             if condition():
                 return True
             waited = time.monotonic() - began
-            limit = longest if seconds is None and self.list_open_tasks() else tables.require.deadline
-            if min(waited, self.silence) > limit if seconds is None else waited > seconds:
+            silence = min(waited, self.silence)
+            if seconds is None:
+                limit = self._choose_silence_limit()
+                has_timed_out = silence > limit
+            else:
+                limit = seconds
+                has_timed_out = waited > limit
+            if has_timed_out:
                 return False
-            if min(waited, self.silence) > _LONG_WAIT and not self._has_announced_wait:
-                self._has_announced_wait = True
-                self._on_wait([_("un posible outbox")] if is_relay else self.trace.unfinished, seconds or limit)
+            if silence > _LONG_WAIT:
+                self._announce_wait(limit, is_relay=is_relay)
             time.sleep(_POLL)
 
+    def follow(self, seconds: float, *, is_relay: bool = False) -> None:
+        """Follow the journals for a fixed time."""
+        self.wait(lambda: False, seconds, is_relay=is_relay)
+
+    def _choose_silence_limit(self) -> float:
+        """Return `[require] deadline`, extended to `[app] longest` while a worker has one of the request's tasks."""
+        tables = self._system.tables
+        if tables.app and self.list_open_tasks():
+            return max(tables.require.deadline, tables.app.longest)
+        return tables.require.deadline
+
+    def _announce_wait(self, seconds: float, *, is_relay: bool) -> None:
+        if not self._has_announced_wait:
+            self._has_announced_wait = True
+            awaited = [_("un posible outbox")] if is_relay else self.trace.unfinished
+            self._on_wait(awaited, seconds)
+
     def list_dead_processes(self) -> set[str]:
-        """Return the processes of its events that are known to have ended."""
+        """Return the processes that recorded an event of the request, and are known to have ended."""
         liveness = Liveness(self._system.journals)
         processes = {(entry.host, entry.event.process) for entry in self.trace.entries}
         return {process for host, process in processes if liveness.check(host, process) is False}
 
     def mark_time(self) -> int:
-        """Return a time, in epoch microseconds, that separates the events so far from all later ones."""
+        """Mark the moment of the crash. Return it in epoch microseconds, between the events so far and the next."""
         self._tail.relist()
         self.read()
-        self.crashed_operations = min(self.crashed_operations, len(self.operations))
+        self.operations_before_crash = min(self.operations_before_crash, len(self.operations))
         return self._clocks.mark()
 
     @property
@@ -220,180 +279,246 @@ class Probe:
         """The seconds by which some container's clock was seen to be ahead of ours."""
         return self._clocks.lead
 
-    def list_open_tasks(self, crash: Crash | None = None) -> set[str]:
-        """Return the ids of the messages that a living worker has, but for the run that was crashed."""
+    def list_open_tasks(self, crash: Crash = NO_CRASH) -> set[str]:
+        """Return the ids of the tasks that a living worker holds or runs, apart from what the crash cut off."""
         dead = self.list_dead_processes()
-        return {
-            delivery.task
-            for delivery in self.deliveries.select(DeliveryState.RESERVED, DeliveryState.RUNNING)
-            if (receipt := delivery.receipt)
-            and not (delivery.is_poll or receipt.process in dead or (crash and crash.has_ended(receipt)))
-        }
+        tasks = set()
+        for delivery in self.deliveries.select(DeliveryState.RESERVED, DeliveryState.RUNNING):
+            receipt = delivery.receipt
+            if receipt is None or delivery.is_poll:
+                continue
+            if receipt.process not in dead and not crash.has_interrupted(receipt):
+                tasks.add(delivery.task)
+        return tasks
 
-    def is_at_rest(self, crash: Crash, owed: Mapping[str, int], waiting: int = 0) -> bool:
-        """Return whether every message since a crash has been received, and has ended.
+    def is_at_rest(self, crash: Crash = NO_CRASH, due: DueDeliveries = _NOTHING_DUE) -> bool:
+        """Return whether every message since a crash has been received, and its task has ended."""
+        if not (self.events and self._are_all_received(crash, due) and self.is_complete):
+            return False
+        open_tasks = self.list_open_tasks(crash)
+        if not open_tasks:
+            return True
+        return all(map(self._may_be_deduplicated, open_tasks)) and self.silence > CONFIRMATION
 
-        `owed` counts the messages that were to be delivered again, by task id. `waiting` is the length of queues
-        whose ids cannot be read.
-        """
+    def _are_all_received(self, crash: Crash, due: DueDeliveries) -> bool:
+        """Return whether workers have received the `due` messages, and those published since the crash."""
         recent = [event for event in self.events if int(event.time) > crash.time and event.name != CHORD_UNLOCK]
         published = Counter(event.task for event in recent if event.kind == Kind.PUBLISHED)
         received = Counter(event.task for event in recent if event.kind == Kind.RECEIVED)
-        receipts = sum(one.event.kind == Kind.RECEIVED and int(one.event.time) > crash.time for one in self._entries)
-        if not self.events or published + Counter(owed) - received or receipts < waiting + published.total():
+        outstanding = published + Counter(due.by_task) - received
+        if outstanding:
             return False
-        if not self.is_complete:
-            return False
-        finished = {event.task for event in self.events if event.kind == Kind.FINISHED}
-        open_tasks = self.list_open_tasks(crash)
-        last_kinds = {event.task: event.kind for event in self.events}
-        # `worker_deduplicate_successful_tasks` drops a second delivery without any event.
-        are_dropped = open_tasks <= finished and all(last_kinds[task] == Kind.RECEIVED for task in open_tasks)
-        return not open_tasks or (are_dropped and self.silence > CONFIRMATION)
+        # An unidentified message may be any client's, so every receipt counts.
+        receipts = [entry.event for entry in self._entries if entry.event.kind == Kind.RECEIVED]
+        recent_receipts = [receipt for receipt in receipts if int(receipt.time) > crash.time]
+        return len(recent_receipts) >= due.unidentified + published.total()
 
-    def gather(self, crash: Crash, is_at_rest: Callable[[], bool]) -> Aftermath:
-        """Wait for the request to come to rest, and ask every source. Raises ConfigurationError or StoreUnavailable."""
-        aftermaths: list[Aftermath] = []
+    def _may_be_deduplicated(self, task: str) -> bool:
+        """Return whether a finished task was received again and has not started.
 
-        def is_decided() -> bool:
-            if not is_at_rest():
+        `worker_deduplicate_successful_tasks` drops such a delivery without any event.
+        """
+        kinds = [event.kind for event in self.events if event.task == task]
+        return Kind.FINISHED in kinds and kinds[-1] == Kind.RECEIVED
+
+    def gather(self, crash: Crash = NO_CRASH, due: DueDeliveries = _NOTHING_DUE) -> Aftermath:
+        """Wait for the request to come to rest, and return the evidence of the journals, broker and witnesses.
+
+        Raises ConfigurationError or StoreUnavailable.
+        """
+        snapshots: list[Aftermath] = []
+
+        def has_final_snapshot() -> bool:
+            if not self.is_at_rest(crash, due):
                 return False
-            time.sleep(_REREAD if aftermaths else 0.0)
-            aftermaths.append(self._take_snapshot(crash))
-            endings = (aftermaths[-1].ending, *(other.ending for other in aftermaths[-1].others))
-            return is_at_rest() and all(map(has_ended, endings))
+            if snapshots:
+                time.sleep(_REREAD)
+            snapshot = self._take_snapshot(crash)
+            snapshots.append(snapshot)
+            endings = [snapshot.ending, *(branch.ending for branch in snapshot.others)]
+            is_still_at_rest = self.is_at_rest(crash, due)
+            return is_still_at_rest and all(self._is_final(ending, crash) for ending in endings)
 
-        def has_ended(ending: Ending) -> bool:
-            if ending.task == crash.task and ending.fate is not Outcome.UNDER_WAY:
-                return True
-            is_final = ending.fate is not Outcome.UNDER_WAY or (ending.task == crash.task and crash.is_dropped)
-            return ending.fate.is_done or ending.fate is Outcome.FAILED or (is_final and self.silence > CONFIRMATION)
-
-        if self.wait(is_decided):
-            return aftermaths[-1]
+        if self.wait(has_final_snapshot):
+            return snapshots[-1]
         aftermath = self._take_snapshot(crash)
-        if crash.task and not is_at_rest():  # a delivery that was due never came
+        if crash.task and not self.is_at_rest(crash, due):  # a delivery that was due never came
             return replace(aftermath, ending=Ending(Outcome.UNDER_WAY, Reason.MOVING))
         return aftermath
 
+    def _is_final(self, ending: Ending, crash: Crash) -> bool:
+        """Return whether more waiting would not change a branch's ending."""
+        if ending.fate.is_done or ending.fate is Outcome.FAILED:
+            return True
+        is_crashed_task = ending.task == crash.task
+        is_confirmed = self.silence > CONFIRMATION
+        if ending.fate is Outcome.UNDER_WAY:
+            return is_crashed_task and crash.is_dropped and is_confirmed
+        return is_crashed_task or is_confirmed
+
     def has_effect(self) -> bool:
         """Return whether the witnesses already have the request's effects. Raises as `gather` does."""
-        return bool(self._take_snapshot(Crash(BASELINE)).effects)
+        return bool(self._take_snapshot(NO_CRASH).effects)
 
     def _take_snapshot(self, crash: Crash) -> Aftermath:
-        name = self._name or self.id
-        independent = Trace.of("", self._entries, *(sibling.task for sibling in self.siblings)).tasks
-        aliases = dict.fromkeys(independent, name)
-        evidence = replace(self._evidence, aliases=aliases, has_baseline=crash.point != BASELINE)
-        _journals, query = evidence.question([name], 0.0)
+        """Return the present evidence about the request and its siblings."""
+        request_id = self._journal_id or self.id
+        query = self._build_query(request_id, crash)
         account = take_account(self._journals, query)
-        request, witness = account.request(name), query.witness
-        effects = witness([name]).get(request, 0) if witness else None
-        states = query.results({crash.task}, with_children=False) if query.results and crash.task else {}
+        request = account.request(request_id)
+        effects = None
+        if query.witness:
+            effects = query.witness([request_id]).get(request, 0)
+        state = None
+        if query.results and crash.task:
+            state = query.results({crash.task}, with_children=False).get(crash.task)
         branches = self._account_branches(query)
         self.read()
-        is_counted = bool(effects) and getattr(witness, "counts", False)
         aftermath = Aftermath(
-            self.events, account.endings[request], diagnose(account), effects, is_counted,
-            has_backend=query.results is not None, state=states.get(crash.task),
-        )  # fmt: skip
-        if branches and not self._name:
-            ending = _judge_by_effects(effects, is_doubted=bool(getattr(witness, "doubts", ())))
-            aftermath = replace(aftermath, ending=ending, findings=())
-        return aftermath.add_branches(crash, branches) if branches else aftermath
+            self.events,
+            account.endings[request],
+            findings=diagnose(account),
+            effects=effects,
+            is_counted=bool(effects) and getattr(query.witness, "counts", False),
+            has_backend=query.results is not None,
+            state=state,
+        )
+        if not branches:
+            return aftermath
+        if not self.has_id:
+            is_doubted = bool(getattr(query.witness, "doubts", ()))
+            aftermath = replace(aftermath, ending=_judge_by_effects(effects, is_doubted=is_doubted), findings=())
+        return aftermath.add_branches(crash, branches)
+
+    def _build_query(self, request_id: str, crash: Crash) -> AccountQuery:
+        """Return the query for the request's account. The ids of its siblings' tasks are aliases of its own."""
+        sibling_ids = [sibling.task for sibling in self.siblings]
+        sibling_tasks = Trace.of("", self._entries, *sibling_ids).tasks
+        aliases = dict.fromkeys(sibling_tasks, request_id)
+        evidence = replace(self._evidence, aliases=aliases, has_baseline=crash.point != BASELINE)
+        _journals, query = evidence.question([request_id], 0.0)
+        return query
 
     def _account_branches(self, query: AccountQuery) -> list[Branch]:
-        """Return the request's own tasks and then each sibling, by the journals alone; nothing without siblings."""
-        unseen = () if self.has_journal else self.missing  # otherwise, this request did not publish them
-        if not (self.siblings or unseen):
+        """Return the branch with the request's id and then each sibling's, judged by the journals alone.
+
+        The list is empty if the request has no siblings.
+        """
+        # If the publisher keeps a journal, a missing sibling was certainly not published by this request.
+        unseen_names = () if self.has_journal else self.missing_siblings
+        if not (self.siblings or unseen_names):
             return []
-        names = list(filter(None, (self._name, *(sibling.task for sibling in self.siblings))))
-        account = take_account(self._journals, replace(query, accepted=names, witness=None, parts=(), results=None))
-        findings, branches = diagnose(account), [] if self._name else [Branch({}, Ending(Outcome.DONE))]
-        for request, member in {account.request(member): member for member in names}.items():
-            own_findings = [finding for finding in findings if request in finding.requests]
-            branches.append(Branch(Trace.of(member, self._entries).tasks, account.endings[request], own_findings))
-        return [*branches, *(Branch({"": task}, Ending(Outcome.INCOMPLETE, Reason.NEVER_SENT)) for task in unseen)]
+        branches = []
+        roots = [sibling.task for sibling in self.siblings]
+        if self.has_id:
+            roots.insert(0, self._journal_id)
+        else:
+            branches.append(Branch(tasks={}, ending=Ending(Outcome.DONE)))
 
-    def read(self) -> None:
-        """Read the journals' new lines."""
-        entries = self._clocks.align(self._tail.read())
-        self._entries += entries
-        self._read_operations()  # later, so an ended task's are whole
-        is_named = not self._name and self._find_name()
-        if entries or is_named:
-            self._select_events()
-
-    def _read_operations(self) -> None:
-        """An ignored effect is treated like a cache's: it is not compared, but it may guard another."""
-        app = self._system.tables.app
-        ignored = {_SESSIONS, *(app.ignore_effects if app else ())}
-        for _folder, _host, operation in self._effects.read():
-            effects = [
-                effect._replace(action=Action.CACHE, values={})
-                if ignored & {effect.kind.value, f"{effect.kind} {effect.target}"}
-                else effect
-                for effect in operation.effects
-            ]
-            self.operations.append(operation._replace(effects=effects))
+        journal_query = replace(query, accepted=roots, witness=None, parts=(), results=None)
+        account = take_account(self._journals, journal_query)
+        findings = diagnose(account)
+        root_by_request = {account.request(root): root for root in roots}
+        for request, root in root_by_request.items():
+            tasks = Trace.of(root, self._entries).tasks
+            branch_findings = [finding for finding in findings if request in finding.requests]
+            branches.append(Branch(tasks, account.endings[request], branch_findings))
+        never_sent = Ending(Outcome.INCOMPLETE, Reason.NEVER_SENT)
+        return branches + [Branch({"": name}, never_sent) for name in unseen_names]
 
     def linger(self, lateness: float) -> None:
-        """Wait for what the web server does after its response, as in a thread. `lateness` is the longest known."""
-        self.wait(lambda: False, self._answered_at + lateness + _LATE_SIBLING - time.monotonic())
+        """Wait for the effects that the web server has up to `lateness` seconds after its response, as in a thread."""
+        until = self._answered_at + lateness + _LATE_SIBLING
+        self.follow(until - time.monotonic())
+
+    def read(self) -> None:
+        """Read the journals' new lines, and update what is known about the request."""
+        has_new_events = self._read_new_lines()
+        has_new_id = not self.has_id and self._find_journal_id()
+        if has_new_events or has_new_id:
+            self._select_events()
+
+    def _read_new_lines(self) -> bool:
+        """Store the new events and operations, and return whether there were events."""
+        entries = self._clocks.align(self._tail.read())
+        self._entries += entries
+        # Operations are read second, so that a task whose end has been read has all of them.
+        app = self._system.tables.app
+        ignored = {_SESSIONS, *app.ignore_effects} if app else {_SESSIONS}
+        for _folder, _host, operation in self._effects.read():
+            effects = [_mask_if_ignored(effect, ignored) for effect in operation.effects]
+            self.operations.append(operation._replace(effects=effects))
+        return bool(entries)
 
     def _select_events(self) -> None:
-        if not (self._name or (self.id and self._siblings.may_lack_id)):
+        """Decide anew which of the events that have been read are this request's."""
+        can_do_without_id = bool(self.id) and self._siblings.may_lack_id
+        if not (self.has_id or can_do_without_id):
             return
-        own, everything = Trace.of(self._name, self._entries).tasks, [entry.event for entry in self._entries]
-        has_others = any(event.task and event.task not in own for event in everything)
-        beats = {beat.process for beat in read_beats(self._system.journals)} if has_others else set()
-        self.has_journal = has_publisher_journal(everything, own, beats, self._answered)
-        if not self._system.tables.put.task:  # that request is one message
-            self.siblings = self._siblings.select(everything, own, beats, answered=self._answered, closed=self._closed)
-        self.trace = Trace.of(self._name, self._entries, *(sibling.task for sibling in self.siblings))
-        events = sorted((entry.event for entry in self.trace.entries), key=lambda event: int(event.time))
-        if any(event.name != CHORD_UNLOCK for event in set(events) - set(self.events)):
-            self._changed_at = time.monotonic()
-        self.events, self.deliveries = events, Deliveries(events)
-        if self._siblings.awaits_relay:
-            periodic = self._siblings.list_periodic_tasks(everything, beats)
-            self._siblings.relays.update(periodic[one.parent] for one in events if one.parent in periodic)
-        own_tasks = self.own_tasks
-        self.names.update(own_tasks.values())
-        late = (event for event in everything[self._answered :] if event.kind == Kind.PUBLISHED)
-        self._late = Counter(one.name for one in late if one.task in own_tasks and one.parent not in own_tasks)
+        all_events = [entry.event for entry in self._entries]
+        with_id = Trace.of(self._journal_id, self._entries).tasks
+        beats = set()
+        if any(event.task and event.task not in with_id for event in all_events):
+            beats = {beat.process for beat in read_beats(self._system.journals)}
 
-    def _find_name(self) -> bool:
-        if not self.id or (self._system.tables.request.known_as and time.monotonic() - self._named_at < _REREAD):
+        answered = self._entries_before_response
+        self.has_journal = has_publisher_journal(all_events, with_id, beats, answered)
+        if not self._system.tables.put.task:  # such a request is one message
+            self.siblings = self._siblings.select(
+                all_events, with_id, beats, answered=answered, closed=self._discovery_end
+            )
+        self._rebuild_trace()
+        if self._siblings.awaits_relay:  # a periodic task that published one of the request's is a relay
+            periodic = self._siblings.list_periodic_tasks(all_events, beats)
+            self._siblings.relays.update(periodic[event.parent] for event in self.events if event.parent in periodic)
+        self.names.update(self.own_tasks.values())
+        self.late_tasks = self._count_first_publications(all_events[answered:])
+
+    def _rebuild_trace(self) -> None:
+        sibling_ids = [sibling.task for sibling in self.siblings]
+        self.trace = Trace.of(self._journal_id, self._entries, *sibling_ids)
+        events = [entry.event for entry in self.trace.entries]
+        events.sort(key=lambda event: int(event.time))
+        added = set(events) - set(self.events)
+        if any(event.name != CHORD_UNLOCK for event in added):  # a chord's polling does not break the silence
+            self._changed_at = time.monotonic()
+        self.events = events
+        self.deliveries = Deliveries(events)
+
+    def _count_first_publications(self, events: Sequence[Event]) -> Counter[str]:
+        """Count, by name, the publications of the request's tasks that none of its other tasks made."""
+        tasks = self.own_tasks
+        publications = [event for event in events if event.kind == Kind.PUBLISHED and event.task in tasks]
+        return Counter(event.name for event in publications if event.parent not in tasks)
+
+    def _find_journal_id(self) -> bool:
+        """Look for the request's id among the events, in any spelling. Store it, and return whether it is there."""
+        if not self.id:
             return False
-        self._named_at, wanted = time.monotonic(), canonical(self._evidence.known_as([self.id])[self.id])
-        names = (name for entry in self._entries for name in (entry.event.request, entry.event.task))
-        self._name = next((name for name in names if name and canonical(name) == wanted), "")
-        return bool(self._name)
+        needs_query = bool(self._system.tables.request.known_as)
+        if needs_query and time.monotonic() - self._id_sought_at < _REREAD:
+            return False
+        self._id_sought_at = time.monotonic()
+        wanted = canonical(self._evidence.known_as([self.id])[self.id])
+        for entry in self._entries:
+            for candidate in (entry.event.request, entry.event.task):
+                if candidate and canonical(candidate) == wanted:
+                    self._journal_id = candidate
+                    return True
+        return False
+
+
+def _mask_if_ignored(effect: Effect, ignored: Collection[str]) -> Effect:
+    """Turn an ignored effect into a write to a cache, which is not compared but may still guard another effect."""
+    if effect.kind.value in ignored or f"{effect.kind} {effect.target}" in ignored:
+        return effect._replace(action=Action.CACHE, values={})
+    return effect
 
 
 def _judge_by_effects(effects: int | None, *, is_doubted: bool) -> Ending:
-    """Return the ending of a request whose id only the witnesses know. A repeated effect is judged with its crash."""
+    """Return the ending of a request whose id only the witnesses know. `judge_crash` deals with a repeated effect."""
     if effects != 0:
         return Ending(Outcome.DONE)
-    return Ending(Outcome.INCOMPLETE, Reason.WITNESS_DOUBTED) if is_doubted else Ending(Outcome.LOST, Reason.NO_EFFECT)
-
-
-def return_held_messages(broker: BrokerAddress, tasks: Collection[str], before: float) -> list[str]:
-    """Return to their queues the unacknowledged Redis messages of these task ids, as the visibility timeout would.
-
-    Only those that were taken `before` an epoch time. Returns their ids. Raises as `connect` does.
-    """
-    returned = []
-    with connect(broker) as connection:
-        channel, client = get_redis_channel(connection), make_redis_client(connection)
-        index, messages = (channel.global_keyprefix + key for key in (channel.unacked_index_key, channel.unacked_key))
-        for tag in client.zrangebyscore(index, 0, before):
-            task = ""
-            with suppress(ValueError, LookupError, TypeError):  # acknowledged meanwhile, or not a Celery task
-                message = json.loads(client.hget(messages, tag))[0]
-                task = message["headers"].get("id") or message["properties"]["correlation_id"]
-            if task in tasks:
-                channel.qos.restore_by_tag(tag)
-                returned.append(task)
-    return returned
+    if is_doubted:
+        return Ending(Outcome.INCOMPLETE, Reason.WITNESS_DOUBTED)
+    return Ending(Outcome.LOST, Reason.NO_EFFECT)

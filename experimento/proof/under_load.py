@@ -8,24 +8,29 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from comun import files
+from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.inputs.quantities import spelled
 from experimento.account.outcomes import Outcome, load_counts
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, from_documents, to_document
-from experimento.causes.model import Trial
+from experimento.causes.trials import Trial
 from experimento.faults.catalogue import NOTHING, Fault
 from experimento.faults.experiment import FaultLoad
-from experimento.faults.runner import FaultRun
-from experimento.faults.target import list_faults
+from experimento.faults.runner import FaultRun, run_fault
+from experimento.faults.sandbox import Sandbox
+from experimento.faults.target import FaultScope, list_faults
 from experimento.journal.workers import Worker
 from experimento.processes.find import is_table_running, require_instance
 from experimento.processes.pids import list_process_tree
+from experimento.proof.crasher import LoadSetup, WorkerTable
+from experimento.proof.kinds import load_crasher
 from experimento.proof.points import CrashRow, merge_findings
 from experimento.system.reading import System
 
 DEFAULT_RATE = 2.0  # requests per second, unless the file has a rate
-_DURATION_LIMITS = (15.0, 120.0)  # limits of the default load per fault
+_SHORTEST_LOAD = 15.0  # seconds per fault, by default
+_LONGEST_LOAD = 120.0
 _REQUESTS = 8  # per fault, within those limits
 _MAX_TIMEOUT = 120.0  # the longest visibility timeout that is waited out, in seconds
 _RESTORE_INTERVAL = 110.0  # kombu looks for overdue messages every 100 s
@@ -51,21 +56,12 @@ class Proof:
 COUNTS = ("accepted", "done", "failed", "lost", "duplicated", "pending", "unknown")
 
 
-_FAULT_NAMES = {  # under which the crashes of each kind are summed up
-    Trial.BASELINE: NOTHING,
-    Trial.CHILD_KILL: "{process}-kill-child",
-    Trial.WORKER_KILL: "{process}-kill",
-    Trial.DEPLOY: "{process}-deploy",
-    Trial.BROKER_KILL: "broker-kill",
-    Trial.WEB_KILL: "{process}-kill",
-}
-
-
 def summarize_crashes(rows: Sequence[CrashRow]) -> Iterator[Proof]:
     """Yield the crashes of each kind and process as one fault, with a request per crash."""
     groups: dict[tuple[Trial, str], list[CrashRow]] = defaultdict(list)
     for row in rows:
-        groups[row.point.trial, _FAULT_NAMES[row.point.trial].format(process=row.point.process or "?")].append(row)
+        fault = row.point.trial.spec.fault_name.format(process=row.point.process or "?")
+        groups[row.point.trial, fault].append(row)
     for (trial, fault), group in groups.items():
         findings = merge_findings([finding for row in group for finding in row.findings])
         counts = {"accepted": len(group), "unknown": sum(row.is_undecided for row in group)}
@@ -77,47 +73,66 @@ class ProofStep(NamedTuple):
     fault: Fault
 
 
+class LoadRunner:
+    """Runs faults under load, and writes their runs into the diagnosis's `folder`."""
+
+    def __init__(self, system: System, settings: Settings, history_folder: Path, folder: Path) -> None:
+        variables = FaultScope(settings, system.file.resolve()).environment
+        self._sandbox = Sandbox(history_folder, settings, variables=variables)
+        self._folder = folder
+
+    def run(self, step: ProofStep, load: FaultLoad) -> Proof:
+        fault_run = run_fault(step.fault, load, self._sandbox, self._folder / step.fault.name)
+        return summarize_proof(step.trial, fault_run, self._folder)
+
+
 def plan_proof(system: System, workers: Sequence[Worker], causes: Collection[Diagnosis]) -> list[ProofStep]:
-    """Return the faults to run. Workers are killed whatever their settings, since a sound one must survive it too.
-
-    The broker is killed only if the file has a process named `broker`, and its restart is among the `causes`.
-    """
+    """Return a load without any fault, followed by the faults that each kind asks for."""
     faults = list_faults(system)
-    steps = [ProofStep(Trial.BASELINE, faults[NOTHING])]
-    for name, pools in _find_worker_processes(system, workers):
-        if "prefork" in pools:
-            steps.append(ProofStep(Trial.CHILD_KILL, faults[f"{name}-kill-child"]))
-        if any(process.name == name and process.part != "child" for process in system.tables.process):
-            steps.append(ProofStep(Trial.WORKER_KILL, faults[f"{name}-kill-busy"]))
-            to_all = any(process.name == name and process.sigterm == "all" for process in system.tables.process)
-            steps.append(ProofStep(Trial.DEPLOY, faults[f"{name}-deploy-all" if to_all else f"{name}-deploy"]))
-    if Diagnosis.BROKER_RESTART in causes and "broker-kill" in faults:
-        steps.append(ProofStep(Trial.BROKER_KILL, faults["broker-kill"]))
-    return sorted(steps, key=lambda step: list(Trial).index(step.trial))
+    setup = LoadSetup(list(_find_worker_tables(system, workers)), causes, faults)
+    steps = []
+    for trial in Trial:
+        names = load_crasher(trial).list_load_faults(setup) if trial.is_fault else [NOTHING]
+        steps += [ProofStep(trial, faults[name]) for name in names]
+    return steps
 
 
-def _find_worker_processes(system: System, workers: Sequence[Worker]) -> Iterator[tuple[str, set[str]]]:
-    """Yield the name and the pools of each `[[process]]` that is a worker or has one among its descendants."""
+def _find_worker_tables(system: System, workers: Sequence[Worker]) -> Iterator[WorkerTable]:
+    """Yield each `[[process]]` that runs one of these workers.
+
+    A worker counts for one table. A table that names only a pool process is the last choice.
+    """
     covered: set[str] = set()
     for process in sorted(system.tables.process, key=lambda process: process.part == "child"):
-        with suppress(SuiteError):  # not running: the steady-state check reports it
-            keys = {worker.key for worker in require_instance(system, process.name).workers} - covered
-            if process_workers := [worker for worker in workers if worker.key in keys]:
-                covered.update(worker.key for worker in process_workers)
-                yield process.name, {worker.pool for worker in process_workers}
+        try:
+            instance = require_instance(system, process.name)
+        except SuiteError:
+            continue  # the steady-state check reports that it is not running
+        keys = set(instance.worker_keys) - covered
+        covered |= keys
+        pools = {worker.pool for worker in workers if worker.key in keys}
+        if pools:
+            yield WorkerTable(
+                process.name,
+                is_prefork="prefork" in pools,
+                is_whole=process.part != "child",
+                signals_all=process.sigterm == "all",
+            )
 
 
 def choose_load_duration(rate: float) -> float:
     """Return the default duration of each fault's load."""
-    return float(min(max(_DURATION_LIMITS[0], round(_REQUESTS / rate)), _DURATION_LIMITS[1]))
+    seconds = float(round(_REQUESTS / rate))
+    return min(max(seconds, _SHORTEST_LOAD), _LONGEST_LOAD)
 
 
 def list_restarted_processes(system: System, steps: Sequence[ProofStep] | None = None) -> Iterator[tuple[str, int]]:
     """Yield the name and PID of each running process that has a `start` command; with `steps`, of those they kill."""
-    kills = (step for step in steps or () if step.trial in (Trial.WORKER_KILL, Trial.BROKER_KILL))
+    kills = [step for step in steps or () if step.trial.spec.is_kill and step.trial.spec.needs_restart]
     killed = {step.fault.arguments["process"] for step in kills}
     for process in system.tables.process:
-        if process.start and process.part != "child" and (steps is None or process.name in killed):
+        is_wanted = steps is None or process.name in killed
+        if is_wanted and process.start and process.part != "child":
             with suppress(SuiteError):  # also for a container, which runs as it did
                 yield process.name, list_process_tree(system, process.name)[0]
 
@@ -132,7 +147,8 @@ def choose_settle_time(system: System, workers: Sequence[Worker]) -> float:
     if system.tables.load.settle is not None:
         return system.tables.load.settle
     timeout = max((worker.visibility_timeout or 0.0 for worker in workers), default=0.0)
-    return system.tables.require.deadline + (timeout + _RESTORE_INTERVAL if 0 < timeout <= _MAX_TIMEOUT else 0.0)
+    hold = timeout + _RESTORE_INTERVAL if 0 < timeout <= _MAX_TIMEOUT else 0.0
+    return system.tables.require.deadline + hold
 
 
 def make_load(rate: float, seconds: float, settle: float) -> FaultLoad:
@@ -146,7 +162,8 @@ def summarize_proof(trial: Trial, played: FaultRun, folder: Path) -> Proof:
         return Proof(trial, played.fault.name, error="; ".join(played.failed))
     accounting = played.result.summary["accounting"]
     run_folder = Path(files.read_text(folder / played.fault.name / "folder"))
-    outcomes, duplicates = load_counts(accounting), accounting["duplicated"]["count"]
+    outcomes = load_counts(accounting)
+    duplicates = accounting["duplicated"]["count"]
     counts = {
         "accepted": accounting["accepted"],
         "done": outcomes[Outcome.DONE] - duplicates,

@@ -1,11 +1,13 @@
 """A crash and its outcome in words, for the proof's progress and for its reports."""
 
+from collections.abc import Iterator
+from typing import NamedTuple
+
 from celery_accounting.effects.record import EffectKind
 from comun.config.durations import spoken
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from comun.text import clean
-from experimento.causes.model import Trial
 from experimento.proof.points import (
     CrashOutcome,
     CrashPoint,
@@ -17,13 +19,6 @@ from experimento.proof.points import (
 )
 
 ABSENT = "—"
-_VICTIMS = {
-    Trial.CHILD_KILL: N_("proceso del pool"),
-    Trial.WORKER_KILL: N_("trabajador"),
-    Trial.DEPLOY: N_("despliegue"),
-    Trial.BROKER_KILL: N_("broker"),
-    Trial.WEB_KILL: N_("servidor web"),
-}
 _MAX_DIFFERENCES = 3  # that a line of progress names
 _EFFECTS = {
     EffectKind.SQL: N_("escritura en {target}"),
@@ -59,61 +54,79 @@ def format_outcome(row: CrashRow, *, is_whole: bool = False) -> str:
     """
     if row.is_void and row.outcome is CrashOutcome.ONCE:
         return _("sin respuesta ni efectos")
-    parts = [] if row.outcome is CrashOutcome.HELD else [_(OUTCOME_TITLES[row.outcome])]
+    text = ", ".join(_list_outcome_phrases(row))
+    if row.others:
+        others = [f"{clean(name, 200)}: {_(OUTCOME_TITLES[outcome])}" for name, outcome in row.others.items()]
+        text += f" ({'; '.join(others)})"
+    differences = list_main_differences(row)
+    if not differences:
+        return text
+    if is_whole:
+        return text + ":\n" + ";\n".join(differences)
+    shown = differences[:_MAX_DIFFERENCES]
+    if omitted := len(differences) - len(shown):
+        shown.append(_("y {n} más", n=count(omitted)))
+    return text + ": " + "; ".join(shown)
+
+
+def _list_outcome_phrases(row: CrashRow) -> Iterator[str]:
+    if row.outcome is not CrashOutcome.HELD:  # a hold is named below, with its duration
+        yield _(OUTCOME_TITLES[row.outcome])
     if row.outcome is CrashOutcome.RAN_TWICE:
-        parts.append(_("un solo efecto") if row.is_counted else _("sin decidir"))
+        yield _("un solo efecto") if row.is_counted else _("sin decidir")
     if row.is_only_in_records:
-        parts.append(_("solo en los registros de Celery"))
+        yield _("solo en los registros de Celery")
     if row.is_stranded:
-        parts.append(_("retenida {time} o más", time=spoken(row.held)))
+        yield _("retenida {time} o más", time=spoken(row.held))
     elif row.held:
-        parts.append(_("retenida {time}", time=spoken(row.held)))
+        yield _("retenida {time}", time=spoken(row.held))
     if row.breaks_later_requests:
-        parts.append(_("y fallan las peticiones siguientes"))
-    others = "; ".join(f"{clean(name, 200)}: {_(OUTCOME_TITLES[outcome])}" for name, outcome in row.others.items())
-    texts = list_main_differences(row)
-    if not is_whole and (rest := len(texts) - _MAX_DIFFERENCES) > 0:
-        texts = [*texts[:_MAX_DIFFERENCES], _("y {n} más", n=count(rest))]
-    effects = ";".join(("\n" if is_whole else " ") + text for text in texts)
-    return ", ".join(parts) + (f" ({others})" if others else "") + (f":{effects}" if effects else "")
+        yield _("y fallan las peticiones siguientes")
 
 
 def list_main_differences(row: CrashRow) -> list[str]:
     """Name the missing and repeated effects, then the doubtful ones. An unpublished task's effects are left out."""
-    unpublished = {one.target for one in row.effects if one.kind is EffectKind.PUBLISH and not one.count}
-    harms = [one for one in row.effects if one.deviation.is_harm]
-    doubts = [one for one in row.effects if not one.deviation.is_harm]
-    differences = [*([one for one in harms if one.task not in unpublished] or harms), *doubts]
-    return list(dict.fromkeys(map(format_difference, differences)))
+    publications = [effect for effect in row.effects if effect.kind is EffectKind.PUBLISH]
+    unpublished_tasks = {publication.target for publication in publications if not publication.count}
+    harms = [effect for effect in row.effects if effect.deviation.is_harm]
+    main_harms = [harm for harm in harms if harm.task not in unpublished_tasks] or harms
+    doubts = [effect for effect in row.effects if not effect.deviation.is_harm]
+    return list(dict.fromkeys(map(format_difference, main_harms + doubts)))
 
 
 def format_difference(difference: EffectDifference) -> str:
     """Return what happened to an effect and its line, such as "mail sent twice, shop/tasks.py:41"."""
-    effect, deviation = _name_effect(difference.kind, difference.target), difference.deviation
-    numbers = {"n": count(difference.count), "expected": count(difference.expected)}
-    if deviation is Deviation.UNSEEN:
+    effect = _name_effect(difference.kind, difference.target)
+    if difference.deviation is Deviation.UNSEEN:
         text = _("no se ve: {effect}", effect=effect)
-    elif deviation is Deviation.UNEXPECTED:
+    elif difference.deviation is Deviation.UNEXPECTED:
         text = _("solo tras la caída: {effect}", effect=effect)
-    elif deviation is Deviation.ALTERED:
+    elif difference.deviation is Deviation.ALTERED:
         text = _("con otro contenido: {effect}", effect=effect)
     elif not difference.count:
         text = _("falta {effect}", effect=effect)
-    elif (difference.count, difference.expected) != (2, 1):
+    elif difference.count != 2 or difference.expected != 1:
+        numbers = {"n": count(difference.count), "expected": count(difference.expected)}
         text = _("{effect}: {n} en vez de {expected}", effect=effect, **numbers)
+    elif difference.kind is EffectKind.MAIL:
+        text = _("correo enviado dos veces")
     else:
-        is_mail = difference.kind is EffectKind.MAIL
-        text = _("correo enviado dos veces") if is_mail else _("{effect} dos veces", effect=effect)
-    return f"{text}, {_name_line(difference.where, difference.caller) or clean(difference.task, 200)}"
+        text = _("{effect} dos veces", effect=effect)
+    place = _name_line(difference.where, difference.caller) or clean(difference.task, 200)
+    return f"{text}, {place}"
 
 
 def format_effect(effect: NextEffect | RequestEffect) -> str:
     """Return an effect and its line, such as "write to orders, shop/tasks.py:41"."""
-    return ", ".join(filter(None, (_name_effect(effect.kind, effect.target), _name_line(effect.where, effect.caller))))
+    name = _name_effect(effect.kind, effect.target)
+    line = _name_line(effect.where, effect.caller)
+    return f"{name}, {line}" if line else name
 
 
 def _name_line(where: str, caller: str) -> str:
-    return clean(_("{where} desde {caller}", where=where, caller=caller) if caller else where, 300)
+    if caller:
+        where = _("{where} desde {caller}", where=where, caller=caller)
+    return clean(where, 300)
 
 
 def _name_effect(kind: EffectKind, target: str) -> str:
@@ -122,11 +135,23 @@ def _name_effect(kind: EffectKind, target: str) -> str:
     return _(_EFFECTS[kind], target=clean(target, 120))
 
 
-def list_point_cells(point: CrashPoint) -> tuple[str, str, str]:
-    """Return a crash's task, its step and what dies."""
-    task = _("{task} (intento {n})", task=point.task, n=point.attempt) if point.attempt > 1 else point.task
-    task = _("{task} (llamada {n})", task=task, n=point.call) if point.call > 1 else task
+class PointCells(NamedTuple):
+    """The columns that name a crash in a table."""
+
+    task: str
+    step: str
+    victim: str
+
+
+def list_point_cells(point: CrashPoint) -> PointCells:
+    """Name a crash's task, its step and what it hits."""
+    task = point.task
+    if point.attempt > 1:
+        task = _("{task} (intento {n})", task=task, n=point.attempt)
+    if point.call > 1:
+        task = _("{task} (llamada {n})", task=task, n=point.call)
     step = _(point.step.spec.title)
     if effect := point.effect:
         step = _("antes del efecto {n}: {effect}", n=effect.number, effect=format_effect(effect))
-    return task or ABSENT, step, _(_VICTIMS[point.trial]) if point.trial in _VICTIMS else ABSENT
+    victim = _(point.trial.spec.title) if point.trial.is_fault else ABSENT
+    return PointCells(task or ABSENT, step, victim)

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from itertools import combinations
 
-from experimento.causes.model import Trial
+from experimento.causes.trials import Trial
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.proof.points import CrashOutcome, CrashRow, Deviation, EffectDifference
 from experimento.proof.wording import format_point

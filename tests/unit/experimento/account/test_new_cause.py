@@ -9,7 +9,8 @@ from pathlib import Path
 from experimento import causes
 
 MODULE = """
-from experimento.causes.model import Advice, Cause, Fact, Prediction, Trial
+from experimento.causes.model import Advice, Cause, Fact, Prediction
+from experimento.causes.trials import Trial
 from experimento.account.outcomes import Outcome
 
 FULL_DISK = Cause(
@@ -32,7 +33,8 @@ import experimento
 folder = Path(sys.argv[1])
 experimento.__path__.insert(0, str(folder))
 from experimento.causes.findings import describe_finding, to_document
-from experimento.causes.model import Expected, Trial
+from experimento.causes.model import Expected
+from experimento.causes.trials import Trial
 from experimento.diagnosis import history, model, render, risks as predictions
 from experimento.proof.under_load import Proof
 from tests.unit.experimento.account.test_diagnosis import failed, only, received, started, worker

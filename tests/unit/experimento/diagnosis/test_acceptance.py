@@ -9,7 +9,8 @@ from celery_accounting.effects.record import EffectKind
 from comun.errors import ConfigurationError
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, to_document
-from experimento.causes.model import Fact, Trial
+from experimento.causes.model import Fact
+from experimento.causes.trials import Trial
 from experimento.diagnosis import history, render
 from experimento.diagnosis.acceptance import apply_acceptances, list_offers
 from experimento.diagnosis.acceptance_text import describe_acceptances

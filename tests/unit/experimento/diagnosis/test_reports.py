@@ -11,7 +11,8 @@ from click.testing import CliRunner
 from comun.errors import ConfigurationError
 from experimento.causes.catalogue import SETTINGS, Diagnosis, Remedy
 from experimento.causes.findings import Finding, to_document
-from experimento.causes.model import Fact, Trial
+from experimento.causes.model import Fact
+from experimento.causes.trials import Trial
 from experimento.cli import report as report_cli
 from experimento.diagnosis import history, render
 from experimento.diagnosis import render as wording

@@ -11,14 +11,16 @@ from celery_accounting.event import Event
 from experimento.account.outcomes import Ending, Outcome
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, to_document
-from experimento.causes.model import Trial
+from experimento.causes.trials import Trial
 from experimento.diagnosis import crash_table, history, render
 from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
 from experimento.exits import Exit
 from experimento.journal.workers import Worker
 from experimento.output.document import Tone, to_plain
 from experimento.output.terminal import WIDE, make_literal_console
-from experimento.proof.outcome import Aftermath, explain_effects
+from experimento.proof.explanation import explain_effects
+from experimento.proof.outcome import Aftermath
+from experimento.proof.planning import plan_crashes
 from experimento.proof.points import (
     CrashOutcome,
     CrashPoint,
@@ -27,7 +29,6 @@ from experimento.proof.points import (
     EffectDifference,
     NextEffect,
     RequestEffect,
-    plan_crashes,
 )
 from experimento.proof.steps import CrashStep
 from tests.support.releases import list_documented_shapes, to_shape

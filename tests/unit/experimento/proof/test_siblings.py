@@ -6,9 +6,9 @@ from itertools import count
 import pytest
 
 from celery_accounting.event import Event
-from experimento.causes.model import Trial
+from experimento.causes.trials import Trial
+from experimento.proof.estimate import estimate_seconds
 from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow
-from experimento.proof.runner import estimate_seconds
 from experimento.proof.siblings import Siblings
 from experimento.proof.steps import CrashStep
 

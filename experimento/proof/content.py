@@ -1,0 +1,81 @@
+"""Compare what one site sent or stored after a crash with what it usually does.
+
+`usual` has the site's effects in each request without a crash, and `crashed` its effects in the crashed request.
+"""
+
+from collections.abc import Sequence
+
+from celery_accounting.effects.digests import MAX_WORDS, NULL
+from celery_accounting.effects.record import Effect
+
+_COMPARED_WORDS = MAX_WORDS * 3 // 4  # a few more words may push the last ones out of the record
+
+
+def has_other_words(usual: Sequence[Sequence[Effect]], crashed: Sequence[Effect]) -> bool:
+    """Return whether mails or HTTP calls lack a usual word, have a new `None`, or have another number of words."""
+    new_words = _collect_words(crashed) - _collect_words(_flatten(usual))
+    has_new_null = any(word.startswith(NULL) for word in new_words)
+    return has_new_null or _lacks_usual_word(usual, crashed) or _has_other_word_count(usual, crashed)
+
+
+def _lacks_usual_word(usual: Sequence[Sequence[Effect]], crashed: Sequence[Effect]) -> bool:
+    words_by_request = [_collect_words(messages, _COMPARED_WORDS) for messages in usual]
+    in_every_request = set.intersection(*words_by_request)
+    if not in_every_request.issubset(_collect_words(crashed)):
+        return True
+    # Each message is also checked alone, or a complete first copy would hide what the second lacks.
+    words_by_message = [set(message.content[:_COMPARED_WORDS]) for message in _flatten(usual)]
+    in_every_message = set.intersection(*words_by_message)
+    return not all(in_every_message.issubset(message.content) for message in crashed)
+
+
+def _has_other_word_count(usual: Sequence[Sequence[Effect]], crashed: Sequence[Effect]) -> bool:
+    """Return whether the messages have unusual lengths, or one has more varying words than any usual message.
+
+    A word that differs in every request, such as a code, can be checked only by counting.
+    """
+    usual_messages = _flatten(usual)
+    if any(len(message.content) >= MAX_WORDS for message in usual_messages):
+        return False  # the record is truncated
+    usual_lengths = _collect_lengths(usual[0])
+    are_lengths_fixed = all(_collect_lengths(messages) == usual_lengths for messages in usual)
+    if are_lengths_fixed and _collect_lengths(crashed) != usual_lengths:
+        return True
+    fixed_words = set.intersection(*map(_collect_words, usual))
+
+    def count_varying_words(message: Effect) -> int:
+        return len(set(message.content) - fixed_words)
+
+    most = max(map(count_varying_words, usual_messages))
+    return any(count_varying_words(message) > most for message in crashed)
+
+
+def list_changed_fields(usual: Sequence[Sequence[Effect]], crashed: Sequence[Effect]) -> list[str]:
+    """Return the fields that lack the value that they get in every request, or that are null only after the crash."""
+    names = dict.fromkeys(name for effect in crashed for name in effect.values)
+    changed = []
+    for name in names:
+        usual_digests = [_collect_digests(effects, name) for effects in usual]
+        crashed_digests = _collect_digests(crashed, name)
+        is_newly_null = crashed_digests == {NULL} and NULL not in set.union(*usual_digests)
+        constant = set.intersection(*usual_digests)
+        lacks_constant = bool(constant) and constant.isdisjoint(crashed_digests)
+        if is_newly_null or lacks_constant:
+            changed.append(name)
+    return changed
+
+
+def _flatten(requests: Sequence[Sequence[Effect]]) -> list[Effect]:
+    return [effect for effects in requests for effect in effects]
+
+
+def _collect_words(messages: Sequence[Effect], limit: int = MAX_WORDS) -> set[str]:
+    return {word for message in messages for word in message.content[:limit]}
+
+
+def _collect_lengths(messages: Sequence[Effect]) -> set[int]:
+    return {len(message.content) for message in messages}
+
+
+def _collect_digests(effects: Sequence[Effect], name: str) -> set[str]:
+    return {digest for effect in effects for digest in effect.values.get(name, ())}

@@ -1,0 +1,78 @@
+"""The interface through which the proof injects one kind of fault."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from experimento.causes.catalogue import Diagnosis
+from experimento.processes.restarter import Restarter
+from experimento.proof.explanation import blame_later_failure
+from experimento.proof.follower import Follower
+from experimento.proof.pauses import PauseControl
+from experimento.proof.points import CrashPoint, CrashRow
+from experimento.proof.steps import CrashStep
+
+
+@dataclass(frozen=True)
+class CrashContext:
+    """What the crashers of one proof share."""
+
+    follower: Follower
+    restarter: Restarter
+    control: PauseControl
+    points: Sequence[CrashPoint]  # of every kind, in the order in which they are crashed
+    tolerated_hold: float  # seconds for which a message may be held without harm
+    # The name and call of each task that the witnesses do not cover: they were satisfied before it ran.
+    unwitnessed: set[tuple[str, int]] = field(default_factory=set)
+
+
+class WorkerTable(NamedTuple):
+    """A `[[process]]` that runs a Celery worker."""
+
+    name: str
+    is_prefork: bool
+    is_whole: bool  # it names the worker, and not only a pool process
+    signals_all: bool  # a deploy sends SIGTERM to all its processes
+
+
+class LoadSetup(NamedTuple):
+    """What decides the faults to run under load."""
+
+    workers: Sequence[WorkerTable]
+    causes: Collection[Diagnosis]  # that are or were a risk
+    faults: Collection[str]  # the names that `faults run` accepts for this experiment file
+
+
+class Crasher(ABC):
+    """Injects one kind of fault. Methods raise SuiteError if the proof cannot go on."""
+
+    def __init__(self, context: CrashContext) -> None:
+        self._context = context
+        self._follower = context.follower
+        self._restarter = context.restarter
+        self._control = context.control
+        self._system = context.follower.system
+
+    @staticmethod
+    def list_load_faults(setup: LoadSetup) -> list[str]:
+        """Return the names of the faults of `faults run` that stand for this kind under load."""
+        return []
+
+    def introduce(self, point: CrashPoint) -> str:
+        """Return a message to print before a crash's line of progress, or ""."""
+        return ""
+
+    @abstractmethod
+    def crash(self, point: CrashPoint) -> CrashRow:
+        """Send a request, crash it at a point, restart what died, and return what became of the request."""
+
+    def _check_later_requests(self, row: CrashRow) -> CrashRow:
+        """After a crash between two effects, send another request, and mark the row if that request fails."""
+        judge = self._follower.judge
+        if not (judge and row.was_made and row.point.step is CrashStep.EFFECT):
+            return row
+        why = self._follower.check_next_request()
+        if why and not judge.has_early_publication:
+            return blame_later_failure(row, why)
+        return row

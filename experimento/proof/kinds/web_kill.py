@@ -1,0 +1,175 @@
+"""Kill the web server between two effects of a request."""
+
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from functools import partial
+from typing import cast
+
+from celery_accounting import pause
+from comun.i18n.figures import count
+from comun.i18n.language import _
+from experimento.account.outcomes import Ending, Outcome
+from experimento.causes.findings import to_document
+from experimento.processes.find import find_instances
+from experimento.processes.instance import Instance
+from experimento.proof.crasher import CrashContext, Crasher
+from experimento.proof.effects import EffectJudge, has_missing
+from experimento.proof.explanation import explain_effects
+from experimento.proof.outcome import Aftermath, Crash, judge_request
+from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, Deviation, EffectDifference, NextEffect
+from experimento.proof.probe import CONFIRMATION, Missed, Probe
+from experimento.runs.records import RequestOutcome
+
+_TRIES = 8  # requests per point: each of the server's processes may load the agent only during its first one
+_MAX_MISSES = 2  # requests per point that do not get to the effect
+
+
+class _Unrecorded(Missed):
+    """Raised when the paused process did not record the request from its beginning."""
+
+
+class WebKiller(Crasher):
+    """Makes all the crashes of the web server when the first is asked for, and keeps their rows."""
+
+    def __init__(self, context: CrashContext) -> None:
+        super().__init__(context)
+        self._judge = cast("EffectJudge", context.follower.judge)  # these crashes are planned from its effects
+        self._rows: dict[CrashPoint, CrashRow] = {}
+
+    def introduce(self, point: CrashPoint) -> str:
+        batch = self._list_batch(point)
+        if len(batch) > 1 and point == batch[0]:
+            return _("Provocando las {n} caídas del servidor web; sus resultados salen juntos.", n=count(len(batch)))
+        return ""
+
+    def crash(self, point: CrashPoint) -> CrashRow:
+        if not self._rows:
+            rows = self._crash_batch(self._list_batch(point))
+            self._rows = {row.point: row for row in rows}
+        return self._rows[point]
+
+    def _list_batch(self, point: CrashPoint) -> list[CrashPoint]:
+        return [other for other in self._context.points if other.trial is point.trial]
+
+    def _crash_batch(self, points: Sequence[CrashPoint]) -> list[CrashRow]:
+        """Make these crashes, and return their rows.
+
+        A relay may take until the deadline to make up for a crash. Most applications have none, so all crashes share
+        one wait. If a relay appears in that time, the crashes are made again, each with a wait of its own.
+        """
+        if self._follower.has_relay:
+            return self._crash_each(points, awaits_relay=True)
+        with self._follower.make_probe() as watch:
+            rows = self._crash_each(points, awaits_relay=False)
+            lacks_effects = any(has_missing(row.effects) for row in rows)
+            if not lacks_effects or rows[-1].breaks_later_requests:
+                return rows
+            deadline = self._system.tables.require.deadline
+            if not watch.wait(lambda: self._judge.has_relayed(watch), deadline, is_relay=True):
+                return rows
+            if len(rows) > 1:  # let the relay make up for the other crashes too
+                watch.follow(deadline, is_relay=True)
+            self._judge.wait_for_tasks(watch)
+        return self._crash_each(points, awaits_relay=True)
+
+    def _crash_each(self, points: Sequence[CrashPoint], *, awaits_relay: bool) -> list[CrashRow]:
+        """Make the crashes in turn, and stop after one that breaks the application."""
+        rows = []
+        for point in points:
+            row = self._crash_with_retries(point, awaits_relay=awaits_relay)
+            row = self._check_later_requests(row)
+            rows.append(row)
+            if row.breaks_later_requests:
+                break
+        return rows
+
+    def _crash_with_retries(self, point: CrashPoint, *, awaits_relay: bool) -> CrashRow:
+        """Send requests until one is crashed at the point. If none gets there, the row is unknown and says why."""
+        began = time.monotonic()
+        misses = 0
+        for _try in range(_TRIES):
+            with self._follower.make_probe() as probe:
+                try:
+                    was_answered = self._kill_paused_server(point, probe)
+                except Missed as exc:
+                    why = str(exc)
+                    if not isinstance(exc, _Unrecorded):
+                        misses += 1
+                    self._judge.wait_for_tasks(probe)
+                else:
+                    self._restarter.start_all()
+                    row = self._judge_crash(point, probe, was_answered=was_answered, awaits_relay=awaits_relay)
+                    return replace(row, seconds=time.monotonic() - began, sent_at=probe.sent_at)
+            if misses == _MAX_MISSES:
+                break
+        return CrashRow(point, CrashOutcome.UNKNOWN, why=why, seconds=time.monotonic() - began)
+
+    def _kill_paused_server(self, point: CrashPoint, probe: Probe) -> bool:
+        """Send a request, and kill the server when it pauses. Return whether the client had its response by then."""
+        effect = cast("NextEffect", point.effect)
+        read_status = partial(self._control.read_status, pause.EFFECT)
+        with ThreadPoolExecutor(max_workers=1) as client:
+            try:
+                self._control.request_effect(task="", effect=effect)
+                response = client.submit(probe.ask)
+                probe.wait(lambda: read_status() or response.done())
+                # The effect may come after the response.
+                probe.wait(read_status, self._follower.request_seconds + CONFIRMATION)
+                server = self._find_paused_server(point)
+                if not self._judge.has_recorded_up_to(probe, effect):
+                    raise _Unrecorded(_("el servidor web no registró los efectos anteriores a este"))
+                probe.mark_time()
+                self._restarter.kill(server)
+            finally:
+                self._control.clear()
+            return response.result().outcome is RequestOutcome.ACCEPTED
+
+    def _find_paused_server(self, point: CrashPoint) -> Instance:
+        status = self._control.read_status(pause.EFFECT)
+        for instance in find_instances(self._system, point.process):
+            if status and instance.has(status.process):
+                return instance
+        raise Missed(_("la petición no llegó a este efecto en el servidor web del archivo"))
+
+    def _judge_crash(self, point: CrashPoint, probe: Probe, *, was_answered: bool, awaits_relay: bool) -> CrashRow:
+        """Wait for a crashed request's tasks, and return its row.
+
+        A request is unharmed if it has all its effects, or if it is void: it got no response and changed nothing.
+        """
+        crash = Crash(point)
+        have_tasks_ended = self._judge.wait_for_tasks(probe)
+        is_void = not was_answered and not self._judge.record(probe, with_relayed=True).has_changes
+        if awaits_relay and not is_void:
+            self._judge.wait_for_relay(probe, crash)
+            have_tasks_ended = self._judge.wait_for_tasks(probe)
+        if not have_tasks_ended:
+            return CrashRow(point, CrashOutcome.UNKNOWN, why=_("alguna de sus tareas no terminó"), is_compared=True)
+
+        differences = self._judge.compare(probe, crash, with_relayed=True)
+        if is_void:
+            differences = _select_unseen_before_crash(differences, probe)
+        aftermath = Aftermath(events=(), ending=Ending(Outcome.DONE), differences=differences)
+        task_outcome = CrashOutcome.RAN_TWICE if self._judge.has_repeated_run(probe) else CrashOutcome.ONCE
+        findings = explain_effects(point, aftermath, is_loss_explained=False)
+        return CrashRow(
+            point,
+            judge_request(task_outcome, aftermath),
+            is_counted=aftermath.is_decided,
+            diagnoses=tuple(map(to_document, findings)),
+            effects=tuple(differences),
+            is_compared=True,
+            is_void=is_void,
+        )
+
+
+def _select_unseen_before_crash(differences: Sequence[EffectDifference], probe: Probe) -> list[EffectDifference]:
+    """Select the effects that began before the crash, and whose result the agent cannot see."""
+    operations = probe.operations[: probe.operations_before_crash]
+    reached_lines = {effect.where for operation in operations for effect in operation.effects}
+    unseen = [difference for difference in differences if difference.deviation is Deviation.UNSEEN]
+    return [difference for difference in unseen if difference.where in reached_lines]
+
+
+CRASHER = WebKiller

@@ -1,0 +1,130 @@
+"""Choose the crashes to make, and their order, from a request without a crash."""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from celery_accounting.event import Event
+from experimento.causes.trials import Situation, Trial
+from experimento.journal.deliveries import Deliveries, Delivery
+from experimento.journal.workers import Worker
+from experimento.proof.points import CrashPoint, NextEffect
+from experimento.proof.steps import CrashStep, RunShape, list_steps
+
+_MAX_CALLS = 3
+
+
+class _ChosenRun(NamedTuple):
+    """A run to crash. The numbers are as in `CrashPoint`."""
+
+    run: Delivery
+    attempt: int = 1
+    call: int = 1
+
+
+def plan_crashes(
+    events: Sequence[Event],
+    workers: Mapping[str, tuple[str, Worker]],
+    *,
+    has_broker: bool,
+    list_gaps: Callable[[Delivery], Sequence[NextEffect]] = lambda _run: (),
+) -> list[CrashPoint]:
+    """Return the crashes for a request with these events, in the order of its tasks and their steps.
+
+    `workers` has the `[[process]]` and the worker of each process that the suite can kill.
+    """
+    points = []
+    for name, runs in _group_runs(events).items():
+        process, worker = _find_worker(runs, workers)
+        is_prefork = worker is not None and worker.pool == "prefork"
+        for run, attempt, call in _choose_attempts(runs) + _choose_later_calls(runs):
+            for step, effect in _list_places(RunShape.of(run, events), list_gaps(run)):
+                trials = _list_task_trials(Situation(step, is_prefork, has_broker))
+                points += [CrashPoint(name, step, trial, attempt, process, call, effect) for trial in trials]
+    return points
+
+
+def plan_web_crashes(process: str, gaps: Sequence[NextEffect]) -> list[CrashPoint]:
+    """Return the crashes of the web server's `[[process]]`, before each of these effects."""
+    trials = [trial for trial in Trial if trial.hits_web]
+    points = []
+    for gap in gaps:
+        points += [CrashPoint(process, CrashStep.EFFECT, trial, process=process, effect=gap) for trial in trials]
+    return points
+
+
+def order_crashes(points: Sequence[CrashPoint]) -> list[CrashPoint]:
+    """Sort crashes by kind. Those that can damage data follow the rest: between two effects, and then `goes_last`."""
+    trials = list(Trial)
+    return sorted(
+        points,
+        key=lambda point: (point.trial.spec.goes_last, point.step is CrashStep.EFFECT, trials.index(point.trial)),
+    )
+
+
+def _group_runs(events: Sequence[Event]) -> dict[str, list[Delivery]]:
+    """Return the deliveries that started, by task name and in the order of their starts."""
+    runs = [delivery for delivery in Deliveries(events) if delivery.start and not delivery.is_poll]
+    runs_by_name: dict[str, list[Delivery]] = {}
+    for run in sorted(runs, key=lambda run: _get_time(run.start)):
+        runs_by_name.setdefault(run.name, []).append(run)
+    return runs_by_name
+
+
+def _find_worker(runs: Sequence[Delivery], workers: Mapping[str, tuple[str, Worker]]) -> tuple[str, Worker | None]:
+    """Return the first entry of `workers` that received one of these runs."""
+    for run in runs:
+        if run.receipt and run.receipt.process in workers:
+            return workers[run.receipt.process]
+    return "", None
+
+
+def _choose_attempts(runs: Sequence[Delivery]) -> list[_ChosenRun]:
+    """Choose the first attempt among the runs of one task name, and the last retry if there is one."""
+    last_attempt = max(run.attempt for run in runs)
+    chosen = []
+    for attempt in dict.fromkeys((1, last_attempt)):
+        run = next((run for run in runs if run.attempt == attempt), runs[0])
+        chosen.append(_ChosenRun(run, attempt=attempt))
+    return chosen
+
+
+def _choose_later_calls(runs: Sequence[Delivery]) -> list[_ChosenRun]:
+    """Choose further runs of a task that the request itself publishes several times.
+
+    Each call may do something different, so the first `_MAX_CALLS` and the last are crashed.
+    """
+    run_by_task = {}
+    request_by_task = {}
+    for run in runs:
+        if run.receipt and not run.receipt.parent and run.attempt == 1:
+            run_by_task[run.task] = run
+            request_by_task[run.task] = run.receipt.request or run.receipt.task
+    if len(set(request_by_task.values())) < 2:  # they belong together, like the members of a chord
+        return []
+    calls = sorted(run_by_task.values(), key=lambda run: _get_time(run.receipt))
+    return [
+        _ChosenRun(run, call=call)
+        for call, run in enumerate(calls[1:], start=2)
+        if call <= _MAX_CALLS or call == len(calls)
+    ]
+
+
+def _list_places(shape: RunShape, gaps: Sequence[NextEffect]) -> Iterator[tuple[CrashStep, NextEffect | None]]:
+    """Yield the steps of a run. The step EFFECT comes once for each gap."""
+    for step in list_steps(shape):
+        if step is CrashStep.EFFECT:
+            yield from ((step, gap) for gap in gaps)
+        else:
+            yield step, None
+
+
+def _list_task_trials(situation: Situation) -> Iterator[Trial]:
+    """Yield the kinds of fault that can hit a task in this situation."""
+    for trial in Trial:
+        steps = [CrashStep(code) for code in trial.spec.steps]  # raises ValueError for a misspelled code
+        if situation.step in steps and not trial.hits_web and trial.spec.is_possible(situation):
+            yield trial
+
+
+def _get_time(event: Event | None) -> int:
+    return int(event.time) if event else 0

@@ -1,0 +1,65 @@
+"""The recorded effects of one request."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from celery_accounting.effects.record import Action, Effect, EffectKind
+
+WEB = ""  # the owner of the web server's effects
+RELAY = "\0"  # the owner of what another process does after a crash. Its effects can only make up for missing ones
+
+
+class Site(NamedTuple):
+    """What identifies an effect across requests."""
+
+    owner: str
+    call: str  # `Effect.site`
+
+
+class OwnedEffect(NamedTuple):
+    owner: str  # a task's name, WEB or RELAY
+    effect: Effect
+
+    @property
+    def site(self) -> Site:
+        return Site(self.owner, self.effect.site)
+
+
+class Recording(NamedTuple):
+    """What one request did."""
+
+    effects: Sequence[OwnedEffect]  # in order
+    tasks: Mapping[str, int] = {}  # how many tasks of each name ran on workers that record
+    interrupted: Sequence[OwnedEffect] = ()  # begun and never ended, so they may have happened
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether the request is known to have changed more than a cache, or a timestamp such as that of a login."""
+        for owner, effect in self.effects:
+            if owner == RELAY or not effect.kind.is_seen or effect.action is Action.CACHE:
+                continue
+            sets_only_timestamps = effect.kind is EffectKind.SQL and effect.action is Action.SET and not effect.values
+            if not sets_only_timestamps:
+                return True
+        return False
+
+    def select_site(self, site: Site) -> list[Effect]:
+        return [owned.effect for owned in self.effects if owned.site == site]
+
+    def list_applied_effects(self, site: Site) -> list[Effect]:
+        """Return a site's effects, without the HTTP calls that repeat an idempotency key. A service ignores those."""
+        effects = []
+        used_keys = set()
+        for effect in self.select_site(site):
+            has_key = effect.kind is EffectKind.HTTP and effect.action is Action.SET and not effect.values
+            if has_key:
+                if effect.item in used_keys:
+                    continue
+                used_keys.add(effect.item)
+            effects.append(effect)
+        return effects
+
+    def count_sites(self) -> Counter[Site]:
+        """Count the effects of each site, without the writes to a cache."""
+        return Counter(owned.site for owned in self.effects if owned.effect.action is not Action.CACHE)

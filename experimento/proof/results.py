@@ -1,0 +1,69 @@
+"""The options of a proof, and the results that it collects."""
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from experimento.causes.catalogue import Diagnosis
+from experimento.causes.model import Fact
+from experimento.proof.points import BASELINE, CrashPoint, CrashRow, RequestEffect
+from experimento.proof.under_load import Proof
+
+_NAMES_PER_NOTE = 4  # a report cuts a longer text
+
+
+class ProofRequest(NamedTuple):
+    """The options of the proof. The first four concern the kills under load."""
+
+    rate: float
+    seconds: float | None
+    is_explicit: bool  # the user asked for them, with `--rate` or `--duration`
+    causes: Collection[Diagnosis]  # that are or were a risk
+    tolerated_hold: float  # seconds: a visibility timeout that the diagnosis lists only as a limit
+    format_proof: Callable[[Proof], str]  # words the result of a kill under load
+    tasks: Collection[str] = ()  # the only ones to crash, each by its name or the last parts of it; empty: all
+    on_request: Callable[[], object] = lambda: None  # called when the request has been followed without a crash
+    on_row: Callable[[], object] = lambda: None  # called when a row has been added to the results
+
+
+@dataclass
+class ProofResults:
+    """What the proof has found so far. It outlives an interrupt."""
+
+    points: list[CrashPoint] = field(default_factory=list)
+    rows: list[CrashRow] = field(default_factory=list)
+    proofs: list[Proof] = field(default_factory=list)
+    notes: list[Fact] = field(default_factory=list)
+    unexamined: list[Fact] = field(default_factory=list)
+    effects: int = 0  # of one request; 0 also if they were not recorded
+    request_effects: Sequence[RequestEffect] = ()
+    task_names: Collection[str] = ()  # of the request
+    planned: frozenset[str] = frozenset()  # those that can be crashed
+
+    def add_note_once(self, note: Fact) -> None:
+        if note not in self.notes:
+            self.notes.append(note)
+
+    def list_notes(self) -> list[Fact]:
+        """Return the notes, followed by notes on the request's tasks that were not crashed."""
+        if not (self.rows and self.points):  # without a table, another note says why
+            return self.notes
+        crashed = {row.point.task for row in self.rows if row.was_made}
+        unplanned = set(self.task_names) - self.planned
+        return [
+            *self.notes,
+            *_make_task_notes("not_crashed", self.planned - crashed),
+            *_make_task_notes("not_planned", unplanned - crashed),
+        ]
+
+    def sort_rows(self) -> tuple[CrashRow, ...]:
+        """Return the rows in the order of the request's tasks and steps, rather than as they were made."""
+        order = [BASELINE, *self.points]
+        return tuple(sorted(self.rows, key=lambda row: order.index(row.point)))
+
+
+def _make_task_notes(code: str, tasks: Collection[str]) -> Iterator[Fact]:
+    """Yield as many notes with this code as it takes to name all the tasks."""
+    names = [f"`{name}`" for name in sorted(tasks)]
+    for start in range(0, len(names), _NAMES_PER_NOTE):
+        yield Fact.of(code, tasks=", ".join(names[start : start + _NAMES_PER_NOTE]))

@@ -1,0 +1,244 @@
+"""Fill the table of crashes: follow a request, turn the pauses on, make each crash, and restore the application."""
+
+import json
+import time
+from collections.abc import Collection, Sequence
+
+import click
+
+from celery_accounting.effects.record import Effect
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from comun.text import clean
+from experimento.causes.model import Fact
+from experimento.output.terminal import GrowingLine, echo
+from experimento.processes.instance import Instance, list_workers
+from experimento.processes.restarter import Restarter
+from experimento.processes.services import find_services, has_opt_in
+from experimento.proof.crasher import CrashContext
+from experimento.proof.estimate import Forecast
+from experimento.proof.follower import CrashPlan, Follower
+from experimento.proof.kinds import load_crasher
+from experimento.proof.pauses import PauseControl
+from experimento.proof.planning import order_crashes
+from experimento.proof.points import CrashOutcome, CrashPoint, name_effect
+from experimento.proof.results import ProofRequest, ProofResults
+from experimento.proof.task_crasher import ResponseWaits
+from experimento.proof.wording import format_outcome, format_point
+
+
+class CrashTable:
+    """Plans the crashes, makes them and records their rows. Methods raise SuiteError or OSError."""
+
+    def __init__(
+        self, follower: Follower, restarter: Restarter, request: ProofRequest, results: ProofResults, line: GrowingLine
+    ) -> None:
+        self._follower = follower
+        self._restarter = restarter
+        self._request = request
+        self._results = results
+        self._line = line  # of the crash in progress
+        self._system = follower.system
+        self._start_seconds = 1.0  # of a worker, until it is measured
+
+    def fill(self) -> bool:
+        """Plan and make the crashes. Return False if pauses cannot be used, so that only kills under load remain."""
+        echo(_("Siguiendo una petición sin ninguna caída…"))
+        plan = self._follower.follow_request()
+        self._request.on_request()
+        services = self._list_service_names()
+        # A task that fails may have been published before its commit, which only the recorded effects can show.
+        may_be_uncommitted = bool(services) and plan.baseline.outcome in (CrashOutcome.FAILED, CrashOutcome.LOST)
+        if not plan.points and not may_be_uncommitted:
+            self._record_plan(plan)
+            return True
+        if plan.points:  # refuse a wrong `--task` before anything is restarted
+            _select_points(plan.points, [task for task in self._request.tasks if task not in services])
+        self._results.planned = plan.task_names
+        self._results.task_names = self._follower.task_names
+        try:
+            return self._fill_with_pauses(plan)
+        except ResponseWaits:
+            self._results.notes.append(Fact("response_waits"))
+            return False
+        finally:
+            self._results.task_names = self._follower.task_names | self._follower.list_trailing_tasks()
+            self._note_trailing_effects()
+            self._restore_processes()
+
+    def _fill_with_pauses(self, plan: CrashPlan) -> bool:
+        """Turn the pauses on, record the effects and make the crashes. Return as `fill` does."""
+        self._enable_pauses()
+        workers = list_workers(self._follower.list_instances())
+        unpausable = [worker for worker in workers if not worker.can_pause]
+        if unpausable and plan.points:
+            self._results.notes += [Fact.of("no_pauses", node=worker.node) for worker in unpausable]
+            return False
+        if unpausable:  # the request fails by itself, so a load would show nothing more
+            self._record_plan(plan)
+            return True
+        with PauseControl(self._system.journals, workers) as control:
+            if workers and all(worker.records_effects for worker in workers):
+                plan = self._replan_with_effects(plan, control)
+            self._record_plan(plan)
+            if plan.points:
+                self._make_crashes(control)
+        return True
+
+    def _enable_pauses(self) -> None:
+        """Restart with the pause variable the processes that lack it, unless some worker could not pause even then."""
+        instances = []
+        for instance in self._follower.list_instances():
+            self._start_seconds = max(self._start_seconds, instance.measure_start())
+            if not all(worker.can_pause for worker in instance.workers):
+                instances.append(instance)
+        if not all(map(_can_enable_pauses, instances)):
+            return
+        services = find_services(self._system)
+        instances += [service for service in services if service.process.start and not has_opt_in(service)]
+        if not instances:
+            return
+        for instance in instances:
+            echo(_("Reiniciando «{name}» con pausas…", name=instance.process.name))
+        self._restarter.stop(instances)
+        began = time.monotonic()
+        self._restarter.start_all()
+        self._start_seconds = time.monotonic() - began
+
+    def _replan_with_effects(self, first_plan: CrashPlan, control: PauseControl) -> CrashPlan:
+        """Record the request's effects, and return a plan that also has the crashes between them."""
+        echo(_("Registrando los efectos de unas peticiones sin ninguna caída…"))
+        plan = self._follower.record_effects(control.mark_request)
+        self._request.on_request()
+        if plan.points and not first_plan.points:
+            return first_plan  # the request fails now and then, and that failure is the result
+        return plan
+
+    def _record_plan(self, plan: CrashPlan) -> None:
+        """Record the baseline request, the crashes to make, and notes on what they do not cover."""
+        results = self._results
+        results.rows.append(plan.baseline)
+        if not plan.points:
+            results.notes.append(Fact("request_failed"))
+            return
+        results.planned = plan.task_names
+        web = self._follower.web
+        if web in self._request.tasks and web not in plan.task_names:
+            message = _("«{name}» no tiene dos efectos entre los que provocar una caída.", name=web)
+            raise click.BadParameter(message, param_hint="--task")
+        results.points = _select_points(plan.points, self._request.tasks)
+        results.task_names = self._follower.task_names
+
+        judge = self._follower.judge
+        if judge is None:
+            results.unexamined.append(Fact("no_effects"))
+            return
+        results.effects = judge.effect_count
+        results.request_effects = judge.list_effects()
+        if reason := self._explain_uncrashed_web(plan):
+            results.unexamined.append(reason)
+        if self._follower.has_relay:
+            results.unexamined.append(Fact("relay"))
+
+    def _explain_uncrashed_web(self, plan: CrashPlan) -> Fact | None:
+        """Return why the plan has no crash of the web server; None if it has one, or the request is only a task."""
+        if any(point.trial.hits_web for point in plan.points):
+            return None
+        if self._follower.web:
+            return Fact.of("no_web_gap", name=self._follower.web)
+        if self._system.tables.put.task:
+            return None
+        if names := self._list_service_names():
+            return Fact.of("silent_web", names=", ".join(f"`{name}`" for name in names))
+        return Fact("no_web")
+
+    def _make_crashes(self, control: PauseControl) -> None:
+        """Make the crashes, the least invasive first, and print each outcome. Stop if one breaks the application."""
+        results = self._results
+        forecast = Forecast(self._follower, self._start_seconds)
+        forecast.announce(results.points)
+        points = order_crashes(results.points)
+        context = CrashContext(self._follower, self._restarter, control, points, self._request.tolerated_hold)
+        trials = {point.trial for point in points}
+        crashers = {trial: load_crasher(trial)(context) for trial in trials}
+
+        for number, point in enumerate(points, start=1):
+            crasher = crashers[point.trial]
+            if introduction := crasher.introduce(point):
+                echo(introduction)
+            self._line.add(f"[{number}/{len(points)}] {format_point(point)}:")
+            row = crasher.crash(point)
+            results.rows.append(row)
+            self._line.end(format_outcome(row))
+            self._request.on_row()
+
+            remaining = points[number:]
+            if remaining and row.breaks_later_requests:
+                results.notes.append(Fact("application_broken"))
+                return
+            forecast.update(remaining, results.rows)
+
+    def _note_trailing_effects(self) -> None:
+        """Report the effects outside tasks that were not compared.
+
+        Those of the web server get a note, since its crash would lose them. Others are only listed as unexamined.
+        """
+        results = self._results
+        lines_by_process: dict[str, list[str]] = {}
+        for name, effect in self._follower.list_trailing_effects():
+            if name == self._follower.web:
+                results.add_note_once(_describe_late_effect(effect))
+            else:
+                lines_by_process.setdefault(name, []).append(f"`{effect.where}`")
+        if lines_by_process:  # these replace the general remark about a relay
+            results.unexamined = [fact for fact in results.unexamined if fact.code != "relay"]
+        for name, lines in lines_by_process.items():
+            distinct_lines = ", ".join(dict.fromkeys(lines))
+            results.unexamined.append(Fact.of("other_process", name=name, lines=distinct_lines))
+
+    def _restore_processes(self) -> None:
+        """Leave the application running without pauses, and note whatever could not be put back."""
+        notes = self._results.notes
+        try:
+            self._restarter.restore()
+        except KeyboardInterrupt:
+            notes.append(Fact("not_restored"))
+            raise
+        except SuiteError as exc:  # it must not hide an earlier error, nor an interrupt
+            notes.append(Fact.of("proof_aborted", why=str(exc)))
+        if changed := self._restarter.changed_settings:
+            notes.append(Fact.of("restart_differs", settings=", ".join(sorted(changed))))
+
+    def _list_service_names(self) -> list[str]:
+        return [instance.process.name for instance in find_services(self._system)]
+
+
+def _can_enable_pauses(instance: Instance) -> bool:
+    """Return whether the suite can restart an instance, and its celery_accounting is recent enough to pause."""
+    return bool(instance.process.start) and all(worker.can_pause is not None for worker in instance.workers)
+
+
+def _describe_late_effect(effect: Effect) -> Fact:
+    """Return the note on a late effect of the web server. `ignore_effects` accepts only a kind that the agent sees."""
+    code = "late_web" if effect.kind.is_seen else "late_unseen"
+    ignore_entry = json.dumps(name_effect(effect.kind, effect.target), ensure_ascii=False)
+    return Fact.of(code, where=effect.where, effect=ignore_entry)
+
+
+def _select_points(points: Sequence[CrashPoint], tasks: Collection[str]) -> list[CrashPoint]:
+    """Return the crashes of some tasks, or all. Raises click.BadParameter if the request lacks one of them."""
+    if not tasks:
+        return list(points)
+    names = list(dict.fromkeys(point.task for point in points))
+    chosen = set()
+    for task in tasks:
+        matches = [task] if task in names else [name for name in names if name.endswith(f".{task}")]
+        if not matches:
+            message = _(
+                "La petición no tiene ninguna tarea «{task}». Tiene: {tasks}.",
+                task=clean(task, 200),
+                tasks=clean(", ".join(names), 1_000),
+            )
+            raise click.BadParameter(message, param_hint="--task")
+        chosen.update(matches)
+    return [point for point in points if point.task in chosen]

@@ -1,0 +1,272 @@
+"""What all faults of a task have in common: pause the task at a point, inject the fault, and judge the request."""
+
+import time
+from abc import abstractmethod
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from celery_accounting import pause
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from experimento.account.outcomes import Ending, Outcome, Reason
+from experimento.journal.tasks import Stage
+from experimento.journal.workers import Worker
+from experimento.processes.instance import Instance
+from experimento.proof.crasher import Crasher
+from experimento.proof.effects import has_missing
+from experimento.proof.explanation import make_row
+from experimento.proof.outcome import Aftermath, Crash, has_ended_well, list_repeated_runs
+from experimento.proof.pauses import PauseStatus
+from experimento.proof.points import (
+    CrashOutcome,
+    CrashPoint,
+    CrashRow,
+)
+from experimento.proof.probe import CONFIRMATION, DueDeliveries, Missed, Probe
+
+_TRIES = 3  # requests per point: another client's task may take the pause
+_ACKNOWLEDGEMENT = 10.0  # seconds allowed for a worker to send one; gevent in Celery 5.2 takes up to 2
+_BLOCKED = 0.5  # seconds of silence after which the tasks behind a pool's only slot are taken to be waiting for it
+_POP_TIMEOUT = 1.3  # seconds after which kombu's BRPOP has timed out
+
+
+class ResponseWaits(SuiteError):
+    """Raised when the application does not answer while a task is paused. The request's id then stays unknown."""
+
+
+class PausedTask(NamedTuple):
+    """A task that waits at its point for the fault."""
+
+    crash: Crash  # so far, only its point, task and worker
+    status: PauseStatus
+    probe: Probe
+    instance: Instance  # of its worker
+    other_instances: Sequence[Instance]  # that may get one of the request's tasks
+
+    def mark_crashed(self) -> Crash:
+        """Take the present as the time of the fault. Return the crash with that time, and how far the task had got."""
+        return replace(
+            self.crash,
+            time=self.probe.mark_time(),
+            has_begun=self.crash.point.step.has_begun,
+            has_returned=self.status.has_returned,
+        )
+
+
+class TaskCrasher(Crasher):
+    """The base of the faults that hit a paused task. A subclass implements `inject`."""
+
+    resumes_task = False  # `inject` lets the task's body run
+    drops_queued_messages = False  # a task may then vanish without any event
+
+    def check_possible(self, point: CrashPoint, instances: Sequence[Instance]) -> None:
+        """Raise Missed if the fault cannot be injected. This is called before the request is sent."""
+
+    @abstractmethod
+    def inject(self, paused: PausedTask) -> tuple[Crash, DueDeliveries]:
+        """Inject the fault, and return what it did and which deliveries must follow. Raises Missed if it cannot.
+
+        The caller then ends the pause, and starts whatever the restarter has ended.
+        """
+
+    def crash(self, point: CrashPoint) -> CrashRow:
+        return self._check_later_requests(self._crash_with_retries(point))
+
+    def _crash_with_retries(self, point: CrashPoint) -> CrashRow:
+        """Send requests until one is crashed at the point. If none gets there, the row is unknown and says why."""
+        if not point.process:
+            return CrashRow(point, CrashOutcome.UNKNOWN, why=_("ningún [[process]] del archivo es su trabajador"))
+        began = time.monotonic()
+        for _try in range(_TRIES):
+            with self._follower.make_probe() as probe:
+                try:
+                    row = self._crash_request(point, probe)
+                    return replace(row, seconds=time.monotonic() - began, sent_at=probe.sent_at)
+                except Missed as exc:
+                    why = str(exc)
+                    if probe.id:
+                        probe.wait(probe.is_at_rest)
+        return CrashRow(point, CrashOutcome.UNKNOWN, why=why, seconds=time.monotonic() - began)
+
+    def _crash_request(self, point: CrashPoint, probe: Probe) -> CrashRow:
+        instances = self._follower.list_instances()
+        self.check_possible(point, instances)
+        try:
+            paused = self._pause_task(point, probe, instances)
+            crash, due = self.inject(paused)
+        finally:
+            self._control.clear()
+        self._restarter.start_all()
+        self._restart_dead_workers(instances)
+
+        aftermath = probe.gather(crash, due)
+        aftermath = self._discount_witnesses(crash, probe, aftermath)
+        aftermath = self._compare_effects(crash, probe, aftermath)
+        return make_row(crash, aftermath, probe.id, tolerated_hold=self._context.tolerated_hold)
+
+    def _pause_task(self, point: CrashPoint, probe: Probe, instances: Sequence[Instance]) -> PausedTask:
+        """Send the request, and bring its task to the point of the crash. Raises Missed."""
+        held = self._hold_message(point, probe)
+        instance, worker = _find_worker(instances, held.process)
+        crash = Crash(point, held.task, worker)
+        self._wait_for_other_tasks(crash, probe, has_started=False)
+        if probe.siblings or self.drops_queued_messages:
+            self._note_if_unwitnessed(point, probe)
+        status = self._advance_to_step(crash, probe)
+        other_instances = [other for other in instances if other is not instance]
+        return PausedTask(crash, status, probe, instance, other_instances)
+
+    def _hold_message(self, point: CrashPoint, probe: Probe) -> PauseStatus:
+        """Send the request, and wait until a worker has the point's message but has not given it to its pool."""
+        wanted = {"name": point.task, "attempt": point.attempt}
+        if point.call > 1:  # only when needed: with this key, an older celery_accounting pauses nothing
+            wanted["skip"] = point.call - 1
+        self._control.request(pause.RESERVED, **wanted)
+        try:
+            probe.send()
+        except Missed as exc:
+            if self._control.read_status(pause.RESERVED):
+                raise ResponseWaits(str(exc)) from exc
+            raise
+        status = self._wait_for_pause(pause.RESERVED, probe)
+        if not probe.wait(lambda: status.task in probe.trace.tasks, CONFIRMATION):
+            raise Missed(_("la tarea que se detuvo no consta como de esta petición"))
+        return status
+
+    def _note_if_unwitnessed(self, point: CrashPoint, probe: Probe) -> None:
+        """Remember that the witnesses do not cover a task, if they are satisfied before its first attempt."""
+        if point.attempt == 1 and self._system.tables.witness and probe.has_effect():
+            self._context.unwitnessed.add((point.task, point.call))
+
+    def _advance_to_step(self, crash: Crash, probe: Probe) -> PauseStatus:
+        """Let the held task go on to the step of its crash, and return the status of its pause."""
+        step = crash.point.step.spec.pause
+        if crash.point.step.is_in_pool:
+            if crash.point.effect:
+                self._control.request_effect(crash.task, crash.point.effect)
+            else:
+                self._control.request(step, task=crash.task)
+            self._release_message(crash, probe)
+            self._wait_for_pause(step, probe)
+            self._wait_for_other_tasks(crash, probe, has_started=True)
+        status = self._control.read_status(step)
+        if not (status and status.is_paused):
+            raise Missed(_("la pausa terminó antes de la caída"))
+        return status
+
+    def _release_message(self, crash: Crash, probe: Probe) -> None:
+        """Give the held message to the pool. If need be, delay the task's body until a pending BRPOP has timed out."""
+        passes_start = crash.point.step.has_begun  # otherwise the crash's own pause is at the start
+        will_run_body = passes_start or self.resumes_task
+        must_delay = will_run_body and self._would_prefetch_successor(crash)
+        if must_delay and passes_start:
+            self._control.request(pause.STARTED, task=crash.task)
+        self._control.release(pause.RESERVED)
+        if must_delay:
+            self._wait_for_pause(pause.STARTED, probe)
+            time.sleep(_POP_TIMEOUT)
+        if passes_start:
+            self._control.release(pause.STARTED)
+
+    def _would_prefetch_successor(self, crash: Crash) -> bool:
+        """Return whether our pause would make the worker take the message that its task publishes.
+
+        While it holds a message for us, a solo worker asks Redis for the next one. It never does that during a task.
+        """
+        is_solo = crash.worker is not None and crash.worker.pool == "solo"
+        publishers = {point.task for point in self._context.points if point.step.follows_publication}
+        return is_solo and self._system.broker.is_redis and crash.point.task in publishers
+
+    def _wait_for_pause(self, step: str, probe: Probe) -> PauseStatus:
+        """Wait until a task pauses at a step. Raises Missed if the request ends or stalls first."""
+
+        def has_request_ended() -> bool:
+            if not probe.events or probe.trace.unfinished:
+                return False
+            return probe.silence > CONFIRMATION and not probe.list_open_tasks()
+
+        probe.wait(lambda: self._control.read_status(step) or has_request_ended())
+        if status := self._control.read_status(step):
+            return status
+        raise Missed(_("la petición no llegó a este paso en un trabajador del archivo"))
+
+    def _wait_for_other_tasks(self, crash: Crash, probe: Probe, *, has_started: bool) -> None:
+        """Wait until the request's other tasks have ended, and the acknowledgements that are due have been sent.
+
+        Otherwise the outcome would depend on which of them the crash also hits.
+        """
+        worker = crash.worker
+        if worker is None or (has_started and worker.pool == "solo"):
+            return  # nothing moves in that process
+
+        def are_acknowledged() -> bool:
+            runs = {(delivery.task, delivery.attempt) for delivery in probe.deliveries if delivery.start}
+            if not has_started or worker.task(crash.point.task).acks_late:
+                runs.discard((crash.task, crash.point.attempt))
+            status = self._control.read_status(pause.RESERVED)
+            return status is None or runs.isdisjoint(status.unacknowledged)
+
+        has_finished = has_started and crash.point.step.spec.pause == pause.STORED
+        paused_task = None if has_finished else crash.task
+        timeout = self._follower.request_seconds + CONFIRMATION  # short, since a parent may wait for this task
+        probe.wait(lambda: _have_others_ended(probe, worker, paused_task), timeout)
+        probe.wait(are_acknowledged, _ACKNOWLEDGEMENT)
+
+    def _restart_dead_workers(self, instances: Sequence[Instance]) -> None:
+        """Restart any of the `instances` that died by itself, as a worker may when its pool process is killed."""
+        running = Counter(instance.process.name for instance in self._follower.list_instances())
+        for instance in instances:
+            if running[instance.process.name] > 0:
+                running[instance.process.name] -= 1
+            else:
+                self._restarter.kill(instance)  # ends its leftovers, and marks it as down
+        self._restarter.start_all()
+
+    def _discount_witnesses(self, crash: Crash, probe: Probe, aftermath: Aftermath) -> Aftermath:
+        """Withdraw what the account concluded from the witnesses about tasks that they do not cover."""
+        unwitnessed_names = {name for name, _call in self._context.unwitnessed}
+        is_crashed_unwitnessed = (crash.point.task, crash.point.call) in self._context.unwitnessed
+        for run in list_repeated_runs(crash, aftermath.events):
+            is_unwitnessed = is_crashed_unwitnessed if run.task == crash.task else run.name in unwitnessed_names
+            if is_unwitnessed and probe.siblings:
+                aftermath = replace(aftermath, is_counted=False)
+        ending = aftermath.ending
+        if ending.cause is Reason.UNSEEN_RUN and ending.task == crash.task and is_crashed_unwitnessed:
+            # The effect is another task's, so it does not suggest that a worker without a journal ran this one.
+            return replace(aftermath, ending=Ending(Outcome.LOST, Stage.HANDED_OVER, crash.task))
+        return aftermath
+
+    def _compare_effects(self, crash: Crash, probe: Probe, aftermath: Aftermath) -> Aftermath:
+        """Add the differences in the recorded effects. A relay first gets time to make up for a missing effect."""
+        judge = self._follower.judge
+        if judge is None:
+            return aftermath
+        differences = judge.compare(probe, crash)
+        aftermath = replace(aftermath, differences=differences)
+        if has_missing(differences) and has_ended_well(crash, aftermath):
+            judge.wait_for_relay(probe, crash)
+            judge.wait_for_tasks(probe)
+            return replace(aftermath, differences=judge.compare(probe, crash, with_relayed=True))
+        return aftermath
+
+
+def _find_worker(instances: Sequence[Instance], process: str) -> tuple[Instance, Worker]:
+    """Return the instance and the worker that have this process id in the journals. Raises Missed."""
+    for instance in instances:
+        for worker in instance.workers:
+            if worker.process == process:
+                return instance, worker
+    raise Missed(_("ningún [[process]] del archivo es su trabajador"))
+
+
+def _have_others_ended(probe: Probe, worker: Worker, paused_task: str | None) -> bool:
+    """Return whether every delivery but the paused task's has ended, or is waiting for the worker's only slot."""
+    unended = probe.unended_deliveries
+    paused = next((delivery for delivery in unended if delivery.task == paused_task), None)
+    others = [delivery for delivery in unended if delivery is not paused]
+    if not others:
+        return probe.is_complete
+    is_blocked = worker.concurrency == 1 and probe.silence > _BLOCKED
+    return is_blocked and not any(delivery.start for delivery in others)
