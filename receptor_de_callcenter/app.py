@@ -18,7 +18,8 @@ from comun.messages import Role
 from comun.messaging.bus import Bus
 from comun.store.receptor_choice import ActiveReceptor
 from receptor_de_callcenter.named_targets import NamedTargets
-from receptor_de_callcenter.tasks import Receptor, register
+from receptor_de_callcenter.receptor import Receptor
+from receptor_de_callcenter.tasks import register
 
 settings = Settings.load_or_exit()
 bus = Bus(settings, Role.CALLCENTER)
