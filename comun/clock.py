@@ -31,6 +31,7 @@ class Clock:
             if not EARLIEST <= wall < LATEST:
                 day = time.strftime("%Y-%m-%d", time.gmtime(wall // 1_000_000))
                 raise WrongClock(f"el reloj de esta máquina marca {day}: hay que corregirlo")
-            first = wall if self._last - wall > SET_BACK else max(wall, self._last + 1)
+            was_set_back = self._last - wall > SET_BACK
+            first = wall if was_set_back else max(wall, self._last + 1)
             self._last = first + count - 1
         return range(first, first + count)

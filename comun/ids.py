@@ -12,6 +12,7 @@ from comun.errors import MalformedMessage
 from comun.i18n.language import _
 
 DEFAULT_KEY = ""  # the key of the call center
+_RANDOM_MASK = (1 << 62) - 1
 _SHAPE = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[78][0-3][0-9a-f]{2}-[89ab][0-9a-f]{3}-[0-9a-f]{12}").fullmatch
 
 
@@ -22,7 +23,9 @@ def new_id(now: int, random_bits: int) -> str:
     microseconds (0 to 999), so ids sort by time and `requested_at` gives `now` back exactly.
     """
     milliseconds, microseconds = divmod(now, 1000)
-    text = f"{(milliseconds << 16) | 0x7000 | microseconds:016x}{(0b10 << 62) | random_bits & (1 << 62) - 1:016x}"
+    time_and_version = milliseconds << 16 | 0x7000 | microseconds
+    variant_and_random = 0b10 << 62 | random_bits & _RANDOM_MASK
+    text = f"{time_and_version:016x}{variant_and_random:016x}"
     return f"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}"
 
 
@@ -44,9 +47,11 @@ def get_key(check_id: str) -> str:
 def requested_at(check_id: object) -> int:
     """Return an id's timestamp, in microseconds since the epoch. Raises MalformedMessage for an invalid id."""
     if isinstance(check_id, str) and _SHAPE(check_id):
-        head = int(check_id[:8] + check_id[9:13] + check_id[14:18], 16)
-        if head & 0xFFF < 1000:
-            return (head >> 16) * 1000 + (head & 0xFFF)
+        time_and_version = int(check_id[:18].replace("-", ""), 16)
+        milliseconds = time_and_version >> 16
+        microseconds = time_and_version & 0xFFF
+        if microseconds < 1000:
+            return milliseconds * 1000 + microseconds
     raise MalformedMessage(_("no es un id de consulta (UUIDv7 o v8): {shown!r}", shown=str(check_id)[:64]))
 
 

@@ -12,7 +12,8 @@ from comun.ids import requested_at
 
 MAX_BATCH = 5_000  # checks in one message; the publisher sends at most 1,000
 DEADLINE = 30.0  # default seconds within which a check must end (CHECK_DEADLINE)
-EARLIEST, LATEST = 1_577_836_800_000_000, 4_102_444_800_000_000  # valid timestamps: from 2020 until 2100
+EARLIEST = 1_577_836_800_000_000  # microseconds; timestamps are valid from 2020
+LATEST = 4_102_444_800_000_000  # and until 2100
 
 
 class Status(IntEnum):
@@ -30,7 +31,8 @@ class Status(IntEnum):
 
     def __new__(cls, value: int, text: str = "") -> "Status":
         member = int.__new__(cls, value)
-        member._value_, member.text = value, text
+        member._value_ = value
+        member.text = text
         return member
 
 
@@ -65,7 +67,9 @@ class Hop(IntEnum):
 
     def __new__(cls, value: int, component: str = "", line: str = "") -> "Hop":
         member = int.__new__(cls, value)
-        member._value_, member.component, member._line = value, component, line
+        member._value_ = value
+        member.component = component
+        member._line = line
         return member
 
     def message(self, status: Status | None = None) -> str:
@@ -137,7 +141,9 @@ class Reading(NamedTuple):
         if len(counts) != len(values) or len(counts) not in (1, 3, 4):
             raise ValueError("not a reading")
         reading = cls(*counts)
-        return reading._replace(length=None, wait=None) if reading.obstacle == Obstacle.PARTLY_READ else reading
+        if reading.obstacle == Obstacle.PARTLY_READ:
+            return reading._replace(length=None, wait=None)
+        return reading
 
 
 class Check(NamedTuple):
@@ -187,7 +193,8 @@ def make_failed(check_id: str, trail: tuple[int, ...], cause: Cause) -> Check:
 def add_reading(check: Check, reading: Reading) -> Check:
     """Return an answered check with its probe's reading."""
     detailed = tuple.__new__(_DetailedCheck, check)
-    detailed._cause, detailed._reading = check.cause or UNRECORDED, reading
+    detailed._cause = check.cause or UNRECORDED
+    detailed._reading = reading
     return detailed
 
 
@@ -205,35 +212,36 @@ def make_requested(ids: Iterable[str]) -> list[Check]:
 def stamp(checks: Sequence[Check], take: Callable[[int], Iterable[int]]) -> list[Check]:
     """Return the checks with a timestamp appended to each trail. `take(n)` returns n timestamps (`Clock.take`)."""
     times = take(len(checks))
-    return [
-        _stamp_detailed(check, time)
-        if type(check) is _DetailedCheck
-        else _make_check((check[0], check[1], (*check[2], time)))
-        for check, time in zip(checks, times, strict=True)
-    ]
+    stamped_checks = []
+    for check, time in zip(checks, times, strict=True):
+        fields = (check.id, check.status, (*check.trail, time))
+        if type(check) is _DetailedCheck:
+            stamped_checks.append(_copy_with_fields(check, fields))
+        else:
+            stamped_checks.append(_make_check(fields))
+    return stamped_checks
 
 
-def _stamp_detailed(check: _DetailedCheck, time: int) -> Check:
-    stamped = tuple.__new__(_DetailedCheck, (check[0], check[1], (*check[2], time)))
-    stamped._cause, stamped._reading = check._cause, check._reading
-    return stamped
+def _copy_with_fields(check: _DetailedCheck, fields: tuple[object, ...]) -> Check:
+    """Return a check with these fields, and with the cause and reading of `check`."""
+    copy = tuple.__new__(_DetailedCheck, fields)
+    copy._cause = check._cause
+    copy._reading = check._reading
+    return copy
 
 
 def encode(checks: Iterable[Check]) -> Wire:
     """Convert checks to the wire format, which omits the time of hop 1 because the id has it."""
-    return [
-        _encode_detailed(check) if type(check) is _DetailedCheck else [check[0], check[1], *check[2][1:]]
-        for check in checks
-    ]
-
-
-def _encode_detailed(check: _DetailedCheck) -> list[str | int | list[int] | None]:
-    entry: list[str | int | list[int] | None] = [check[0], check[1], *check[2][1:]]
-    if check[1] is _UNAVAILABLE:
-        entry.append(check._cause.packed)
-    if check._reading and check[1] in _ANSWERS:
-        entry.append(check._reading.encode())
-    return entry
+    entries = []
+    for check in checks:
+        entry: list[str | int | list[int] | None] = [check.id, check.status, *check.trail[1:]]
+        if type(check) is _DetailedCheck:
+            if check.status is _UNAVAILABLE:
+                entry.append(check._cause.packed)
+            if check._reading and check.status in _ANSWERS:
+                entry.append(check._reading.encode())
+        entries.append(entry)
+    return entries
 
 
 def decode(batch: object, hops: int) -> list[Check]:
@@ -244,30 +252,37 @@ def decode(batch: object, hops: int) -> list[Check]:
     """
     if not isinstance(batch, list) or not 1 <= len(batch) <= MAX_BATCH:
         raise MalformedMessage(_("se esperaba una lista de 1 a {n} consultas", n=MAX_BATCH))
-    checks, is_answered = [], hops >= Hop.ANSWERED
-    for entry in batch:
-        if isinstance(entry, list) and len(entry) == hops + 1:
-            check_id, status, *times = entry
-            cause = None
-        elif isinstance(entry, list) and len(entry) == hops + 2 and entry[1] == 0 and type(entry[-1]) is str:
-            check_id, status, *times, cause = entry
-        elif isinstance(entry, list) and is_answered and len(entry) > hops + 1 and type(entry[-1]) is list:
-            checks.append(_decode_measured(entry, hops))
-            continue
-        else:
-            raise _wrong_length(entry, hops)
-        trail = (requested_at(check_id), *times)
-        for time in trail:
-            if type(time) is not int or not EARLIEST <= time < LATEST:
-                raise MalformedMessage(_("hora absurda: {time!r}", time=str(time)[:64]))
-        if is_answered and type(status) is int and 0 <= status <= 1:
-            status = _ANSWERS[status]
-        elif is_answered or status is not None:
-            raise _wrong_status(status, hops)
-        checks.append(
-            _make_check((check_id, status, trail)) if cause is None else make_failed(check_id, trail, _cause(cause))
-        )
-    return checks
+    is_answered = hops >= Hop.ANSWERED
+    return [_decode_check(entry, hops, is_answered) for entry in batch]
+
+
+def _decode_check(entry: object, hops: int, is_answered: bool) -> Check:
+    """Decode `[id, status, time of hop 2, …]`, which a cause, a reading or both may follow."""
+    if not isinstance(entry, list):
+        raise _wrong_length(entry, hops)
+    extra_fields = len(entry) - (hops + 1)
+    if extra_fields == 0:
+        check_id, status, *times = entry
+        cause = None
+    elif extra_fields == 1 and entry[1] == _UNAVAILABLE and type(entry[-1]) is str:
+        check_id, status, *times, cause = entry
+    elif extra_fields > 0 and is_answered and type(entry[-1]) is list:
+        return _decode_measured(entry, hops)
+    else:
+        raise _wrong_length(entry, hops)
+
+    trail = (requested_at(check_id), *times)
+    for time in trail:
+        if type(time) is not int or not EARLIEST <= time < LATEST:
+            raise MalformedMessage(_("hora absurda: {time!r}", time=str(time)[:64]))
+
+    if is_answered and type(status) is int and 0 <= status <= 1:
+        status = _ANSWERS[status]
+    elif is_answered or status is not None:
+        raise _wrong_status(status, hops)
+    if cause is None:
+        return _make_check((check_id, status, trail))
+    return make_failed(check_id, trail, _decode_cause(cause))
 
 
 _ANSWERS = (Status.UNAVAILABLE, Status.AVAILABLE)
@@ -275,16 +290,18 @@ _UNAVAILABLE = Status.UNAVAILABLE
 
 
 def _decode_measured(entry: list[Any], hops: int) -> Check:
+    """Decode an entry that ends with a reading."""
     try:
         reading = Reading.decode(entry[-1])
     except ValueError:
         raise _wrong_length(entry, hops) from None
-    if type(entry[-2]) is list:
+    if type(entry[-2]) is list:  # a second reading
         raise _wrong_length(entry, hops)
-    return add_reading(decode([entry[:-1]], hops)[0], reading)
+    (check,) = decode([entry[:-1]], hops)
+    return add_reading(check, reading)
 
 
-def _cause(packed: str) -> Cause:
+def _decode_cause(packed: str) -> Cause:
     try:
         return unpack(packed)
     except ValueError:

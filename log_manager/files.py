@@ -102,7 +102,9 @@ class AppendedFile:
 
     def _await_editor(self) -> None:
         """Wait until the file stops changing. During a save it may be empty or missing, as if rotated."""
-        for _round in range(_QUIET_ROUNDS if self._quiet else 0):
+        if not self._quiet:
+            return
+        for _round in range(_QUIET_ROUNDS):
             before = self._read_signature()
             time.sleep(self._quiet)
             if self._read_signature() == before:
@@ -141,7 +143,8 @@ class AppendedFile:
 
     def _rewrite(self, size: int) -> None:
         """Atomically replace the file with its converted text. Raises OSError or UnreadableText."""
-        temporary, before = self.path.with_name(f"{self.path.name}.new"), self._read_signature()
+        temporary = self.path.with_name(f"{self.path.name}.new")
+        before = self._read_signature()
         temporary.unlink(missing_ok=True)
         try:
             with files.open_bytes(self.path, "rb") as file, files.open_bytes(temporary, "xb") as copy:

@@ -7,10 +7,12 @@ import logging
 import sqlite3
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from os.path import lexists
 from pathlib import Path
+from typing import NamedTuple
 
 from comun import files as own
 from comun.causes import UNRECORDED
@@ -29,6 +31,7 @@ from comun.ledger_format import (
     UPGRADE,
     VERSION,
     Committed,
+    Event,
     format_events,
     has_rotated,
 )
@@ -77,6 +80,14 @@ WHERE (SELECT utc_offset FROM zones WHERE since <= :second ORDER BY since DESC L
 """
 
 
+class _Identity(NamedTuple):
+    """What must stay the same for an open connection to remain valid."""
+
+    directory_owner: int
+    directory_mode: int
+    database_inode: int | None
+
+
 class Ledger:
     """The ledger and both text files of one directory. Safe for use by several processes.
 
@@ -109,8 +120,9 @@ class Ledger:
         self._in_flight = in_flight
         self._read_names = names if callable(names) else None
         self._names = names() if callable(names) else names or {}
-        self._cut_from, self._cut_in = b"", dict[str, int]()  # the cursor of `cut`, and the generations it is valid for
-        self._opened: tuple[int, int, int | None] = 0, 0, None  # owner and mode of the directory, inode of the database
+        self._cut_from = b""  # the cursor of `cut`
+        self._cut_in: dict[str, int] = {}  # the generations for which that cursor is valid
+        self._opened = _Identity(0, 0, None)
         self._wal: int | None = None  # inode of the write-ahead log
         self._thread_lock = threading.Lock()
 
@@ -121,7 +133,8 @@ class Ledger:
         """
         with self._transaction() as (db, files):
             # 1. Decide what is new.
-            additions = plan_additions(self._read_written_hops(db, checks), hop, checks)
+            written_hops = self._read_written_hops(db, checks)
+            additions = plan_additions(written_hops, hop, checks)
             # 2. Upsert a row for each check, with the number of its line in the answers file.
             first_line = files[ANSWERS].lines
             line_numbers = {check_id: first_line + n for n, (check_id, _) in enumerate(additions.answers)}
@@ -133,11 +146,8 @@ class Ledger:
             db.executemany(UPSERT, rows)
             if hop is Hop.RECEIVED:
                 db.executemany("INSERT OR IGNORE INTO causes VALUES (?, ?)", _list_causes(checks, additions.rows))
-            # 3. Append the lines. The UTC offset may change between the first and the last.
-            for second in dict.fromkeys(at // 1_000_000 for at, *_ in additions.events[:1] + additions.events[-1:]):
-                offset, quarter = time.localtime(second).tm_gmtoff, second - second % 900
-                since = quarter if time.localtime(quarter - 1).tm_gmtoff != offset else second
-                db.execute(NOTE_ZONE, {"second": second, "offset": offset, "since": since})
+            # 3. Append the lines.
+            _record_utc_offsets(db, additions.events)
             answers = "".join(ANSWER_LINES[status] for _, status in additions.answers)
             files[LOGS] = self._files[LOGS].append(files[LOGS], format_events(additions.events))
             files[ANSWERS] = self._files[ANSWERS].append(files[ANSWERS], answers)
@@ -159,25 +169,30 @@ class Ledger:
         """
         with self._transaction() as (db, _files):
             if self._cut_in != self._generations:  # after a rotation, skipped rows may have become deletable
-                self._cut_from, self._cut_in = b"", dict(self._generations)
+                self._cut_from = b""
+                self._cut_in = dict(self._generations)
             query = f"SELECT id, status, {CUTTABLE} FROM checks WHERE id > ? AND id < ? ORDER BY id LIMIT {LOOKED_AT}"  # noqa: S608 constants
             rows = db.execute(query, (self._cut_from, to_bytes(new_id(before, 0)))).fetchall()
             if not rows:
                 return 0
             ended = {from_bytes(raw): status for raw, status, cuttable in rows if cuttable}
-            for check_id in self._in_flight(list(ended)) if ended else ():
+            in_flight = self._in_flight(list(ended)) if ended else ()
+            for check_id in in_flight:
                 del ended[check_id]  # more messages for it may still arrive
             if ended:
-                self._release(db, list(ended))
-                deleted = [(to_bytes(check_id),) for check_id in ended]
-                db.executemany("DELETE FROM checks WHERE id = ?", deleted)
-                db.executemany("DELETE FROM causes WHERE id = ?", deleted)
-                counts = [
-                    list(ended.values()).count(s) for s in (Status.UNAVAILABLE, Status.AVAILABLE, Status.UNANSWERED)
-                ]
-                db.execute(CUT, (to_bytes(max(ended)), *counts))
-        self._cut_from = rows[-1][0]
+                self._delete_checks(db, ended)
+        self._cut_from, _status, _cuttable = rows[-1]
         return len(rows)
+
+    def _delete_checks(self, db: sqlite3.Connection, status_by_id: Mapping[str, int]) -> None:
+        """Delete the rows of ended checks, and add them to the totals of deleted checks."""
+        self._release(db, list(status_by_id))
+        keys = [(to_bytes(check_id),) for check_id in status_by_id]
+        db.executemany("DELETE FROM checks WHERE id = ?", keys)
+        db.executemany("DELETE FROM causes WHERE id = ?", keys)
+        newest = to_bytes(max(status_by_id))
+        counts = Counter(status_by_id.values())
+        db.execute(CUT, (newest, counts[Status.UNAVAILABLE], counts[Status.AVAILABLE], counts[Status.UNANSWERED]))
 
     def close(self) -> None:
         """Close the database; it is opened again when needed."""
@@ -198,7 +213,8 @@ class Ledger:
     def _read_written_hops(self, db: sqlite3.Connection, checks: Sequence[Check]) -> dict[str, int]:
         """Return the written hop bits of each known check. A deleted check that is redelivered has all bits set."""
         ids = {to_bytes(check.id): check.id for check in checks}
-        keys, known = list(ids), dict[str, int]()
+        keys = list(ids)
+        known = dict[str, int]()
         for start in range(0, len(keys), _CHUNK):
             chunk = keys[start : start + _CHUNK]
             marks = ",".join("?" * len(chunk))
@@ -206,8 +222,12 @@ class Ledger:
             known.update((ids[key], hops) for key, hops in rows)
         # An unknown check was deleted earlier if it is no newer than the last deleted one and is not in flight.
         (up_to,) = db.execute("SELECT up_to FROM cut").fetchone()
-        if up_to and (old := [check_id for key, check_id in ids.items() if key <= up_to and check_id not in known]):
-            known |= dict.fromkeys(set(old).difference(self._in_flight(old)), _EVERY_HOP)
+        if not up_to:
+            return known
+        old_ids = [check_id for key, check_id in ids.items() if key <= up_to and check_id not in known]
+        if old_ids:
+            deleted_ids = set(old_ids).difference(self._in_flight(old_ids))
+            known |= dict.fromkeys(deleted_ids, _EVERY_HOP)
         return known
 
     @contextmanager
@@ -215,10 +235,7 @@ class Ledger:
         """Yield the database and the committed state of both files, then commit. Raises FilesUnavailable."""
         with self._thread_lock:
             try:
-                # Reopen if the database was deleted or replaced, or the directory's owner or mode changed.
-                directory_stat = self._directory.stat()
-                identity = directory_stat.st_uid, directory_stat.st_mode, _get_inode(self._path)
-                db = self._db if self._db and identity == self._opened else self._open()
+                db = self._ensure_open()
                 try:
                     files = self._begin(db)
                     names = self._read_names() if self._read_names else self._names
@@ -244,38 +261,62 @@ class Ledger:
         A replaced or edited file is committed in a transaction of its own before anything is appended. Otherwise, after
         a crash, the appended lines would be mistaken for the file's earlier content.
         """
-        query = f"SELECT {MARK}, generation FROM files WHERE name = ?"  # noqa: S608 constants
         rotatable = set(self._files)  # rotate each file at most once per batch
         while True:
             db.execute("BEGIN IMMEDIATE")
-            files, has_changes = dict[str, Committed](), False
-            for name, file in self._files.items():
-                row = db.execute(query, (name,)).fetchone()
-                before = Committed(*row[:5]) if row else None
-                committed = file.settle(before)
-                if self._rotation and name in rotatable and committed == before and self._rotation.is_due(committed):
-                    if self._rotation.register(db, name, row[5], committed):
-                        has_changes = True
-                    else:
-                        rotatable.remove(name)
-                        if self._rotation.rename(db, name, row[5]):
-                            committed = file.settle(None)
-                files[name] = committed
-                changed = committed != before
-                is_new_file = changed and not committed.lines
-                generation = self._generations[name] = row[5] + is_new_file if row else 0
-                if changed:
-                    has_changes = True
-                    row = (name, *committed, generation)
-                    db.execute("INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?)", row)
-                if is_new_file and name == LOGS and not has_rotated(db):  # verifying rotated files needs their zones
-                    db.execute("DELETE FROM zones")
-                if self._rotation and self._pruned.get(name) != generation:
-                    self._rotation.prune(db, name, generation)
-                    self._pruned[name] = generation
-            if not has_changes:
+            files = {}
+            needs_commit = False
+            for name in self._files:
+                files[name], has_changed = self._restore_file(db, name, rotatable)
+                if has_changed:
+                    needs_commit = True
+                self._prune_rotated_files(db, name)
+            if not needs_commit:
                 return files
             db.execute("COMMIT")
+
+    def _restore_file(self, db: sqlite3.Connection, name: str, rotatable: set[str]) -> tuple[Committed, bool]:
+        """Repair a file, and rotate it if it is due. Return its state, and whether the ledger has a change to commit.
+
+        A rotation takes two calls. The first registers it in the ledger. The second renames the file, and removes its
+        name from `rotatable`.
+        """
+        recorded, generation = _read_file_record(db, name)
+        self._generations[name] = generation
+        actual = self._files[name].settle(recorded)
+        may_rotate = name in rotatable and actual == recorded
+        if may_rotate and self._rotation and self._rotation.is_due(actual):
+            if self._rotation.register(db, name, generation, actual):
+                return actual, True
+            rotatable.remove(name)
+            if self._rotation.rename(db, name, generation):
+                actual = self._files[name].settle(None)
+        if actual == recorded:
+            return actual, False
+
+        is_new_file = not actual.lines
+        if is_new_file and recorded is not None:
+            self._generations[name] += 1
+        row = (name, *actual, self._generations[name])
+        db.execute("INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+        if is_new_file and name == LOGS and not has_rotated(db):  # verifying rotated files needs their zones
+            db.execute("DELETE FROM zones")
+        return actual, True
+
+    def _prune_rotated_files(self, db: sqlite3.Connection, name: str) -> None:
+        """Delete a file's oldest rotated copies, once for each generation."""
+        generation = self._generations[name]
+        if self._rotation and self._pruned.get(name) != generation:
+            self._rotation.prune(db, name, generation)
+            self._pruned[name] = generation
+
+    def _ensure_open(self) -> sqlite3.Connection:
+        """Return the connection. Reopen it if the database, or the directory's owner or mode, has changed."""
+        directory_stat = self._directory.stat()
+        identity = _Identity(directory_stat.st_uid, directory_stat.st_mode, _get_inode(self._path))
+        if self._db and identity == self._opened:
+            return self._db
+        return self._open()
 
     def _open(self) -> sqlite3.Connection:
         """Open the database, after checking the directory's ownership.
@@ -289,7 +330,9 @@ class Ledger:
         with own.lock_directory(self._directory):  # several processes may try to recreate the database
             wal, shm, new = (self._path.with_name(self._path.name + end) for end in ("-wal", "-shm", "-new"))
             inode = _get_inode(self._path)
-            if inode is None or (inode != self._opened[2] and self._wal and self._wal == _get_inode(wal)):
+            is_replaced = inode != self._opened.database_inode
+            has_previous_wal = self._wal and self._wal == _get_inode(wal)
+            if inode is None or (is_replaced and has_previous_wal):
                 for leftover in (wal, shm):  # left by the previous database, which another process may still have open
                     leftover.unlink(missing_ok=True)
                 self._wal = None
@@ -299,11 +342,30 @@ class Ledger:
             db = _connect(self._path, names=self._names)
             self._wal = _get_inode(wal)
         directory_stat = self._directory.stat()
-        self._db, self._opened = (
-            db,
-            (directory_stat.st_uid, directory_stat.st_mode, own.stat_regular(self._path).st_ino),
-        )
+        self._opened = _Identity(directory_stat.st_uid, directory_stat.st_mode, own.stat_regular(self._path).st_ino)
+        self._db = db
         return db
+
+
+def _read_file_record(db: sqlite3.Connection, name: str) -> tuple[Committed | None, int]:
+    """Return a text file's committed state and its generation; None and 0 before its first use."""
+    row = db.execute(f"SELECT {MARK}, generation FROM files WHERE name = ?", (name,)).fetchone()  # noqa: S608 constants
+    if row is None:
+        return None, 0
+    *state, generation = row
+    return Committed(*state), generation
+
+
+def _record_utc_offsets(db: sqlite3.Connection, events: Sequence[Event]) -> None:
+    """Record the UTC offset of the first and of the last event, because it may change between them. See NOTE_ZONE."""
+    first_and_last = [*events[:1], *events[-1:]]
+    seconds = dict.fromkeys(microseconds // 1_000_000 for microseconds, _hop, _status in first_and_last)
+    for second in seconds:
+        offset = time.localtime(second).tm_gmtoff
+        quarter_hour = second - second % 900
+        earlier_offset = time.localtime(quarter_hour - 1).tm_gmtoff
+        since = quarter_hour if earlier_offset != offset else second
+        db.execute(NOTE_ZONE, {"second": second, "offset": offset, "since": since})
 
 
 def _list_causes(checks: Sequence[Check], rows: Sequence[Row]) -> list[tuple[bytes, str]]:
@@ -348,7 +410,8 @@ def _prepare(db: sqlite3.Connection, path: Path, names: Mapping[str, str]) -> No
         )
     if version < VERSION:
         is_new = db.execute("SELECT 1 FROM sqlite_master WHERE name = 'checks'").fetchone() is None
-        for statement in SCHEMA if is_new else UPGRADE[version]:
+        statements = SCHEMA if is_new else UPGRADE[version]
+        for statement in statements:
             db.execute(statement)
         db.execute(f"PRAGMA user_version = {VERSION}")
     for statement in TARGETS_SCHEMA:

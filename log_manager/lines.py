@@ -9,13 +9,10 @@ from typing import NamedTuple
 from comun.errors import MalformedMessage
 from comun.i18n.language import _
 from comun.ids import get_key
-from comun.messages import Check, Hop, Status
+from comun.messages import PATH_HOPS, Check, Hop, Status
 
-MAX_FIELD_LENGTH = {
-    "component": 200,
-    "message": 10_000,
-    "date": 64,
-}  # maximum characters in each field of a custom event
+# Maximum characters in each field of a custom event.
+MAX_FIELD_LENGTH = {"component": 200, "message": 10_000, "date": 64}
 
 
 class Row(NamedTuple):
@@ -46,22 +43,25 @@ def plan_additions(known: Mapping[str, int], hop: Hop, checks: Sequence[Check]) 
     messages have not arrived are rebuilt from the check's hop times. Only the call center's checks have answers.
     """
     written = dict(known)
-    result = Additions([], [], [])
+    additions = Additions(rows=[], events=[], answers=[])
+    is_answer = hop is Hop.RECEIVED
+    status_without_answer = Status.UNANSWERED if hop is Hop.ABANDONED else None
     for check in checks:
-        bits = written.get(check.id, 0)
-        missing, added = _find_missing_events(bits, hop)
-        if not missing:
+        written_bits = written.get(check.id, 0)
+        missing_events, added_bits = _find_missing_events(written_bits, hop)
+        if not missing_events:
             continue
-        status = check.status if hop is Hop.RECEIVED else Status.UNANSWERED if hop is Hop.ABANDONED else None
-        written[check.id] = bits | added
-        times: list[int | None] = [None] * 6
-        for event, column, index in missing:
-            time = times[column] = check.trail[index]
-            result.events.append((time, event, status))
-        result.rows.append(Row(check.id, added, status, tuple(times[1:])))
-        if hop is Hop.RECEIVED and status is not None and not get_key(check.id):
-            result.answers.append((check.id, status))
-    return result
+        status = check.status if is_answer else status_without_answer
+        written[check.id] = written_bits | added_bits
+        times: list[int | None] = [None] * 6  # one for each hop
+        for event, column, index in missing_events:
+            time = check.trail[index]
+            times[column] = time
+            additions.events.append((time, event, status))
+        additions.rows.append(Row(check.id, added_bits, status, tuple(times[1:])))
+        if is_answer and status is not None and not get_key(check.id):
+            additions.answers.append((check.id, status))
+    return additions
 
 
 @cache  # at most 64 × 6 cases; called for every check at every hop
@@ -70,12 +70,21 @@ def _find_missing_events(bits: int, hop: Hop) -> tuple[tuple[tuple[Hop, int, int
 
     Each event is a tuple of its hop, its column in the row's times and its index in the check's trail.
     """
-    ended = get_hop_bit(Hop.ABANDONED) | (get_hop_bit(Hop.RECEIVED) if hop is Hop.ABANDONED else 0)
-    if bits & ended:
+    written_hops = {event for event in Hop if bits & get_hop_bit(event)}
+    # A check's first outcome is final.
+    if Hop.ABANDONED in written_hops:
         return (), 0
-    implied = [Hop.REQUESTED, Hop.ABANDONED] if hop is Hop.ABANDONED else [event for event in Hop if event <= hop]
-    missing = tuple((event, event - 1, index) for index, event in enumerate(implied) if not bits & get_hop_bit(event))
-    return missing, sum(get_hop_bit(event) for event, _, _ in missing)
+    if hop is Hop.ABANDONED and Hop.RECEIVED in written_hops:
+        return (), 0
+
+    trail_hops = (Hop.REQUESTED, Hop.ABANDONED) if hop is Hop.ABANDONED else PATH_HOPS[:hop]
+    missing_events = []
+    added_bits = 0
+    for index, event in enumerate(trail_hops):
+        if event not in written_hops:
+            missing_events.append((event, event - 1, index))
+            added_bits |= get_hop_bit(event)
+    return tuple(missing_events), added_bits
 
 
 def format_plain_line(
@@ -99,5 +108,6 @@ def format_plain_line(
         if not isinstance(value, str) or len(value) > MAX_FIELD_LENGTH[name]:
             details = {"name": name, "most": MAX_FIELD_LENGTH[name], "found": repr(str(value)[:64])}
             raise MalformedMessage(_("{name} debe ser un texto de hasta {most} caracteres: {found}", **details))
-    clean = {name: "".join(c if c.isprintable() else " " for c in str(value)) for name, value in values.items()}
-    return f"[{clean['date']}] - {clean['component']} - {clean['message']}\n"
+    line = f"[{date}] - {component} - {message}"
+    printable = "".join(character if character.isprintable() else " " for character in line)
+    return f"{printable}\n"

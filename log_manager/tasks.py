@@ -40,7 +40,9 @@ class Retention:
         """Delete some expired checks. A failed step is retried after a later batch."""
         self.next = time.monotonic() + self._pause
         with suppress(SuiteError):
-            if self._ledger.cut(self._clock() - int(self._retention * 1e6)) == LOOKED_AT:
+            expired_before = self._clock() - int(self._retention * 1e6)
+            examined = self._ledger.cut(expired_before)
+            if examined == LOOKED_AT:  # more may be waiting
                 self.next = 0.0
 
 

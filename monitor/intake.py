@@ -31,7 +31,8 @@ RETRY_PAUSE = 0.05  # maximum seconds between retries of a write
 BATCH = 1_000  # maximum checks per message
 LINGER = 0.25  # maximum seconds to wait for a fuller batch while any queue has messages
 POLL_INTERVAL = 0.005  # seconds between polls of busy queues or a crowded outbox
-REST, LONGEST_REST = 0.003, 0.1  # seconds of pause after a message: per check in it, and the maximum
+REST = 0.003  # seconds of pause after a message, for each check in it
+LONGEST_REST = 0.1  # maximum seconds of that pause
 INLINE_WRITE_LIMIT = 0.01  # maximum seconds that an inline write may block the event loop
 HEAD_START = 0.0003  # seconds for the HTTP response to reach the client before workers compete for CPU
 PLACEHOLDER_CHECK = Check(new_id(0, 0), None, (0,))  # placeholder for a request refused because the clock is wrong
@@ -40,15 +41,20 @@ PLACEHOLDER_CHECK = Check(new_id(0, 0), None, (0,))  # placeholder for a request
 class InFlight:
     """Backpressure based on the cached number of checks in flight.
 
-    Above CROWDED, new requests are throttled; at `limit`, they are refused. Only the writer thread queries the store,
-    because a query can block for longer than a request's accept timeout.
+    Above THROTTLE_THRESHOLD, new requests are throttled; at `limit`, they are refused. Only the writer thread queries
+    the store, because a query can block for longer than a request's accept timeout.
     """
 
     def __init__(self, outbox: Outbox, limit: int, slowed: float = MAX_THROTTLE) -> None:
         self._outbox = outbox
         self.limit = limit
         self._max_throttle = slowed
-        self.count, self.heard_at = 0, 0.0  # monotonic seconds
+        self.count = 0
+        self.heard_at = 0.0  # monotonic seconds; when the store reported that count
+
+    def update_count(self, count: int) -> None:
+        self.count = count
+        self.heard_at = time.monotonic()
 
     def refuse(self, look_until: float | None = None) -> None:
         """Raise Overloaded if a recent count has reached the limit.
@@ -77,7 +83,7 @@ class InFlight:
             log.exception("looking at the outbox failed")  # no request is refused because of this
 
     def _refresh_count(self) -> None:
-        self.count, self.heard_at = self._outbox.size(), time.monotonic()
+        self.update_count(self._outbox.size())
 
 
 class Publisher(Loop):
@@ -99,17 +105,24 @@ class Publisher(Loop):
         if not self.pending:  # an earlier wake-up already sent them
             return
         sleep_safely(HEAD_START)
-        until = time.monotonic() + self._linger
         with suppress(StoreUnavailable):  # sending has its own retries
-            # Stop waiting once every check in flight is in this batch, so a lone check is sent at once.
-            while len(self.pending) < min(BATCH, self._in_flight.count) and self._bus.queues.is_busy():
-                if time.monotonic() >= until:
-                    break
-                time.sleep(POLL_INTERVAL)
-        checks = [self.pending.popleft() for _ in range(min(BATCH, len(self.pending)))]
+            self._wait_for_fuller_batch()
+        batch_size = min(BATCH, len(self.pending))
+        checks = [self.pending.popleft() for _ in range(batch_size)]
         self._bus.send(checks, Hop.REQUESTED, Route.PLATFORM_REQUEST)
         if len(self.pending) < BATCH:  # workers pay mostly per message, not per check (decision 0033)
             sleep_safely(min(len(checks) * REST, LONGEST_REST))
+
+    def _wait_for_fuller_batch(self) -> None:
+        """Wait while the workers are busy, at most for `linger` seconds.
+
+        The wait also ends once every check in flight is in this batch, so a lone check is sent at once.
+        """
+        deadline = time.monotonic() + self._linger
+        while len(self.pending) < min(BATCH, self._in_flight.count):
+            if not self._bus.queues.is_busy() or time.monotonic() >= deadline:
+                return
+            time.sleep(POLL_INTERVAL)
 
 
 @dataclass(eq=False, slots=True)
@@ -137,14 +150,16 @@ class Intake:
         # checks must then be counted as refused too, or the refusals would be invisible.
         self._has_replicas = settings.store_replicas > 0
         self._counting = counting
-        self._in_flight = InFlight(outbox, settings.max_in_flight, min(MAX_THROTTLE, self._accept_timeout / 2))
+        max_throttle = min(MAX_THROTTLE, self._accept_timeout / 2)
+        self._in_flight = InFlight(outbox, settings.max_in_flight, max_throttle)
         self._writer = Writer()
         self._publisher = Publisher(bus, self._in_flight)
         self._open = _Group()
         self._closed: _Group | None = None  # an unfinished inline write; it goes first, to keep writes in order
         self._can_write_inline = False  # the last write was fast and had a single check
-        self._is_answering = False
-        self._group_lock, self._write_lock = threading.Lock(), threading.Lock()
+        self._is_answering = False  # this iteration of the event loop has already written inline
+        self._group_lock = threading.Lock()
+        self._write_lock = threading.Lock()
         self._written = threading.Condition()
         self._loop = Loop("intake", self._write_next, lambda: 0.0 if self._open.checks else None)
 
@@ -166,9 +181,8 @@ class Intake:
         ids = [add_target_key(PLACEHOLDER_CHECK.id, key) for key in keys]
         try:
             times = self._clock.take(len(keys))
-            ids = [
-                add_target_key(new_id(now, random.getrandbits(62)), key) for now, key in zip(times, keys, strict=True)
-            ]
+            plain_ids = [new_id(now, random.getrandbits(62)) for now in times]
+            ids = list(map(add_target_key, plain_ids, keys))
             self._in_flight.refuse()
         except SuiteError as exc:
             self._counting.refused(ids, exc)
@@ -258,7 +272,10 @@ class Intake:
         if len(group.checks) > 1 or not self._write_lock.acquire(blocking=False):
             return False
         try:
-            if self._can_write_inline and group is self._open and len(self._close().checks) == 1:
+            if not self._can_write_inline or group is not self._open:
+                return False
+            closed_group = self._close()
+            if len(closed_group.checks) == 1:  # a request in another thread may have joined before it closed
                 self._attempt_write(group, within=INLINE_WRITE_LIMIT)
                 self._closed = None
                 return True
@@ -276,27 +293,34 @@ class Intake:
         """Close the open group and return it for writing. Later requests join a new group."""
         if self._closed is None:
             with self._group_lock:
-                self._closed, self._open = self._open, _Group()
+                self._closed = self._open
+                self._open = _Group()
         return self._closed
 
     def _attempt_write(self, group: _Group, within: float | None = None) -> None:
         """Write a group in one round trip and queue its checks for the publisher. Raises StoreUnavailable."""
-        self._can_write_inline, start = False, time.monotonic()
+        self._can_write_inline = False
+        started_at = time.monotonic()
         if not group.write.number:
             group.write = self._writer.next()
-        ids, counting = [check.id for check in group.checks], self._counting.accepted(group.checks)
-        count = self._outbox.add(ids, self._grace, write=group.write, counting=counting, within=within)
-        self._in_flight.count, self._in_flight.heard_at = count, time.monotonic()
+        ids = [check.id for check in group.checks]
+        counter_commands = self._counting.accepted(group.checks)
+        outbox_size = self._outbox.add(ids, self._grace, write=group.write, counting=counter_commands, within=within)
+        self._in_flight.update_count(outbox_size)
         self._publisher.pending += group.checks
-        if len(ids) == 1 and count < min(THROTTLE_THRESHOLD, self._in_flight.limit) and not self._has_replicas:
-            self._can_write_inline = self._in_flight.heard_at - start < INLINE_WRITE_LIMIT
+
+        # The next write may block the event loop only if this one shows a fast store and little traffic.
+        was_fast = time.monotonic() - started_at < INLINE_WRITE_LIMIT
+        has_room = outbox_size < min(THROTTLE_THRESHOLD, self._in_flight.limit)
+        self._can_write_inline = len(ids) == 1 and was_fast and has_room and not self._has_replicas
 
     def _write_next(self) -> None:
         """Close and write the next group, after throttling if too many checks are in flight."""
         with self._write_lock:
             if self._in_flight.count > THROTTLE_THRESHOLD:
                 self._in_flight.wait_while_crowded()
-            group, self._closed = self._close(), None
+            group = self._close()
+            self._closed = None
             if group.checks:  # unless all were withdrawn
                 self._write(group)
 
@@ -316,18 +340,27 @@ class Intake:
             raise  # the loop logs it and keeps running
         finally:
             if group.error is not None:
-                ids, write = [check.id for check in group.checks], group.write
-                self._counting.refused(ids, group.error, unless=UNNUMBERED if self._has_replicas else write)
-                if write.number:  # the write may still arrive, so its writer's sequence number must stay unchanged
-                    self._writer = Writer()
-            with self._written:
-                group.is_done = True
-                self._written.notify_all()
-            if time.monotonic() >= group.deadline:  # no request is left to wake the publisher
-                self._publisher.wake()
-            if group.future:
-                with suppress(RuntimeError):  # the event loop is closed
-                    group.future.get_loop().call_soon_threadsafe(self._resume, group.future)
+                self._count_failed_write(group, group.error)
+            self._wake_requests(group)
+
+    def _count_failed_write(self, group: _Group, error: BaseException) -> None:
+        """Count a group's checks as refused. Without replicas, that applies only if its write never arrived."""
+        ids = [check.id for check in group.checks]
+        uncertain_write = UNNUMBERED if self._has_replicas else group.write
+        self._counting.refused(ids, error, unless=uncertain_write)
+        if group.write.number:  # the write may still arrive, so its writer's sequence number must stay unchanged
+            self._writer = Writer()
+
+    def _wake_requests(self, group: _Group) -> None:
+        """Wake the requests that wait for a group's write, in threads and on the event loop."""
+        with self._written:
+            group.is_done = True
+            self._written.notify_all()
+        if time.monotonic() >= group.deadline:  # no request is left to wake the publisher
+            self._publisher.wake()
+        if group.future:
+            with suppress(RuntimeError):  # the event loop is closed
+                group.future.get_loop().call_soon_threadsafe(self._resume, group.future)
 
     def _resume(self, future: asyncio.Future[None]) -> None:
         """Resume the waiting async requests, then wake the publisher."""

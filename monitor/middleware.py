@@ -118,11 +118,15 @@ def wrap_wsgi(
 
         def start(status: str, headers: Headers, exc_info: Any = None) -> Any:
             completed = add_own_headers(environ["PATH_INFO"], status, headers, language, restrict_html=restrict_html)
+            if exc_info:
+                return start_response(status, completed, exc_info)
             # As Flask does, omit the optional argument: a user's middleware may not accept it.
-            return start_response(status, completed, exc_info) if exc_info else start_response(status, completed)
+            return start_response(status, completed)
 
-        with use_language(language) if language else nullcontext():  # all text is translated before streaming
-            if refusal and (error := refusal(environ)):
+        language_context = use_language(language) if language else nullcontext()
+        with language_context:  # all text is translated before streaming
+            error = refusal(environ) if refusal else None
+            if error:
                 return build_problem_response(error)(environ, start)
             beat(environ.get("SERVER_PORT"))
             return flask(environ, start)
@@ -139,25 +143,28 @@ def add_own_headers(
     """
     present = {name.lower(): value for name, value in headers}
     content_type = present.get("content-type", "")
-    if path != CHECKS and content_type != PROBLEM and not OWN_PATHS.fullmatch(path):
+    is_ours = path == CHECKS or content_type == PROBLEM or OWN_PATHS.fullmatch(path)
+    if not is_ours:
         return headers
     is_success = status[0] in "23"
-    added = HEADERS if is_success and path.startswith(CACHED_PREFIXES) else NO_STORE
+    is_cacheable = is_success and path.startswith(CACHED_PREFIXES)
+    added = HEADERS if is_cacheable else NO_STORE
     if not restrict_html and content_type.startswith("text/html"):
         added = [header for header in added if header not in HEADERS]
     if language and not (is_success and path.startswith(UNTRANSLATED_PREFIXES)):
         headers = [("Vary", "Accept-Language"), *headers]
         added = [("Content-Language", language), *added]
     if not _ADDED_NAMES.isdisjoint(present):
-        added = [header for header in added if header[0].lower() not in present]
+        added = [(name, value) for name, value in added if name.lower() not in present]
     return [*headers, *added]
 
 
 def build_accepted_response(check_id: str, target: str = "") -> tuple[bytes, list[tuple[str, str]]]:
     """Return the body and headers of a successful `GET /status` response. A target's name needs no escaping."""
-    named = target and f',"target":"{target}"'
-    body = f'{{"status":"{ACCEPTED}","id":"{check_id}"{named}}}\n'.encode()
-    length, location = str(len(body)), f"/status/{check_id}"
+    target_field = f',"target":"{target}"' if target else ""
+    body = f'{{"status":"{ACCEPTED}","id":"{check_id}"{target_field}}}\n'.encode()
+    length = str(len(body))
+    location = f"/status/{check_id}"
     return body, [("Content-Type", "application/json"), ("Content-Length", length), ("Location", location)]
 
 
@@ -167,7 +174,8 @@ def handle_error(error: Exception) -> Response:
     An unexpected exception is re-raised, so that Flask logs it, sends `got_request_exception` and calls the handler for
     500. That is this function again, unless the user has registered another.
     """
-    if isinstance(error, HTTPException) or (isinstance(error, SuiteError) and error.retry_after is not None):
+    is_transient = isinstance(error, SuiteError) and error.retry_after is not None
+    if is_transient or isinstance(error, HTTPException):
         return build_problem_response(error)
     raise error
 
@@ -177,21 +185,33 @@ def build_problem_response(error: Exception) -> Response:
     retry_after = None
     detail: str | None
     if isinstance(error, InternalServerError) and error.original_exception:  # Flask has logged it
-        code, title, detail = 500, error.name, _(_UNEXPECTED)
+        code = 500
+        title = error.name
+        detail = _(_UNEXPECTED)
     elif isinstance(error, HTTPException):
-        code, title = error.code or 500, error.name
-        detail = error.description if error.description != type(error).description else _(_DETAILS.get(code, title))
+        code = error.code or 500
+        title = error.name
+        detail = error.description
+        if detail == type(error).description:  # Werkzeug's default, which is in English
+            detail = _(_DETAILS.get(code, title))
     elif isinstance(error, SuiteError) and error.retry_after is not None:
-        code, title, detail, retry_after = 503, "Service Unavailable", str(error), error.retry_after
+        code = 503
+        title = "Service Unavailable"
+        detail = str(error)
+        retry_after = error.retry_after
     else:
         log.error("unexpected error", exc_info=error)
-        code, title, detail = 500, "Internal Server Error", _(_UNEXPECTED)
+        code = 500
+        title = "Internal Server Error"
+        detail = _(_UNEXPECTED)
     body = {"type": "about:blank", "title": title, "status": code, "detail": detail}
     if isinstance(error, AcceptanceUncertain):
         body["id"] = error.check_id  # the check may have been stored, so the client can poll for it
     response = Response(json.dumps(body, ensure_ascii=False), code, mimetype=PROBLEM)
     if isinstance(error, HTTPException):
-        response.headers.extend(h for h in error.get_headers() if h[0] not in ("Content-Type", "Content-Length"))
+        for name, value in error.get_headers():
+            if name not in ("Content-Type", "Content-Length"):
+                response.headers.add(name, value)
     if retry_after is not None:
         response.headers["Retry-After"] = str(retry_after)
     return response
@@ -207,7 +227,9 @@ def choose_language(environ: dict[str, Any]) -> str | None:
         return None
     incoming = Request(environ)
     requested = incoming.args.get("lang") if path in PAGES else None
-    return requested if requested in LANGUAGES else incoming.accept_languages.best_match(LANGUAGES, LANGUAGES[0])
+    if requested in LANGUAGES:
+        return requested
+    return incoming.accept_languages.best_match(LANGUAGES, LANGUAGES[0])
 
 
 def make_guard(
@@ -235,13 +257,15 @@ def make_guard(
         if len(host) > LONGEST_HOST or not is_ours(host):
             return Forbidden(_("El monitor no atiende con ese nombre; los suyos se añaden en MONITOR_HOSTS."))
         route = environ["PATH_INFO"].lstrip("/")
-        if (route == "status" or route.startswith("heartbeat/")) and is_unsolicited(environ):
+        is_heartbeat = route.startswith("heartbeat/")
+        if (route == "status" or is_heartbeat) and is_unsolicited(environ):
             return Forbidden(_("Una página de otro sitio o una precarga del navegador no hace consultas."))
-        if heartbeat_tokens is not None and route.startswith("heartbeat/"):
+        if is_heartbeat and heartbeat_tokens is not None:
+            # WSGI gives the path's UTF-8 bytes as Latin-1 text.
             path = route.partition("/")[2].encode("latin-1", "replace").decode(errors="replace")
-            given, name, _report = split_heartbeat_path(path, heartbeat_tokens)
-            if own := heartbeat_tokens.get(name):
-                return _check_target_token(own, environ, given)
+            path_token, name, _report = split_heartbeat_path(path, heartbeat_tokens)
+            if target_token := heartbeat_tokens.get(name):
+                return _check_target_token(target_token, environ, path_token)
         return check_access(environ)
 
     def check_access(environ: Environ) -> HTTPException | None:
@@ -260,10 +284,22 @@ def split_heartbeat_path(path: str, names: Container[str]) -> tuple[str, str, st
 
     `names` are those of the heartbeat targets. The guard and the view must pass the same, to agree on the target.
     """
-    segments = [segment for part in path.split("/") if (segment := part.strip())] or [""]
-    has_token = len(segments) > 1 and len(segments[0]) >= _SHORTEST_TOKEN and segments[0] not in names
-    token = segments.pop(0) if has_token and (segments[1] in names or not parse_report(segments[1])) else ""
-    return token, segments[0], "/".join(segments[1:])
+    segments = [segment.strip() for segment in path.split("/") if segment.strip()]
+    if not segments:
+        return "", "", ""
+    token = segments.pop(0) if _starts_with_token(segments, names) else ""
+    name, *report = segments
+    return token, name, "/".join(report)
+
+
+def _starts_with_token(segments: list[str], names: Container[str]) -> bool:
+    """Return whether a heartbeat's path is `TOKEN/NAME…` rather than `NAME/REPORT`."""
+    if len(segments) < 2:
+        return False
+    first, second = segments[:2]
+    if len(first) < _SHORTEST_TOKEN or first in names:
+        return False
+    return second in names or not parse_report(second)
 
 
 def parse_report(text: str) -> str | None:
@@ -297,13 +333,21 @@ def carries_token(token: str, authorization: str | None) -> bool:
 
     The token may be a Bearer token or the password of Basic authentication, which browsers can prompt for.
     """
-    scheme, _space, secret = (authorization or "").partition(" ")
-    if scheme.lower() == "bearer":
-        secret = secret.strip()  # Werkzeug would parse a token that contains "=" as parameters
-    else:
-        credentials = Authorization.from_header(authorization) if (authorization or "").isascii() else None
-        secret = (credentials.password or "") if credentials is not None and credentials.type == "basic" else ""
+    secret = _read_secret(authorization or "")
     return hmac.compare_digest(secret.encode(errors="replace"), token.encode())
+
+
+def _read_secret(authorization: str) -> str:
+    """Return the Bearer token or the Basic password of an Authorization header; empty if it has neither."""
+    scheme, _space, value = authorization.partition(" ")
+    if scheme.lower() == "bearer":
+        return value.strip()  # Werkzeug would parse a token that contains "=" as parameters
+    if not authorization.isascii():
+        return ""
+    credentials = Authorization.from_header(authorization)
+    if credentials is None or credentials.type != "basic":
+        return ""
+    return credentials.password or ""
 
 
 def is_own_host(host: str, names: Container[str]) -> bool:
@@ -313,7 +357,10 @@ def is_own_host(host: str, names: Container[str]) -> bool:
     because browsers always send one.
     """
     name = host.lower()
-    name = name[1:].partition("]")[0] if name.startswith("[") else name.partition(":")[0]
+    if name.startswith("["):  # IPv6, as in [::1]:5000
+        name, _bracket, _port = name[1:].partition("]")
+    else:
+        name, _colon, _port = name.partition(":")
     if not host or name in names:
         return True
     try:
@@ -344,7 +391,8 @@ def check_may_start_runs(environ: Environ, *, has_token: bool) -> HTTPException 
     means that the request was authenticated with the monitor's token. Without a token the client must be local, even if
     the monitor allows public access.
     """
-    origin, host = environ.get("HTTP_ORIGIN"), environ.get("HTTP_HOST", "")
+    origin = environ.get("HTTP_ORIGIN")
+    host = environ.get("HTTP_HOST", "")
     try:
         is_foreign = origin is not None and urlsplit(origin).hostname != urlsplit(f"//{host}").hostname
     except ValueError:  # a malformed URL, such as "http://["
@@ -370,4 +418,6 @@ def is_local(address: str | None) -> bool:
         parsed = ipaddress.ip_address(address)
     except ValueError:
         return False
-    return (getattr(parsed, "ipv4_mapped", None) or parsed).is_loopback  # also accepts ::ffff:127.0.0.1
+    if isinstance(parsed, ipaddress.IPv6Address) and parsed.ipv4_mapped:  # such as ::ffff:127.0.0.1
+        return parsed.ipv4_mapped.is_loopback
+    return parsed.is_loopback

@@ -62,11 +62,17 @@ def decide_resends(
     Checks in `in_hand` are still being processed by a worker, and are never lost. A lost check is abandoned after
     `limit` attempts.
     """
-    decision = Decision([], [])
+    decision = Decision(resend=[], abandon=[])
+    latest_ended_accepted_at = latest_ended - grace
     for check in pending:
-        sent = check.due - compute_backoff(check.attempts, grace)
-        if check.id not in in_hand and (idle or latest_ended - grace >= sent + grace):
-            (decision.abandon if check.attempts >= limit else decision.resend).append(check)
+        sent_at = check.due - compute_backoff(check.attempts, grace)
+        is_overtaken = latest_ended_accepted_at >= sent_at + grace
+        if check.id in in_hand or not (idle or is_overtaken):
+            continue
+        if check.attempts >= limit:
+            decision.abandon.append(check)
+        else:
+            decision.resend.append(check)
     return decision
 
 
@@ -124,23 +130,34 @@ class Resender:
             in_hand=in_hand,
         )
         # Read the leases last: a receptor takes them before it answers the checks that overtake these.
-        if leased := self._probes.leased([check.id for checks in decision for check in checks], now):
-            decision = Decision(*([check for check in checks if check.id not in leased] for checks in decision))
+        decision = self._drop_leased_checks(decision, now)
         if decision.resend:
-            self._outbox.postpone(
-                [
-                    Pending(check.id, now + compute_backoff(check.attempts + 1, grace), check.attempts + 1)
-                    for check in decision.resend
-                ]
-            )
-            ids = [check.id for check in decision.resend]
-            self._bus.send(make_requested(ids), Hop.REQUESTED, Route.PLATFORM_REQUEST)
-            log.warning("Consultas reenviadas por falta de respuesta: %d", len(ids))
-            self._counting.resent(len(ids))
+            self._resend(decision.resend, now, grace)
         if decision.abandon:
             self._abandon(decision.abandon, now)
         self._results.trim(self._settings.results_kept)
         return decision
+
+    def _drop_leased_checks(self, decision: Decision, now: int) -> Decision:
+        """Return the decision without the checks that a receptor is still probing."""
+        lost_ids = [check.id for check in decision.resend + decision.abandon]
+        leased_ids = self._probes.leased(lost_ids, now)
+        return Decision(
+            resend=[check for check in decision.resend if check.id not in leased_ids],
+            abandon=[check for check in decision.abandon if check.id not in leased_ids],
+        )
+
+    def _resend(self, pending: Sequence[Pending], now: int, grace: int) -> None:
+        """Schedule each check's next attempt, and send the checks to the platform again."""
+        postponed = []
+        for check in pending:
+            attempts = check.attempts + 1
+            postponed.append(Pending(check.id, now + compute_backoff(attempts, grace), attempts))
+        self._outbox.postpone(postponed)
+        ids = [check.id for check in pending]
+        self._bus.send(make_requested(ids), Hop.REQUESTED, Route.PLATFORM_REQUEST)
+        log.warning("Consultas reenviadas por falta de respuesta: %d", len(ids))
+        self._counting.resent(len(ids))
 
     def _advance_outbox_clock(self) -> int:
         """Advance the outbox clock by the time since this leader's last poll, and return its new value."""
@@ -151,12 +168,12 @@ class Resender:
 
     def _abandon(self, pending: Sequence[Pending], now: int) -> None:
         """End checks as unanswered. If a check already has an answer, re-send only its lost log message."""
-        at = self._bus.clock.now()
-        outcomes, is_new = self._results.settle(
-            [Check(c.id, Status.UNANSWERED, (requested_at(c.id), at)) for c in pending]
-        )
+        abandoned_at = self._bus.clock.now()
+        abandoned = [Check(check.id, Status.UNANSWERED, (requested_at(check.id), abandoned_at)) for check in pending]
+        outcomes, is_new = self._results.settle(abandoned)
         self._trace(list(compress(outcomes, is_new)))
-        self._outbox.postpone([Pending(c.id, now + LONGEST_BACKOFF, c.attempts + 1) for c in pending])
+        # The checks stay in the outbox until the log manager has written their end.
+        self._outbox.postpone([Pending(check.id, now + LONGEST_BACKOFF, check.attempts + 1) for check in pending])
         if unanswered := [outcome._replace(status=None) for outcome in outcomes if outcome.status is Status.UNANSWERED]:
             self._bus.send(unanswered, Hop.ABANDONED)
             log.error("Consultas sin respuesta, abandonadas: %d", len(unanswered))

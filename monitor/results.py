@@ -113,22 +113,22 @@ class Results:
         StoreUnavailable.
         """
         outcomes = {check.id: check for check in reversed(checks)}  # the first occurrence of each id wins
-        winners, unsettled = set(outcomes), list(outcomes.values())[::-1]
-        while conflicts := self._store_if_new(unsettled, checks[0], len(checks) - len(winners)):
-            unreadable = set()
+        winners = set(outcomes)
+        unsettled = list(reversed(outcomes.values()))
+        # The script stores all checks or none. If some are not new, take those out and try again.
+        while conflicts := self._store_if_new(unsettled, checks[0], duplicates=len(checks) - len(winners)):
+            settled_ids = set()
             for check_id, packed in conflicts.items():
                 stored = _decode_stored(check_id, packed) if packed else None
-                if packed and stored is None:
-                    with store.translate_errors():
-                        self._client.hdel(
-                            _make_bucket_key(check_id), check_id
-                        )  # corrupt, so the new result replaces it
-                    unreadable.add(check_id)
-                elif stored != outcomes[check_id]:
+                if packed and stored is None:  # it is corrupt, so the next attempt replaces it
+                    self._delete_result(check_id)
+                    continue
+                settled_ids.add(check_id)
+                if stored != outcomes[check_id]:  # another result came first, though it may have been trimmed since
                     winners.discard(check_id)
                     outcomes[check_id] = stored or outcomes[check_id]
-            unsettled = [check for check in unsettled if check.id not in conflicts or check.id in unreadable]
-            if not unsettled and len(winners) == len(checks):
+            unsettled = [check for check in unsettled if check.id not in settled_ids]
+            if not unsettled and len(winners) == len(checks):  # nothing is left to store or to count
                 break
         is_winner = []
         for check in checks:
@@ -141,26 +141,29 @@ class Results:
 
         The id and last timestamp of `first` identify the batch, so that a retry does not count its duplicates again.
         """
-        batch = f"{store.WRITERS}{first.id}:{first.trail[-1]}" if duplicates else ""
-        buckets: dict[int, list[tuple[str, str]]] = defaultdict(list)
-        for check in checks:
-            buckets[check.trail[0] // 1_000_000].append((check.id, encode_result(check)))
-        parts = [
-            (f"{store.RESULTS}{second}", bucket[n : n + _PART])
-            for second, bucket in buckets.items()
-            for n in range(0, len(bucket), _PART)
-        ]
-        args: list[str | bytes | int] = [store.OUTBOX, batch, len(parts)]
-        for key, part in parts:
-            names, ends = zip(*part, strict=True)
-            args += (key, len(part), *names, *ends)
-        ids = [check_id for _, part in parts for check_id, _ in part]
-        index: list[Command] = [("ZADD", store.RESULTS_INDEX, second, second) for second in buckets]
-        increment: Command = ("INCRBY", store.RESULTS_COUNT, len(checks))
-        args.append(orjson.dumps([*index, increment, *self._counting.ended(checks, duplicates)]))
+        batch_key = f"{store.WRITERS}{first.id}:{first.trail[-1]}" if duplicates else ""
+        parts = _split_by_second(checks)
+        args: list[str | bytes | int] = [store.OUTBOX, batch_key, len(parts)]
+        for second, part in parts:
+            args += (f"{store.RESULTS}{second}", len(part))
+            args += [check.id for check in part]
+            args += map(encode_result, part)
+
+        seconds = dict.fromkeys(second for second, _part in parts)
+        commands: list[Command] = [("ZADD", store.RESULTS_INDEX, second, second) for second in seconds]
+        commands.append(("INCRBY", store.RESULTS_COUNT, len(checks)))
+        commands += self._counting.ended(checks, duplicates)
         with store.translate_errors():
-            reply = cast("list[str]", self._settle(*args))
-        return {ids[int(position)]: packed for position, packed in zip(reply[::2], reply[1::2], strict=True)}
+            reply = cast("list[str]", self._settle(*args, orjson.dumps(commands)))
+
+        # The reply alternates a check's position in the call and its stored result.
+        sent_ids = [check.id for _second, part in parts for check in part]
+        conflicting_ids = [sent_ids[int(position)] for position in reply[::2]]
+        return dict(zip(conflicting_ids, reply[1::2], strict=True))
+
+    def _delete_result(self, check_id: str) -> None:
+        with store.translate_errors():
+            self._client.hdel(_make_bucket_key(check_id), check_id)
 
     def get(self, check_id: str) -> Check | None:
         """Return a check's result, or None if it has not ended or its result was trimmed."""
@@ -181,7 +184,20 @@ class Results:
                 outcome = cast(str, self._trim(*keys, kept, pinned))
                 if outcome == "enough":
                     return
-                pinned += outcome == "pinned"
+                if outcome == "pinned":
+                    pinned += 1
+
+
+def _split_by_second(checks: Sequence[Check]) -> list[tuple[int, list[Check]]]:
+    """Group checks by the second of their request. A second with more than _PART checks gets several groups."""
+    checks_by_second: dict[int, list[Check]] = defaultdict(list)
+    for check in checks:
+        checks_by_second[check.trail[0] // 1_000_000].append(check)
+    return [
+        (second, bucket[start : start + _PART])
+        for second, bucket in checks_by_second.items()
+        for start in range(0, len(bucket), _PART)
+    ]
 
 
 def _make_bucket_key(check_id: str) -> str:
@@ -195,12 +211,14 @@ def _decode_stored(check_id: str, packed: str) -> Check | None:
 
 def encode_result(check: Check) -> str:
     """Encode a result: the status and the hop times after the first, `|` and any reading, `;` and any cause."""
-    numbers = orjson.dumps((check.status, *check.trail[1:]))[1:-1].decode()
-    if type(check) is Check:
+    json_array = orjson.dumps((check.status, *check.trail[1:]))
+    numbers = json_array[1:-1].decode()  # without the brackets
+    if type(check) is Check:  # only its subclass can have a reading or a cause
         return numbers
     if reading := check.reading:
         numbers = f"{numbers}|{','.join(map(str, reading.encode()))}"
-    if check.status or (cause := check.cause) is None or cause == causes.UNRECORDED:
+    cause = check.cause
+    if cause is None or cause == causes.UNRECORDED:
         return numbers
     return f"{numbers};{cause.packed}"
 
@@ -213,10 +231,12 @@ def decode_result(check_id: str, packed: str) -> Check:
     check = Check(check_id, Status(status), (requested_at(check_id), *times))
     for microseconds in check.trail:
         entries.parse_time(microseconds / 1_000_000)
-    if check.status is Status.IN_FLIGHT or len(check.trail) != (
-        2 if check.status is Status.UNANSWERED else len(PATH_HOPS)
-    ):
+    expected_hops = 2 if check.status is Status.UNANSWERED else len(PATH_HOPS)
+    if check.status is Status.IN_FLIGHT or len(check.trail) != expected_hops:
         raise ValueError("not an end")
-    if cause and not status:
+    if cause and check.status is Status.UNAVAILABLE:
         check = make_failed(check_id, check.trail, causes.unpack(cause))
-    return add_reading(check, Reading.decode([*map(int, reading.split(","))])) if reading else check
+    if reading:
+        values = [int(value) for value in reading.split(",")]
+        check = add_reading(check, Reading.decode(values))
+    return check

@@ -28,11 +28,13 @@ def register(
     @bus.task(Route.MONITOR_CALLBACK)
     def monitor_callback(checks: list[Check]) -> tuple[list[Check], str]:
         """Store and trace the first result of each check; forward the answered checks for logging."""
-        ends, new = retry_with_backoff(lambda: results.settle(checks))
-        trace(list(compress(ends, new)))
-        answered = [check for check in ends if check.status in STATUS_MESSAGES]
-        current = targets.current()
-        return answered, CleanMessage("\n".join(_format_line(check, current) for check in answered))
+        outcomes, is_new = retry_with_backoff(lambda: results.settle(checks))
+        newly_ended = list(compress(outcomes, is_new))
+        trace(newly_ended)
+        answered = [check for check in outcomes if check.status in STATUS_MESSAGES]
+        current_targets = targets.current()
+        lines = [_format_line(check, current_targets) for check in answered]
+        return answered, CleanMessage("\n".join(lines))
 
 
 def _format_line(check: Check, targets: Targets) -> str:
@@ -44,8 +46,12 @@ def _format_line(check: Check, targets: Targets) -> str:
     check_id, status, _trail = check
     line = f"{check_id} {STATUS_MESSAGES[status]}"
     if key := get_key(check_id):
-        return f"{line} - destino: {clean_lines(targets.name_of(key) + _format_cause(check.cause))}"
-    return line if status else f"{line}\n{check_id} destino: {DEFAULT}{clean_lines(_format_cause(check.cause))}"
+        target_and_cause = clean_lines(targets.name_of(key) + _format_cause(check.cause))
+        return f"{line} - destino: {target_and_cause}"
+    if status is Status.AVAILABLE:
+        return line
+    cause = clean_lines(_format_cause(check.cause))
+    return f"{line}\n{check_id} destino: {DEFAULT}{cause}"
 
 
 @lru_cache(maxsize=256)

@@ -75,11 +75,12 @@ def create_app(
         if not waiter_slots.acquire(blocking=False):
             return _build_check_response(check_id, None, targets)
         try:
-            return _build_check_response(check_id, wait_for_result(results, check_id, wait), targets)
+            result = wait_for_result(results, check_id, wait)
         except StoreUnavailable:  # the check is already accepted, so the client can poll with its id
-            return _build_check_response(check_id, None, targets)
+            result = None
         finally:
             waiter_slots.release()
+        return _build_check_response(check_id, result, targets)
 
     @app.get("/status/<check_id>")
     def show_check(check_id: str) -> Response:
@@ -108,9 +109,8 @@ def create_app(
             response = jsonify(ok=[_("proceso")], failing={"broker": str(exc)})
             response.status_code = 503
             return response
-        response = jsonify(
-            ok=[_("proceso"), "broker"], failing=dict.fromkeys(missing, _("abandonado por el supervisor"))
-        )
+        failing = dict.fromkeys(missing, _("abandonado por el supervisor"))
+        response = jsonify(ok=[_("proceso"), "broker"], failing=failing)
         response.status_code = 503 if missing else 200
         return response
 
@@ -131,10 +131,13 @@ def wait_for_result(results: Results, check_id: str, seconds: float) -> Check | 
     """Poll for a check's result for up to `seconds`; return None on timeout."""
     deadline = time.monotonic() + seconds
     pause = 0.002
-    while (check := results.get(check_id)) is None and time.monotonic() < deadline:
-        time.sleep(min(pause, max(0.0, deadline - time.monotonic())))
+    while True:
+        check = results.get(check_id)
+        remaining = deadline - time.monotonic()
+        if check is not None or remaining <= 0:
+            return check
+        time.sleep(min(pause, remaining))
         pause = min(pause * 1.5, 0.1)
-    return check
 
 
 def _refuse_pending(target: Target, calls: TargetCalls | None) -> None:
@@ -144,7 +147,10 @@ def _refuse_pending(target: Target, calls: TargetCalls | None) -> None:
 
 
 def _build_check_response(check_id: str, check: Check | None, targets: Targets) -> Response:
-    status = Status.IN_FLIGHT if check is None else check.status or Status.UNAVAILABLE
+    """Return 200 with the result of an ended check, or 202 if `check` is None because it is in flight."""
+    status = Status.IN_FLIGHT
+    if check is not None:
+        status = check.status or Status.UNAVAILABLE
     body: dict[str, Any] = {"id": check_id, "status": status.name.lower(), "text": status.text}
     body["target"] = targets.name_of(get_key(check_id))
     if check is not None:

@@ -53,10 +53,12 @@ def simulate_response(model: Model, check_id: str, now: float, since: float) -> 
     else:
         up = not any(start <= now - since < end for start, end in model.down)
     is_malformed = _hash_id(model.seed, check_id, b"malformed") < int(model.malformed * 2**64)
-    status = None if is_malformed else Status.AVAILABLE if up else Status.UNAVAILABLE
+    answer = Status.AVAILABLE if up else Status.UNAVAILABLE
+    status = None if is_malformed else answer
     if _hash_id(model.seed, check_id, b"hang") < int(model.hang * 2**64):
         return Behaviour(status, math.inf)
-    return Behaviour(status, latency_quantile(model.latency, _hash_id(model.seed, check_id, b"latency") / 2**64))
+    chance = _hash_id(model.seed, check_id, b"latency") / 2**64
+    return Behaviour(status, latency_quantile(model.latency, chance))
 
 
 def is_up(model: Model, now: float) -> bool:
@@ -68,8 +70,11 @@ def is_up(model: Model, now: float) -> bool:
     workers agree regardless of when they started.
     """
     day, second = divmod(now, _DAY)
-    changes, up = _simulate_day(model, int(day))
-    return up != bool(bisect_right(changes, second) % 2)
+    changes, is_up_at_midnight = _simulate_day(model, int(day))
+    changes_so_far = bisect_right(changes, second)
+    if changes_so_far % 2:
+        return not is_up_at_midnight
+    return is_up_at_midnight
 
 
 def latency_quantile(latency: Latency | None, chance: float) -> float:
@@ -91,14 +96,19 @@ def _simulate_day(model: Model, day: int) -> tuple[list[float], bool]:
     """Return the seconds of a day at which the receptor changes state, and whether it is up at midnight."""
     rng = random.Random(f"{model.seed} {model.mtbf} {model.mttr} {day}")
     up = is_up_at_midnight = rng.random() < model.mtbf / (model.mtbf + model.mttr)
-    changes, second = [], 0.0
-    while (second := second + rng.expovariate(1 / (model.mtbf if up else model.mttr))) < _DAY:
+    changes: list[float] = []
+    second = 0.0
+    while True:
+        mean_duration = model.mtbf if up else model.mttr
+        second += rng.expovariate(1 / mean_duration)
+        if second >= _DAY:
+            return changes, is_up_at_midnight
         changes.append(second)
         up = not up
-    return changes, is_up_at_midnight
 
 
 def _hash_id(seed: int, check_id: str, purpose: bytes = b"") -> int:
     """Return a deterministic 64-bit hash of an id and a purpose, using BLAKE2b keyed with the seed."""
     key = seed.to_bytes(8, "big")
-    return int.from_bytes(hashlib.blake2b(check_id.encode(), digest_size=8, key=key, person=purpose).digest(), "big")
+    digest = hashlib.blake2b(check_id.encode(), digest_size=8, key=key, person=purpose).digest()
+    return int.from_bytes(digest, "big")

@@ -28,7 +28,9 @@ _AVAILABLE = Status.AVAILABLE
 
 def with_answer(check: Check, cause: Cause | None) -> Check:
     """Return the check as available, or as unavailable because of `cause`."""
-    return Check(check[0], _AVAILABLE, check[2]) if cause is None else make_failed(check[0], check[2], cause)
+    if cause is None:
+        return Check(check.id, _AVAILABLE, check.trail)
+    return make_failed(check.id, check.trail, cause)
 
 
 class Background:
@@ -74,26 +76,36 @@ class Background:
 
     def wait_for_room(self) -> None:
         """Block while ROOM checks of the call center are held, at most for the time that one message can take."""
+        _shortest_timeout, longest_timeout = TIMEOUTS
         with self._changed:
-            self._changed.wait_for(lambda: sum(not get_key(held) for held in self._held_ids) < ROOM, TIMEOUTS[1] + 1)
+            self._changed.wait_for(self._has_room, longest_timeout + 1)
+
+    def _has_room(self) -> bool:
+        call_center_ids = [check_id for check_id in self._held_ids if not get_key(check_id)]
+        return len(call_center_ids) < ROOM
 
     def shut_down(self, timeout: float = DRAIN) -> None:
         """Wait for the answers of the running probes. Release the other checks, so that they are re-sent at once."""
         with self._changed:
             self._changed.wait_for(lambda: not self._held_ids, timeout)
-            unanswered, self._held_ids = list(self._held_ids), set()
+            unanswered = list(self._held_ids)
+            self._held_ids = set()
         self._renewer.stop()
         with self._renewing, suppress(StoreUnavailable):
             self._leases.renew(unanswered, 0)
 
     def _queue_answer(self, check: Check, failure: Failure | None, reading: Reading) -> None:
-        answer = with_answer(check, failure.cause if failure else None)
-        self._answers.append(add_reading(answer, reading) if get_key(check.id) else answer)
+        cause = failure.cause if failure else None
+        answer = with_answer(check, cause)
+        if get_key(check.id):  # only named targets keep a reading
+            answer = add_reading(answer, reading)
+        self._answers.append(answer)
         self._answered()
         self._sender.wake()
 
     def _send_answers(self) -> None:
-        if not (answers := [self._answers.popleft() for _ in range(len(self._answers))]):
+        answers = [self._answers.popleft() for _ in range(len(self._answers))]
+        if not answers:
             return
         try:
             self._forward(answers)

@@ -33,7 +33,8 @@ class Bus:
 
     def __init__(self, settings: Settings, role: Role | str, *, clock: Clock | None = None) -> None:
         """`role` is a `Role` or its id."""
-        role = {member.id: member for member in Role}[role] if isinstance(role, str) else role
+        if isinstance(role, str):
+            role = {member.id: member for member in Role}[role]
         self.celery = SuiteCelery(settings, role.id)
         self.celery.set_default()  # for `shared_task` and signatures, in every thread
         self.store = self.celery.store
@@ -64,7 +65,8 @@ class Bus:
 
         A malformed batch raises MalformedMessage and becomes a dead letter.
         """
-        hop, next_route = route.hop, route.then
+        hop = route.hop
+        next_route = route.then
         if hop is None:
             raise ValueError(f"no check arrives by {route}")
 
@@ -75,10 +77,10 @@ class Bus:
                 if self._heartbeat and self.takes_time():
                     self._heartbeat.wake()  # report these checks now, or they look lost when later ones overtake them
                 if not stamp_last:
-                    checks = retry_with_backoff(lambda: stamp(checks, self.clock.take))
+                    checks = self._add_timestamps(checks)
                 outgoing, message = work(checks)
                 if stamp_last:
-                    outgoing = retry_with_backoff(lambda: stamp(outgoing, self.clock.take))
+                    outgoing = self._add_timestamps(outgoing)
                 self.send(outgoing, hop, next_route, portion())
                 if message:
                     log.info(message)  # trusted text; as an argument it would be escaped and truncated
@@ -91,7 +93,10 @@ class Bus:
         """Timestamp and send on checks that the task of `route` held back. Blocks while the broker is down."""
         if route.hop is None:
             raise ValueError(f"no check arrives by {route}")
-        self.send(retry_with_backoff(lambda: stamp(checks, self.clock.take)), route.hop, route.then)
+        self.send(self._add_timestamps(checks), route.hop, route.then)
+
+    def _add_timestamps(self, checks: Sequence[Check]) -> list[Check]:
+        return retry_with_backoff(lambda: stamp(checks, self.clock.take))
 
     def send(self, checks: Sequence[Check], hop: Hop, to: Route | None = None, portion: int | None = None) -> None:
         """Send checks that completed `hop` to the task `to`, or to the log manager. Blocks while the broker is down.
@@ -102,17 +107,21 @@ class Bus:
         """
         if not checks:
             return
-        wire, size = encode(checks), portion or MAX_BATCH
-        route, leading_args = (to, ()) if to else (Route.WRITE_LOG, (int(hop),))
+        wire = encode(checks)
+        size = portion or MAX_BATCH
         batches = [wire[start : start + size] for start in range(0, len(wire), size)]
-        self._publish(route, [(*leading_args, batch) for batch in batches])
-        if to and (len(checks) <= SMALL_BATCH or hop not in DEFERRED_HOPS):
+        if to is None:
+            self._publish(Route.WRITE_LOG, [(int(hop), batch) for batch in batches])
+            return
+        self._publish(to, [(batch,) for batch in batches])
+        if len(checks) <= SMALL_BATCH or hop not in DEFERRED_HOPS:
             self._delayed_hops.made(checks, hop)
 
     def _publish(self, route: Route, calls: Sequence[tuple[object, ...]]) -> None:
         """Publish one message per argument tuple in one round trip, and send Celery's publish signals."""
         messages: list[Put] = []
-        signal_arguments, address = [], {"exchange": "", "routing_key": route.queue}
+        signal_arguments = []
+        address = {"exchange": "", "routing_key": route.queue}
         for args in calls:
             headers = build_task_headers(route, os.urandom(16).hex())
             call: dict[str, Any] = {"body": (args, {}, {}), "headers": headers, **address}
@@ -153,10 +162,15 @@ class Bus:
         A running or rate-limited user task counts as progress, because it may take any time. So does a task in a pool
         child, which cannot report its own.
         """
-        active, limits = tuple(worker_state.active_requests), tuple(self._rate_limits.values())
-        is_busy = any(request.type not in SUITE_TASKS or request.worker_pid != os.getpid() for request in active)
-        self._progress += is_busy or any(bucket and bucket.contents for bucket in limits)
-        return int(sum(worker_state.total_count.values()) + retries.total() + self._progress)
+        active = tuple(worker_state.active_requests)
+        runs_user_task = any(request.type not in SUITE_TASKS for request in active)
+        runs_in_child = any(request.worker_pid != os.getpid() for request in active)
+        token_buckets = tuple(self._rate_limits.values())
+        is_rate_limited = any(bucket and bucket.contents for bucket in token_buckets)
+        if runs_user_task or runs_in_child or is_rate_limited:
+            self._progress += 1
+        accepted_tasks: int = sum(worker_state.total_count.values())
+        return accepted_tasks + retries.total() + self._progress
 
     def _list_unacknowledged_checks(self) -> list[str]:
         """Return the ids of the checks in this worker's unacknowledged batches, if its tasks are slow."""

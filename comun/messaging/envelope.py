@@ -31,9 +31,13 @@ LONGEST_ID = 255  # characters
 MAX_ENTRY_SIZE = 8_000_000  # bytes of an entry, and of a decompressed body
 ENTRY_KEPT = 65_536  # bytes of an entry kept in a dead letter; a truncated one cannot be replayed
 MAX_DEPTH = 200  # levels of nesting. At about 600 Celery cannot pickle a message for its pool, and the worker exits
-NO_MESSAGE, NO_BODY = N_("no es un mensaje: {kind}"), N_("el cuerpo no es JSON: {kind}")
-NO_BASE64, NOT_COMPRESSED = N_("el cuerpo no es base64"), N_("el cuerpo no se puede descomprimir: {kind}")
-WHOLE, OPTIONS = N_("mensaje"), N_("opciones")  # names of the enclosing object in error messages
+NO_MESSAGE = N_("no es un mensaje: {kind}")
+NO_BODY = N_("el cuerpo no es JSON: {kind}")
+NO_BASE64 = N_("el cuerpo no es base64")
+NOT_COMPRESSED = N_("el cuerpo no se puede descomprimir: {kind}")
+# Names of the enclosing object in error messages.
+WHOLE = N_("mensaje")
+OPTIONS = N_("opciones")
 _NESTING = frozenset((dict, list))
 _DECOMPRESSORS: dict[str, Any] = {
     "application/x-gzip": zlib.decompressobj,
@@ -54,7 +58,15 @@ def _is_time(text: str) -> bool:
 
 
 def _are_limits(limits: list[Any]) -> bool:
-    return len(limits) == 2 and all(s is None or (type(s) in (int, float) and 0 <= s < 2**31) for s in limits)
+    """Return whether a header holds a task's two time limits, each in seconds or None."""
+    if len(limits) != 2:
+        return False
+    durations = [limit for limit in limits if limit is not None]
+    return all(type(seconds) in (int, float) and 0 <= seconds < 2**31 for seconds in durations)
+
+
+def _are_signatures(signatures: list[Any]) -> bool:
+    return all(check_fields(OPTIONS, signature, SIGNATURE) for signature in signatures)
 
 
 # Maps each allowed type to its allowed values: `...` for any, a container, a predicate, or the `Fields` of an object.
@@ -103,7 +115,7 @@ ENVELOPE: Fields = {
     "headers": {dict: HEADERS},
 }
 SIGNATURE: Fields = {"task": TEXT, "args": {list: ...}, "kwargs": {dict: ...}, "options": {dict: ...}}
-SIGNATURES: Kinds = {list: lambda found: all(check_fields(OPTIONS, each, SIGNATURE) for each in found), NONE: ...}
+SIGNATURES: Kinds = {list: _are_signatures, NONE: ...}
 EMBEDDED: Fields = {
     **dict.fromkeys(("callbacks", "chain", "errbacks"), SIGNATURES),
     "chord": {dict: SIGNATURE, NONE: ...},
@@ -149,6 +161,17 @@ def unwrap(raw: bytes, queue: str, tag: str) -> Payload:
     """
     if not queue:
         raise MalformedMessage(_("no es un mensaje que un trabajador tomara de una cola"))
+    entry, body = _decode_entry(raw)
+    call = _validate_call(body)
+    redelivered = entry["properties"]["delivery_info"].get("redelivered") is True
+    properties = entry["properties"] | _build_delivery_properties(queue, tag, redelivered)
+    properties[ENTRY] = (raw[:ENTRY_KEPT], len(raw))
+    del properties["body_encoding"]
+    return {"headers": entry["headers"], "properties": properties, "body": call, **AS_IT_IS}
+
+
+def _decode_entry(raw: bytes) -> tuple[dict[str, Any], object]:
+    """Return an entry's valid envelope and its decoded body. Raises MalformedMessage, naming the step that failed."""
     error_text = NO_MESSAGE
     try:
         entry = check_fields(WHOLE, _decode(raw), ENVELOPE)
@@ -163,21 +186,20 @@ def unwrap(raw: bytes, queue: str, tag: str) -> Payload:
         raise
     except Exception as exc:  # each decompressor and each of kombu's JSON types has its own errors
         raise MalformedMessage(_(error_text, kind=type(exc).__name__)) from exc
+    return entry, body
+
+
+def _validate_call(body: object) -> list[Any]:
+    """Return a body as `[args, kwargs, options]`, with every option set. Raises MalformedMessage."""
     if not isinstance(body, list) or len(body) != 3 or [type(part) for part in body[:2]] != [list, dict]:
         raise MalformedMessage(_("el cuerpo no es [argumentos, argumentos con nombre, opciones] como lo envía Celery"))
-    # Set all four options: for a missing one, Celery would use a header of the same name.
-    embedded = dict.fromkeys(EMBEDDED) | check_fields(OPTIONS, body[2] or {}, {})
-    if len(embedded) > len(EMBEDDED):
+    args, kwargs, options = body
+    options = check_fields(OPTIONS, options or {}, fields={})
+    if options.keys() - EMBEDDED.keys():
         raise MalformedMessage(_("el cuerpo trae opciones desconocidas"))
-    body[2] = check_fields(OPTIONS, {name: value or None for name, value in embedded.items()}, EMBEDDED)
-    redelivered = entry["properties"]["delivery_info"].get("redelivered") is True
-    properties = (
-        entry["properties"]
-        | _build_delivery_properties(queue, tag, redelivered)
-        | {ENTRY: (raw[:ENTRY_KEPT], len(raw))}
-    )
-    del properties["body_encoding"]
-    return {"headers": entry["headers"], "properties": properties, "body": body, **AS_IT_IS}
+    # Set all four options: for a missing one, Celery would use a header of the same name.
+    all_options = {name: options.get(name) or None for name in EMBEDDED}
+    return [args, kwargs, check_fields(OPTIONS, all_options, EMBEDDED)]
 
 
 def wrap_refused(raw: bytes, queue: str, tag: str, exc: Exception, length: int) -> Payload:
@@ -187,9 +209,11 @@ def wrap_refused(raw: bytes, queue: str, tag: str, exc: Exception, length: int) 
     """
     try:
         headers = json.loads(raw)["headers"]
-        task, message_id = (text if isinstance(text := headers.get(name), str) else "" for name in ("task", "id"))
+        text_headers = {name: value for name, value in headers.items() if isinstance(value, str)}
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
-        task = message_id = ""
+        text_headers = {}
+    task = text_headers.get("task", "")
+    message_id = text_headers.get("id", "")
     letter = {"exc": exc, "queue": queue, "task": task, "message_id": message_id, "entry": raw, "length": length}
     headers = {"task": REFUSED, REFUSED: letter}
     return {"headers": headers, "properties": _build_delivery_properties(queue, tag), "body": None, **AS_IT_IS}
@@ -213,10 +237,10 @@ def _decompress(body: bytes, compression: str) -> bytes:
 def _decode(text: bytes) -> Any:
     """Decode JSON with kombu's types (datetime, Decimal, UUID, bytes), and limit its depth."""
     value = loads(text)  # type: ignore[no-untyped-call]
-    if text.count(b"[") + text.count(b"{") <= MAX_DEPTH:
+    if text.count(b"[") + text.count(b"{") <= MAX_DEPTH:  # too few brackets to nest that deep
         return value
-    level = [value]
-    for _down in range(MAX_DEPTH + 1):
+    level = [value]  # all values at one depth
+    for _depth in range(MAX_DEPTH + 1):
         if _NESTING.isdisjoint(map(type, level)):
             return value
         nested = (item.values() if type(item) is dict else item for item in level if type(item) in _NESTING)
@@ -241,7 +265,9 @@ def check_fields(name: str, found: object, fields: Fields) -> dict[str, Any]:
             continue
         if isinstance(values, dict):
             check_fields(field, value, values)
-        elif not (values(value) if callable(values) else value in values):
+            continue
+        is_valid = values(value) if callable(values) else value in values
+        if not is_valid:
             text = _("no es un mensaje de Celery: {name} con {field} inválido: {shown}")
             raise MalformedMessage(text.format(name=_(name), field=field, shown=_summarize_value(value)))
     return found

@@ -109,14 +109,17 @@ class QoS(redis.QoS):
     def restore_visible(self, *_: Any, **__: Any) -> None:
         """Requeue messages past the visibility timeout. Unreadable records become dead letters."""
         self.channel.restore_unheard()
-        for tag, value in self.channel.restore("", self.visibility_timeout) if self.channel.active_queues else ():
+        if not self.channel.active_queues:
+            return
+        unrestorable = self.channel.restore("", self.visibility_timeout)
+        for tag, value in unrestorable:
             if self.channel.carries_tasks:
                 self.channel.deliver(value, "", tag)
 
     def restore_by_tag(self, tag: Any, client: Any = None, leftmost: bool = False) -> None:
         """Requeue one message."""
-        for record in self.channel.restore(tag, 0):
-            if record[1].startswith(b"["):  # kombu's own record: a broadcast, or a message for a user's consumer
+        for _tag, record in self.channel.restore(tag, 0):
+            if record.startswith(b"["):  # kombu's own record: a broadcast, or a message for a user's consumer
                 super().restore_by_tag(tag, client, leftmost)
 
 
@@ -223,15 +226,20 @@ class Channel(redis.Channel):
         queues = self.active_queues
         self._turn = (self._turn + 1) % len(queues)
         queues = queues[self._turn :] + queues[: self._turn]
-        lists = [f"{queue}{self.sep}{step}" if step else queue for step in self.priority_steps for queue in queues]
+        lists = []
+        for priority in self.priority_steps:  # kombu keeps one list for each queue and priority
+            suffix = f"{self.sep}{priority}" if priority else ""
+            lists += [queue + suffix for queue in queues]
         self._next_tag = os.urandom(16).hex()
         _held.add(self._next_tag)
         keys = (self.unacked_key, self.unacked_index_key, *lists)
         wait = ("BLMOVE", queues[0], queues[0], "RIGHT", "RIGHT", timeout or self.brpop_timeout or 0)
         take = ("EVAL", _TAKE, len(keys), *keys, self._next_tag, MAX_ENTRY_SIZE, ENTRY_KEPT)
-        self._in_poll = connection = self.client.connection
+        commands = [take] if self._has_more else [wait, take]
+        connection = self.client.connection
+        self._in_poll = connection
         self._brpop_sent_at = time.monotonic()
-        connection.send_packed_command(connection.pack_commands([take] if self._has_more else [wait, take]))
+        connection.send_packed_command(connection.pack_commands(commands))
 
     def _brpop_read(self, **options: Any) -> bool:
         """Read the replies to `_brpop_start` and deliver the fetched message. Raises Empty if there is none."""
@@ -245,12 +253,17 @@ class Channel(redis.Channel):
             store.counted(exc)
             self._abandon()
             raise
-        tag, self._next_tag, self._in_poll = self._next_tag, "", None
-        self._has_more = bool(reply and reply[3])
+        tag = self._next_tag
+        self._next_tag = ""
+        self._in_poll = None
         if not reply:
+            self._has_more = False
             _held.discard(tag)
             raise Empty
-        self.deliver(reply[1], reply[0].decode().partition(self.sep)[0], tag, reply[2])
+        list_name, entry, length, has_more = reply
+        self._has_more = bool(has_more)
+        queue, _separator, _priority = list_name.decode().partition(self.sep)
+        self.deliver(entry, queue, tag, length)
         return True
 
     def _abandon(self) -> None:
@@ -258,7 +271,8 @@ class Channel(redis.Channel):
         self.client.connection.disconnect()
         _abandoned.add(self._next_tag)
         _held.discard(self._next_tag)
-        self._next_tag, self._in_poll = "", None
+        self._next_tag = ""
+        self._in_poll = None
 
 
 class Transport(redis.Transport):

@@ -133,10 +133,11 @@ class Outbox:
 
     def _execute_confirmed(self, pipe: Pipeline) -> list[Any]:
         """Execute a pipeline of writes and return its replies, once enough replicas confirm them."""
-        if self._replicas:
-            pipe.wait(self._replicas, REPLICATION_TIMEOUT)
-        answers: list[Any] = pipe.execute()
-        if self._replicas and (confirmations := answers.pop()) < self._replicas:
+        if not self._replicas:
+            return pipe.execute()
+        pipe.wait(self._replicas, REPLICATION_TIMEOUT)
+        *answers, confirmations = pipe.execute()
+        if confirmations < self._replicas:
             raise StoreUnavailable(
                 _("réplicas que confirman la escritura: {n} de {asked}", n=confirmations, asked=self._replicas)
             )
@@ -178,9 +179,8 @@ class Outbox:
             )
             if not scored:
                 return []
-            attempts = cast(
-                "list[str | None]", self._client.hmget(store.ATTEMPTS, [check_id for check_id, _ in scored])
-            )
+            ids = [check_id for check_id, _due in scored]
+            attempts = cast("list[str | None]", self._client.hmget(store.ATTEMPTS, ids))
         rows = ((check_id, due, count) for (check_id, due), count in zip(scored, attempts, strict=True))
         pending = entries.decode_entries(store.OUTBOX, rows, _decode_pending)
         if len(pending) < len(scored):
@@ -225,14 +225,16 @@ class Outbox:
         with store.translate_errors():
             max_score = "+inf"
             if overdue is not None:
-                max_score = str(int(cast("str | None", self._client.get(store.CLOCK)) or 0) - overdue)
+                now = int(cast("str | None", self._client.get(store.CLOCK)) or 0)
+                max_score = str(now - overdue)
             members = cast(
                 "list[str]",
                 self._client.zrange(
                     store.OUTBOX, cast(int, max_score), cast(int, "-inf"), desc=True, byscore=True, offset=0, num=limit
                 ),
             )
-        return self.without_result(sorted(entries.decode_entries(store.OUTBOX, members, parse_id), reverse=True))
+        valid_ids = entries.decode_entries(store.OUTBOX, members, parse_id)
+        return self.without_result(sorted(valid_ids, reverse=True))
 
     def without_result(self, ids: Sequence[str]) -> list[str]:
         """Return those of `ids` that have no stored result."""
@@ -256,5 +258,7 @@ def _is_id(raw: bytes) -> bool:
 
 def _decode_pending(row: tuple[str, float, str | None]) -> Pending:
     check_id, due, attempts = row
-    count = int(attempts) if attempts and attempts.isdecimal() and len(attempts) < 10 else 0
+    count = 0  # also if the stored count is corrupt
+    if attempts and attempts.isdecimal() and len(attempts) < 10:
+        count = int(attempts)
     return Pending(parse_id(check_id), int(max(due, 0)), count)  # a score can be -inf

@@ -49,10 +49,10 @@ class CountBuffer:
         unless: Write = UNNUMBERED,
         named: TargetIncrements | None = None,
     ) -> None:
-        """Add counts in memory. Beyond LONGEST seconds the oldest are dropped, but totals are kept.
+        """Add counts in memory. Beyond MAX_BUFFERED_SECONDS the oldest are dropped, but totals are kept.
 
         With `unless`, the counts apply only if that write has not reached the store, and they prevent it from applying
-        later. Beyond LONGEST such entries, the oldest are counted unconditionally. `named` counts by named target.
+        later. Beyond as many such entries, the oldest are counted unconditionally. `named` counts by named target.
         """
         named = named or Counter()
         with self._lock:
@@ -86,7 +86,9 @@ class CountBuffer:
                 self._unconfirmed = self._conditional.popleft()
             elif self._totals or self._named:
                 self._unconfirmed = (self._writer.next(), self._increments, self._totals, self._named)
-                self._increments, self._totals, self._named = {}, Counter(), Counter()
+                self._increments = {}
+                self._totals = Counter()
+                self._named = Counter()
         return self._unconfirmed
 
 
@@ -148,10 +150,16 @@ class Tally:
 
 def _count_accepted_by_target(checks: Iterable[Check]) -> list[Command]:
     default, named = _split_by_layout(list(checks))
-    return count_accepted(default) + target_counters.count_accepted(named) if named else count_accepted(default)
+    commands = count_accepted(default)
+    if named:
+        return commands + target_counters.count_accepted(named)
+    return commands
 
 
 def _split_by_layout(checks: Sequence[Check]) -> tuple[Sequence[Check], Sequence[Check]]:
     """Return the call center's checks and the named targets' checks."""
     named = [check for check in checks if get_key(check.id)]
-    return [check for check in checks if not get_key(check.id)] if named else checks, named
+    if not named:
+        return checks, named
+    default = [check for check in checks if not get_key(check.id)]
+    return default, named

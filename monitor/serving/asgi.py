@@ -44,14 +44,19 @@ def make_asgi_app(
     shortcut = Shortcut(wsgi, accept, refusal) if has_shortcut else None
 
     async def serve(scope: Message, receive: Receive, send: Send) -> None:
-        beat(scope["server"][1])  # here too, since a user's middleware may bypass ours
+        _host, port = scope["server"]
+        beat(port)  # here too, since a user's middleware may bypass ours
         is_plain = (scope["path"], scope["method"], scope["query_string"]) == PLAIN
-        if is_plain and shortcut and shortcut(environ := build_environ(scope)):
-            if response := await shortcut.respond(environ):
-                await send({"type": "http.response.start", "status": 200, "headers": encode_headers(response[1])})
-                await send({"type": "http.response.body", "body": response[0]})
+        if is_plain and shortcut:
+            environ = build_environ(scope)
+            response = await shortcut.respond(environ) if shortcut(environ) else None
+            if response:
+                body, headers = response
+                await send({"type": "http.response.start", "status": 200, "headers": encode_headers(headers)})
+                await send({"type": "http.response.body", "body": body})
                 return
-            scope = {**scope, EXTRA_ENVIRON: {EARLIER_OUTCOME: environ.get(EARLIER_OUTCOME)}}
+            if EARLIER_OUTCOME in environ:  # Flask must not accept a second check for this request
+                scope = {**scope, EXTRA_ENVIRON: {EARLIER_OUTCOME: environ[EARLIER_OUTCOME]}}
         await through_flask(scope, receive, send)
 
     return serve

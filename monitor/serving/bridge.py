@@ -52,8 +52,10 @@ def wrap_in_asgi(wsgi: Wsgi, pool: ThreadPool | None = None) -> Asgi:
 
 def build_environ(scope: Message) -> Environ:
     """Return the WSGI environment of an ASGI request, without `wsgi.input`."""
-    path, query = scope["path"], scope["query_string"]
-    server, client = scope["server"], scope["client"]
+    path = scope["path"]
+    query = scope["query_string"]
+    server = scope["server"]
+    client = scope["client"]
     environ = {
         "REQUEST_METHOD": scope["method"],
         "SCRIPT_NAME": "",
@@ -76,8 +78,10 @@ def build_environ(scope: Message) -> Environ:
     for name, value in scope["headers"]:
         if key := _environ_key(name):
             text = value.decode("latin-1")
-            separator = "; " if key == "HTTP_COOKIE" else ","
-            environ[key] = f"{environ[key]}{separator}{text}" if key in environ else text
+            if key in environ:  # WSGI joins repeated headers
+                separator = "; " if key == "HTTP_COOKIE" else ","
+                text = f"{environ[key]}{separator}{text}"
+            environ[key] = text
     return environ
 
 
@@ -118,7 +122,8 @@ class _Body(io.RawIOBase):
     def readinto(self, buffer: Any) -> int:
         unread = self._unread or memoryview(self._next_chunk())
         size = min(len(buffer), len(unread))
-        buffer[:size], self._unread = unread[:size], unread[size:]
+        buffer[:size] = unread[:size]
+        self._unread = unread[size:]
         return size
 
 
@@ -126,13 +131,19 @@ class _Exchange:
     """One request and its response. Created on the event loop; `run` is called in a thread."""
 
     def __init__(self, wsgi: Wsgi, scope: Message, receive: Receive, send: Send) -> None:
-        self._wsgi, self._scope, self._receive, self._send = wsgi, scope, receive, send
+        self._wsgi = wsgi
+        self._scope = scope
+        self._receive = receive
+        self._send = send
         self._loop = asyncio.get_running_loop()
         # The last messages of the response, which the thread does not wait for.
         self.remaining: asyncio.Future[list[Message]] = self._loop.create_future()
         self._start: Message | None = None
         self._length: bytes | None = None  # the response's Content-Length
-        self._has_more_body = self._is_streaming = self._is_finished = self._is_gone = False
+        self._has_more_body = False  # part of the request's body is unread
+        self._is_streaming = False  # the response's headers are on their way
+        self._is_finished = False  # the thread has handed over the end of the response
+        self._is_gone = False  # the connection can no longer be used
         self._watcher: asyncio.Task[None] | None = None
 
     def abandon(self) -> None:
@@ -158,7 +169,8 @@ class _Exchange:
         try:
             last = b""
             for chunk in chunks:
-                if not self._is_streaming and b"%d" % len(chunk) == self._length:
+                is_whole_body = not self._is_streaming and b"%d" % len(chunk) == self._length
+                if is_whole_body:
                     last = chunk
                     break
                 self._write(chunk)

@@ -110,7 +110,8 @@ class Shortcut:
         self._accept = accept
         self._middleware = wrap_wsgi(_Dispatch, beat=bool, restrict_html=False)
         self._trap: Any = _ContextTrap()
-        self._is_off = self._is_compared = False
+        self._is_off = False
+        self._is_compared = False  # in this iteration of the event loop
         self._app: Any = None
         # The containers that the last inspection depended on, and their contents at that time.
         self._watched: list[Any] = []
@@ -137,16 +138,20 @@ class Shortcut:
 
         async def accept() -> str:
             try:
-                check_id = environ[EARLIER_OUTCOME] = await self._accept()
+                check_id = await self._accept()
             except Exception as exc:
                 environ[EARLIER_OUTCOME] = exc
                 raise
+            environ[EARLIER_OUTCOME] = check_id
             return check_id
 
-        tokens = _cv_app.set(self._trap), _cv_request.set(self._trap)
+        app_token = _cv_app.set(self._trap)
+        request_token = _cv_request.set(self._trap)
         try:
             dispatch = self._middleware(environ, _return_headers)
-            if type(dispatch) is not _Dispatch or self._guard.function(environ) is not None:
+            if type(dispatch) is not _Dispatch:  # the middleware answered, or wrapped the body
+                return None
+            if self._guard.function(environ) is not None:  # the guard answered
                 return None
             match await self._view.handler(_NO_QUERY, accept):
                 case body, headers if type(body) is bytes and type(headers) is list and not self._trap.is_sprung:
@@ -155,8 +160,8 @@ class Shortcut:
         except (Exception, _NeedsContext):  # noqa: BLE001, S110 Flask meets the same error, and handles it
             pass
         finally:
-            _cv_app.reset(tokens[0])
-            _cv_request.reset(tokens[1])
+            _cv_app.reset(app_token)
+            _cv_request.reset(request_token)
             if self._trap.is_sprung:
                 self._turn_off("flask.request")
         return None
@@ -182,12 +187,14 @@ class Shortcut:
         if type(app) is not Flask:
             return f"app: {type(app).__name__}"
         # Copy first: a change that another thread makes during the inspection then causes another one.
-        self._app, self._watched = app, list(self._list_containers(app))
+        self._app = app
+        self._watched = list(self._list_containers(app))
         self._contents = [container.copy() for container in self._watched]
         self._is_routed.cache_clear()
         return next(self._find_differences(app), None)
 
     def _list_containers(self, app: Flask) -> Iterator[Any]:
+        """Yield the dicts and lists that change when someone adds a hook, a view, a setting or a patch."""
         yield from (vars(app), app.config, app.extensions, app.view_functions, app.teardown_appcontext_funcs)
         for name in _HOOKS:
             by_blueprint = getattr(app, name)
@@ -199,11 +206,13 @@ class Shortcut:
         yield vars(Flask)
 
     def _find_differences(self, app: Flask) -> Iterator[str]:
+        """Yield the name of each part that a user has changed. Also keep the guard and the view, for `respond`."""
         yield from (f"flask.{name}" for name, signal in _SIGNALS.items() if signal.receivers)
         yield from _find_patched_methods()
         yield from _find_changed_attributes(app)
         hooks = {name: _list_app_wide(getattr(app, name)) for name in _HOOKS}
-        guards, handlers = hooks.pop("before_request_funcs"), hooks.pop("error_handler_spec")
+        guards = hooks.pop("before_request_funcs")
+        handlers = hooks.pop("error_handler_spec")
         yield from (f"app.{name}" for name, callbacks in hooks.items() if callbacks)
         if [type(guard) for guard in guards] != [EnvironHook]:
             yield "app.before_request_funcs"
@@ -211,13 +220,13 @@ class Shortcut:
             yield "app.error_handler_spec"
         if _get_wrapped(app.wsgi_app, self._middleware) != MethodType(Flask.wsgi_app, app):
             yield "app.wsgi_app"
-        self._guard, view = guards[0], app.view_functions[_find_endpoint(app, None)]
+        self._guard = guards[0]
+        view = app.view_functions[_find_endpoint(app, None)]
         if type(view) is not CheckView:
             yield "app.view_functions"
             return
-        self._view, intake = view, view.intake
-        is_patched = vars(intake).keys() & vars(Intake) or Intake.accept.__globals__["__name__"] != Intake.__module__
-        if type(intake) is not Intake or is_patched or self._accept != intake.accept_async:
+        self._view = view
+        if _is_modified(view.intake) or self._accept != view.intake.accept_async:
             yield "intake"
 
     def _routes_to_view(self, host: str | None) -> bool:
@@ -228,6 +237,15 @@ class Shortcut:
             return False
 
 
+def _is_modified(intake: Intake) -> bool:
+    """Return whether the intake is of a subclass, or has a method that was replaced on it or on its class."""
+    if type(intake) is not Intake:
+        return True
+    replaced_on_instance = vars(intake).keys() & vars(Intake)
+    accept_module = Intake.accept.__globals__["__name__"]
+    return bool(replaced_on_instance) or accept_module != Intake.__module__
+
+
 def _return_headers(_status: str, headers: list[tuple[str, str]]) -> list[tuple[str, str]]:
     return headers
 
@@ -235,16 +253,21 @@ def _return_headers(_status: str, headers: list[tuple[str, str]]) -> list[tuple[
 def _find_endpoint(app: Flask, host: str | None) -> str:
     """Return the endpoint of a plain check. Raises HTTPException if Flask would refuse or redirect it."""
     environ = {"REQUEST_METHOD": "GET", "PATH_INFO": CHECKS, "SERVER_NAME": "localhost", "SERVER_PORT": "80"}
-    environ |= {"wsgi.url_scheme": "http"} | ({} if host is None else {"HTTP_HOST": host})
+    environ["wsgi.url_scheme"] = "http"
+    if host is not None:
+        environ["HTTP_HOST"] = host
     adapter = app.create_url_adapter(flask.Request(environ))
     assert adapter is not None  # noqa: S101 there is one for every request
-    return str(adapter.match()[0])
+    endpoint, _arguments = adapter.match()
+    return str(endpoint)
 
 
 def _list_app_wide(by_blueprint: Mapping[str | None, Any]) -> list[Any]:
     """Return the application-wide callbacks. For error handlers, return one mapping per status code."""
     callbacks = by_blueprint.get(None, [])
-    return list(filter(None, callbacks.values() if isinstance(callbacks, dict) else callbacks))
+    if isinstance(callbacks, dict):
+        callbacks = callbacks.values()
+    return [callback for callback in callbacks if callback]
 
 
 def _get_wrapped(wsgi: object, middleware: Any) -> object:
@@ -260,7 +283,9 @@ def _find_changed_attributes(app: Flask) -> Iterator[str]:
     new = Flask(__name__)
     missing = object()
     for name, value in vars(app).copy().items():
-        if name not in _EXEMPT_ATTRIBUTES and name not in _HOOKS and value != vars(new).get(name, missing):
+        if name in _EXEMPT_ATTRIBUTES or name in _HOOKS:
+            continue
+        if value != vars(new).get(name, missing):
             yield f"app.{name}"
     # Not `new.config`: FLASK_DEBUG changes that too.
     for name, value in {**Flask.default_config, "DEBUG": False}.items():
@@ -274,7 +299,9 @@ def _find_patched_methods() -> Iterator[str]:
         for name, member in vars(cls).items():
             if type(member) is FunctionType:
                 module = member.__globals__.get("__name__", "")  # `functools.wraps` copies `__module__`
+            elif isinstance(member, type):
+                module = member.__module__
             else:
-                module = member.__module__ if isinstance(member, type) else type(member).__module__
+                module = type(member).__module__
             if module.partition(".")[0] not in _OWN_PACKAGES:
                 yield f"{cls.__name__}.{name}"

@@ -23,7 +23,9 @@ class ThreadPool:
     """
 
     def __init__(self, size: int = THREADS, limit: int = MAX_THREADS, blocked_after: float = BLOCKED_AFTER) -> None:
-        self._size, self._limit, self._blocked_after = size, limit, blocked_after
+        self._size = size
+        self._limit = limit
+        self._blocked_after = blocked_after
         self._queue: SimpleQueue[Job | None] = SimpleQueue()  # None stops one thread
         self._started: dict[Job, float] = {}  # unfinished job → its start (monotonic seconds), infinite while queued
         self._threads = 0
@@ -46,8 +48,9 @@ class ThreadPool:
     def _resize(self) -> None:
         starts = self._started.copy().values()
         threshold = time.monotonic() - self._blocked_after
+        blocked = sum(1 for start in starts if start < threshold)
         # Two threads for each blocked one: the queued jobs probably block too, and doubling gets past them quickly.
-        allowed = min(self._size + 2 * sum(start < threshold for start in starts), self._limit)
+        allowed = min(self._size + 2 * blocked, self._limit)
         wanted = min(len(starts), allowed)
         while self._threads < wanted and self._add_thread():
             pass
