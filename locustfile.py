@@ -176,7 +176,8 @@ def start(environment: Environment, **__: Any) -> None:
 @events.test_stop.add_listener
 def stop(environment: Environment, **__: Any) -> None:
     """Close the records file. The master or standalone process then reconciles and judges the run."""
-    runner, options = environment.runner, environment.parsed_options
+    runner = environment.runner
+    options = environment.parsed_options
     if isinstance(runner, MasterRunner):
         stop_workers(runner)
     plan = recorder.end(environment.host, runner.target_user_count)

@@ -114,7 +114,8 @@ def command(
         print("\n".join(closing_lines(threads, requests, made)), end="\n\n")
     echo("\n".join(list_brief_lines(done.summary, make_painter())))
     print(_("Informe: {path}", path=done.folder / "report.html"))
-    code, meaning = int(done.exit), MEANINGS[done.exit]
+    code = int(done.exit)
+    meaning = MEANINGS[done.exit]
     echo(_("El porcentaje por sí solo no decide. Código de salida {code}: {meaning}.", code=code, meaning=meaning))
     if step := describe_next_step(done.summary, order, "python test_monitor.py", sys.argv[1:]):
         echo(step)

@@ -54,7 +54,10 @@ class Suite:
     """A running suite."""
 
     def __init__(self, terminal: Terminal, url: str, logs: Path, env: Mapping[str, str]) -> None:
-        self._terminal, self.url, self.logs, self._env = terminal, url, logs, env
+        self._terminal = terminal
+        self.url = url
+        self.logs = logs
+        self._env = env
 
     def console(self, process: str) -> str:
         """Return one process's output without the name prefix that `up` adds."""
@@ -85,7 +88,8 @@ class Suite:
 @contextmanager
 def suite(folder: Path, **variables: str) -> Iterator[Suite]:
     """Start the suite with these environment variables, wait until it is ready, and shut it down on exit."""
-    port, logs = free_port(), folder / "logs"
+    port = free_port()
+    logs = folder / "logs"
     env = {**os.environ, "VAR_DIR": str(folder / "var"), "LOGS_DIR": str(logs), "COLUMNS": "112", **variables}
     env[COMMAND_VARIABLE] = "python -m experimento"  # keeps the interpreter's path out of the pictures
     terminal = Terminal([sys.executable, "-m", "experimento", "up", "--verbose", "--port", str(port)], env, ROOT)

@@ -20,8 +20,10 @@ from comun.errors import SuiteError
 from experimento.exits import Exit
 
 RESULTS = Path(__file__).with_name("results")
-IDLE_SAMPLES, STARTS = 50, 5
-INTERVAL, QUICK_INTERVAL = 10.0, 2.0  # seconds between the checks of each target
+IDLE_SAMPLES = 50
+STARTS = 5
+INTERVAL = 10.0  # seconds between the checks of each target
+QUICK_INTERVAL = 2.0
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"], "show_default": True})

@@ -33,7 +33,9 @@ class Application:
 
     def __init__(self, workload: str = "single", *, hosts: int = 1, failing: float = 0, retrying: float = 0) -> None:
         self._random = random.Random(1)
-        self._canvases, self._failing, self._retrying = WORKLOADS[workload], failing, retrying
+        self._canvases = WORKLOADS[workload]
+        self._failing = failing
+        self._retrying = retrying
         self._api = [self._make_process("api" if hosts > 1 else "worker1") for _ in range(4)]
         self._workers = [
             (self._make_process(f"worker{number}"), [self._make_process(f"worker{number}") for _ in range(_CHILDREN)])
@@ -65,7 +67,8 @@ class Application:
                         segments[host] += segment.tell() >= SEGMENT_SIZE
 
     def _make_process(self, host: str) -> _Process:
-        pid, token = self._random.randrange(5_000_000, 6_000_000), self._random.getrandbits(32)  # above any real PID
+        pid = self._random.randrange(5_000_000, 6_000_000)  # above any real PID
+        token = self._random.getrandbits(32)
         return _Process(host, f"{pid}.123456-4026531836-{token:08x}")
 
     def _make_id(self) -> str:
@@ -74,10 +77,14 @@ class Application:
 
     def _make_request(self) -> tuple[str, list[_Line], bool]:
         """Return a request's id, its lines, and whether it succeeds. Any failure or retry is in its last task."""
-        canvas, api = self._random.choice(self._canvases), self._random.choice(self._api)
-        request, draw = self._make_id(), self._random.random()
+        canvas = self._random.choice(self._canvases)
+        api = self._random.choice(self._api)
+        request = self._make_id()
+        draw = self._random.random()
         lines: list[_Line] = []
-        publisher, parent, root = api, "", request
+        publisher = api
+        parent = ""
+        root = request
         if canvas != "single":
             is_chain = canvas == "chain"
             names = ("shop.reserve", "shop.charge") if is_chain else ("shop.pack",) * 3
@@ -99,7 +106,9 @@ class Application:
             runner = self._add_run(lines, runner, columns, 2)
         fails = draw < self._failing
         lines.append((runner, f"failed\t{columns}\tValueError: declined" if fails else f"finished\t{columns}\t"))
-        self.tasks, self.requests, self.failed = self.tasks + 1, self.requests + 1, self.failed + fails
+        self.tasks = self.tasks + 1
+        self.requests = self.requests + 1
+        self.failed = self.failed + fails
         return request, lines, not fails
 
     def _add_run(

@@ -59,7 +59,8 @@ class Shop:
 
     def __init__(self, stand: Stand, variables: Mapping[str, str], pool: str) -> None:
         self.journal = stand.directory / "journal"
-        self._stand, self._pool = stand, pool
+        self._stand = stand
+        self._pool = pool
         self.variables = {
             **variables,
             "PYTHONPATH": f"{SHOP.parent}{os.pathsep}{ROOT}",
@@ -139,7 +140,8 @@ def _find_disagreements(
     if account.endings.keys() != set(accepted):
         yield "", f"{len(account.endings)} requests of {len(accepted)} orders"
     for order in accepted:
-        outcome, rows = account.endings[order].fate, shipped.get(order, 0)
+        outcome = account.endings[order].fate
+        rows = shipped.get(order, 0)
         expected: tuple[Outcome, ...] = (Outcome.EFFECT_TWICE,) if rows > 1 else DONE if rows else NOT_DONE
         if rows == 1 and order in waiting:  # killed before the acknowledgement: a task of it will run again
             expected = (*expected, Outcome.UNDER_WAY)
@@ -160,7 +162,8 @@ def _read_raw_messages(url: str) -> str:
 
 def _wait_for_work(journal: Path) -> None:
     """Wait until the journal grows, or for `STARTED` seconds if no work is left."""
-    before, since = _measure_journal(journal), time.monotonic()
+    before = _measure_journal(journal)
+    since = time.monotonic()
     while _measure_journal(journal) == before and time.monotonic() - since < STARTED:
         time.sleep(0.02)
 
@@ -176,7 +179,8 @@ def _wait_until_still(journal: Path, url: str) -> None:
             or any(snapshot.counts.values())
             or Stage.QUEUED in snapshot.ids.values()
         ):
-            before, since = now, time.monotonic()
+            before = now
+            since = time.monotonic()
         time.sleep(0.2)
 
 

@@ -79,7 +79,8 @@ def main(
         costs = list(
             zip(*([measure(checkout, arguments) for checkout in checkouts] for _ in range(rounds)), strict=True)
         )
-    requests, failed = application.requests, application.failed
+    requests = application.requests
+    failed = application.failed
     expected = (requests, requests - failed, *([failed] if failed else []))
     click.echo(f"{application.tasks:,} tasks, {requests:,} requests, {size / 1e6:,.0f} MB of journals\n")
     click.echo("| checkout | CPU | per task | peak memory |\n| --- | ---: | ---: | ---: |")

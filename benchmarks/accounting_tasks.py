@@ -32,7 +32,8 @@ def produce() -> None:
     """For each `NAME COUNT` line on stdin, publish the tasks and print the CPU seconds spent publishing."""
     for line in sys.stdin:
         name, count = line.split()
-        task, before = globals()[name], time.process_time()
+        task = globals()[name]
+        before = time.process_time()
         for _ in range(int(count)):
             task.delay()
         used = time.process_time() - before

@@ -21,7 +21,8 @@ _APPLICATION = 'from celery import Celery\napp = Celery("shop")\n'
 def main(rounds: int) -> None:
     """Run both commands in turn against one idle worker, and print their median times."""
     with Stand("check") as stand:
-        url, file = stand.broker(), stand.directory / "targets.toml"
+        url = stand.broker()
+        file = stand.directory / "targets.toml"
         (stand.directory / "shop.py").write_text(_APPLICATION)
         file.write_text(f'[[target]]\nname = "shop"\nbroker = "{url}"\n')
         stand.python("worker", "celery", "-A", "shop", "worker", "-c", "1", env={"CELERY_BROKER_URL": url})
@@ -35,7 +36,8 @@ def main(rounds: int) -> None:
         seconds: dict[str, list[float]] = {name: [] for name in commands}
         for _round in range(rounds + 1):  # the first compiles the bytecode
             for name, words in commands.items():
-                argv, started = [sys.executable, "-m", *words], time.monotonic()
+                argv = [sys.executable, "-m", *words]
+                started = time.monotonic()
                 subprocess.run(argv, cwd=stand.directory, env=os.environ | variables, check=True, capture_output=True)
                 seconds[name].append(time.monotonic() - started)
     check, ping = (statistics.median(times[1:]) for times in seconds.values())

@@ -32,9 +32,11 @@ _SAMPLES = 5  # restarts of each kind that are timed
 def time_restart(folder: Path, *, is_graceful: bool) -> float:
     """Return the median seconds from ending the example's worker until its replacement is ready."""
     system = read_system(folder / "experiment.toml", os.environ.get)
-    restarter, samples = Restarter(system, folder), []
+    restarter = Restarter(system, folder)
+    samples = []
     for _sample in range(_SAMPLES):
-        (instance,), began = find_instances(system), time.monotonic()
+        (instance,) = find_instances(system)
+        began = time.monotonic()
         if is_graceful:
             restarter.stop([instance])
         else:
@@ -69,7 +71,8 @@ def main() -> None:
     """Run the benchmark on a Redis of its own."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--checkout", type=Path, default=ROOT)
-    checkout, port = parser.parse_args().checkout.resolve(), find_free_port()
+    checkout = parser.parse_args().checkout.resolve()
+    port = find_free_port()
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as name:
         folder = Path(shutil.copytree(checkout / "examples" / "store", Path(name, "store")))
         os.environ.update(

@@ -62,9 +62,11 @@ KINDS: dict[str, Callable[[str, int, int], Codes]] = {"generator": generator, "b
 
 def main(kind: str, url: str, users: str, each: str) -> None:
     """Run one load and print its request counts, duration and CPU time."""
-    started, cpu = time.monotonic(), time.process_time()
+    started = time.monotonic()
+    cpu = time.process_time()
     codes = KINDS[kind](url, int(users), int(each))
-    taken, used = time.monotonic() - started, time.process_time() - cpu
+    taken = time.monotonic() - started
+    used = time.process_time() - cpu
     print(json.dumps({"requests": codes.total(), "not_200": codes.total() - codes[200], "seconds": taken, "cpu": used}))
 
 

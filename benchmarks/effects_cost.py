@@ -90,7 +90,8 @@ def one_round(folder: Path, variables: dict[str, str], tasks: int) -> list[float
         "CELERY_ACCOUNTING_PAUSES": "1",
         "PYTHONWARNINGS": "ignore",  # Celery's about root
     }
-    url, seconds = variables["BROKER_URL"], []
+    url = variables["BROKER_URL"]
+    seconds = []
     with ExitStack() as stack, Celery(broker=url, backend=url) as app:
         for side in "01":
             code = f"from benchmarks.effects_tasks import serve; serve({str(folder / side)!r}, 'side{side}')"

@@ -35,13 +35,16 @@ def serve(folder: str, queue: str) -> None:
 @app.task(name="order")
 def order(number: int) -> float:
     """Return the seconds that it took."""
-    start, url = time.perf_counter(), f"http://127.0.0.1:{os.environ['HTTP_PORT']}"
+    start = time.perf_counter()
+    url = f"http://127.0.0.1:{os.environ['HTTP_PORT']}"
     _write(orders.insert().values(id=number, customer="ana@example.com", state="new"))
     requests.post(f"{url}/charges", json={"order": number, "amount": 1_250}, timeout=10)
     _write(orders.update().where(orders.c.id == number).values(state="paid"))
     Path(f"invoice-{number}.txt").write_text("12.50", "utf-8")
     message = EmailMessage()
-    message["From"], message["To"], message["Subject"] = "shop@example.com", "ana@example.com", f"Order {number}"
+    message["From"] = "shop@example.com"
+    message["To"] = "ana@example.com"
+    message["Subject"] = f"Order {number}"
     message.set_content("Thank you.")
     with smtplib.SMTP("127.0.0.1", int(os.environ["SMTP_PORT"]), "localhost") as client:
         client.send_message(message)

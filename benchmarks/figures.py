@@ -68,7 +68,8 @@ class Ratio:
     goals: Goals = ()
 
 
-_SERVED, _COST = ("suite", "checks_per_second"), ("suite", "cpu_per_1000")
+_SERVED = ("suite", "checks_per_second")
+_COST = ("suite", "cpu_per_1000")
 _HOOKED = ("hooked", "checks_per_second")
 RATIOS = (
     Ratio("Consultas/s, suite / naive", _SERVED, ("naive", "checks_per_second"), ((1, 40), (100, 120))),

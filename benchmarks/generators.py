@@ -43,7 +43,8 @@ def in_turn(users: Sequence[int], beside: Path | None, plan: Plan, say: Say) -> 
                 for name, (kind, tree) in kinds.items():
                     say(f"Ronda {number} de {plan.rounds}, {server}, usuarios: {count}, generador: {name}…")
                     done = _drive(server, kind, tree, count, plan.seconds)
-                    per_second, cost = done["requests"] / done["seconds"], done["cpu"] / max(1, done["requests"])
+                    per_second = done["requests"] / done["seconds"]
+                    cost = done["cpu"] / max(1, done["requests"])
                     yield Driven(number, server, name, count, per_second, 1000 * cost, int(done["not_200"]))
 
 

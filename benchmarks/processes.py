@@ -51,7 +51,8 @@ def bursts_of(mean: float, failing: float = 1.0) -> Model:
     """
 
     def bursts(rng: np.random.Generator, runs: int, requests: int, share: float) -> Rows:
-        leave, bad = 1 / mean, share / failing
+        leave = 1 / mean
+        bad = share / failing
         enter = bad * leave / (1 - bad)
         states = np.empty((runs, requests), bool)
         now = rng.random(runs) < bad
@@ -195,7 +196,8 @@ def with_durations(model: ClosedModel, failed: Flags, *, success: int = 20_000, 
     pauses = [model.pauses(user) for user in range(model.threads)]
     waiting = [(0, user) for user in range(model.threads)]
     left = [model.requests] * model.threads
-    intended, ended = np.empty(failed.size, np.int64), np.empty(failed.size, np.int64)
+    intended = np.empty(failed.size, np.int64)
+    ended = np.empty(failed.size, np.int64)
     for number, hangs in enumerate(failed.tolist()):
         now, user = heapq.heappop(waiting)
         intended[number] = now

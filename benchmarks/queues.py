@@ -81,7 +81,8 @@ def measure(count: int, interval: float, rounds: int, say: Say) -> WatchedQueues
 
 def _measure_costs(stand: Stand, url: str, queue: str, rounds: int) -> tuple[float, float]:
     """Return the worker's CPU microseconds for an empty task and for a probe, which take turns."""
-    worker, executed = psutil.Process(stand.processes()["worker"]), stand.directory / "executed"
+    worker = psutil.Process(stand.processes()["worker"])
+    executed = stand.directory / "executed"
 
     def read_cpu() -> float:
         return sum(sum(process.cpu_times()[:2]) for process in (worker, *worker.children()))

@@ -64,7 +64,8 @@ def instructions_rows(suite: InstructionCounts, beside: InstructionCounts) -> Ro
 
 def growth_rows(slices: Sequence[Slice]) -> Rows:
     """Tabulate the first and last slices of a long run, and their ratio."""
-    first, last = slices[0], slices[-1]
+    first = slices[0]
+    last = slices[-1]
     rows = [["Crecimiento", f"hasta la {first.checks}", f"hasta la {last.checks}", "Razón"]]
     costs = sum(first.cpu_per_1000.values()), sum(last.cpu_per_1000.values())
     rows.append(_compare("CPU por 1000 consultas, s", *costs, 3))

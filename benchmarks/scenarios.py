@@ -177,7 +177,8 @@ def _figures(
     number: int, name: str, connections: int, loaded: Loaded, idle: tuple[list[float], list[float]]
 ) -> Figures:
     to_answer, to_line = idle
-    load, queued = loaded.load, bool(to_line)
+    load = loaded.load
+    queued = bool(to_line)
     units = loaded.lines if queued else load.requests
     return Figures(
         round=number,

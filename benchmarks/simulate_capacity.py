@@ -69,7 +69,8 @@ class Searched:
 def searches(system: System, number: int, rng: np.random.Generator) -> Searched:
     """Run `number` searches. The true limit is the one in effect during the last probe."""
     below = above = moved = 0
-    probes, widths = [], []
+    probes = []
+    widths = []
     for _ in range(number):
         probe, truth = _planted(system, rng)
         found = search_capacity(probe, start=25, highest=5_000)

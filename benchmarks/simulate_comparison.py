@@ -94,7 +94,8 @@ def split(rng: np.random.Generator, histories: int, scatter: float, slower: floa
     made = {
         key: np.array(values) for key, values in collect_figures(system(rng, 1_000, 0.0) for _ in range(POOL)).items()
     }
-    middle, places = LENGTH // 2, []
+    middle = LENGTH // 2
+    places = []
     for factors in np.exp(scatter * waves(rng, histories, LENGTH, memory)):
         factors[middle:] *= slower
         runs = rng.choice(POOL, LENGTH, replace=False)

@@ -63,7 +63,8 @@ def simulate(
         )
         intended = np.rint(times).astype(np.int64)
         return Durations(intended, intended + RESPONSE, Service(rng, share, length, span).down_for(intended) == 0)
-    users, pause = load["threads"], load["pause"] * SECOND
+    users = load["threads"]
+    pause = load["pause"] * SECOND
     rounds = ceil(requests / users)
     service = Service(rng, share, length, rounds * (pause + RESPONSE))
     jitter = 0.0 if load.get("lockstep") else 0.5

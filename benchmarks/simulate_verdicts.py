@@ -89,7 +89,8 @@ def together(rng: np.random.Generator, shares: Sequence[float], runs: int) -> tu
 
     The second value is the share of runs with any single NOT MET, before correcting for multiple testing.
     """
-    verdicts, alone = [], 0
+    verdicts = []
+    alone = 0
     for rows in zip(*(independent(rng, runs, 1_000, share) for share in shares), strict=True):
         found = [decide_verdict(~row, TARGET) for row in rows]
         items = [
@@ -118,7 +119,8 @@ def student(failed: Rows, target: float = TARGET) -> Rates:
 
 def sequential(failed: Rows, target: float = TARGET, outage: int = 1) -> Rates:
     """Stop when the sequential test decides, else judge the whole run. `outage` is the declared outage length."""
-    verdicts, used = [], 0
+    verdicts = []
+    used = 0
     for row in failed:
         test = SequentialTest(target, outage)
         for number, failure in enumerate(row.tolist(), 1):  # noqa: B007 - used after the loop
@@ -132,7 +134,8 @@ def sequential(failed: Rows, target: float = TARGET, outage: int = 1) -> Rates:
 def until_decided(failed: Rows, load: ClosedModel = LOAD, target: float = TARGET) -> Rates:
     """Judge runs whose failures hang until the timeout, stopping early as `--until-decided` does."""
     plan = {"sequential": True, "planned": load.planned, **asdict(load)}
-    verdicts, used = [], 0
+    verdicts = []
+    used = 0
     for row in failed:
         run = processes.with_durations(load, row)
         made = run.until(_stopped_at(run, make_ordered_test(target, plan)))
@@ -154,7 +157,8 @@ def stop_on_plain_failure(failed: Rows, rate: float, target: float = TARGET) -> 
 
 def as_they_end(failed: Rows, load: ClosedModel = LOAD, target: float = TARGET) -> Rates:
     """Like `until_decided`, but feed the test in completion order: a biased method, shown for comparison."""
-    verdicts, used = [], 0.0
+    verdicts = []
+    used = 0.0
     for row in failed:
         run = processes.with_durations(load, row)
         order = np.argsort(run.ended, kind="stable")
@@ -197,7 +201,8 @@ def settled(failed: Rows, first: int, target: float = TARGET) -> tuple[float, fl
     Return the share of such runs that the advised extra requests decide, the mean number advised and the number of such
     runs.
     """
-    found, advised = [], []
+    found = []
+    advised = []
     for row in failed:
         judgement = judge_rate(~row[:first], target)
         if judgement.verdict is not Verdict.INCONCLUSIVE or judgement.lone_outage:
@@ -213,7 +218,8 @@ def settled(failed: Rows, first: int, target: float = TARGET) -> tuple[float, fl
 
 def by_time(failed: Rows, target: float = TARGET, *, declared: int | None = None) -> Rates:
     """Judge time-based availability at one arrival per second, assuming outages of `declared` seconds if given."""
-    seconds, verdicts = np.arange(failed.shape[1], dtype=np.int64) * 1_000_000, []
+    seconds = np.arange(failed.shape[1], dtype=np.int64) * 1_000_000
+    verdicts = []
     for row in failed:
         worth = len(row) / declared if declared else estimate_rate(~row).worth
         verdicts.append(cast("Verdict", judge_time(find_outages(seconds, ~row), worth, target)["verdict"]))
@@ -241,7 +247,8 @@ def coverage(rng: np.random.Generator, runs: int, requests: int, memory: float) 
     """For each percentile, return how often a 95 % interval exists and how often it covers the true value."""
     from scipy.stats import norm  # noqa: PLC0415
 
-    given, held = dict.fromkeys(RANKS, 0), dict.fromkeys(RANKS, 0)
+    given = dict.fromkeys(RANKS, 0)
+    held = dict.fromkeys(RANKS, 0)
     for row in processes.waves(rng, runs, requests, memory):
         for (rank, share), found in zip(RANKS.items(), estimate_percentiles(row, ALPHA), strict=True):
             low, high = found.interval
@@ -253,7 +260,8 @@ def coverage(rng: np.random.Generator, runs: int, requests: int, memory: float) 
 
 def _stopped_at(run: Durations, test: OrderedTest) -> int:
     order = np.argsort(run.ended, kind="stable")
-    ended, collected = run.ended[order], 0
+    ended = run.ended[order]
+    collected = 0
     for moment in run.looks().tolist():
         until = int(np.searchsorted(ended, moment, side="right"))
         new = order[collected:until]
@@ -310,9 +318,11 @@ def _whole(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
         for requests, runs in ((1_000, 10_000), (10_000, 2_000)):
             if requests > 1_000 and model in (drifting, PROCESSES["bursts of 2"], PROCESSES["bursts of 3"]):
                 continue
-            bad, good = model(rng, runs, requests, 0.011), model(rng, runs, requests, 0.001)
+            bad = model(rng, runs, requests, 0.011)
+            good = model(rng, runs, requests, 0.001)
             unseen = float((~bad.any(axis=1)).mean())
-            healthy, (other_rng,) = fixed(good), rng.spawn(1)
+            healthy = fixed(good)
+            (other_rng,) = rng.spawn(1)
             at_limit, best, poor, worst = (
                 fixed(model(other_rng, _FEWER_RUNS, requests, share)) for share in (0.01, 0.0001, 0.1, 0.27)
             )
@@ -360,7 +370,8 @@ def _margins(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
 
 def _plain(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
     for seconds in (1, 10, 60, 300):
-        model, runs = bursts_of(20 * seconds), 2_000
+        model = bursts_of(20 * seconds)
+        runs = 2_000
         limit, bad = (stop_on_plain_failure(model(rng, runs, 12_000, share), rate=20) for share in (0.01, 0.73))
         yield f"{seconds} s", (limit.not_met, runs), (bad.not_met, runs), f"{bad.used * 600:.0f} s"
 
@@ -399,7 +410,8 @@ def _percentile(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
     for requests, runs in ((1_000, 1_000), (10_000, 400)):
         for memory in (0.0, 0.5, 0.8, 0.95, 0.99):
             bad, good = (processes.late(memory)(rng, runs, requests, share) for share in (0.011, 0.001))
-            unaware, met = fixed_unaware(bad).met, fixed(bad).met
+            unaware = fixed_unaware(bad).met
+            met = fixed(bad).met
             yield f"{memory:g}", f"{requests:,}", (unaware, runs), (met, runs), (fixed(good).met, runs)
 
 
@@ -447,7 +459,8 @@ def _durations(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
     for share in (0.0, 0.001, 0.005, 0.01, 0.0101, 0.011, 0.02, 0.05, 0.1):
         runs = 1 if not share else 100
         failed = independent(rng, runs, LOAD.planned, share)
-        before, now = as_they_end(failed), until_decided(failed)
+        before = as_they_end(failed)
+        now = until_decided(failed)
         requests = (f"{rates.used * LOAD.planned:.0f}" for rates in (before, now))
         yield f"{1 - share:.2%}", (before.met, runs), (now.met, runs), (now.not_met, runs), *requests
 
@@ -460,7 +473,8 @@ def _repeated(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
 
 def _downtime(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
     for name, repairs in processes.REPAIRS.items():
-        model, runs = processes.repaired(repairs, 5), 500
+        model = processes.repaired(repairs, 5)
+        runs = 500
         for outages in (3, 10, 30):
             bad, limit, good = (model(rng, runs, 500 * outages, share) for share in (0.011, 0.01, 0.001))
             yield (

@@ -48,7 +48,8 @@ def main(rounds: int) -> None:
     figures: dict[str, list[float]] = defaultdict(list)
     for _ in range(rounds):
         with tempfile.TemporaryDirectory() as folder:
-            before, began = cpu(), time.monotonic()
+            before = cpu()
+            began = time.monotonic()
             with open_sandbox(SandboxKind.PLAIN, Settings(), Path(folder) / "start"):
                 figures["ready, s"].append(time.monotonic() - began)
             figures["CPU of a start and a stop, s"].append(cpu() - before)

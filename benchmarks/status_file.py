@@ -44,11 +44,13 @@ class StatusFile:
 
         Return False if that has not happened after `limit` seconds.
         """
-        size, changed = self.size(), time.monotonic()
+        size = self.size()
+        changed = time.monotonic()
         deadline = changed + limit
         while (now := time.monotonic()) < deadline:
             if (latest := self.size()) != size:
-                size, changed = latest, now
+                size = latest
+                changed = now
             if now - changed > (COMPLETE if self.lines() >= expected else STUCK):
                 return True
             time.sleep(0.05)

@@ -176,7 +176,8 @@ def delays(
 
 def compute_phases(targets: Targets) -> dict[str, float]:
     """Return the seconds from the scheduler's start to each target's first check."""
-    timetable, phases = Timetable(targets, 0.0), dict[str, float]()
+    timetable = Timetable(targets, 0.0)
+    phases = dict[str, float]()
     while len(phases) < len(targets):
         due = timetable.next
         for target in timetable.take(due):
@@ -219,7 +220,8 @@ def _serving() -> Iterator[tuple[int, Arrivals]]:
         writer.close()
 
     raise_socket_limit()
-    port, stop = free_port(), threading.Event()
+    port = free_port()
+    stop = threading.Event()
 
     async def serve() -> None:
         async with await asyncio.start_server(handle, "127.0.0.1", port, backlog=4_096):

@@ -50,7 +50,8 @@ class Code(StrEnum):
 
     def __new__(cls, value: str, text: str = "") -> "Code":
         member = str.__new__(cls, value)
-        member._value_, member.text = value, text
+        member._value_ = value
+        member.text = text
         return member
 
 
@@ -75,7 +76,8 @@ class Obstacle(IntEnum):
 
     def __new__(cls, value: int, text: str = "") -> "Obstacle":
         member = int.__new__(cls, value)
-        member._value_, member.text = value, text
+        member._value_ = value
+        member.text = text
         return member
 
     def describe(self) -> str:

@@ -16,8 +16,10 @@ from comun.reasons import WORDS, reason
 if sys.platform != "win32":
     import fcntl
 
-OWN_FILE, OWN_DIRECTORY = 0o600, 0o700  # modes of new files and directories
-_OTHERS, _GROUP = 0o002, 0o020  # write permission bits
+OWN_FILE = 0o600  # mode of a new file
+OWN_DIRECTORY = 0o700  # mode of a new directory
+_OTHERS = 0o002  # write permission bit
+_GROUP = 0o020  # write permission bit
 LARGEST = 2**63 - 1
 _SAFE_FLAGS = getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_NONBLOCK", 0)  # never follow a symlink or block on a FIFO
 

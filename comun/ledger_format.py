@@ -12,7 +12,9 @@ from typing import Any, BinaryIO, NamedTuple, Protocol
 
 from comun.messages import Check, Hop, Status
 
-LOGS, ANSWERS, LEDGER = "logs.txt", "call_center_status.txt", "ledger.sqlite3"
+LOGS = "logs.txt"
+ANSWERS = "call_center_status.txt"
+LEDGER = "ledger.sqlite3"
 
 # ---- the lines -------------------------------------------------------------------------------------------------------
 

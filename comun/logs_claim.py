@@ -36,7 +36,8 @@ def claim_directory(directory: Path, store_urls: Iterable[str]) -> sqlite3.Conne
     `store_urls` are the addresses of this suite's store. Returns None if the lock file is unusable: the log manager
     reports an unusable directory itself, and waits for it.
     """
-    own_addresses, path = {_normalize_address(url) for url in store_urls}, directory / CLAIM
+    own_addresses = {_normalize_address(url) for url in store_urls}
+    path = directory / CLAIM
     try:
         files.check_directory(directory, shared=True)
         with suppress(FileExistsError):
@@ -94,7 +95,8 @@ def _lock(db: sqlite3.Connection, own_addresses: set[str]) -> list[str]:
 def _normalize_address(url: str) -> str:
     """Return a store's address without credentials, in one spelling. A local one includes this machine's name."""
     parts = urlsplit(url)
-    hosts, database = parts.netloc.rpartition("@")[2].lower(), parts.path.strip("/") or "0"
+    hosts = parts.netloc.rpartition("@")[2].lower()
+    database = parts.path.strip("/") or "0"
     options = dict(option.partition("=")[::2] for option in parts.query.split("&"))
     if parts.scheme == "unix":
         number = options.get("db", "0")

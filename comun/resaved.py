@@ -28,7 +28,8 @@ def is_resaved(file: BinaryIO, mark: Committed | None) -> bool:
 
     While `mark` fits the file, foreign text before and after the committed lines is not examined.
     """
-    start, end = 0, file.seek(0, SEEK_END)
+    start = 0
+    end = file.seek(0, SEEK_END)
     if mark is not None and ends_a_line(file, mark.base):
         start = mark.base
         end = mark.length if ends_a_line(file, mark.length) else end
@@ -115,7 +116,8 @@ class _Head:
     """A stream of a file's first bytes; the log manager may be appending to the file."""
 
     def __init__(self, file: BinaryIO, size: int) -> None:
-        self._file, self._left = file, size
+        self._file = file
+        self._left = size
 
     def read(self, size: int) -> bytes:
         data = self._file.read(min(size, self._left))

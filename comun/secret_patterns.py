@@ -185,7 +185,8 @@ class _ValueReader:
 
     def read(self, field: re.Match[str]) -> tuple[int, int] | None:
         """Return the span of a field's value, or None if the name is only a word in a sentence or a list."""
-        text, start = self._text, field.end()
+        text = self._text
+        start = field.end()
         before = text[max(0, field.start() - 100) : field.start()]
         if field["element"]:
             end = self._find(_END_OF_ELEMENT, start)
@@ -223,7 +224,9 @@ class _ValueReader:
         self, field: re.Match[str], before: str, string: re.Match[str] | None
     ) -> tuple[int, int] | None:
         """Read `name: value` or `--name value`. Sentences have these forms too, so most values must look secret."""
-        text, start, name = self._text, field.end(), _to_snake_case(field["name"])
+        text = self._text
+        start = field.end()
+        name = _to_snake_case(field["name"])
         if string:
             is_lookup = name in ("key", "keys", "clave") and not _OPAQUE.match(text, string.end())
             return None if is_lookup else self._read_string(string)
@@ -242,7 +245,8 @@ class _ValueReader:
         """Return the end of the brackets that open at `start`; `start` itself if there are none to read."""
         if start < self._group_end or not _GROUP.match(self._text, start):
             return start
-        depth, position = 0, start
+        depth = 0
+        position = start
         while part := _GROUP_PART.search(self._text, position):
             position = part.end()
             if part[1] or part[2]:
@@ -313,7 +317,8 @@ def _compile_spellings(secret: str) -> re.Pattern[str]:
 
 
 def _spell_character(char: str) -> str:
-    code, utf8 = ord(char), char.encode(errors="surrogatepass")
+    code = ord(char)
+    utf8 = char.encode(errors="surrogatepass")
     utf16 = char.encode("utf-16-be", errors="surrogatepass").hex()
     escapes = [
         "".join(f"%(?:25)?{byte:02x}" for byte in utf8),  # in a URL, or in a URL within a URL

@@ -80,4 +80,8 @@ def _escape_character(match: re.Match[str]) -> str:
     number = ord(char)
     if char in _NAMED:
         return _NAMED[char]
-    return f"\\x{number:02x}" if number < 0x100 else f"\\u{number:04x}" if number < 0x10000 else f"\\U{number:08x}"
+    if number < 0x100:
+        return f"\\x{number:02x}"
+    if number < 0x10000:
+        return f"\\u{number:04x}"
+    return f"\\U{number:08x}"

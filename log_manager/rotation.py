@@ -20,7 +20,9 @@ class Rotation:
     """Rotates a file once it reaches `max_size` bytes, and keeps the newest `kept` rotated files (0 keeps all)."""
 
     def __init__(self, directory: Path, max_size: int, kept: int) -> None:
-        self._directory, self._max_size, self._kept = directory, max_size, kept
+        self._directory = directory
+        self._max_size = max_size
+        self._kept = kept
         self._failing: set[Path] = set()  # files whose failure is already logged
 
     def is_due(self, mark: Committed) -> bool:
@@ -45,7 +47,8 @@ class Rotation:
         """Give the file its registered name; return False if that fails, as on Windows while a reader has it open."""
         query = "SELECT number FROM rotated WHERE name = ? AND generation = ?"
         (number,) = db.execute(query, (name, generation)).fetchone()
-        path, target = self._directory / name, self._build_path(name, number)
+        path = self._directory / name
+        target = self._build_path(name, number)
         try:
             path.rename(target)
         except OSError as exc:

@@ -24,7 +24,8 @@ class CheckView:
     """
 
     def __init__(self, intake: Intake, handler: Handler) -> None:
-        self.intake, self.handler = intake, handler
+        self.intake = intake
+        self.handler = handler
         for name in ("__module__", "__name__", "__qualname__", "__doc__"):  # Flask and its extensions read these
             setattr(self, name, getattr(handler, name))
 

@@ -27,7 +27,8 @@ class CauseLog:
         self._target = target
         self._clock = clock
         self._logged: Cause | None = None
-        self._tokens, self._refilled_at = float(BURST), clock()
+        self._tokens = float(BURST)
+        self._refilled_at = clock()
 
     def observe(self, failure: Failure | None) -> None:
         """Take the result of a check; None means available."""
@@ -37,13 +38,15 @@ class CauseLog:
         if cause == self._logged:
             return
         now = self._clock()
-        self._tokens, self._refilled_at = min(BURST, self._tokens + (now - self._refilled_at) / REFILL), now
+        self._tokens = min(BURST, self._tokens + (now - self._refilled_at) / REFILL)
+        self._refilled_at = now
         # A recovery takes no token: each follows a logged failure, and the last line should not be out of date.
         if failure is None:
             self._logged = None
             log.info(_("«{name}» vuelve a estar disponible", name=self._target.name))
         elif self._tokens >= 1:
-            self._tokens, self._logged = self._tokens - 1, cause
+            self._tokens = self._tokens - 1
+            self._logged = cause
             log.warning(self._target.redact(self._describe(failure)))  # as an argument it would be cut to one line
 
     def _describe(self, failure: Failure) -> str:

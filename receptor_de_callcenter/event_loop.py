@@ -88,7 +88,8 @@ class ProbeLoop:
         return self._lag + (late if late > TICK else 0.0)
 
     def _tick(self) -> None:
-        self._lag, self._next_tick = self.lag(), None
+        self._lag = self.lag()
+        self._next_tick = None
         if self._running:
             self._next_tick = time.monotonic() + TICK
             self._loop.call_later(TICK, self._tick)

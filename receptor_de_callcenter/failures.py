@@ -72,7 +72,8 @@ def classify_timeout(exc: BaseException, host: str, seconds: float) -> Cause:
 
 def summarize_exception(exc: BaseException) -> str:
     """Return an exception's class name, with its message if that cannot hold a secret."""
-    name, message = type(exc).__name__, _extract_safe_message(exc)
+    name = type(exc).__name__
+    message = _extract_safe_message(exc)
     return f"{name}: {message}" if message else name
 
 

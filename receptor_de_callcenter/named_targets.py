@@ -83,7 +83,8 @@ class NamedTargets:
         }
         if retired := [queue for key, queue in self._queues.items() if key not in kept]:
             threading.Thread(target=_close_queues, args=(retired,), name="close-probes", daemon=True).start()
-        self._queues, self._errors = {key: queue for key, queue in self._queues.items() if key in kept}, {}
+        self._queues = {key: queue for key, queue in self._queues.items() if key in kept}
+        self._errors = {}
         for target in targets:
             try:
                 if target.key not in kept and (queue := self._build_queue(target, self._concurrency)):
@@ -95,7 +96,9 @@ class NamedTargets:
         self._targets = targets
 
     def _route(self, checks: Sequence[Check]) -> tuple[list[Check], list[tuple[Check, ProbeQueue]]]:
-        answers, probes, heartbeats = [], [], []
+        answers = []
+        probes = []
+        heartbeats = []
         for check in checks:
             target = self._targets.with_key(key := get_key(check.id))
             if target is None:

@@ -120,18 +120,22 @@ class ProbeQueue:
 
     async def _probe_once(self, loop: ProbeLoop, check_id: str) -> tuple[Failure | None, float]:
         """Return the result of one probe, and the seconds of event loop lag if they may explain its failure."""
-        timeout, conditions = self._target.timeout, self._target.conditions
-        started, earlier_lag = time.monotonic(), loop.lag()
+        timeout = self._target.timeout
+        conditions = self._target.conditions
+        started = time.monotonic()
+        earlier_lag = loop.lag()
         try:
             async with asyncio.timeout(timeout + self._probe.grace):
                 failure = await self._probe.run(check_id)
         except TimeoutError as exc:
-            self._timed_out, lag = True, loop.lag() - earlier_lag
+            self._timed_out = True
+            lag = loop.lag() - earlier_lag
             is_stalled = lag >= max(STALL, timeout / 2)
             return Failure(classify_timeout(exc, self._probe.host, timeout)), lag if is_stalled else 0.0
         except Exception as exc:  # noqa: BLE001 every check gets an answer
             return Failure(Cause(Code.CLIENT, type(exc).__name__), exc), 0.0
-        elapsed, lag = time.monotonic() - started, loop.lag() - earlier_lag
+        elapsed = time.monotonic() - started
+        lag = loop.lag() - earlier_lag
         self._timed_out = elapsed >= timeout
         latency = elapsed - self._probe.untimed
         if failure is None and (cause := check_latency(conditions, latency)):

@@ -82,7 +82,8 @@ def kept(kind: Kind) -> Catalog:
 def main() -> None:
     """Update every catalogue and print the number of untranslated messages."""
     for kind in KINDS:
-        wanted, had = found(kind), kept(kind)
+        wanted = found(kind)
+        had = kept(kind)
         for message in wanted:
             if message.id and (before := had.get(message.id)) is not None:
                 message.string = before.string

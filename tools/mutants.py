@@ -52,7 +52,9 @@ class Trial:
     """A pytest plugin that replaces the test loop with mutation testing."""
 
     def __init__(self, files: list[str], sample: int, seed: str) -> None:
-        self.files, self.sample, self.seed = files, sample, seed
+        self.files = files
+        self.sample = sample
+        self.seed = seed
         self.tests = defaultdict[tuple[str, int], list[pytest.Item]](list)  # by (file, function index)
         self.seconds: dict[pytest.Item, float] = {}
         self.owner: dict[tuple[str, int], int] = {}  # (file, line) → function index
@@ -157,7 +159,8 @@ def tell(mutants: list[Mutant], reached: list[Mutant], tried: list[Mutant], aliv
     low, high = exact(len(tried) - len(alive), len(tried))
     click.echo(f"\n{len(tried) - len(alive)} of {len(tried)} killed: {low:.1%} to {high:.1%} of those reached\n")
     for mutant in sorted(alive, key=lambda mutant: (mutant.file, mutant.line)):
-        before, (now, _) = linecache.getline(mutant.file, mutant.line).strip(), made(mutant)
+        before = linecache.getline(mutant.file, mutant.line).strip()
+        (now, _) = made(mutant)
         shown = ast.unparse(now).partition("\n")[0]
         click.echo(f"{Path(mutant.file).relative_to(ROOT)}:{mutant.line}: {before} → {shown}")
 

@@ -70,7 +70,8 @@ def format_default(value: object, unit: str = "") -> str:
 def list_rows(defaults: Mapping[str, str], texts: Descriptions, docstrings: Mapping[str, str | None]) -> Iterator[Row]:
     """Yield the names, defaults and description of each row. Raises ValueError for a missing or leftover row."""
     described = [name for names in texts for name in names.split()]
-    missing, leftover = defaults.keys() - described, [name for name in described if name not in defaults]
+    missing = defaults.keys() - described
+    leftover = [name for name in described if name not in defaults]
     if missing or leftover:
         raise ValueError(f"tools/reference.toml: missing {sorted(missing)}, leftover {leftover}")
     for key, text in texts.items():

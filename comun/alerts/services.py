@@ -23,7 +23,8 @@ _HTTP_STATUS = re.compile(r"\berror[=:] ?([1-5]\d\d)\b")  # Apprise reports the 
 def _reduce_to_status(record: logging.LogRecord) -> bool:
     """Keep only the HTTP status of a message that has one. After a topic named like a secret, it would be masked."""
     if status := _HTTP_STATUS.search(logging.LogRecord.getMessage(record)):
-        record.msg, record.args = status[0], ()
+        record.msg = status[0]
+        record.args = ()
     return True
 
 

@@ -41,7 +41,8 @@ class StoppageJudge:
         """Trouble must last for `patience`. `stoppage` is one that was alerted before this process started."""
         self.stoppage = stoppage
         self.is_working = False  # whether checks complete and no alert is open
-        self._patience, self._reminder = patience, reminder
+        self._patience = patience
+        self._reminder = reminder
         self._first_patience = max(patience, STARTUP)
         self._alerted_at = self._reported_at = now
         self._report_time: float | None = None
@@ -71,7 +72,8 @@ class StoppageJudge:
     def _find_trouble(self, facts: Facts, now: float) -> tuple[str, str] | None:
         """Return the code and detail of what keeps all targets from being watched."""
         if facts.report and facts.report.at != self._report_time:  # its expiry would depend on the store's clock
-            self._report_time, self._reported_at = facts.report.at, now
+            self._report_time = facts.report.at
+            self._reported_at = now
         if facts.broker_error:
             return "broker", facts.broker_error
         if facts.given_up:
@@ -97,7 +99,9 @@ class StoppageJudge:
             return None
         if now - self._healthy_since < (SETTLING_AFTER_CRASH_LOOP if self.stoppage.code == "given_up" else SETTLING):
             return None
-        stoppage, self.stoppage, self._alerted_names = self.stoppage, None, set()
+        stoppage = self.stoppage
+        self.stoppage = None
+        self._alerted_names = set()
         return build_alert(stoppage, resumed=epoch - (now - self._healthy_since), detected=epoch)
 
     def _open(self, code: str, detail: str, since: float, epoch: float) -> dict[str, Any]:

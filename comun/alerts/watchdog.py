@@ -92,7 +92,8 @@ class Watchdog:
                 self._state_file.unlink()
 
     def poll(self) -> None:
-        facts, now = self._read_facts(), time.monotonic()
+        facts = self._read_facts()
+        now = time.monotonic()
         if self._is_stopped:
             return
         if self._judge.stoppage is None:  # whoever sends an alert also sends its recovery
@@ -165,7 +166,8 @@ class Watchdog:
         if self._state_file is None:
             return
         with suppress(OSError, *entries.DECODE_ERRORS):
-            stored, last_seen = json.loads(files.read_text(self._state_file)), self._state_file.stat().st_mtime
+            stored = json.loads(files.read_text(self._state_file))
+            last_seen = self._state_file.stat().st_mtime
             if stored and stored[0] in STOPPAGES:
                 self._judge.stoppage = Stoppage(stored[0], str(stored[1]), *map(entries.parse_time, stored[2:]))
             elif self._is_supervisor and time.time() - last_seen >= self._settings.alert_stopped_after + TOUCH:
@@ -195,7 +197,8 @@ class _Outlet:
     """Delivers one channel's alerts in order, from memory."""
 
     def __init__(self, name: str, deliver: channels.Deliver) -> None:
-        self._name, self._deliver = name, deliver
+        self._name = name
+        self._deliver = deliver
         self._alerts: deque[tuple[Mapping[str, Any], Callable[[str], object]]] = deque()
         self._loop = Loop(f"watchdog-{name}", self._drain, lambda: None)
 

@@ -53,7 +53,8 @@ def build_title(alert: Mapping[str, Any]) -> str:
     """Return an alert's title in the current language."""
     if alert["kind"] == "test":
         return _("Alerta de prueba")
-    name, is_up = alert.get("target", DEFAULT), alert["status"] == "available"
+    name = alert.get("target", DEFAULT)
+    is_up = alert["status"] == "available"
     if _is_about_invalid_file(alert):
         return _("Archivo de destinos corregido") if is_up else _("Archivo de destinos inválido")
     if name is None:

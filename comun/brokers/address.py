@@ -122,7 +122,8 @@ class BrokerAddress:
     def _convert_tls(self, settings: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
         """Yield TLS settings under the transport's names, converting text values to Python constants."""
         for name, raw_value in settings.items():
-            bare_name, value = name.removeprefix("ssl_"), raw_value
+            bare_name = name.removeprefix("ssl_")
+            value = raw_value
             if bare_name == "cert_reqs" and isinstance(raw_value, str):
                 try:
                     value = parse_ssl_cert_reqs(raw_value.removeprefix("ssl."))

@@ -67,7 +67,8 @@ def read_bindings(client: Any, queues: Collection[str], prefix: str, separator: 
 
 def read_own_location(connection: Connection, queues: Collection[str]) -> Location:
     """Return the database and prefix that the connection is configured for, with the queues declared there."""
-    channel, client = get_redis_channel(connection), make_redis_client(connection)
+    channel = get_redis_channel(connection)
+    client = make_redis_client(connection)
     prefix = channel.global_keyprefix
     declared = read_bindings(client, queues, prefix, channel.sep).get(prefix, Bindings())
     return Location(client, int(channel.pool.connection_kwargs.get("db", 0)), prefix, declared)
@@ -75,7 +76,8 @@ def read_own_location(connection: Connection, queues: Collection[str]) -> Locati
 
 def find_other_locations(connection: Connection, queues: Collection[str]) -> Iterator[Location]:
     """Yield the server's other databases and prefixes in which one of these queues is declared."""
-    channel, client = get_redis_channel(connection), make_redis_client(connection)
+    channel = get_redis_channel(connection)
+    client = make_redis_client(connection)
     own = int(channel.pool.connection_kwargs.get("db", 0)), channel.global_keyprefix
     for databases in ([(own[0], client)], open_other_databases(client)):
         for number, reader in databases:

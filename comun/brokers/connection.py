@@ -106,7 +106,8 @@ def resolve_direct_url(address: BrokerAddress) -> str:
     """Return a `comun.store` address of the Redis server that the application uses now. Raises as `connect` does."""
     with connect(address) as connection:
         pool = get_redis_channel(connection).pool
-        server, settings = pool.get_connection(), pool.connection_kwargs
+        server = pool.get_connection()
+        settings = pool.connection_kwargs
         user, password = (quote(settings.get(name) or "", safe="") for name in ("username", "password"))
         login = f"{user}:{password}@" if user or password else ""
         if isinstance(server, redis.UnixDomainSocketConnection):

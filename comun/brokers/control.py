@@ -29,7 +29,8 @@ class RemoteControl:
     """Sends commands that only read. Create it with `open_remote_control`."""
 
     def __init__(self, mailbox: Any, reply_queue: Any) -> None:
-        self._mailbox, self._reply_queue = mailbox, reply_queue
+        self._mailbox = mailbox
+        self._reply_queue = reply_queue
 
     def ask_all(self, command: str, expected: int = 0) -> dict[str, Any]:
         """Return each worker's answer by its name. With `expected`, wait longer, but only for that many."""
@@ -40,7 +41,9 @@ class RemoteControl:
         return self._ask(command, arguments, list(names), len(names)) if names else {}
 
     def _ask(self, command: str, arguments: dict[str, object], names: list[str] | None, count: int) -> dict[str, Any]:
-        mailbox, ticket, replies = self._mailbox, uuid(), dict[str, Any]()
+        mailbox = self._mailbox
+        ticket = uuid()
+        replies = dict[str, Any]()
         reply_to = {"exchange": mailbox.reply_exchange.name, "routing_key": mailbox.oid}
         Producer(mailbox.connection.default_channel, mailbox.exchange, serializer="json").publish(  # type: ignore[no-untyped-call]
             {"method": command, "arguments": arguments, "destination": names}
@@ -57,7 +60,8 @@ class RemoteControl:
 
     def _receive(self, timeout: float) -> Any:
         """Return the next reply, or None after `timeout` seconds."""
-        deadline, pause = time.monotonic() + timeout, 0.002
+        deadline = time.monotonic() + timeout
+        pause = 0.002
         while (message := self._reply_queue.get(no_ack=True, accept=["json"])) is None and time.monotonic() < deadline:
             time.sleep(pause)
             pause = min(0.1, pause * 1.5)

@@ -203,7 +203,8 @@ def _classify_connections(evidence: QueueEvidence, beating: Sequence[WorkerStatu
     if is_paused and not evidence.was_named and (beating or survey.held or is_worker):
         return None if beating or survey.held else Verdict(Cause(Code.STALLED), is_certain=bool(evidence.length))
     # kombu can miss a restart of the broker while its prefetch window is full. It then never reconnects.
-    uptime, served = survey.orphaned_since, evidence.served_ago
+    uptime = survey.orphaned_since
+    served = evidence.served_ago
     if uptime is not None and served is not None and served > uptime:
         names = name_workers(evidence.missing or beating if len(evidence.missing or beating) == 1 else ())
         return Verdict(Cause(Code.STALLED, f"{names} (broker uptime {spoken(uptime)})".strip()), is_certain=True)

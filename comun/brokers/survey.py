@@ -97,7 +97,8 @@ def _measure_queues(address: BrokerAddress, queues: Collection[str]) -> dict[str
     with connect(address) as connection:
         if not address.is_redis:
             return {queue: read_queue_state(connection, queue) for queue in queues}
-        client, channel = make_redis_client(connection), get_redis_channel(connection)
+        client = make_redis_client(connection)
+        channel = get_redis_channel(connection)
         return {queue: QueueState(measure_queue(client, channel, queue), 0) for queue in queues}
 
 
@@ -140,7 +141,8 @@ def _read_traits(control: RemoteControl, workers: Mapping[str, WorkerStatus], st
     examined = {}
     for name, settings in control.ask(list(tasks), "conf").items():
         with suppress(*MALFORMED):
-            worker, pids = workers[name], stats[name]["pool"].get("processes")
+            worker = workers[name]
+            pids = stats[name]["pool"].get("processes")
             is_prefork = bool(pids) and not worker.is_solo
             obstacle = find_obstacle(settings, tasks[name], worker.queues or (), is_prefork=is_prefork)
             traits = _identify_process(stats[name])._replace(
@@ -182,7 +184,8 @@ def _is_bounded(queue: Any) -> bool:
 
 
 def _parse_worker(name: str, queues: Any, stats: Any, active: Any, reserved: Any) -> WorkerStatus:
-    pool, now = stats["pool"], time.time()
+    pool = stats["pool"]
+    now = time.time()
     return WorkerStatus(
         str(clean(name, 80)),
         processed=int(sum(stats["total"].values())),
@@ -232,7 +235,8 @@ def _drain_for(drain: Callable[..., object], seconds: float) -> None:
 
 def _add_redis_facts(survey: Survey, connection: Connection) -> Survey:
     """Add the workers' connections and the unacknowledged messages, as far as the server's ACL allows."""
-    client, channel = make_redis_client(connection), get_redis_channel(connection)
+    client = make_redis_client(connection)
+    channel = get_redis_channel(connection)
     with suppress(redis.ResponseError):
         database = str(channel.pool.connection_kwargs.get("db", 0))
         clients = [entry for entry in client.client_list() if entry["db"] == database]

@@ -57,7 +57,8 @@ def read_running_addresses(var_dir: Path) -> Addresses | None:
         if not supervisor_is_running(var_dir):
             return None
         state = json.loads(files.read_text(var_dir / STATE_FILE))
-        broker_url, store_url = addresses.broker(state["broker_url"]), state["store_url"]
+        broker_url = addresses.broker(state["broker_url"])
+        store_url = state["store_url"]
         receptor = {name: str(value) for name, value in state.get("receptor", {}).items()}
         store_url = "" if store_url in ("", broker_url) else addresses.store(store_url)
         return Addresses(broker_url, store_url, receptor, tuple(state.get("processes", ())))

@@ -305,7 +305,8 @@ def _parse_latency(text: str, strict: bool) -> Latency:
     call = re.fullmatch(r"\s*(\w+)\s*\(([^()]+)\)\s*", text)
     if call is None:
         return Latency("constant", _parse_time({"latency": text}, "latency", 0.0, 0.0, TIMEOUTS[1], strict=strict))
-    kind, arguments = call[1].lower(), call[2]
+    kind = call[1].lower()
+    arguments = call[2]
     read_time = partial(quantities.duration, high=TIMEOUTS[1], strict=strict)
     # read "1.500" as a decimal
     read_second = partial(quantities.number, strict=False) if kind == "lognormal" else read_time

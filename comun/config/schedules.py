@@ -85,7 +85,8 @@ def _measure_period(expression: str) -> float:
     times = islice(CronSim(expression, _SAMPLE_START), 8)  # raises CronSimError
     # Jobs that run once on the same days share one measurement. The sample of a midnight job starts a run later.
     words = expression.split()
-    time_of_day, shared = "".join(words[:-3]), " ".join(["1", "0", *words[-3:]])
+    time_of_day = "".join(words[:-3])
+    shared = " ".join(["1", "0", *words[-3:]])
     if time_of_day.isdecimal() and int(time_of_day) and expression != shared:
         return _measure_period(shared)
     return min((later - earlier).total_seconds() for earlier, later in pairwise(times))

@@ -147,9 +147,11 @@ class TargetTable(_CheckedTable):
         if self.heartbeat and "timezone" in self.model_fields_set:
             raise BadKeyError("timezone", _("solo puede ir junto con {other}", other="cron"))
         if self.heartbeat or self.cron:
-            kind, allowed = "heartbeat", _OF_HEARTBEATS
+            kind = "heartbeat"
+            allowed = _OF_HEARTBEATS
         elif self.broker:
-            kind, allowed = QUEUE, (*_OF_QUEUES, "timeout")
+            kind = QUEUE
+            allowed = (*_OF_QUEUES, "timeout")
         elif "queue" in self.model_fields_set and not self.url:
             raise BadKeyError("queue", _("solo puede ir junto con {other}", other="broker"))
         elif self.url:

@@ -95,7 +95,8 @@ class Targets:
 
     def __init__(self, targets: Iterable[Target] = (), windows: Iterable[Window] = (), version: str = "") -> None:
         """`windows` are the declared maintenance windows. `version` identifies the file's content."""
-        self.windows, self.version = tuple(windows), version
+        self.windows = tuple(windows)
+        self.version = version
         self._by_name = {target.name: target for target in targets}
         self._by_key = {target.key: target for target in self._by_name.values()}
 

@@ -48,7 +48,8 @@ class _FollowedFile(Generic[T]):
     _reading_since: float | None  # monotonic seconds
 
     def __init__(self, path: Path, parse_file: Callable[[Path], T]) -> None:
-        self._path, self._parse_file = path, parse_file
+        self._path = path
+        self._parse_file = parse_file
         self._signature = read_signature(path)
         self._value = parse_file(path)
         self._forget_reader()
@@ -123,7 +124,8 @@ def load(
     file = _parse(text, path, variable)
     if needed:
         file.require_variables_only_of(needed)
-    timeout, deadline = settings.receptor_timeout, settings.check_deadline
+    timeout = settings.receptor_timeout
+    deadline = settings.check_deadline
     return file.load_targets(timeout, deadline, is_accepted=is_accepted, now=time.time())
 
 

@@ -134,7 +134,8 @@ def fetch_all(
     `timeout` is in seconds per request, and `limit` in bytes per body. Without `verify`, any TLS certificate is
     accepted. Raises the first TimeoutError, HttpError or ConfigurationError.
     """
-    destination, pending = Destination(verify), enumerate([parse_url(url) for url in urls])
+    destination = Destination(verify)
+    pending = enumerate([parse_url(url) for url in urls])
     responses: dict[int, Response] = {}
     request_headers = {"Accept-Encoding": "identity", **(headers or {})}
 
@@ -186,8 +187,10 @@ async def request(
     if url.raw_user is not None:
         headers = _drop_headers(headers, "authorization")  # the credentials in the URL take its place
     response, raw = await connection.exchange(method, url, headers, body, wait)
-    cookies, first_url = _ChainCookies(), url
-    diverted, visited = "", {(method, url, "")}
+    cookies = _ChainCookies()
+    first_url = url
+    diverted = ""
+    visited = {(method, url, "")}
     while is_followed(response):
         target = _resolve_location(url, response.headers["Location"])
         is_own = _is_own_origin(first_url, target)
@@ -203,7 +206,9 @@ async def request(
             origin = "" if is_own else f"{target.scheme}://{target.host_port_subcomponent}"
             diverted = f"{response.status} → {clean(origin + target.raw_path, 60)}"
         if becomes_get:
-            method, body, headers = "GET", None, _drop_headers(headers, "content-type", "content-length")
+            method = "GET"
+            body = None
+            headers = _drop_headers(headers, "content-type", "content-length")
         cookies.update(url, response.headers.getall("Set-Cookie", ()))
         cookie = cookies.format_header(target)
         if (method, target, cookie) in visited or len(visited) > MOST_REDIRECTS:
@@ -271,7 +276,8 @@ def is_safe_redirect(url: URL, target: URL) -> bool:
 
     Another host may not be named by its IP address, nor be this machine: a site must not point the client inwards.
     """
-    host, target_host = url.raw_host or "", (target.raw_host or "").rstrip(".")
+    host = url.raw_host or ""
+    target_host = (target.raw_host or "").rstrip(".")
     if target.scheme not in ("http", "https") or not target_host:
         return False
     if target_host == host or (_is_local(host) and _is_local(target_host)):
@@ -299,12 +305,15 @@ def _add_cookies(headers: Mapping[str, str], cookie: str) -> Mapping[str, str]:
 
 
 def _decode(response: aiohttp.ClientResponse, raw: bytes, limit: int, *, is_partial: bool) -> Response:
-    headers, body, unread = response.headers, raw, ""
+    headers = response.headers
+    body = raw
+    unread = ""
     if "Content-Encoding" in headers:
         try:
             body = decompress(raw, ",".join(headers.getall("Content-Encoding")), is_partial=is_partial)
         except UnsupportedCoding as exc:
-            body, unread = b"", _("no descomprime {coding}", coding=clean(str(exc), 20))
+            body = b""
+            unread = _("no descomprime {coding}", coding=clean(str(exc), 20))
         except CorruptBody as exc:
             reason = _("el cuerpo de la respuesta no es {coding} válido", coding=exc)
             raise HttpError(reason, detail=f"Content-Encoding: {exc}") from exc

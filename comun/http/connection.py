@@ -115,12 +115,14 @@ class Connection:
         """
         route = self._destination.route(url)
         if (url.raw_user or url.raw_password) and (login := encode_wide_login(url.user or "", url.password or "")):
-            url, headers = url.with_user(None), {"Authorization": login, **headers}
+            url = url.with_user(None)
+            headers = {"Authorization": login, **headers}
         if self._is_spent or not self._keeps_alive:
             await self.close()
         await self._drop_if_stale()
         self._session = self._session or self._open_session()
-        self._is_reused, self._sent_at = False, time.monotonic()
+        self._is_reused = False
+        self._sent_at = time.monotonic()
         try:
             async with self._session.request(
                 method, url, headers=headers, data=body, allow_redirects=False, proxy=route.proxy, ssl=route.tls or True
@@ -143,7 +145,9 @@ class Connection:
 
     async def close(self) -> None:
         """Close the connection; the next request opens another."""
-        session, self._session, self._is_spent = self._session, None, False
+        session = self._session
+        self._session = None
+        self._is_spent = False
         if session is not None:
             await session.close()
 
@@ -229,7 +233,9 @@ class Connection:
         )
 
     def _on_connected(self, transport: asyncio.Transport | None) -> None:
-        self.reached, self._is_reused, self._transport = True, transport is self._transport, transport
+        self.reached = True
+        self._is_reused = transport is self._transport
+        self._transport = transport
         if transport is not None and not self._is_reused:
             self.certificate = transport.get_extra_info("peercert")
             protocol = cast("asyncio.Protocol", transport.get_protocol())
@@ -247,7 +253,8 @@ class Connection:
         except aiohttp.ClientConnectorError:
             raise
         except (aiohttp.ClientConnectionError, ConnectionError) as exc:
-            idle, elapsed = self._sent_at - self._last_response_at, time.monotonic() - self._sent_at
+            idle = self._sent_at - self._last_response_at
+            elapsed = time.monotonic() - self._sent_at
             if self._is_reused and self._destination.keep_alive.record_close(idle, elapsed):
                 raise ClientLimit(_("reutilizó una conexión inactiva justo cuando el servicio la cerraba")) from exc
             raise translate(exc) from exc
@@ -293,7 +300,8 @@ class _SharedResolver(AbstractResolver):
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
     ) -> list[ResolveResult]:
         if (now := time.monotonic()) >= self._expires_at:
-            self._lookups, self._expires_at = {}, now + _DNS_TTL
+            self._lookups = {}
+            self._expires_at = now + _DNS_TTL
         lookup = self._lookups.get((host, port))
         if lookup is None or (lookup.done() and _has_failed(lookup)):
             lookup = asyncio.create_task(_look_up(host, port, family))
@@ -314,7 +322,8 @@ async def _look_up(host: str, port: int, family: socket.AddressFamily) -> list[R
 
     The system's resolver may know neither, and omits ::1 on a machine that has no other IPv6 address.
     """
-    is_local, addresses = f".{host}".rstrip(".").endswith(".localhost"), []
+    is_local = f".{host}".rstrip(".").endswith(".localhost")
+    addresses = []
     try:
         addresses = await aiohttp.ThreadedResolver().resolve(host, port, family)
     except socket.gaierror:

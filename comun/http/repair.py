@@ -54,7 +54,8 @@ class ResponseRepair:
             self._step = self._read_chunk_size
         elif len(lengths) == 1 and (length := min(lengths)).isdigit() and len(length) < 19:
             fields.append((b"Content-Length", length))
-            self._remaining, self._step = int(length), self._read_data
+            self._remaining = int(length)
+            self._step = self._read_data
         else:
             fields += [(b"Content-Length", length) for length in lengths if len(lengths) > 1]  # a conflict
             self._step = self._pass_through

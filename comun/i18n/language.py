@@ -20,7 +20,9 @@ from comun.secrets import mask_registered
 LANGUAGES = ("es", "en")
 LOCALE = Path(__file__).resolve().parent / "locale"
 # gettext domains: the suite's texts and the pages' scripts (Spanish sources), and click's (English sources).
-OURS, PAGES, CLICKS = "suite", "pages", "click"
+OURS = "suite"
+PAGES = "pages"
+CLICKS = "click"
 OPTION = "--lang"
 AMOUNT = "plural"  # key in `Message.values` of the number that selects singular or plural
 # In gettext's order: the language list first, then the locale.
@@ -107,7 +109,8 @@ def message(text: str, source: object, **values: object) -> Message:
 def _make_message(text: str, source: object, values: "dict[str, object]") -> Message:
     result = Message(mask_registered(text))
     result.language = current()
-    result.source, result.values = source, {name: _reduce_argument(value) for name, value in values.items()}
+    result.source = source
+    result.values = {name: _reduce_argument(value) for name, value in values.items()}
     return result
 
 

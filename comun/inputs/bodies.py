@@ -15,7 +15,8 @@ _TYPOGRAPHIC = re.compile("[\u2018-\u201f«»\uff02]")
 
 def find_file_reference(body: str, content_type: str, remedy: str) -> Doubt | None:
     """Recognise curl's `@FILE`. `remedy` says how this kind of file sends a file's content."""
-    is_file, is_text = bool(_FILE.fullmatch(body.strip())), content_type.lower().startswith("text/plain")
+    is_file = bool(_FILE.fullmatch(body.strip()))
+    is_text = content_type.lower().startswith("text/plain")
     if not is_file and (is_text or not _POSSIBLE_FILE.fullmatch(body.strip())):
         return None
     reason = _("«@» no lee un archivo como en curl: el texto se enviaría tal cual; {remedy}", remedy=remedy)

@@ -63,7 +63,10 @@ class _Reader:
     def __init__(
         self, lines: Sequence[str], name: object, known: Callable[[], Iterable[str]], first_word: bool
     ) -> None:
-        self._lines, self._name, self._filter_known, self._first_word = lines, name, known, first_word
+        self._lines = lines
+        self._name = name
+        self._filter_known = known
+        self._first_word = first_word
         self._table = tables.find_table(lines)
         self._sample = list(islice(self._table.lines(), _SAMPLE))
 
@@ -125,7 +128,8 @@ class _Reader:
         fallback: Split = tables.split_words if self._first_word else tables.split_nothing
         if not any(_SEPARATOR.search(line.strip()) or line.startswith("\t") for line in lines):
             return fallback
-        best, best_score = fallback, (self._count_exposed_ids(fallback(line)[:1] for line in lines), 0)
+        best = fallback
+        best_score = (self._count_exposed_ids(fallback(line)[:1] for line in lines), 0)
         splits = [tables.make_csv_splitter(mark) for mark in tables.DELIMITERS if any(mark in line for line in lines)]
         for split in splits if self._first_word else [*splits, tables.split_words]:
             rows = list(map(split, lines))
@@ -137,7 +141,8 @@ class _Reader:
                 score = self._count_exposed_ids(rows), regular if is_table else -1
             is_word = self._first_word and best is fallback and score[0] == best_score[0] > 0 and "\t" not in lines[0]
             if score > best_score and not is_word:
-                best, best_score = split, score
+                best = split
+                best_score = score
         return best
 
     def _count_exposed_ids(self, rows: Iterable[Sequence[str]]) -> int:
@@ -245,6 +250,7 @@ def _is_column_name(cell: str, values: Sequence[str]) -> bool:
         return False
     if all(map(as_uuid, values)) or all(map(str.isdecimal, values)):
         return True
-    shapes, lengths = {_NUMBER.sub("0", value) for value in values}, set(map(len, values))
+    shapes = {_NUMBER.sub("0", value) for value in values}
+    lengths = set(map(len, values))
     is_uniform = len(shapes) == 1 or (len(lengths) == 1 and min(lengths) >= 8)
     return len(values) > 1 and is_uniform and all(map(_NUMBER.search, values))

@@ -66,7 +66,8 @@ def _build_moment(match: re.Match[str]) -> Moment:
             raise ValueError(hour)
         hour = hour % 12 + 12 * (match["half"] == "p")
     if (hour, minute, second) == (24, 0, 0):
-        day, hour = day + timedelta(days=1), 0
+        day = day + timedelta(days=1)
+        hour = 0
     fraction = timedelta(seconds=float((match["fraction"] or "0").replace(",", ".")))
     moment = datetime.combine(day, time(hour, minute, second), _build_offset(match) if match["zone"] else None)
     if not _may_be_range(match):
@@ -127,7 +128,8 @@ def parse_zone(value: object) -> tzinfo:
 
     with suppress(LookupError, ValueError, OSError):
         return ZoneInfo(str(value).strip())
-    names, key = _index_zone_names(), _fold_zone_name(str(value))
+    names = _index_zone_names()
+    key = _fold_zone_name(str(value))
     if key in names:
         return ZoneInfo(names[key])
     with suppress(ValueError):

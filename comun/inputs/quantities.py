@@ -109,7 +109,8 @@ def duration(value: object, *, high: float = inf, strict: bool = True) -> float:
     """Read a time as seconds: `30`, `500ms`, `5 s`, `2min`, `1h30m`, `01:30:00`."""
     text = _normalize(value)
     if clock := _CLOCK(text):
-        first, second = int(clock[1]), int(clock[2])
+        first = int(clock[1])
+        second = int(clock[2])
         if clock[3] is None:
             raise AmbiguousQuantity(text, f"{first}min{second}s", f"{first}h{second}min")
         return float(first * 3_600 + second * 60 + int(clock[3]))
@@ -170,7 +171,8 @@ def pair(text: str, marks: str, read_first: Callable[[str], T], read_second: Cal
     readings: dict[tuple[T, U], str] = {}
     for index, char in enumerate(text if len(text) <= 3 * MAX_LENGTH else ""):
         if char in marks:
-            before, after = text[:index], text[index + 1 :]
+            before = text[:index]
+            after = text[index + 1 :]
             if _is_valid(read_first, before) and _is_valid(read_second, after):
                 readings.setdefault((read_first(before), read_second(after)), f"({before}; {after})")
     return _require_single_reading(text, readings, _("dos valores"))
@@ -227,7 +229,8 @@ def _read_ranges(
         units = [term[2] for term in terms if term[2] and not any(map(str.isdigit, term[2]))]  # `1h30m` has no one unit
         for unit in (default, *units) if strict else (default,):
             start, end = (term[0] if term[2] else term[1] + unit for term in terms)
-            first, last = or_none(read, start), or_none(read, end)
+            first = or_none(read, start)
+            last = or_none(read, end)
             if first is not None and last is not None:
                 readings.setdefault((first, last), f"{start}..{end}" if read is rate else f"{start}-{end}")
     return readings

@@ -61,7 +61,8 @@ def unquote_cell(cell: str) -> str:
     """Return a cell without the blanks and the one pair of quotes around it."""
     cell = cell.strip()
     if len(cell) > 1 and _QUOTES.get(cell[0]) == cell[-1]:
-        inner, quote = cell[1:-1], cell[-1]
+        inner = cell[1:-1]
+        quote = cell[-1]
         if quote not in inner.replace(quote * 2, ""):
             return inner.replace(quote * 2, quote).strip()
     return cell
@@ -102,7 +103,8 @@ def _join_quoted_lines(lines: Sequence[str]) -> Iterator[Line]:
             following = range(number, min(number + _CELL_LINES, len(lines)))
             last = next((index for index in following if lines[index].count('"') % 2), None)
             if last is not None and _CLOSING(lines[last]):
-                text, consumed_lines = " ".join(lines[number - 1 : last + 1]), last + 1
+                text = " ".join(lines[number - 1 : last + 1])
+                consumed_lines = last + 1
         yield number, text if text.isprintable() else _INVISIBLE.sub("", text)
 
 

@@ -58,7 +58,8 @@ def detect_encoding(head: bytes) -> tuple[str, int]:
     for mark, codec in _BOMS:
         if head.startswith(mark):
             return codec, len(mark)
-    even, odd = head[0:_SAMPLE:2], head[1:_SAMPLE:2]
+    even = head[0:_SAMPLE:2]
+    odd = head[1:_SAMPLE:2]
     for high, low, codec in ((odd, even, "utf-16-le"), (even, odd, "utf-16-be")):
         if 2 * high.count(0) > len(high) and 8 * low.count(0) < len(low):
             return codec, 0
@@ -116,7 +117,8 @@ def list_lines(stream: IO[bytes], name: object) -> list[str]:
 def _read_line_blocks(stream: IO[bytes], name: object, limit: int | None, *, allow_nul: bool = False) -> Iterator[str]:
     """Yield the text in runs of whole lines; only the last run may lack its line ending."""
     pending: list[str] = []  # pieces of the line that has not ended yet
-    length, number = 0, 1  # of that line
+    length = 0  # that line's length so far
+    number = 1  # its line number
     for text in _decode_chunks(stream, name, limit):
         if not allow_nul and (nul := text.find("\0")) >= 0:
             cause = _("no es texto: la línea {line} contiene un byte nulo", line=number + text.count("\n", 0, nul))
@@ -127,7 +129,9 @@ def _read_line_blocks(stream: IO[bytes], name: object, limit: int | None, *, all
         whole, ending, rest = text.rpartition("\n")
         if ending:
             yield _repair_encoding("".join([*pending, whole, ending]))
-            pending, length, number = [], 0, number + text.count("\n")
+            pending = []
+            length = 0
+            number = number + text.count("\n")
         pending.append(rest)
         length += len(rest)
     if last := _repair_encoding("".join(pending).removesuffix(_END_OF_FILE)):

@@ -78,7 +78,10 @@ def find_line(text: str, place: KeyPath) -> int:
     """Return the line number of a key, or else of its innermost enclosing table, or else 1."""
     names = [step for step in place if isinstance(step, str)]
     item = next((step for step in place if isinstance(step, int)), 0)  # index in an array of tables
-    best, line, table, seen = 0, 1, list[str](), Counter[str]()
+    best = 0
+    line = 1
+    table = list[str]()
+    seen = Counter[str]()
     for number, content in enumerate(text.split("\n"), 1):
         if head := _HEAD.match(content):
             table = _split_key(head[1])
@@ -91,7 +94,8 @@ def find_line(text: str, place: KeyPath) -> int:
         depth = next((n for n, pair in enumerate(zip(line_path, names, strict=False)) if pair[0] != pair[1]),
                      min(len(line_path), len(names)))  # fmt: skip
         if depth > best and (not table or table[0] != names[0] or seen[table[0]] in (0, item + 1)):
-            best, line = depth, number
+            best = depth
+            line = number
     return line
 
 

@@ -87,7 +87,9 @@ class TypedFile:
 
     def __init__(self, text: str, path: Path, variable: Callable[[str], str | None]) -> None:
         """`variable` looks up `${NAME}`. Raises ConfigurationError if the text is not TOML."""
-        self.text, self.path, self._variable = text, path, variable
+        self.text = text
+        self.path = path
+        self._variable = variable
         self.data = toml_reader.parse(text, path)
         self.substitutions: list[tuple[KeyPath, str, str]] = []  # where, the variable's name and its value
         self.secrets: list[str] = []
@@ -213,7 +215,8 @@ class TypedFile:
         for match in _BARE_VARIABLE.finditer(rest):
             name = match[1] or match[2]
             if "_" in name or secrets.is_secret(name) or self.get_variable(name, key_path):
-                variable, literal = f"${{{name}}}", f"${{'{match[0]}'}}"
+                variable = f"${{{name}}}"
+                literal = f"${{'{match[0]}'}}"
                 reason = _("{written} se toma tal cual; escriba {variable}", written=match[0], variable=variable)
                 reason += _(", o {literal} si de verdad es ese texto", literal=literal) if match[1] else ""
                 is_credential = {"headers", "token"}.intersection(key_path) and secrets.is_secret(name)
@@ -247,7 +250,8 @@ class TypedFile:
         return [value for value in dict.fromkeys(values) if not (_is_word(value) and value in self.text)]
 
     def _explain(self, error: ErrorDetails, model: type[BaseModel]) -> tuple[KeyPath, str]:
-        kind, context = error["type"], error.get("ctx") or {}
+        kind = error["type"]
+        context = error.get("ctx") or {}
         key_path = _drop_type_labels(error, self.data)
         if kind == "value_error":
             cause = context["error"]

@@ -28,7 +28,8 @@ def substitute(text: str, lookup: Lookup, escape: Escape | None = None, protect:
     `protect` is applied to literal text and to `:raw` values, to hide their braces from a later pass.
     """
     is_whole = VARIABLE.fullmatch(text)  # a variable that is the whole value has the syntax of its key
-    parts, start = [], 0
+    parts = []
+    start = 0
     for reference in REFERENCE.finditer(text):
         parts.append(text[start : reference.start()])
         start = reference.end()

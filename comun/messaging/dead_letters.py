@@ -112,7 +112,8 @@ def export_letter(letter: dict[str, Any]) -> dict[str, Any]:
         return {**letter, "entry": base64.b64encode(rebuild_entry(letter)).decode()}
     try:
         message = json.loads(rebuild_entry(letter))
-        body, content_type = entries.parse_text(message["body"]), entries.parse_text(message["content-type"])
+        body = entries.parse_text(message["body"])
+        content_type = entries.parse_text(message["content-type"])
         is_encoded = message["properties"].get("body_encoding") == "base64"
         raw = base64.b64decode(body, validate=True) if is_encoded else body.encode()
     except entries.DECODE_ERRORS:

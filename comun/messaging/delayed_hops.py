@@ -19,7 +19,9 @@ class DelayedHops:
         wait: Callable[[float], object] = sleep_safely,
     ) -> None:
         """`tell` reports a hop. `in_flight` returns the ids that have not ended; it may raise StoreUnavailable."""
-        self._report, self._in_flight, self._wait = tell, in_flight, wait
+        self._report = tell
+        self._in_flight = in_flight
+        self._wait = wait
         self._buffer: deque[tuple[Sequence[Check], Hop]] = deque()
         self._loop = Loop("hops", self._report_unfinished, lambda: 0.0 if self._buffer else None)
 

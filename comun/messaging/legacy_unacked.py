@@ -9,7 +9,8 @@ from comun.messaging.envelope import TASKS
 from comun.store import entries
 
 _FIRST_RELEASE_KEYS = ("suite:receptor-setting", "suite:latest-ended")  # no later release writes these
-_UNACKED, _UNACKED_INDEX = "unacked", "unacked_index"
+_UNACKED = "unacked"
+_UNACKED_INDEX = "unacked_index"
 
 # Keys: kombu's hash and index, and the queue. Arguments: the tag and the message. If two workers race, only one
 # requeues the message.

@@ -48,7 +48,8 @@ _OPTIONS = {
     "confirm_publish": True,
     "socket_settings": {getattr(socket, name): n for name, n in _KEEPALIVE.items() if hasattr(socket, name)},
 }
-_HEADER_FRAME, _PROPERTIES_OFFSET = 2, 12  # type of a content header frame, and bytes before its properties
+_HEADER_FRAME = 2  # the type of a content header frame
+_PROPERTIES_OFFSET = 12  # bytes before its properties
 _REPLAYED_PROPERTIES = ("correlation_id", "reply_to", "priority")  # properties that a replayed dead letter keeps
 
 
@@ -95,7 +96,8 @@ class Channel(pyamqp.Channel):
 
     def _deliver_task(self, queue: str, callback: Callable[[Any], Any], message: amqp.Message) -> None:
         """Deliver a message, or refuse it if it is malformed or makes Celery raise."""
-        entry, tag = _to_entry(message), message.delivery_tag
+        entry = _to_entry(message)
+        tag = message.delivery_tag
         try:
             callback(unwrap(entry, queue, tag))
         except _ERRORS:
@@ -128,7 +130,8 @@ def _deliver_command(callback: Callable[[Any], Any], message: amqp.Message) -> N
     except MalformedMessage as exc:
         log.warning("broadcast=refused reason=%s", exc)
     else:
-        message.body, message.properties = command.body, command.properties
+        message.body = command.body
+        message.properties = command.properties
         callback(message)
 
 
@@ -209,7 +212,9 @@ class RabbitQueues(Queues):
     @contextmanager
     def _channel(self) -> Iterator[Any]:
         if self._pid != os.getpid():  # a forked child needs its own connection, and the lock may be held
-            self._lock, self._connection, self._pid = threading.Lock(), None, os.getpid()
+            self._lock = threading.Lock()
+            self._connection = None
+            self._pid = os.getpid()
         lock = self._lock
         if not lock.acquire(timeout=self._timeout):  # another thread is waiting for an alarm to clear
             raise StoreUnavailable(_(_FULL))
@@ -219,7 +224,8 @@ class RabbitQueues(Queues):
                 self._connection = _connect(self._url, self._record_refusal, self._timeout)
             yield self._connection.default_channel
         except _ERRORS as exc:
-            connection, self._connection = self._connection, None
+            connection = self._connection
+            self._connection = None
             with suppress(*_ERRORS):
                 if connection is not None:
                     connection.collect()

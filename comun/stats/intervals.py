@@ -29,7 +29,8 @@ def lower_bounds(good: "ArrayLike", total: "ArrayLike", alpha: float = ALPHA) ->
     import numpy as np  # noqa: PLC0415
     from scipy.special import betaincinv  # noqa: PLC0415
 
-    good, total = np.asarray(good, float), np.asarray(total, float)
+    good = np.asarray(good, float)
+    total = np.asarray(total, float)
     has_successes = good > 0
     return np.where(has_successes, betaincinv(np.where(has_successes, good, 1.0), total - good + 1, alpha), 0.0)
 
@@ -38,7 +39,8 @@ def upper_bounds(good: "ArrayLike", total: "ArrayLike", alpha: float = ALPHA) ->
     """Return the exact one-sided upper bounds: one minus the lower bounds of the failure rate."""
     import numpy as np  # noqa: PLC0415
 
-    good, total = np.asarray(good, float), np.asarray(total, float)
+    good = np.asarray(good, float)
+    total = np.asarray(total, float)
     return 1 - lower_bounds(total - good, total, alpha)
 
 

@@ -236,6 +236,8 @@ class Writer:
     def next(self) -> Write:
         """Return the idempotency key of the next write."""
         if self._pid != os.getpid():  # a forked child is a new writer
-            self._pid, self._name, self._number = os.getpid(), uuid.uuid4().hex, 0
+            self._name = uuid.uuid4().hex
+            self._number = 0
+            self._pid = os.getpid()
         self._number += 1
         return Write(self._name, self._number)

@@ -51,7 +51,9 @@ def make_loop(
         return f"{role}@{socket.gethostname()}:{pid}"  # a laptop's host name can change with its network
 
     def tell() -> None:
-        now, host, pid = time.time(), socket.gethostname(), os.getpid()  # read each time, in case of a fork
+        now = time.time()
+        host = socket.gethostname()
+        pid = os.getpid()  # read each time, in case of a fork
         if pid not in started_at:
             atexit.register(take_back, pid)
         beat = {
@@ -97,13 +99,15 @@ def make_server_callback(client: redis.Redis, role: str) -> Callable[[object], o
 
     By then the server has forked, and only a request reveals its port.
     """
-    port, begun = None, False
+    port = None
+    begun = False
     loop = make_loop(client, role, lambda: 0, port=lambda: port, after=Listener(client).note)
 
     def beat(asked: object) -> None:
         nonlocal port, begun
         if not begun:
-            port, begun = _parse_port(asked), True
+            port = _parse_port(asked)
+            begun = True
             loop.start()
 
     return beat
@@ -160,7 +164,8 @@ class ChecksInProgress:
 
     def ids(self) -> set[str]:
         """Return the ids of the checks that live workers are processing. Raises StoreUnavailable."""
-        now, beats = self._clock(), read_beats(self._client)
+        now = self._clock()
+        beats = read_beats(self._client)
         before = self._heard
         self._heard = {
             name: before[name] if before.get(name, (None,))[0] == beat["beat"] else (beat["beat"], now)

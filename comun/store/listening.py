@@ -52,7 +52,8 @@ class Listener:
 
     def note(self) -> None:
         """Call it about once a second. Raises StoreUnavailable."""
-        was_continuous, self._is_continuous = self._is_continuous and not lost_calls.is_set(), False
+        was_continuous = self._is_continuous and not lost_calls.is_set()
+        self._is_continuous = False
         lost_calls.clear()
         with store.translate_errors():
             keys = store.LISTENED, store.LISTENING_GAPS, store.SCHEDULE_PAUSED

@@ -61,7 +61,8 @@ def read_periods_of(client: redis.Redis, targets: Targets, checks: Sequence[Chec
     """Read the windows that may cover these checks. Raises StoreUnavailable."""
     if not checks:
         return Periods()
-    first, last = min(check.trail[0] for check in checks), max(check.trail[-1] for check in checks)
+    first = min(check.trail[0] for check in checks)
+    last = max(check.trail[-1] for check in checks)
     return read_periods(client, targets, first / 1e6, last / 1e6)
 
 

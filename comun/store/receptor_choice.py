@@ -72,7 +72,8 @@ class ActiveReceptor:
         Raises StoreUnavailable.
         """
         self._answers = True
-        choice, limit = read(self._client), self._compute_portion(self._configured)
+        choice = read(self._client)
+        limit = self._compute_portion(self._configured)
         if (
             choice is None
             or choice.configured != self._configured.shown

@@ -122,9 +122,12 @@ def _send(connection: Any, calls: list[list[str]]) -> list[tuple[list[str], redi
 
 def _describe_refusals(refusals: list[tuple[list[str], redis.ResponseError]]) -> list[str]:
     """Describe the permanent refusals. Transient ones, such as a full disk or a failover, are retried elsewhere."""
-    commands, keys, channels = set(), set(), set()
+    commands = set()
+    keys = set()
+    channels = set()
     for call, exc in refusals:
-        code, text = store.refusal(exc), str(exc)
+        code = store.refusal(exc)
+        text = str(exc)
         if code in ("CROSSSLOT", "MOVED", "CLUSTERDOWN") or "cluster mode" in text:
             return [_("está en modo clúster, y la suite usa varias claves en una misma orden; desactive ese modo")]
         if "unknown command" in text or ("NOPERM" in f"{code} {text}" and "to run" in text):

@@ -135,7 +135,8 @@ def retry_with_backoff(action: Callable[[], T], *, until: float = math.inf, long
     progress in the heartbeat, so a waiting worker does not look hung. A worker that is shutting down exits instead of
     retrying.
     """
-    pause, logged_here = 0.05, set[str]()
+    pause = 0.05
+    logged_here = set[str]()
     try:
         while True:
             try:

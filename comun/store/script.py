@@ -26,7 +26,8 @@ class Script:
         that must not block, it neither retries nor connects. The script may have run even if this raises.
         """
         if self._pid != os.getpid():  # a forked child must not use its parent's connections
-            self._idle, self._pid = [], os.getpid()
+            self._idle = []
+            self._pid = os.getpid()
         try:
             connection = self._idle.pop()
             return self._run(connection, args, timeout=within) if within else self._run(connection, args)

@@ -19,7 +19,9 @@ from comun.store.script import Script
 PAUSE = 5.0  # seconds beyond a target's interval after which a gap between visits counts as an outage of the suite
 JITTER = 0.25  # seconds by which a punctual call may be late, at least
 CLOCK_SKEW = 2.0  # seconds by which a cron job's clock may be ahead
-START, FAIL = "start", "fail"  # what a job can report besides its exit status
+# What a job can report besides its exit status.
+START = "start"
+FAIL = "fail"
 MAX_RUNS = 100  # unfinished runs of one target that are timed; the oldest are kept, since they fall due first
 NO_RUN_ID = "-"
 UNRECORDED = Listening()
@@ -152,7 +154,8 @@ class CallRecord(NamedTuple):
         other only stops the clock. Once an expected call has failed to come while the monitor listened, no later
         interruption excuses it.
         """
-        deadline, excused_until = _find_due(heartbeat, base) + heartbeat.grace, base
+        deadline = _find_due(heartbeat, base) + heartbeat.grace
+        excused_until = base
         for start, end in gaps:
             if end <= base or start > deadline:
                 continue
@@ -161,7 +164,8 @@ class CallRecord(NamedTuple):
             for earliest, latest, period in expected:
                 if start <= latest and earliest <= end:
                     due = heartbeat.cron.find_next(end) if heartbeat.cron else end + period
-                    deadline, excused_until = max(deadline, due + heartbeat.grace), end
+                    deadline = max(deadline, due + heartbeat.grace)
+                    excused_until = end
         return deadline
 
     def _list_expected_calls(
@@ -214,7 +218,8 @@ class TargetCalls:
     def causes(self, targets: Sequence[Target]) -> list[Cause | None]:
         """Return the cause of each heartbeat target that is unavailable now, and None for the others."""
         now, heard, records = self._read(targets)
-        causes, fields = [], {}
+        causes = []
+        fields = {}
         for target, stored in zip(targets, records, strict=True):
             record = stored.checked(_get_heartbeat(target), now, heard, target.failures)
             for name in ("answered", "dismissed", "hung_checks"):
@@ -245,12 +250,14 @@ class TargetCalls:
     def visit(self, targets: Sequence[Target]) -> list[Target]:
         """Note the scheduler's visit and return the targets to check: those that are not pending."""
         now, heard, records = self._read(targets)
-        ready, fields = [], {}
+        ready = []
+        fields = {}
         for target, stored in zip(targets, records, strict=True):
             heartbeat = _get_heartbeat(target)
             was_stopped = target.key not in self._visited or now - stored.seen > target.interval + PAUSE
             record = stored.visited(heartbeat, now, was_stopped=was_stopped and not heard.is_recorded)
-            fields[f"{target.key}:since"], fields[f"{target.key}:seen"] = record.since, record.seen
+            fields[f"{target.key}:since"] = record.since
+            fields[f"{target.key}:seen"] = record.seen
             if not record.is_pending(heartbeat, now, heard):
                 ready.append(target)
         self._write(fields)

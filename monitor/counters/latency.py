@@ -14,7 +14,9 @@ ACCURACY = 0.02
 """The maximum relative error of a nearest-rank percentile, for durations from 10 µs to a day."""
 
 _GAMMA = (1 + ACCURACY) / (1 - ACCURACY)
-_SHORTEST, _LONGEST = 10, 86_400_000_000  # microseconds; durations are clamped to this range
+# Durations are clamped to this range, in microseconds.
+_SHORTEST = 10
+_LONGEST = 86_400_000_000
 _FULL = ceil(log(_LONGEST / _SHORTEST, _GAMMA)) + 1
 _BOUNDS = [int(_SHORTEST * _GAMMA**bucket) for bucket in range(_FULL)]  # whole microseconds, like the durations
 

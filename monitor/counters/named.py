@@ -50,7 +50,9 @@ def count_ended(
     lists: dict[str, list[str]] = defaultdict(list)
     answers = []
     for check in sorted(checks, key=lambda check: check.id):
-        key, second, entry = get_key(check.id), check.trail[0] // 1_000_000, encode_check(check)
+        key = get_key(check.id)
+        second = check.trail[0] // 1_000_000
+        entry = encode_check(check)
         is_exempt = check.status is not Status.UNANSWERED and is_in_maintenance(check)
         if is_exempt:
             increments[key, second, Count.ACCEPTED] -= 1

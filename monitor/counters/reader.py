@@ -36,7 +36,8 @@ class _NamedCounters:
     levels = named_layout.LEVELS
 
     def __init__(self, counters: TargetCounters, key: str) -> None:
-        self._counters, self._key = counters, key
+        self._counters = counters
+        self._key = key
 
     def chunks(self, wanted: Sequence[Chunk]) -> Chunks:
         (chunks,) = self._counters.chunks([self._key], wanted)

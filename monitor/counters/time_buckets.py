@@ -109,15 +109,18 @@ def cover_range(start: int, end: int, now: int, levels: Sequence[Level] = LEVELS
     """
     if start >= end:
         return []  # otherwise rounding outwards would turn an empty range into a whole bucket
-    start, end = _round_to_retained(start, now, levels, up=False), _round_to_retained(end, now, levels, up=True)
+    start = _round_to_retained(start, now, levels, up=False)
+    end = _round_to_retained(end, now, levels, up=True)
     spans: list[Span] = []
     for level, coarser in pairwise(levels):
-        first_whole, last_whole = -(-start // coarser.seconds), end // coarser.seconds
+        first_whole = -(-start // coarser.seconds)
+        last_whole = end // coarser.seconds
         if first_whole >= last_whole:
             return [*spans, *_make_spans(level, start, end)]
         spans += _make_spans(level, start, first_whole * coarser.seconds)
         spans += _make_spans(level, last_whole * coarser.seconds, end)
-        start, end = first_whole * coarser.seconds, last_whole * coarser.seconds
+        start = first_whole * coarser.seconds
+        end = last_whole * coarser.seconds
     return [*spans, *_make_spans(levels[-1], start, end)]
 
 
@@ -180,8 +183,10 @@ def merge_sketches(spans: Iterable[Span], chunks: Mapping[Chunk, Sequence[int]])
     sketch = [0] * BUCKETS
     for level, first, last in spans:
         for number in range(first // level.slots, (last - 1) // level.slots + 1):
-            counts, base = chunks[Chunk(level, number)], number * level.slots
-            low, high = max(first, base) - base, min(last, base + level.slots) - base
+            counts = chunks[Chunk(level, number)]
+            base = number * level.slots
+            low = max(first, base) - base
+            high = min(last, base + level.slots) - base
             for bucket in range(-(-len(counts) // level.slots)):
                 sketch[bucket] += sum(counts[bucket * level.slots + low : bucket * level.slots + high])
     return sketch

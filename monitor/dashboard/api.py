@@ -103,7 +103,8 @@ def _add_figure_routes(api: Blueprint, sources: Sources, board: TargetBoard) -> 
     @api.get("/api/history")
     def show_history() -> Response:
         allow_parameters("window", "from", "to", "target")
-        target, now = query.read_target(board.find) or default, int(sources.now())
+        target = query.read_target(board.find) or default
+        now = int(sources.now())
         _name, length = query.read_window("24h")
         end = query.read_integer("to", now + 1, 0, query.MAX_EPOCH_SECOND)
         start = query.read_integer("from", max(0, end - length), 0, query.MAX_EPOCH_SECOND)
@@ -132,11 +133,9 @@ def _add_figure_routes(api: Blueprint, sources: Sources, board: TargetBoard) -> 
     @api.get("/api/checks")
     def show_checks() -> Response:
         allow_parameters("status", "limit", "target")
-        target, limit, status = (
-            query.read_target(board.find) or default,
-            query.read_integer("limit", 20, 1, RECENT),
-            query.read_status(),
-        )
+        target = query.read_target(board.find) or default
+        limit = query.read_integer("limit", 20, 1, RECENT)
+        status = query.read_status()
         if status is Status.IN_FLIGHT:
             ids = sources.outbox.latest(IN_FLIGHT_SAMPLE if board.named else limit)
             checks = [Check(id_, status, (requested_at(id_),)) for id_ in ids if get_key(id_) == target.key][:limit]
@@ -163,12 +162,11 @@ def _read_badge(sources: Sources, board: TargetBoard) -> tuple[str, Share, str, 
     Without parameters, it is the monitor's own, unless the call center is a real component: then it is that one's.
     """
     allow_parameters("window", "target", "metric")
-    (name, length), requested, metric = (
-        query.read_window("24h"),
-        query.read_target(board.find),
-        query.read_choice("metric", METRICS),
-    )
-    target, now = requested or board.default(), int(sources.now())
+    (name, length) = query.read_window("24h")
+    requested = query.read_target(board.find)
+    metric = query.read_choice("metric", METRICS)
+    target = requested or board.default()
+    now = int(sources.now())
     figures, _sample = board.measured(target, now + 1 - length, now + 1, now)
     if metric == "reported" or (metric is None and (requested or not target.is_simulated)):
         is_met = (figures.reported.ratio or 0) >= target.objective

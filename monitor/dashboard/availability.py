@@ -83,7 +83,8 @@ def plan_window(start: int, end: int, now: int, deadline: float = DEADLINE, leve
 
 def measure_window(window: Window, chunks: Mapping[Chunk, Sequence[int]], watched_since: int | None) -> WindowFigures:
     """Sum a window's counters. Settled seconds after `watched_since` in which the monitor was down are unknown."""
-    settled, fresh = sum_counters(window.settled, chunks), sum_counters(window.fresh, chunks)
+    settled = sum_counters(window.settled, chunks)
+    fresh = sum_counters(window.fresh, chunks)
     counters = [one + other for one, other in zip(settled, fresh, strict=True)]
     unknown = 0
     if watched_since is not None and window.settled:

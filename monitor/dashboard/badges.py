@@ -35,7 +35,8 @@ def build_labels(window: str, share: Share, subject: str = "") -> tuple[str, str
 
 def render_svg(window: str, share: Share, verdict: str, subject: str = "") -> str:
     label, message = build_labels(window, share, subject)
-    label_length, message_length = round(len(label) * CHARACTER), round(len(message) * CHARACTER)
+    label_length = round(len(label) * CHARACTER)
+    message_length = round(len(message) * CHARACTER)
     left = label_length + 12
     return SVG.format(
         width=left + message_length + 12,

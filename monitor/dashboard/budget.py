@@ -129,7 +129,8 @@ def _build_budget_window(
 ) -> responses.BudgetWindow:
     shares = [day.share(metric) for day in days]
     good, total = _sum_shares(shares)
-    allowed, spent = round((1 - target) * total, 6), total - good
+    allowed = round((1 - target) * total, 6)
+    spent = total - good
     leaving = [(1 - target) * day.total - (day.total - day.good) for day in shares]
     ends: list[float] = []
     if spent > allowed:

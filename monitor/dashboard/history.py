@@ -68,7 +68,8 @@ def plan_history(
     start = max(min(start, end), end - LONGEST)
     level = find_finest_level(start, now, levels)
     step = next((size for size in STEPS if size >= level.seconds and (end - start) / size < MAX_POINTS), STEPS[-1])
-    first, last = start // step * step, -(-end // step) * step
+    first = start // step * step
+    last = -(-end // step) * step
     return HistoryPlan(
         start,
         end,
@@ -89,7 +90,8 @@ def build_history(
     incidents: Sequence[Incident] = (),
 ) -> responses.History:
     """Build the response of `/api/history`. `sketches` holds the chunks in `plan.sketched`; a named target has none."""
-    figures, spans = measure_window(plan.window, chunks, watched_since), plan.window.spans
+    figures = measure_window(plan.window, chunks, watched_since)
+    spans = plan.window.spans
     sketch = [] if sketches is None else add_legacy_histograms(merge_sketches(spans, sketches), spans, chunks)
     buckets_per_point = plan.step // plan.line.level.seconds
     columns = {
@@ -130,7 +132,8 @@ def _list_incident_flips(incidents: Sequence[Incident]) -> list[responses.Flip]:
     """Return the state changes of incidents, newest first."""
     flips: list[responses.Flip] = []
     for incident in incidents:
-        up, down = Status.AVAILABLE.name.lower(), incident.status.name.lower()
+        up = Status.AVAILABLE.name.lower()
+        down = incident.status.name.lower()
         if incident.recovered is not None and not incident.removed:
             flips.append({"at": incident.recovered, "before": down, "after": up})
         if incident.was_up:  # as for the call center, the first state is no change

@@ -7,7 +7,9 @@ from math import exp, expm1, lgamma, log, sqrt
 
 from comun.stats.intervals import ALPHA, Interval
 
-_MAX_STEPS, _MAX_TERMS = 50, 10_000  # safety limits; both iterations converge long before
+# Safety limits; both iterations converge long before.
+_MAX_STEPS = 50
+_MAX_TERMS = 10_000
 
 
 def compute_exact_interval(good: float, total: float) -> Interval:
@@ -22,12 +24,14 @@ def _lower_bound(good: float, total: float) -> float:
     """
     if good <= 0:
         return 0.0
-    a, b = good, max(0.0, total - good) + 1
+    a = good
+    b = max(0.0, total - good) + 1
     log_scale = lgamma(a + b) - lgamma(a + 1) - lgamma(b)
     spread = sqrt(b / (a * (a + b)))  # about the standard deviation of ln x
     log_x = log(a / (a + b)) - 2 * spread
     for _step in range(_MAX_STEPS):
-        rest, fraction = -expm1(log_x), _continued_fraction(a, b, exp(log_x))
+        rest = -expm1(log_x)
+        fraction = _continued_fraction(a, b, exp(log_x))
         log_probability = log_scale + a * log_x + b * log(rest) - log(fraction)
         change = (log_probability - log(ALPHA)) * rest / (a * fraction)
         log_x -= change
@@ -41,13 +45,16 @@ def _continued_fraction(a: float, b: float, x: float) -> float:
 
     It converges quickly because x lies in the lower tail.
     """
-    value, upper, lower = 1.0, 1.0, 0.0
+    value = 1.0
+    upper = 1.0
+    lower = 0.0
     for m in range(_MAX_TERMS):
         before = value
         odd = -(a + m) * (a + b + m) * x / ((a + 2 * m) * (a + 2 * m + 1))
         even = (m + 1) * (b - m - 1) * x / ((a + 2 * m + 1) * (a + 2 * m + 2))
         for term in (odd, even):
-            upper, lower = 1 + term / upper, 1 / (1 + term * lower)
+            upper = 1 + term / upper
+            lower = 1 / (1 + term * lower)
             value *= upper * lower
         if abs(value / before - 1) < 1e-12:
             break

@@ -67,7 +67,8 @@ class TargetCollector(Collector):
 
     def collect(self) -> list[Metric]:
         """Return the metrics. Raises StoreUnavailable."""
-        board, target = self._board, self._target
+        board = self._board
+        target = self._target
         entries = board.entries() if target is None else [board.entry(target)]
         metrics = [
             *target_metrics.collect_counters(entries, *board.totals()),
@@ -110,7 +111,8 @@ def _build_family(
     return family
 
 
-_counters_by, _gauges_by = partial(_build_family, CounterMetricFamily), partial(_build_family, GaugeMetricFamily)
+_counters_by = partial(_build_family, CounterMetricFamily)
+_gauges_by = partial(_build_family, GaugeMetricFamily)
 
 
 def _collect_histograms(totals: Mapping[str, int]) -> Iterator[Metric]:

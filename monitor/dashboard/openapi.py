@@ -115,10 +115,8 @@ def _describe_paths() -> Json:
         _("Encolada; con wait, su resultado."), {"oneOf": [build_ref("Accepted"), build_ref("Check")]}
     )
     pending = _describe_response(_("Aceptada, aún sin terminar."), build_ref("Check"))
-    ended, broker_down = (
-        _describe_response(_("Terminada."), build_ref("Check")),
-        _describe_response(_("El broker no responde."), build_ref("Health")),
-    )
+    ended = _describe_response(_("Terminada."), build_ref("Check"))
+    broker_down = _describe_response(_("El broker no responde."), build_ref("Health"))
     state = {200: _describe_success(responses.State), 304: {"description": _("No ha cambiado desde ese ETag.")}}
     budget = _("El presupuesto de errores: fallos permitidos, fallos observados y cuándo se agota")
     svg, html, text = (
@@ -233,10 +231,8 @@ def _describe_target_paths(second: Json) -> Json:
 
 def _describe_run_paths(html: dict[int, Json]) -> Json:
     folder = {"type": "string", "pattern": f"^{FOLDER.pattern}$", "description": _("la carpeta de una ejecución")}
-    one, other = (
-        _describe_parameter("a", folder, _("La primera ejecución.")),
-        _describe_parameter("b", folder, _("La segunda ejecución.")),
-    )
+    one = _describe_parameter("a", folder, _("La primera ejecución."))
+    other = _describe_parameter("b", folder, _("La segunda ejecución."))
     sides = [{**parameter, "required": True} for parameter in (one, other)]
     string = {**STRING, "description": _("un texto")}
     by_name = _describe_parameter("name", string, _("La carpeta de la ejecución."), "path")

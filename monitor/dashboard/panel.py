@@ -68,7 +68,8 @@ class Panel:
     def _refresh(self, now: float, board: TargetBoard | None) -> tuple[Compose, float]:
         new_plan = plan_panel(now, self._deadline)
         try:
-            self._last_read, fresh_for = (self._read(new_plan.chunks, now), new_plan), CACHE_SECONDS
+            self._last_read = (self._read(new_plan.chunks, now), new_plan)
+            fresh_for = CACHE_SECONDS
             self._overview = board.overview(now) if board else None
             self._read_at = now
         except StoreUnavailable:

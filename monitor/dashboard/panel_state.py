@@ -184,14 +184,16 @@ def _describe_receptor(snapshot: Snapshot, settled: Sequence[Span], now: float, 
     If checks are overdue and the last answer is older than the deadline, the state is "unanswered" since that answer.
     Without traffic the last state stands, and `answered` shows its age.
     """
-    status, since = snapshot.receptor.status, snapshot.receptor.since / 1e6 or None
+    status = snapshot.receptor.status
+    since = snapshot.receptor.since / 1e6 or None
     answers = [check.trail[-1] for check in snapshot.recent if check.status is not Status.UNANSWERED]
     answered = max(answers) / 1e6 if answers else None
     counters = sum_counters(settled, snapshot.chunks)
     has_overdue = snapshot.outbox > 0 and counters[Count.ACCEPTED] > sum(counters[: Count.UNANSWERED + 1])
     if has_overdue and (answered is None or now - answered > deadline):
         first = since if status is Status.UNANSWERED else snapshot.oldest and snapshot.oldest / 1e6
-        status, since = Status.UNANSWERED, answered or first
+        status = Status.UNANSWERED
+        since = answered or first
     choice = snapshot.receptor_choice
     return {
         "status": None if status is None else status.name.lower(),

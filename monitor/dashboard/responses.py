@@ -16,7 +16,9 @@ T = TypeVar("T")
 MICROSECONDS = "([0-2][0-9a-f]{2}|3([0-9a-d][0-9a-f]|e[0-7]))"  # 0 to 999, see comun/ids.py
 UUID_PATTERN = f"^[0-9a-f]{{8}}-[0-9a-f]{{4}}-[78]{MICROSECONDS}-[89ab][0-9a-f]{{3}}-[0-9a-f]{{12}}$"
 ID_DESCRIPTION = N_("un UUID versión 7, o versión 8 si la consulta es de un destino con nombre")
-MAX_THREADS, MAX_REQUESTS = 300, 100  # of a run, which then takes two minutes, or twenty if every request times out
+# The largest run takes two minutes, or twenty if every request times out.
+MAX_THREADS = 300
+MAX_REQUESTS = 100
 
 METRICS = ("service", "reported")
 OUTLOOKS = ("spent", "runs_out", "lasts", "unsure")

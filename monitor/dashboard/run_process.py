@@ -75,7 +75,8 @@ class RunProcess:
             record: dict[str, Any] = json.loads(files.read_bytes(self._folder / "started.json"))
         except (OSError, ValueError):
             return None
-        folder, is_over = self._read_run_folder(), not self._is_held()
+        folder = self._read_run_folder()
+        is_over = not self._is_held()
         return {
             "id": record["id"],
             "started": record["started"],

@@ -25,8 +25,11 @@ MAX_FILE_SIZE = 32 * 1024 * 1024  # maximum size in bytes of a file that is read
 MAX_ITEMS = 100  # faults of a run, and requirements of a run or fault
 BROKEN = 3  # the exit code of a run that failed reconciliation
 LOAD_FIELDS = ("threads", "requests", "rate", "duration")
-SUMMARY, REPORT, RECORDS = "summary.json", "report.html", "records*.jsonl"
-FAULTS, FAULT_PAGE = "faults.json", "faults.html"
+SUMMARY = "summary.json"
+REPORT = "report.html"
+RECORDS = "records*.jsonl"
+FAULTS = "faults.json"
+FAULT_PAGE = "faults.html"
 _FAULT_VERDICTS: dict[float | None, str] = dict(zip((0, 1, 2, BROKEN, 69), VERDICTS, strict=True))  # by exit code
 
 
@@ -73,7 +76,8 @@ class Runs:
         source, page, describe = (
             (SUMMARY, REPORT, _describe_load_run) if is_run(folder) else (FAULTS, FAULT_PAGE, _describe_fault_run)
         )
-        path, has_page = folder / source, (folder / page).is_file()
+        path = folder / source
+        has_page = (folder / page).is_file()
         try:
             stat = files.stat_regular(path)
         except OSError:
@@ -106,9 +110,11 @@ def _describe_load_run(folder: Path, summary: Mapping[str, Any]) -> responses.Ru
     """Describe a load run from its summary, replacing missing or invalid values with null or 0."""
     if (_as_number(summary.get("version")) or 0) > SUMMARY_VERSION:
         summary = {}  # a newer format, whose fields may have other meanings
-    run, service = _as_mapping(summary.get("run")), _as_mapping(summary.get("service"))
+    run = _as_mapping(summary.get("run"))
+    service = _as_mapping(summary.get("service"))
     verdict = "broken" if summary.get("exit") == BROKEN else summary.get("verdict")
-    started, plan = _as_number(run.get("started")), _as_mapping(run.get("plan"))
+    started = _as_number(run.get("started"))
+    plan = _as_mapping(run.get("plan"))
     good, total = (int(_as_number(service.get(name)) or 0) for name in ("good", "total"))
     ratio, low, high = (_as_number(service.get(name), 1) for name in ("ratio", "low", "high"))
     threads, requests, rate, duration = (_as_number(plan.get(name)) for name in LOAD_FIELDS)

@@ -123,7 +123,8 @@ def _serve_sandboxed(page: bytes | None) -> Response:
 def _parse_order(body: dict[str, Any]) -> Order:
     if set(body) != set(Order._fields):
         raise BadRequest(_("El cuerpo debe tener threads, requests y name, y nada más."))
-    threads, requests = _parse_integer(body, "threads", MAX_THREADS), _parse_integer(body, "requests", MAX_REQUESTS)
+    threads = _parse_integer(body, "threads", MAX_THREADS)
+    requests = _parse_integer(body, "requests", MAX_REQUESTS)
     name = run_names.normalize(body["name"]) if isinstance(body["name"], str) else None
     if name is None:
         raise BadRequest(_(NAME_RULE))

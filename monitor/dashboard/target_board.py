@@ -65,7 +65,8 @@ class TargetBoard:
 
     def default(self) -> WatchedTarget:
         """Return the call center with the receptor that is active, which this process's settings may not name."""
-        configured, choice = self._roster[DEFAULT], receptor_choice.read(self._client)
+        configured = self._roster[DEFAULT]
+        choice = receptor_choice.read(self._client)
         if choice is None or choice.shown == configured.address:
             return configured
         kind = choice.shown.partition(":")[0].partition("?")[0]
@@ -160,7 +161,8 @@ class TargetBoard:
 
     def unknown_seconds(self, start: int, end: int, now: int) -> int:
         """Read the seconds of [start, end) in which no monitor was running. They are the same for all targets."""
-        buckets, counters = plan_window(start, end, now, self._deadline), self.counters.call_center
+        buckets = plan_window(start, end, now, self._deadline)
+        counters = self.counters.call_center
         return measure_window(
             buckets, counters.chunks(list_chunks(buckets.spans)), counters.watched_since()
         ).unknown_seconds

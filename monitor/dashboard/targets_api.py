@@ -23,12 +23,12 @@ def add_routes(api: Blueprint, board: TargetBoard, deadline: float, clock: Calla
     @api.get("/api/targets")
     def show_targets() -> Response:
         allow_parameters("state", "q", "limit", "offset", "only")
-        state, text = query.read_choice("state", responses.TARGET_STATES), request.args.get("q", "").casefold()
-        offset, limit = (
-            query.read_integer("offset", 0, 0, MAX_PAGE_SIZE),
-            query.read_integer("limit", MAX_PAGE_SIZE, 1, MAX_PAGE_SIZE),
-        )
-        entries, now = board.entries(), clock()
+        state = query.read_choice("state", responses.TARGET_STATES)
+        text = request.args.get("q", "").casefold()
+        offset = query.read_integer("offset", 0, 0, MAX_PAGE_SIZE)
+        limit = query.read_integer("limit", MAX_PAGE_SIZE, 1, MAX_PAGE_SIZE)
+        entries = board.entries()
+        now = clock()
         if query.read_choice("only", ("named",)):
             entries = [entry for entry in entries if not entry.target.is_default]
         matched = [
@@ -44,8 +44,11 @@ def add_routes(api: Blueprint, board: TargetBoard, deadline: float, clock: Calla
     @api.get("/api/targets/<name>")
     def show_target(name: str) -> Response:
         allow_parameters()
-        target, now = query.require_target(board.find, name), clock()
-        entry, incidents, checks = board.entry(target), board.incidents(target), board.recent(target, RECENT_ITEMS)
+        target = query.require_target(board.find, name)
+        now = clock()
+        entry = board.entry(target)
+        incidents = board.incidents(target)
+        checks = board.recent(target, RECENT_ITEMS)
         (share,) = board.shares([entry], now)
         body: responses.Target = {
             **target_rows.build_row(entry, share, now),
@@ -63,11 +66,10 @@ def add_routes(api: Blueprint, board: TargetBoard, deadline: float, clock: Calla
     @api.get("/api/incidents")
     def show_incidents() -> Response:
         allow_parameters("target", "from", "to", "limit")
-        target, limit = query.read_target(board.find), query.read_integer("limit", INCIDENTS, 1, MAX_INCIDENTS)
-        start, end = (
-            query.read_integer("from", 0, 0, query.MAX_EPOCH_SECOND),
-            query.read_integer("to", query.MAX_EPOCH_SECOND, 0, query.MAX_EPOCH_SECOND),
-        )
+        target = query.read_target(board.find)
+        limit = query.read_integer("limit", INCIDENTS, 1, MAX_INCIDENTS)
+        start = query.read_integer("from", 0, 0, query.MAX_EPOCH_SECOND)
+        end = query.read_integer("to", query.MAX_EPOCH_SECOND, 0, query.MAX_EPOCH_SECOND)
         incidents = [incident for incident in board.incidents(target) if incident.overlaps(start, end)]
         body = responses.Incidents(
             now=clock(),
@@ -79,6 +81,7 @@ def add_routes(api: Blueprint, board: TargetBoard, deadline: float, clock: Calla
 
 
 def _measure_window(board: TargetBoard, target: WatchedTarget, name: str, now: int) -> responses.TargetWindow:
-    start, end = now + 1 - (history.parse_window(name) or 0), now + 1
+    start = now + 1 - (history.parse_window(name) or 0)
+    end = now + 1
     figures, _sample = board.measured(target, start, end, now)
     return {"window": name, **figures._replace(unknown_seconds=board.unknown_seconds(start, end, now)).as_json()}

@@ -18,8 +18,12 @@ from comun.store.retry import Loop
 log = logging.getLogger(__name__)
 MAX_QUEUED_BATCHES = 64  # maximum queued batches; if the collector falls behind, new batches are dropped
 TIMEOUT = 5.0  # seconds
-INTERNAL, CONSUMER = 1, 5  # OTLP span kinds
-OK, ERROR = 1, 2  # OTLP status codes
+# OTLP span kinds.
+INTERNAL = 1
+CONSUMER = 5
+# OTLP status codes.
+OK = 1
+ERROR = 2
 _TASKS = {route.hop: route.task for route in Route if route.hop is not None}
 
 Trace = Callable[[Sequence[Check]], None]

@@ -89,7 +89,8 @@ class Watcher:
         # do not count a second twice if the clock was set back
         if not self._watched_from <= second <= self._watched_to:
             if not 0 < second - self._watched_to <= LONGEST_STALL:
-                self._watched_from, self._watched_to = second, second - 1
+                self._watched_from = second
+                self._watched_to = second - 1
             seconds = range(self._watched_to + 1, second + 1)
             self._counts.add({at: {Count.WATCHED: 1} for at in seconds}, {"watched": len(seconds)})
             self._watched_to = second
@@ -111,7 +112,8 @@ class Watcher:
         Under `flask run` it shows no sign of life until its first request, so its absence counts only for an hour.
         """
         if self._tracks_api and entries.fetch_reply(self._client, "EXISTS", store.LISTENED):
-            self._tracks_api, self._api_down_at = False, 0.0
+            self._tracks_api = False
+            self._api_down_at = 0.0
         if self._tracks_api:
             running = heartbeat.filter_running(heartbeat.read_beats(self._client).values(), now)
             if any(beat["role"] == Role.API.id for beat in running):

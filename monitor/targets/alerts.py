@@ -106,13 +106,15 @@ def is_reminder_due(receptor: Receptor, now: float, interval: float) -> bool:
 
 def build_flip_event(flip: Flip) -> Event:
     """Return the timeline event of a change of the call center from one known state to another."""
-    before, after = (flip.before or Status.UNAVAILABLE).name.lower(), flip.after.name.lower()
+    before = (flip.before or Status.UNAVAILABLE).name.lower()
+    after = flip.after.name.lower()
     return make_event(flip.at / 1e6, "flip", before=before, after=after)
 
 
 def build_flip_alert(flip: Flip, target: str = DEFAULT, incident: Incident | None = None) -> Alert:
     """Return the alert for a flip. `incident` is the one that the flip opened or closed."""
-    status, is_up = _(flip.after.text), flip.after is Status.AVAILABLE
+    status = _(flip.after.text)
+    is_up = flip.after is Status.AVAILABLE
     if target != DEFAULT:
         values = {"target": target, "status": status, "time": format_local_time(flip.at / 1e6)}
         text = _("El destino «{target}» está en el estado «{status}» desde {time}", **values)
@@ -135,7 +137,8 @@ def build_flip_alert(flip: Flip, target: str = DEFAULT, incident: Incident | Non
 
 def build_reminder(receptor: TargetState, target: str = DEFAULT) -> Alert:
     """Return the "still down" alert of a target, with the cause of its last failure."""
-    status, incident = receptor.status or Status.UNAVAILABLE, receptor.incident
+    status = receptor.status or Status.UNAVAILABLE
+    incident = receptor.incident
     if target == DEFAULT:
         text = f"El receptor de call center sigue en el estado «{status.text}»"
     else:
@@ -171,7 +174,8 @@ def build_removal_alert(incident: Incident, now: float) -> Alert:
 
 def complete_alert(alert: Alert, address: str | None) -> Alert:
     """Add the target's address, the duration of an incident that ends, and the message for people."""
-    is_resolved, first_failure = alert["status"] in ("available", "removed"), alert.get("first_failure")
+    is_resolved = alert["status"] in ("available", "removed")
+    first_failure = alert.get("first_failure")
     duration = measure_interval(first_failure, alert["since"]) if is_resolved and first_failure else None
     alert = {**alert, "address": address, "duration": duration, "resolved": is_resolved}
     return {**alert, "message": build_message(alert)}

@@ -56,7 +56,8 @@ class TargetWatcher:
         self._call_center = figures
         self._channels = tuple(channels)
         self._client = client
-        self._source, self._targets = targets, targets.current()
+        self._source = targets
+        self._targets = targets.current()
         self._watched = self._index_roster()
         self._removed: dict[str, WatchedTarget] = {}  # by key, until their removal is stored
         self._reporter = Reporter(client)
@@ -127,7 +128,8 @@ class TargetWatcher:
             self._reporter.restart(now)
 
     def _follow_default(self, state: TargetState, now: float, *, had_time: bool) -> tuple[TargetState, list[Flip]]:
-        settings, target = self._settings, self._watched[DEFAULT_KEY]
+        settings = self._settings
+        target = self._watched[DEFAULT_KEY]
         arrived = self._call_center.arrived()
         state, flips = alerts.apply_answers(state, arrived, target.thresholds, target.longest_gap, self._pause)
         until = now - settings.check_deadline

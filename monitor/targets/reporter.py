@@ -40,7 +40,8 @@ class Reporter:
         """`observed` ends with the call center. Raises StoreUnavailable."""
         *named, (default, default_state) = observed
         late = self._find_late(named, targets, now)
-        waited, spread = now - self._scheduled_since, len(named) / RATE
+        waited = now - self._scheduled_since
+        spread = len(named) / RATE
         had_turn = [pair for pair in late if not 0 <= waited < min(pair[0].normal_gap, spread)]
         down = [pair for pair in named if pair[1].label == "down"]
         newest = max((max(state.checked, state.failed) for _target, state in named), default=0) / 1e6
@@ -94,7 +95,8 @@ class Reporter:
         running = (beat for beat in heartbeat.filter_running(beats, now) if beat["targets"] is not None)
         versions = {f"{beat['role']}@{beat['host']}:{beat['pid']}": beat["targets"] for beat in running}
         is_same = set(versions.values()) == set(self._versions.values())
-        self._versions, self._polls_with_versions = versions, self._polls_with_versions + 1 if is_same else 1
+        self._versions = versions
+        self._polls_with_versions = self._polls_with_versions + 1 if is_same else 1
         return versions if len(set(versions.values())) > 1 and self._polls_with_versions > SETTLING_POLLS else {}
 
 

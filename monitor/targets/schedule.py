@@ -18,7 +18,8 @@ from monitor.targets.timetable import Timetable, compute_in_flight_limit
 log = logging.getLogger(__name__)
 # Minimum seconds between two writes of the target scheduler. The checks due meanwhile share one write and its five
 # messages, which cost as much as a dozen probes. It grows with the shortest interval, up to LONGEST_SLEEP.
-TICK, TICKS_PER_INTERVAL = 0.1, 20
+TICK = 0.1
+TICKS_PER_INTERVAL = 20
 LONGEST_SLEEP = 0.5  # seconds; an edit of the targets waits this long at most
 
 
@@ -55,7 +56,8 @@ class TargetScheduler:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """`accept` takes target keys and returns the ids of their new checks (`Intake.accept_for`)."""
-        self._source, self._targets = targets, targets.current()
+        self._source = targets
+        self._targets = targets.current()
         self._accept = accept
         self._lease = lease
         self._client = client
@@ -64,7 +66,8 @@ class TargetScheduler:
         self._calls = TargetCalls(client)
         self._timetable: Timetable | None = None  # made when this process first leads
         self._sent: dict[str, list[str]] = {target.key: [] for target in targets}  # ids not known to be answered
-        self._polled_at, self._tick = clock(), _compute_tick(self._targets)
+        self._polled_at = clock()
+        self._tick = _compute_tick(self._targets)
 
     def start(self) -> Loop | None:
         """Start the background thread, unless there are no targets."""
@@ -89,7 +92,8 @@ class TargetScheduler:
 
     def _adopt_edit(self) -> None:
         if (current := self._source.current()) is not self._targets:
-            self._targets, self._tick = current, _compute_tick(current)
+            self._targets = current
+            self._tick = _compute_tick(current)
             self._sent = {target.key: self._sent.get(target.key, []) for target in current}
             if self._timetable:
                 self._timetable.update(current, self._clock())

@@ -165,14 +165,18 @@ def apply_named_answers(
 
 def apply_flip(state: TargetState, target: str, flip: Flip, now: float) -> TargetState:
     """Open or close the target's incident. `now` is the moment of the decision, in epoch seconds."""
-    at, previous, unobserved = flip.at / 1e6, state.incident, flip.unobserved / 1e6
+    at = flip.at / 1e6
+    previous = state.incident
+    unobserved = flip.unobserved / 1e6
     is_measured = previous is not None and previous.detected is not None
     if flip.after is Status.AVAILABLE:
         if previous is None or not previous.is_open:
             return state
         closed = replace(previous, recovered=at, closed=now, unobserved=unobserved if is_measured else None)
         return replace(state, incident=closed)
-    uptime, was_up = None, flip.before is not None  # after a time in an unknown state, the uptime is unknown too
+    # After a time in an unknown state, the uptime is unknown too.
+    uptime = None
+    was_up = flip.before is not None
     if was_up and previous and previous.recovered is not None and previous.closed is not None:
         uptime = measure_interval(previous.recovered + unobserved, at)
     opened = Incident(target, flip.after, at, flip.cause, detected=now, uptime_before=uptime, was_up=was_up)
@@ -181,7 +185,8 @@ def apply_flip(state: TargetState, target: str, flip: Flip, now: float) -> Targe
 
 def update_unobserved(state: TargetState) -> TargetState:
     """Bring the unobserved time of the open incident up to date."""
-    incident, seconds = state.incident, state.unobserved / 1e6
+    incident = state.incident
+    seconds = state.unobserved / 1e6
     if incident and incident.is_open and incident.detected is not None and incident.unobserved != seconds:
         return replace(state, incident=replace(incident, unobserved=seconds))
     return state
@@ -200,7 +205,8 @@ def _add_gap(state: TargetState, check: Check, at: int, longest_gap: float, paus
 
 
 def _record_answer(state: TargetState, check: Check, at: int) -> TargetState:
-    is_success, is_answer = check.status is Status.AVAILABLE, check.status is not Status.UNANSWERED
+    is_success = check.status is Status.AVAILABLE
+    is_answer = check.status is not Status.UNANSWERED
     reading = check.reading
     return replace(
         state,

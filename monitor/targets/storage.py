@@ -89,7 +89,8 @@ class TargetStore:
         named.update(
             entries.decode_entries(store.TARGET_STATES, changed, lambda entry: (entry[0], decode_state(entry[1])))
         )
-        self._named, self._texts = named, stored
+        self._named = named
+        self._texts = stored
 
     def _migrate(self, receptor: TargetState) -> tuple[TargetState, list[Incident]]:
         """Give a state that an earlier release stored, which has no `checked`, the incidents of its flip events."""
@@ -172,7 +173,8 @@ def _incidents_key(key: str) -> str:
 
 
 def _incident_commands(closed: Iterable[tuple[str, Incident]]) -> Iterable[Command]:
-    shared, by_key = [], defaultdict(list)
+    shared = []
+    by_key = defaultdict(list)
     for key, incident in closed:
         shared.append(text := encode_state(incident))
         by_key[key].append(text)

@@ -25,7 +25,8 @@ class Timetable:
 
     def take(self, now: float) -> list[Target]:
         """Return the targets that are due, each once, and move them to their next time."""
-        due, paused = [], []
+        due = []
+        paused = []
         while self.next <= now:
             time, key, target = heapq.heappop(self._heap)
             if now - time > PAUSE:

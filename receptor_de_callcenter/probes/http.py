@@ -74,7 +74,8 @@ class HttpProbe(Probe):
             headers
         )
         self._foreign_headers = _HEADERS if may_leave_origin else None
-        self._method, self._body = method, body
+        self._method = method
+        self._body = body
         self._conditions = wanted
         self._needs_body = conditions.needs_body(wanted)
         self._discard_after = None if self._needs_body else unused_body

@@ -57,7 +57,8 @@ class QueueProbe(BlockingProbe):
     def __init__(self, target: Target, queue: CeleryQueue) -> None:
         """Raises ConfigurationError for an address that kombu does not understand."""
         super().__init__(get_stuck_limit(target))
-        self._target, self._queue = target, queue
+        self._target = target
+        self._queue = queue
         self._address = BrokerAddress(queue.target, queue.options, queue.tls).within(WORK_DIR)
         self.host = self._address.connections(target.timeout)[0].hostname or ""
         location = target_key(repr((queue.shown, queue.options.get("global_keyprefix"))))
@@ -98,7 +99,8 @@ class QueueProbe(BlockingProbe):
             state = self._state
             is_ours = state.has_sent or state.sent
             if is_ours and (self._address.is_redis or not state.sent) and self._task.withdraw(connection):
-                state.since, state.sent = max(state.since, state.moved), 0.0
+                state.since = max(state.since, state.moved)
+                state.sent = 0.0
         self._disconnect()
 
     def _check_with_retry(self) -> Failure | None:
@@ -116,7 +118,8 @@ class QueueProbe(BlockingProbe):
                 return Failure(cause) if cause else None
 
     def _check(self, connection: Connection) -> Cause | None:
-        state, task = self._state, self._task
+        state = self._state
+        task = self._task
         if state.resends and isinstance(task, RedisProbeTask):
             task.remove_copies(connection)
         view = task.look(connection, is_sent=bool(state.sent))
@@ -171,7 +174,8 @@ class QueueProbe(BlockingProbe):
         is_starved = bool(self._address.is_redis and state.length and not left)
         if view.ahead is not None:
             left = max(left, state.ahead - view.ahead - state.drained)
-        state.length, state.heads = view.length, list(view.heads)
+        state.length = view.length
+        state.heads = list(view.heads)
         surveys = self._list_surveys_since(state.since)
         if len(surveys) == 2 and surveys[1] is not self._counted and view.ahead is None:
             self._counted = surveys[1]
@@ -179,7 +183,8 @@ class QueueProbe(BlockingProbe):
             include_shared = not state.sent and not is_starved
             left = max(left, count_processed(surveys[0], surveys[1], self._queue.name, include_shared=include_shared))
         if left and state.since:
-            state.drained, state.moved = state.drained + left, now
+            state.drained = state.drained + left
+            state.moved = now
         if not view.length:
             self._nonempty_since = None
         elif self._nonempty_since is None:
@@ -187,7 +192,8 @@ class QueueProbe(BlockingProbe):
 
     def _follow_probe(self, connection: Connection, view: QueueView, now: float) -> None:
         """Note whether the outstanding probe has been answered, or is gone."""
-        state, task = self._state, self._task
+        state = self._state
+        task = self._task
         if (state.has_sent or state.sent) and task.take_reply(connection):
             state.vanished = 0  # also if it comes after the probe was given up
             if state.sent:
@@ -199,14 +205,18 @@ class QueueProbe(BlockingProbe):
 
     def _update_obstacle(self) -> Obstacle | None:
         """Return why no probe is sent. While the queue has no worker, the last ones decide."""
-        state, queue = self._state, self._queue
+        state = self._state
+        queue = self._queue
         own = [worker for survey in self._surveyor.latest[-1:] for worker in survey.list_consumers(queue.name)]
-        obstacle, self._is_obstacle_in_doubt = Obstacle.__members__.get(state.obstacle), False
+        obstacle = Obstacle.__members__.get(state.obstacle)
+        self._is_obstacle_in_doubt = False
         workers = zlib.crc32(repr(sorted((w.name, w.traits and w.traits.pid) for w in own)).encode())
         if own and workers != state.workers:  # they may have new code
-            state.workers, state.vanished = workers, 0
+            state.workers = workers
+            state.vanished = 0
         if queue.probe is not None:
-            obstacle, state.is_examined = None if queue.probe else Obstacle.TURNED_OFF, False
+            obstacle = None if queue.probe else Obstacle.TURNED_OFF
+            state.is_examined = False
         elif own:
             obstacle = None if obstacle is Obstacle.TURNED_OFF else obstacle
             found = choose_obstacle([*own, *self._roster.missing], queue.name)
@@ -223,7 +233,8 @@ class QueueProbe(BlockingProbe):
         return obstacle
 
     def _is_unreadable_twice(self) -> bool:
-        name, surveys = self._queue.name, self._surveyor.latest
+        name = self._queue.name
+        surveys = self._surveyor.latest
         return [choose_obstacle(survey.list_consumers(name), name) for survey in surveys] == [Obstacle.UNREADABLE] * 2
 
     def _may_send(self) -> bool:
@@ -233,7 +244,9 @@ class QueueProbe(BlockingProbe):
 
     def _wait_without_probe(self, view: QueueView, *, is_idle: bool) -> None:
         """End the wait if a message that was sent at its start would have been started by now, and begin the next."""
-        state, name, now = self._state, self._queue.name, self._now()
+        state = self._state
+        name = self._queue.name
+        now = self._now()
         surveys = self._list_surveys_since(state.since)
         if is_idle and view.consumers != 0 and any(map(self._has_free_consumer, surveys)):
             self._end_wait(0.0, known_wait=0.0)
@@ -245,7 +258,9 @@ class QueueProbe(BlockingProbe):
                 self._end_wait(now - state.since, known_wait=state.seen - state.since)
         if not state.since:
             prefetched = sum(survey.count_prefetched(name) for survey in self._surveyor.latest[-1:])
-            state.since, state.ahead, state.drained = self._now(), view.length + prefetched, 0
+            state.since = self._now()
+            state.ahead = view.length + prefetched
+            state.drained = 0
 
     def _has_free_consumer(self, survey: Survey) -> bool:
         """Where the queue's workers have shown themselves before, an anonymous connection is no sign of one."""
@@ -266,8 +281,10 @@ class QueueProbe(BlockingProbe):
 
     def _is_probe_gone(self, view: QueueView, now: float) -> bool:
         """Return whether to send another probe, because this one is no longer in the queue and may never be run."""
-        state, age = self._state, now - self._state.sent
-        is_redis, patience = self._address.is_redis, self._queue.max_wait / 2
+        state = self._state
+        age = now - self._state.sent
+        is_redis = self._address.is_redis
+        patience = self._queue.max_wait / 2
         if view.ahead is not None or (view.length and not is_redis and state.drained <= state.ahead):
             return False
         if age < min(2.0**state.resends, max(patience, 60.0)):
@@ -293,17 +310,21 @@ class QueueProbe(BlockingProbe):
 
     def _send(self, connection: Connection, view: QueueView) -> None:
         state = self._state
-        state.sent, state.ahead, state.drained = self._now(), view.length, 0
+        state.sent = self._now()
+        state.ahead = view.length
+        state.drained = 0
         if not state.has_sent:
             self._task.take_reply(connection)  # on RabbitMQ, this creates the queue for the reply
         state.has_sent = True
-        state.since, state.seen = state.since or state.sent, state.sent
+        state.since = state.since or state.sent
+        state.seen = state.sent
         self._save_state()  # first, so that a crash cannot make the next check send a second probe
         if self._task.run(connection, time.monotonic() + self._reply_wait):
             self._end_wait(wait := self._now() - (state.since if state.resends else state.sent), known_wait=wait)
 
     def _follow_workers(self, connection: Connection, now: float) -> None:
-        state, interval = self._state, self._target.interval
+        state = self._state
+        interval = self._target.interval
         self._roster.offer_work(partial(self._offer_work, connection))
         is_waiting = state.since and now - state.since >= min(SUSPICION, self._queue.max_wait / 4)
         if is_waiting or self._roster.is_in_doubt or self._is_obstacle_in_doubt or not self._may_send():
@@ -316,7 +337,8 @@ class QueueProbe(BlockingProbe):
         """Run `count` probes, one after another, unless the application's own messages have been waiting."""
         if self._state.since or not self._may_send():
             return self._nonempty_since is not None and time.monotonic() - self._nonempty_since > self._reply_wait * 1.5
-        deadline, state = time.monotonic() + self._reply_wait, self._state
+        deadline = time.monotonic() + self._reply_wait
+        state = self._state
         state.since = state.sent = self._now()
         self._save_state()
         if is_done := all(self._task.run(connection, deadline) for _number in range(count)):
@@ -325,7 +347,8 @@ class QueueProbe(BlockingProbe):
 
     def _judge_wait(self, view: QueueView, now: float) -> Cause | None:
         """Return the cause if the outstanding probe makes the target unavailable."""
-        state, overdue = self._state, now - self._state.since - self._queue.max_wait
+        state = self._state
+        overdue = now - self._state.since - self._queue.max_wait
         verdict = self._classify(view, now)
         if verdict is None and overdue > EVIDENCE_WAIT:
             verdict = Verdict(Cause(Code.UNKNOWN))

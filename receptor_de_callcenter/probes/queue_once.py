@@ -68,7 +68,8 @@ def check_queues_once(
             survey = None
             for _round in range(2):
                 if len(outcomes) < len(checks):
-                    before, survey = survey, take_survey(address, previous=survey)
+                    before = survey
+                    survey = take_survey(address, previous=survey)
                     for name in checks.keys() - outcomes.keys():
                         if (
                             outcome := checks[name].judge(before, survey)
@@ -86,27 +87,32 @@ class _QueueCheck:
     def __init__(
         self, connection: Connection, address: BrokerAddress, target: Target, queue: CeleryQueue, folder: Path
     ) -> None:
-        self._connection, self._queue, self._is_redis = connection, queue, address.is_redis
+        self._connection = connection
+        self._queue = queue
+        self._is_redis = address.is_redis
         key = target_key(repr(("check", target.name, queue.shown, queue.options.get("global_keyprefix"))))
         self._task = make_probe_task(address, queue.name, key, _CALL_INTERVAL)
         self._path = folder / f"{key}.json"
         self._marker = folder / f"{key}.workers"  # exists if the queue's workers have shown themselves
         self._wait = self._load_wait()
-        self._first, self._started = self._look(), time.monotonic()
+        self._first = self._look()
+        self._started = time.monotonic()
         self._obstacle = Obstacle.TURNED_OFF if queue.probe is False else None
         self._sent = self._wait.sent if self._wait else 0.0
         self._is_sent_now = False
 
     def find_missing(self) -> CheckOutcome | None:
         """Return the outcome if the broker alone shows that the queue or its consumers are missing."""
-        task, view = self._task, self._first
+        task = self._task
+        view = self._first
         if not (view.length or task.is_declared(self._connection) if isinstance(task, RedisProbeTask) else view.exists):
             return CheckOutcome(is_up=False, cause=Cause(Code.QUEUE_MISSING, task.suggest_fix(self._connection)))
         return self._conclude(view, Cause(Code.NO_CONSUMER), is_up=False) if view.consumers == 0 else None
 
     def try_quickly(self, survey: Survey) -> CheckOutcome | None:
         """Return the outcome if the queue is empty and proves to be served."""
-        queue, view = self._queue, self._look()
+        queue = self._queue
+        view = self._look()
         if own := survey.list_consumers(queue.name):
             self._write(self._marker, "")
         if queue.probe is None:
@@ -120,7 +126,8 @@ class _QueueCheck:
 
     def judge(self, before: Survey, after: Survey) -> CheckOutcome:
         """Return the outcome from what changed between two surveys."""
-        queue, view = self._queue, self._look()
+        queue = self._queue
+        view = self._look()
         own = after.list_consumers(queue.name)
         if queue.probe is None:
             self._obstacle = choose_obstacle(own, queue.name)
@@ -152,19 +159,23 @@ class _QueueCheck:
         return CheckOutcome(is_up, verdict.cause, None, view.length, self._obstacle)
 
     def _send_probe(self, view: QueueView, survey: Survey) -> CheckOutcome | None:
-        connection, task = self._connection, self._task
+        connection = self._connection
+        task = self._task
         was_answered = task.take_reply(connection)  # to an earlier call; on RabbitMQ this also creates the reply queue
         is_held = view.is_probe_held or any(task.id in worker.reserved for worker in survey.workers)
         if is_held or (not was_answered and time.time() - self._sent < self._queue.max_wait):
             return None
-        started, self._sent, self._is_sent_now = time.monotonic(), time.time(), True
+        started = time.monotonic()
+        self._sent = time.time()
+        self._is_sent_now = True
         if task.run(connection, started + _REPLY_WAIT):
             return self._conclude(view, is_up=True)._replace(seconds=time.monotonic() - started)
         return None
 
     def _classify(self, view: QueueView, before: Survey, after: Survey, *, is_idle: bool) -> tuple[Verdict, float]:
         """Return why the queue is not served at once, and its wait at the present rate, or 0."""
-        name, first = self._queue.name, self._first
+        name = self._queue.name
+        first = self._first
         rate = view.count_gone(first.length, first.heads) / (time.monotonic() - self._started)
         if rate or not (self._is_redis and first.length):
             rate = max(
@@ -188,7 +199,9 @@ class _QueueCheck:
 
     def _extend_wait(self, view: QueueView, survey: Survey, *, is_down: bool) -> _Wait:
         """Record that the queue is not served at once, and return the wait of the same messages."""
-        now, wait, name = time.time(), self._wait, self._queue.name
+        now = time.time()
+        wait = self._wait
+        name = self._queue.name
         processed = {worker.name: worker.processed for worker in survey.list_consumers(name) if worker.processed}
         if (
             wait
@@ -198,7 +211,9 @@ class _QueueCheck:
             wait = None
         ahead = view.length + survey.count_prefetched(name)
         wait = wait or _Wait(now, now, 0.0, ahead, view.length, list(view.heads), processed)
-        wait.seen, wait.sent, wait.is_down = now, self._sent, wait.is_down or is_down
+        wait.seen = now
+        wait.sent = self._sent
+        wait.is_down = wait.is_down or is_down
         self._write(self._path, json.dumps(asdict(wait)))
         return wait
 

@@ -43,7 +43,8 @@ class StoredHistory:
     """One target's history in the store."""
 
     def __init__(self, client: redis.Redis, key: str) -> None:
-        self._client, self._key = client, key
+        self._client = client
+        self._key = key
 
     @contextmanager
     def hold(self, timeout: float) -> Iterator[tuple[QueueHistory, float]]:
@@ -51,7 +52,8 @@ class StoredHistory:
 
         Also yields the store's clock minus the monotonic one.
         """
-        lock, deadline = f"{self._key}:lock", time.monotonic() + timeout / 2
+        lock = f"{self._key}:lock"
+        deadline = time.monotonic() + timeout / 2
         with store.translate_errors():
             while not self._client.set(lock, 1, nx=True, px=int(timeout * 1_000)):
                 if time.monotonic() > deadline:

@@ -109,7 +109,8 @@ class RedisProbeTask(ProbeTask):
     """The message is the same bytes each time, so that the server can find it in a long list."""
 
     def look(self, connection: Connection, *, is_sent: bool) -> QueueView:
-        client, channel = make_redis_client(connection), get_redis_channel(connection)
+        client = make_redis_client(connection)
+        channel = get_redis_channel(connection)
         keys = list_queue_keys(channel, self._queue)
         pipe = client.pipeline()  # a transaction: a message that moves meanwhile is seen once
         for key in keys:
@@ -117,7 +118,8 @@ class RedisProbeTask(ProbeTask):
         pipe.hexists(f"{channel.global_keyprefix}{channel.unacked_key}", self._tag)
         pipe.lpos(keys[0], self._build_envelope(), maxlen=0 if is_sent else _HEAD)
         *lists, is_held, index = pipe.execute()
-        lengths, heads = lists[::2], tuple(zlib.crc32(head or b"") for head in lists[1::2])
+        lengths = lists[::2]
+        heads = tuple(zlib.crc32(head or b"") for head in lists[1::2])
         ahead = None if index is None else lengths[0] - index - 1
         if ahead is None and is_sent and lengths[0] and not is_held:
             ahead = next((position for position, _message in self._find_returned(client, keys[0])), None)
@@ -125,7 +127,8 @@ class RedisProbeTask(ProbeTask):
 
     def remove_copies(self, connection: Connection) -> None:
         """Leave only the oldest probe. A worker may return one after it was given up and sent again."""
-        client, key = make_redis_client(connection), list_queue_keys(get_redis_channel(connection), self._queue)[0]
+        client = make_redis_client(connection)
+        key = list_queue_keys(get_redis_channel(connection), self._queue)[0]
         envelope = self._build_envelope().encode()
         returned = [message for _position, message in self._find_returned(client, key) if message != envelope]
         for message in [*returned[1:], envelope] if returned else ():
@@ -144,7 +147,8 @@ class RedisProbeTask(ProbeTask):
         return bool(make_redis_client(connection).delete(*keys))
 
     def withdraw(self, connection: Connection) -> bool:
-        client, key = make_redis_client(connection), list_queue_keys(get_redis_channel(connection), self._queue)[0]
+        client = make_redis_client(connection)
+        key = list_queue_keys(get_redis_channel(connection), self._queue)[0]
         copies = [self._build_envelope(), *(message for _position, message in self._find_returned(client, key))]
         removed = sum(client.lrem(key, 0, message) for message in copies)
         return self.take_reply(connection) or bool(removed)

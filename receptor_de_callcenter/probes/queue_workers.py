@@ -103,7 +103,8 @@ class WorkerRoster:
         """Take the latest survey. `consumers` is RabbitMQ's count for the queue."""
         if survey is self._survey:
             return
-        before, self._survey = self._survey, survey
+        before = self._survey
+        self._survey = survey
         own = survey.list_consumers(self._queue)
         self._update_missing(survey, own, consumers)
         answering = [worker for worker in own if worker.has_answered]

@@ -18,7 +18,8 @@ class RedisProbe(BlockingProbe):
 
     def __init__(self, url: str, timeout: float, most_stuck: int) -> None:
         super().__init__(most_stuck)
-        self.host, self._timeout = urlsplit(url).hostname or "", timeout
+        self.host = urlsplit(url).hostname or ""
+        self._timeout = timeout
         self._client = redis.Redis.from_url(
             url, socket_timeout=timeout, socket_connect_timeout=timeout, max_connections=MAX_PROBES
         )

@@ -17,7 +17,8 @@ class TcpProbe(Probe):
 
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
-        self.host, self._port = parts.hostname or "", parts.port or 0
+        self.host = parts.hostname or ""
+        self._port = parts.port or 0
 
     async def run(self, check_id: str) -> Failure | None:
         loop = asyncio.get_running_loop()
