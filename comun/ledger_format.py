@@ -29,15 +29,15 @@ Event = tuple[int, Hop, Status | None]  # time in microseconds, hop, and status 
 
 def format_events(events: Iterable[Event]) -> str:
     """Format events as lines of `logs.txt`, in local time."""
-    seconds: dict[str, str] = {}  # a batch spans few seconds: format each once
+    clock_by_second: dict[int, str] = {}  # a batch spans few seconds: format each once
     lines = []
     for time, hop, status in events:
-        digits = str(time).zfill(7)
-        second = digits[:-6]
-        clock = seconds.get(second)
-        if clock is None:
-            clock = seconds[second] = f"{datetime.fromtimestamp(int(second)):%Y-%m-%d %H:%M:%S}"  # noqa: DTZ006 local time is the format
-        lines.append(f"[{clock}.{digits[-6:]}] - {TEXTS.get((hop, None)) or TEXTS[hop, status]}\n")
+        second = time // 1_000_000
+        if second not in clock_by_second:
+            clock_by_second[second] = f"{datetime.fromtimestamp(second):%Y-%m-%d %H:%M:%S}"  # noqa: DTZ006 local time is the format
+        microseconds = str(time % 1_000_000).zfill(6)
+        text = TEXTS.get((hop, None)) or TEXTS[hop, status]
+        lines.append(f"[{clock_by_second[second]}.{microseconds}] - {text}\n")
     return "".join(lines)
 
 

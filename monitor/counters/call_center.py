@@ -5,7 +5,7 @@ Memory use is bounded at any load (see docs/storage.md).
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
 from itertools import groupby
 
 import orjson
@@ -195,9 +195,11 @@ def _total_commands(totals: Mapping[str, int]) -> Iterable[Command]:
 
 
 def _recent_commands(checks: Sequence[Check]) -> Iterable[Command]:
+    """Yield the commands that add the newest checks to the list of all recent checks, and to that of their status."""
     newest = sorted(checks, key=lambda check: check.id)
     lists: dict[str, list[Check]] = {store.RECENT: newest[-RECENT:]}
     for status in (Status.UNAVAILABLE, Status.AVAILABLE, Status.UNANSWERED):
         lists[f"{store.RECENT}:{status}"] = [check for check in newest if check.status is status][-RECENT:]
+    encode_once = cache(encode_check)  # most checks enter two lists
     for key, added in lists.items():
-        yield from push_items(key, [encode_check(check) for check in added], RECENT)
+        yield from push_items(key, [encode_once(check) for check in added], RECENT)
