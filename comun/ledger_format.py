@@ -125,7 +125,6 @@ UPGRADE = {0: (*_NEW_IN_1, *_NEW_IN_2), 1: _NEW_IN_2}  # stored version → stat
 PRESENT = "ifnull((SELECT generation FROM files WHERE name = '{}'), 0)"
 ARCHIVED = f"CASE logs WHEN {PRESENT.format(LOGS)} THEN archived ELSE hops END"  # hop bits, for the `checks` table
 LINE = f"CASE answers WHEN {PRESENT.format(ANSWERS)} THEN line END"
-PLAIN_ARCHIVED = f"CASE logs WHEN {PRESENT.format(LOGS)} THEN archived ELSE 1 END"
 
 
 class Committed(NamedTuple):

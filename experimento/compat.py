@@ -1,4 +1,4 @@
-"""Adapters for released functions that have other arguments or results today. Only `aliases.txt` leads here."""
+"""Released functions that the suite no longer uses, or that have other arguments. Only `aliases.txt` leads here."""
 
 from collections.abc import Sequence
 from functools import cache
@@ -8,13 +8,18 @@ from typing import Any
 import rich.table
 from rich.console import Console
 
-from comun.config.settings import Settings
+from comun.config.settings import Settings, variable
 from comun.i18n.language import _
 from experimento.account.graph import TaskGraph
 from experimento.account.outcomes import Account
 from experimento.capacity.report import tabulate_by_load
 from experimento.capacity.search import Capacity
 from experimento.causes.findings import format_findings
+from experimento.causes.model import Deployment, Expected
+from experimento.diagnosis.model import Risk
+from experimento.diagnosis.risks import list_risks
+from experimento.faults.target import FaultScope
+from experimento.journal.workers import Worker
 from experimento.judgement.models import Summary
 from experimento.output.terminal import to_rich_table
 from experimento.reports.account import describe_findings, format_application, tabulate_hops
@@ -82,3 +87,13 @@ def format_finding_lines(account: Account) -> list[str]:
     """Return the findings of an account and the application's versions, as plain lines."""
     lines = list(format_findings(describe_findings(account)))
     return [*(["", _("Causas y remedios") + ":", *lines, ""] if lines else []), format_application(account)]
+
+
+def predict_risks(workers: Sequence[Worker], expected: Expected, *, append_only: bool | None) -> list[Risk]:
+    """Return the risks that the workers' settings alone imply. `append_only` is None if unknown."""
+    return list_risks(Deployment(workers, expected, append_only))
+
+
+def load_described_system(settings: Settings) -> System | None:
+    """Return the system described by the file in EXPERIMENT; None if the target is the supervised suite."""
+    return FaultScope.of_file(settings, variable("EXPERIMENT")).system

@@ -1,4 +1,4 @@
-"""Adapters for the launcher of version 1.0, whose calls have other arguments today. Only `aliases.txt` leads here."""
+"""Released names that the monitor no longer uses, or calls with other arguments. Only `aliases.txt` leads here."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -7,7 +7,7 @@ import redis
 from prometheus_client import CollectorRegistry
 
 from comun.config.settings import Settings
-from comun.messages import DEADLINE, Check
+from comun.messages import DEADLINE, Check, Status
 from comun.messaging import queues
 from comun.store import Command
 from monitor.counters.call_center import CounterStore, count_ended
@@ -17,6 +17,7 @@ from monitor.dashboard.snapshot import Snapshot, make_empty_snapshot, read_snaps
 from monitor.intake import Intake
 from monitor.middleware import Wsgi
 from monitor.observability import watcher
+from monitor.targets.alerts import Receptor
 
 
 class Figures(CounterStore):
@@ -68,3 +69,13 @@ def build_registry(read: Callable[..., Snapshot], target: float | None = None, *
 def accepting(wsgi: Wsgi, intake: Intake) -> Wsgi:
     """Return `wsgi` itself, whose view gives the same answer. `serving` has the shortcut now."""
     return wsgi
+
+
+def is_confirmed_down(receptor: Receptor, arrived: Sequence[Check], failures: int) -> bool:
+    """Return whether the down state is certain enough for an alert.
+
+    A state set by the very first answer needs `failures` consecutive failures first. `arrived` may include in-flight
+    checks that have missed their deadline. The suite itself gets this from `apply_check`, as a flip.
+    """
+    last = arrived[-failures:]
+    return receptor.said > 0 or (len(last) == failures and all(check.status is not Status.AVAILABLE for check in last))

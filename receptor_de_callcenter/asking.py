@@ -1,4 +1,4 @@
-"""Answers as a status and a `Trouble`, the coarse form of a cause, and `Asker`, which calls a function for them."""
+"""The released form of an answer, a status and a `Trouble`, and its `Asker`. The suite itself uses causes instead."""
 
 from collections.abc import Callable, Sequence
 from enum import Enum

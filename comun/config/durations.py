@@ -15,13 +15,6 @@ def seconds_of(text: str) -> float | None:
     return None
 
 
-def rate_of(text: str) -> float | None:
-    """Return the events per second of a rate such as `600/min` or `200`, else None. `1.500` is read as a decimal."""
-    with suppress(quantities.QuantityError):
-        return quantities.rate(text, strict=False)
-    return None
-
-
 def spoken(seconds: float) -> str:
     """Round a duration to its two largest units: `43 s`, `6 min 43 s`, `2 h 5 min`, `3 d 4 h`."""
     step = 1  # seconds in the smaller unit

@@ -74,7 +74,6 @@ Kinds = dict[Any, Any]
 Fields = dict[str, Kinds]  # a missing field counts as None
 NONE = type(None)
 TEXT: Kinds = {str: ...}
-ZERO: Kinds = {int: (0,), NONE: ...}  # unused; kept for compatibility
 TEXT_OR_NONE: Kinds = {str: ..., NONE: ...}
 FLAG: Kinds = {bool: ..., NONE: ...}
 NUMBER: Kinds = {int: range(256), NONE: ...}

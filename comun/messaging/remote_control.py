@@ -79,6 +79,3 @@ def validate_broadcast(raw: bytes, only: str | None = None) -> bytes:
     properties = {"body_encoding": "base64", "delivery_tag": PING, "delivery_info": {"exchange": "", "routing_key": ""}}
     rebuilt = {"content-type": "application/json", "content-encoding": "utf-8", "headers": {}, "properties": properties}
     return json.dumps({"body": body, **rebuilt}).encode()
-
-
-only_ping = partial(validate_broadcast, only=PING)

@@ -17,7 +17,6 @@ from comun.errors import StoreUnavailable
 from comun.store import entries
 
 POLL_INTERVAL = 0.5  # seconds between polls of the store
-LEGACY_KEY = "suite:receptor-setting"  # the launcher of version 1.0 writes it; nothing reads it
 
 
 class Choice(NamedTuple):

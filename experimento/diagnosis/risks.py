@@ -22,11 +22,6 @@ _TASK_SETTINGS = {
 }
 
 
-def predict_risks(workers: Sequence[Worker], expected: Expected, *, append_only: bool | None) -> list[Risk]:
-    """Return the risks that the workers' settings alone imply. `append_only` is None if unknown."""
-    return list_risks(Deployment(workers, expected, append_only))
-
-
 def list_predictions(deployment: Deployment) -> Iterator[tuple[Diagnosis, Prediction]]:
     """Yield what every cause predicts, in the order of the catalogue, except what the experiment file accepts."""
     return (pair for pair in _predict_all(deployment) if not _is_accepted(pair[1], deployment.expected))

@@ -41,11 +41,6 @@ STOCK = Path(__file__).resolve().with_name("stock.toml")  # the baseline system,
 _DEATH = 5.0  # seconds for a process to disappear after SIGKILL
 
 
-def load_described_system(settings: Settings) -> System | None:
-    """Return the system described by the file in EXPERIMENT; None if the target is the supervised suite."""
-    return FaultScope.of_file(settings, variable("EXPERIMENT")).system
-
-
 @dataclass(frozen=True, slots=True)
 class FaultScope:
     """The system that an experiment applies to."""

@@ -89,16 +89,6 @@ def is_silent(arrived: Sequence[Check], until: float) -> bool:
     return all(check.trail[-1] / 1e6 < until for check in arrived if check.status is not Status.UNANSWERED)
 
 
-def is_confirmed_down(receptor: Receptor, arrived: Sequence[Check], failures: int) -> bool:
-    """Return whether the down state is certain enough for an alert.
-
-    A state set by the very first answer needs `failures` consecutive failures first. `arrived` may include in-flight
-    checks that have missed their deadline. Kept for released programs; `apply_check` now reports this as a flip.
-    """
-    last = arrived[-failures:]
-    return receptor.said > 0 or (len(last) == failures and all(check.status is not Status.AVAILABLE for check in last))
-
-
 def is_reminder_due(receptor: Receptor, now: float, interval: float) -> bool:
     """Return whether a "still down" alert is due. An `interval` (seconds) of 0 disables repeats."""
     return receptor.is_down and (not receptor.said or 0 < interval <= now - receptor.said)
