@@ -17,7 +17,7 @@ from importlib import import_module
 from typing import Any
 
 import redis
-from celery import signals
+from celery import signals, states
 
 FIRST_REQUEST_NS = 1_800_000_000 * 10**9  # an id contains its time, and the receptor's answer depends on the id
 STEP_NS = 10**7  # between two batches, and between two hops
@@ -93,7 +93,9 @@ async def _serve_requests(server: Any, queue: str, counter: BatchCounter, batche
 def _consume_messages(celery: Any, queue: str, counter: BatchCounter, batches: int) -> None:
     """Run a real worker, with the options that `up` gives it, until it has handled every batch."""
 
-    def finish_task(**_signal: Any) -> None:
+    def finish_task(state: str, **_signal: Any) -> None:
+        if state != states.SUCCESS:  # the next role would wait for this batch for ever
+            os._exit(1)
         counter.finish_batch()
         if counter.finished == batches:
             os._exit(0)
