@@ -201,7 +201,7 @@ def _startup(tables: list[report.Rows], facts: dict[str, Any], plan: Plan) -> No
     facts["startup_seconds"] = taken = sorted(scenarios.start_times(plan.starts, _say))
     header = ["Arranque de «up» hasta estar lista, s", "Mínimo", "Mediana", "Máximo"]
     shown = (taken[0], taken[len(taken) // 2], taken[-1])
-    tables.append([header, ["suite", *(f"{one:.2f}" for one in shown)]])
+    tables.append([header, ["suite", *(f"{seconds:.2f}" for seconds in shown)]])
 
 
 def _long_run(

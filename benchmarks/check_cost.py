@@ -28,7 +28,9 @@ def main(rounds: int) -> None:
         stand.python("worker", "celery", "-A", "shop", "worker", "-c", "1", env={"CELERY_BROKER_URL": url})
         with closing(redis.Redis.from_url(url)) as client:
             stand.wait_for(
-                lambda: any(one["cmd"] == "brpop" for one in client.client_list()), "el trabajador", limit=60
+                lambda: any(connection["cmd"] == "brpop" for connection in client.client_list()),
+                "el trabajador",
+                limit=60,
             )
         time.sleep(2)  # the worker waits that long for its neighbours
         variables = {"CELERY_BROKER_URL": url, "PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": ""}

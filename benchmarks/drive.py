@@ -20,7 +20,7 @@ Codes = Counter[int | None]  # responses by status code; None means no response
 _TIMEOUT = 30.0  # seconds
 
 
-def generator(url: str, users: int, each: int) -> Codes:
+def generator(url: str, users: int, requests_per_user: int) -> Codes:
     """Run the load with the project's generator."""
     from comun.config.settings import Settings  # noqa: PLC0415 - whichever project is on the path
     from experimento.system.suite import load_suite_system  # noqa: PLC0415
@@ -31,16 +31,18 @@ def generator(url: str, users: int, each: int) -> Codes:
     def collect(new: "list[Record]") -> None:
         codes.update(record.code for record in new)
 
-    LoadGenerator(load_suite_system(Settings(), url), ClosedModel(users, each, 0), timeout=_TIMEOUT).run(collect)
+    LoadGenerator(load_suite_system(Settings(), url), ClosedModel(users, requests_per_user, 0), timeout=_TIMEOUT).run(
+        collect
+    )
     return codes
 
 
-def bare(url: str, users: int, each: int) -> Codes:
+def bare(url: str, users: int, requests_per_user: int) -> Codes:
     """Run the load with one aiohttp session, recording only status codes."""
-    return asyncio.run(_bare(url, users, each))
+    return asyncio.run(_bare(url, users, requests_per_user))
 
 
-async def _bare(url: str, users: int, each: int) -> Codes:
+async def _bare(url: str, users: int, requests_per_user: int) -> Codes:
     import aiohttp  # noqa: PLC0415 - keeps the import cost out of the other kind
 
     codes = Codes()
@@ -48,7 +50,7 @@ async def _bare(url: str, users: int, each: int) -> Codes:
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0), timeout=timeout) as session:
 
         async def use() -> None:
-            for _ in range(each):
+            for _ in range(requests_per_user):
                 async with session.get(url) as response:
                     await response.read()
                 codes[response.status] += 1
@@ -60,11 +62,11 @@ async def _bare(url: str, users: int, each: int) -> Codes:
 KINDS: dict[str, Callable[[str, int, int], Codes]] = {"generator": generator, "bare": bare}
 
 
-def main(kind: str, url: str, users: str, each: str) -> None:
+def main(kind: str, url: str, users: str, requests_per_user: str) -> None:
     """Run one load and print its request counts, duration and CPU time."""
     started = time.monotonic()
     cpu = time.process_time()
-    codes = KINDS[kind](url, int(users), int(each))
+    codes = KINDS[kind](url, int(users), int(requests_per_user))
     taken = time.monotonic() - started
     used = time.process_time() - cpu
     print(json.dumps({"requests": codes.total(), "not_200": codes.total() - codes[200], "seconds": taken, "cpu": used}))

@@ -93,7 +93,7 @@ def goal(goals: Goals, connections: int) -> float | None:
 
 def values(figures: Sequence[Figures], contestant: str, field: str) -> list[float]:
     """Return a field of a contestant in each round in which it was taken."""
-    taken = (getattr(one, field) for one in figures if one.contestant == contestant)
+    taken = (getattr(result, field) for result in figures if result.contestant == contestant)
     return [float(value) for value in taken if value is not None]
 
 

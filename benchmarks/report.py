@@ -30,7 +30,7 @@ Rows = list[list[str]]  # the first one is the header
 
 def figures_rows(figures: Sequence[Figures]) -> Rows:
     """Tabulate the medians for one connection count: a row per metric, a column per contestant."""
-    names = list(dict.fromkeys(one.contestant for one in figures))
+    names = list(dict.fromkeys(result.contestant for result in figures))
     connections = figures[0].connections
     rows = [[f"Conexiones: {connections} (mediana de las rondas)", *names, "Meta de suite"]]
     for column in COLUMNS:
@@ -43,8 +43,8 @@ def ratios_rows(figures: Sequence[Figures]) -> Rows:
     """Lay out each ratio whose two contestants took part: its median, and its value in each round."""
     rows = [["Razón", "Meta", "Mediana", "Por ronda"]]
     for ratio in RATIOS:
-        if each := ratios(figures, ratio):
-            shown = [f"{median(each):.2f}", " · ".join(f"{one:.2f}" for one in each)]
+        if by_round := ratios(figures, ratio):
+            shown = [f"{median(by_round):.2f}", " · ".join(f"{value:.2f}" for value in by_round)]
             rows.append([ratio.title, _goal("≥", ratio.goals, figures[0].connections), *shown])
     return rows
 
@@ -82,9 +82,9 @@ def growth_rows(slices: Sequence[Slice]) -> Rows:
 def receptors_rows(shared: Sequence[Shared]) -> Rows:
     """Tabulate the throughput for each number of receptors, relative to one receptor."""
     rows = [["Receptores", "Consultas por segundo", "Razón", "Reenviadas"]]
-    for one in shared:
-        ratio = f"{one.per_second / shared[0].per_second:.2f}"
-        rows.append([str(one.receptors), _number(one.per_second), ratio, str(one.resent)])
+    for result in shared:
+        ratio = f"{result.per_second / shared[0].per_second:.2f}"
+        rows.append([str(result.receptors), _number(result.per_second), ratio, str(result.resent)])
     return rows
 
 
@@ -140,12 +140,12 @@ def queues_rows(watched: WatchedQueues) -> Rows:
 def generators_rows(driven: Sequence[Driven]) -> Rows:
     """Tabulate each generator against each server: medians across rounds, and each round's requests/s."""
     rows = [["Servidor", "Usuarios", "Generador", "Peticiones/s", "Por ronda", "CPU por 1000, ms", "No son 200"]]
-    for server, users, name in dict.fromkeys((one.server, one.users, one.generator) for one in driven):
-        same = [one for one in driven if (one.server, one.users, one.generator) == (server, users, name)]
-        each = [one.per_second for one in same]
-        cost = 1000 * median(one.cpu_per_1000 for one in same)
-        figures = [_number(median(each)), " · ".join(map(_number, each)), _number(cost)]
-        rows.append([server, _number(users), name, *figures, str(sum(one.not_200 for one in same))])
+    for server, users, name in dict.fromkeys((result.server, result.users, result.generator) for result in driven):
+        same = [result for result in driven if (result.server, result.users, result.generator) == (server, users, name)]
+        rates = [result.per_second for result in same]
+        cost = 1000 * median(result.cpu_per_1000 for result in same)
+        figures = [_number(median(rates)), " · ".join(map(_number, rates)), _number(cost)]
+        rows.append([server, _number(users), name, *figures, str(sum(result.not_200 for result in same))])
     return rows
 
 
@@ -180,7 +180,7 @@ def _cell(figures: Sequence[Figures], name: str, column: Column) -> str:
     value = middle(figures, name, column.field)
     if value is None:
         return "-"
-    stuck = column.field == "lost" and not all(one.drained for one in figures if one.contestant == name)
+    stuck = column.field == "lost" and not all(result.drained for result in figures if result.contestant == name)
     return _number(value * column.scale, column.digits) + (" (sin vaciar)" if stuck else "")
 
 

@@ -75,11 +75,11 @@ def seen(
     """Return the share of comparisons, with `runs` runs per side, that detect any difference."""
     found = 0
     for _ in range(pairs):
-        one, other = (
+        first, second = (
             [system(rng, requests, memory, factor * _factor(rng, scatter), fails=fails) for _ in range(runs)]
             for factor in (1.0, slower)
         )
-        figures = compare_two_runs(one[0], other[0]) if runs == 1 else compare_runs(one, other)
+        figures = compare_two_runs(first[0], second[0]) if runs == 1 else compare_runs(first, second)
         found += any(figure.change.is_real for figure in figures)
     return found / pairs
 

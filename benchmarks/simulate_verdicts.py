@@ -96,10 +96,10 @@ def together(rng: np.random.Generator, shares: Sequence[float], runs: int) -> tu
         items = [
             {
                 "verdict": verdict.value,
-                "chance": failures_p_value(each, TARGET, outage),
+                "chance": failures_p_value(failures, TARGET, outage),
                 "reason": "",
             }
-            for verdict, each, outage in found
+            for verdict, failures, outage in found
         ]
         alone += any(item["verdict"] == Verdict.NOT_MET for item in items)
         verdicts.append(judge_together(mark_refuting(items)))
@@ -445,14 +445,14 @@ def _declared(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
         wrong, right = (sequential(model(rng, runs, 1_000 * outage, share), outage=outage) for share in (0.011, 0.001))
         used = f"{right.used * 1_000 * outage:,.0f}"
         shares = (wrong.met, right.not_met, right.met)
-        yield name, (undeclared.met, 200), f"{outage}", *((each, runs) for each in shares), used
+        yield name, (undeclared.met, 200), f"{outage}", *((share, runs) for share in shares), used
 
 
 def _watching(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:
     for share in (0.0, 0.001, 0.005, 0.01, 0.011, 0.02):
         days = independent(rng, 200, 86_400, share)
         found = (*watched(days, by_interval), *watched(days, by_panel))
-        yield f"{1 - share:.2%}", *((each, 200) for each in found)
+        yield f"{1 - share:.2%}", *((rate, 200) for rate in found)
 
 
 def _durations(rng: np.random.Generator) -> Iterator[tuple[Cell, ...]]:

@@ -56,7 +56,7 @@ def main(rounds: int) -> None:
             with open_sandbox(SandboxKind.PLAIN, Settings(), Path(folder) / "kills") as made:
                 supervisor = psutil.Process(made.suite().pid)
                 everybody = [supervisor, *supervisor.children(recursive=True)]
-                figures["memory (PSS), MB"].append(sum(each.memory_full_info().pss for each in everybody) / 1e6)
+                figures["memory (PSS), MB"].append(sum(process.memory_full_info().pss for process in everybody) / 1e6)
                 for name in KILLED:
                     figures[f"{name} back after kill -9, s"].append(back_after_kill(made, name))
     for name, values in figures.items():

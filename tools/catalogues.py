@@ -56,7 +56,7 @@ KINDS = (
 def found(kind: Kind) -> Catalog:
     """Return the messages extracted from the sources, untranslated."""
     catalogue = Catalog(locale=kind.language, fuzzy=False, creation_date=UNDATED, revision_date=UNDATED)
-    for place, text, line in sorted(_texts(kind), key=lambda each: (str(each[0]), each[2])):
+    for place, text, line in sorted(_texts(kind), key=lambda entry: (str(entry[0]), entry[2])):
         catalogue.add(text, locations=[(place, line)])
     return catalogue
 

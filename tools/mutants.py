@@ -73,8 +73,8 @@ class Trial:
         for items in self.tests.values():
             items.sort(key=lambda item: self.seconds[item] * reaches[item])
         gc.unfreeze()
-        known = (each for each in gc.get_objects() if isinstance(each, FunctionType))
-        self.live = [each for each in known if each.__code__.co_filename in self.files]
+        known = (candidate for candidate in gc.get_objects() if isinstance(candidate, FunctionType))
+        self.live = [function for function in known if function.__code__.co_filename in self.files]
         gc.freeze()  # stop garbage collection in forks from copying shared pages
         within = [mutant for mutant in mutants if mutant[:2] in self.tests]
         tried = random.Random(self.seed).sample(within, min(self.sample or len(within), len(within)))
@@ -109,7 +109,7 @@ class Trial:
         """Patch the mutant into the live function and its closures; return whether its tests still pass."""
         codes = [compile(made(mutant)[1], mutant.file, "exec")]
         for code in codes:
-            codes += [each for each in code.co_consts if isinstance(each, CodeType)]
+            codes += [constant for constant in code.co_consts if isinstance(constant, CodeType)]
         known = {(code.co_filename, code.co_name, code.co_firstlineno): code for code in codes}
         for function in self.live:
             own = function.__code__
@@ -152,7 +152,7 @@ def _forked(work: Callable[[Any], bool], job: Any) -> bool:
 
 def tell(mutants: list[Mutant], reached: list[Mutant], tried: list[Mutant], alive: list[Mutant]) -> None:
     click.echo("\n| module | mutants | reached | tried | killed |\n| --- | ---: | ---: | ---: | ---: |")
-    total, known, asked, left = (Counter(each.file for each in some) for some in (mutants, reached, tried, alive))
+    total, known, asked, left = (Counter(mutant.file for mutant in some) for some in (mutants, reached, tried, alive))
     for file, number in total.items():
         figures = (number, known[file], asked[file], asked[file] - left[file])
         click.echo(f"| {Path(file).relative_to(ROOT)} | {' | '.join(map(str, figures))} |")

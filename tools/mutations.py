@@ -14,7 +14,7 @@ PAIRS = (
     *((ast.Lt, ast.LtE), (ast.Gt, ast.GtE), (ast.Eq, ast.NotEq), (ast.In, ast.NotIn), (ast.Is, ast.IsNot)),
     *((ast.And, ast.Or), (ast.Add, ast.Sub), (ast.Mult, ast.Div), (ast.BitAnd, ast.BitOr), (ast.LShift, ast.RShift)),
 )
-OTHER: dict[type, Any] = dict(PAIRS) | {other: one for one, other in PAIRS} | {ast.FloorDiv: ast.Mult}
+OTHER: dict[type, Any] = dict(PAIRS) | {second: first for first, second in PAIRS} | {ast.FloorDiv: ast.Mult}
 
 
 class Mutant(NamedTuple):

@@ -55,15 +55,15 @@ def set_aside_copies(
 def describe_double_schedules(beats: Iterable[Beat]) -> list[str]:
     """Return a warning for each pair of beat processes that published the same tasks in turns."""
     tasks: dict[tuple[str, str], list[str]] = {}
-    for task, (one, other) in find_double_schedules(beats).items():
-        tasks.setdefault((one.label, other.label), []).append(task)
+    for task, (first, second) in find_double_schedules(beats).items():
+        tasks.setdefault((first.label, second.label), []).append(task)
     return [
         _(
             "dos procesos beat, {one} y {other}, publicaron a la vez {tasks}: cada envío periódico se hizo dos veces, "
             "y aquí cuenta como dos peticiones. Deje uno solo; un trabajador con -B también lo es",
-            one=clean(one),
-            other=clean(other),
+            one=clean(first),
+            other=clean(second),
             tasks=clean(", ".join(names), 200),
         )
-        for (one, other), names in tasks.items()
+        for (first, second), names in tasks.items()
     ]

@@ -151,7 +151,7 @@ class Capacity:
         relevant = [probe for load, probe in last.items() if load >= (self.proven or 0)]
         # Above a load at which the system failed by itself, the generator hides nothing.
         ceiling = min(
-            (one.load for one in relevant if one.outcome == "failed" and not one.generator_limited), default=inf
+            (probe.load for probe in relevant if probe.outcome == "failed" and not probe.generator_limited), default=inf
         )
         return any(probe.generator_limited and probe.load < ceiling for probe in relevant)
 

@@ -103,7 +103,9 @@ def _predict_refused_serializer(deployment: Deployment) -> Iterator[Prediction]:
         if _refuses(worker, task.serializer):
             yield Prediction(Fact.of("serializer", serializer=task.serializer), worker, name)
         for serializer in (other for other in _CONTENT_TYPES if other != task.serializer):
-            publishers = [one for one in deployment.publishers if one.serializers.get(name) == serializer]
+            publishers = [
+                publisher for publisher in deployment.publishers if publisher.serializers.get(name) == serializer
+            ]
             if publishers and _refuses(worker, serializer):
                 fact = Fact.of("publisher_serializer", serializer=serializer, publishers=name_publishers(publishers))
                 yield Prediction(fact, worker, name)

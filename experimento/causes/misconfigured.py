@@ -48,5 +48,5 @@ def _predict_ignored(deployment: Deployment) -> Iterator[Prediction]:
 
 @DOUBLE_SCHEDULE.predicts
 def _predict_double_schedule(deployment: Deployment) -> Iterator[Prediction]:
-    for task, (one, other) in find_double_schedules(select_current_beats(deployment.beats)).items():
-        yield Prediction(Fact.of("two_beats", one=one.label, other=other.label), task=task)
+    for task, (first, second) in find_double_schedules(select_current_beats(deployment.beats)).items():
+        yield Prediction(Fact.of("two_beats", one=first.label, other=second.label), task=task)

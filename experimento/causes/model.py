@@ -331,8 +331,12 @@ class Context:
     def find_uncommitted(self, task: str, time: float, tolerance: float) -> Publication | None:
         """Return the recorded publication of a task name that is nearest to a time, if it preceded its commit."""
         publications = self._publications.get(task, [])
-        index = bisect_left(publications, time, key=lambda one: one.time)
-        nearest = min(publications[max(0, index - 1) : index + 1], key=lambda one: abs(one.time - time), default=None)
+        index = bisect_left(publications, time, key=lambda publication: publication.time)
+        nearest = min(
+            publications[max(0, index - 1) : index + 1],
+            key=lambda publication: abs(publication.time - time),
+            default=None,
+        )
         return nearest if nearest and nearest.uncommitted and abs(nearest.time - time) <= tolerance else None
 
     @cached_property

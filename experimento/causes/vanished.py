@@ -198,7 +198,7 @@ def _predict_for_publishers(deployment: Deployment) -> Iterator[Prediction]:
         lacking = [publisher for publisher in publishers if getattr(publisher, field) is False]
         is_shared = any(getattr(worker, field) is False for worker in workers)
         fact = Fact(code) if is_shared else Fact.of(f"{code}_publisher", publishers=name_publishers(lacking))
-        yield from (Prediction(fact, remedy=remedy, changes=(change,), publisher=one) for one in lacking)
+        yield from (Prediction(fact, remedy=remedy, changes=(change,), publisher=publisher) for publisher in lacking)
 
 
 @EVICTED.predicts

@@ -120,8 +120,13 @@ def command(
         _suggest_overrides(blocking)
         return Exit.INCOMPARABLE
     measured = [[measure_run(run) for run in side] for side in sides]
-    (name_a, name_b), ([*one], [*other]) = [", ".join(run.name for run in side) for side in (before, after)], measured
-    figures = compare_two_runs(one[0], other[0]) if single else compare_runs(one, other)
+    (name_a, name_b), ([*samples_before], [*samples_after]) = (
+        [", ".join(run.name for run in side) for side in (before, after)],
+        measured,
+    )
+    figures = (
+        compare_two_runs(samples_before[0], samples_after[0]) if single else compare_runs(samples_before, samples_after)
+    )
     is_cut = _warn_abandoned(all_runs)
     _write_report(comparison_report.FORMATS, form, out, name_a, name_b, figures)
     if names := [run.name for run in all_runs if has_unknowns(run)]:
@@ -133,7 +138,9 @@ def command(
         return Exit.INCONCLUSIVE
     if any(figure.change is Change.WORSE for figure in figures):
         return Exit.NOT_MET
-    is_empty = not figures or not all(len(item.intended) for item in (*one, *other))  # a run has no requests
+    is_empty = not figures or not all(
+        len(item.intended) for item in (*samples_before, *samples_after)
+    )  # a run has no requests
     differs = any(figure.change is Change.SHIFTED and figure.subject != "reported" for figure in figures)
     return Exit.INCONCLUSIVE if differs or is_empty or find_undecided(figures) or is_cut else Exit.MET
 

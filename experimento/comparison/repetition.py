@@ -49,16 +49,19 @@ def compare_runs(before: Sequence[Measures], after: Sequence[Measures]) -> list[
             is_testable = significant.get((is_tail, False), True)
         else:
             alpha, is_testable = alpha / max(1, other_stages * number), significant.get((is_tail, True), False)
-        one, other = np.array(values[: len(before)]), np.array(values[len(before) :])
-        least = [_compute_sampling_variance(side, requests) if rank is None else 0.0 for side in (one, other)]
-        interval, detectable = run_welch_test(one, other, alpha, least)
+        values_before, values_after = np.array(values[: len(before)]), np.array(values[len(before) :])
+        least = [
+            _compute_sampling_variance(side, requests) if rank is None else 0.0
+            for side in (values_before, values_after)
+        ]
+        interval, detectable = run_welch_test(values_before, values_after, alpha, least)
         change = Change.of(subject, interval)
         if change.is_real and not is_testable:
             change = Change.NONE
         if rank and subject == primary_stage:
             significant.setdefault((is_tail, True), change.is_real)
             significant[is_tail, False] = change.is_real
-        means = float(one.mean()), float(other.mean())
+        means = float(values_before.mean()), float(values_after.mean())
         figures.append(Figure(subject, rank, *means, interval, change, detectable, after[0].request))
     return sorted(figures, key=lambda figure: list(common).index((figure.subject, figure.rank)))
 

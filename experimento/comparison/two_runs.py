@@ -78,12 +78,12 @@ def compare_two_runs(before: Measures, after: Measures) -> list[Figure]:
     number = len(shares) + len(times) * len(RANKS)
     alpha = FAMILY_ALPHA / max(1, number) / 2  # at each end of each interval
     figures = [
-        _compare_figure(name, None, estimate_share(one, alpha), estimate_share(other, alpha))
-        for name, (one, other) in shares.items()
+        _compare_figure(name, None, estimate_share(first, alpha), estimate_share(second, alpha))
+        for name, (first, second) in shares.items()
     ]
     for stage, (early, late) in times.items():
         ranked = zip(RANKS, estimate_percentiles(early, alpha), estimate_percentiles(late, alpha), strict=True)
-        figures += [_compare_figure(stage, rank, one, other) for rank, one, other in ranked]
+        figures += [_compare_figure(stage, rank, first, second) for rank, first, second in ranked]
     return [replace(figure, request=after.request) for figure in figures]
 
 
@@ -94,8 +94,8 @@ def find_undecided(figures: Sequence[Figure]) -> list[Figure]:
     differs by more than a factor of two.
     """
 
-    def looks_different(one: float, other: float, rank: str | None) -> bool:
-        return isfinite(one) != isfinite(other) or (rank == "p50" and max(one, other) > 2 * min(one, other))
+    def looks_different(first: float, second: float, rank: str | None) -> bool:
+        return isfinite(first) != isfinite(second) or (rank == "p50" and max(first, second) > 2 * min(first, second))
 
     return [
         figure
@@ -182,9 +182,9 @@ def _compare_figure(subject: str, rank: str | None, before: FigureEstimate, afte
     return Figure(subject, rank, before.value, after.value, interval, change)
 
 
-def _subtract_bounds(one: float, other: float, unknown: float) -> float:
-    return unknown if one == other and not isfinite(one) else one - other
+def _subtract_bounds(first: float, second: float, unknown: float) -> float:
+    return unknown if first == second and not isfinite(first) else first - second
 
 
-def _add_in_quadrature(one: float, other: float) -> float:
-    return sqrt(one**2 + other**2) if isfinite(one) and isfinite(other) else inf
+def _add_in_quadrature(first: float, second: float) -> float:
+    return sqrt(first**2 + second**2) if isfinite(first) and isfinite(second) else inf

@@ -72,7 +72,12 @@ def apply_acceptances(report: DiagnosisReport) -> DiagnosisReport:
     needed = _count_needed_items(harms)
     is_single = {
         table: sum(
-            {one: needed[harm.subject][one] for harm in harms if harm.concerns(table) for one in harm.effects}.values()
+            {
+                effect: needed[harm.subject][effect]
+                for harm in harms
+                if harm.concerns(table)
+                for effect in harm.effects
+            }.values()
         )
         < 2
         for table in tables
@@ -204,11 +209,18 @@ def _list_row_harms(row: CrashRow) -> list[Harm]:
         return effect.deviation is Deviation.MISSING and owner == harm.task
 
     def add_effects(harm: Harm) -> Harm:
-        own = [one for one in row.effects if is_own(harm, one)]
-        apart = [one for one in own if one.deviation is Deviation.REPEATED or one.kind is EffectKind.MAIL]
+        own = [difference for difference in row.effects if is_own(harm, difference)]
+        apart = [
+            difference
+            for difference in own
+            if difference.deviation is Deviation.REPEATED or difference.kind is EffectKind.MAIL
+        ]
         return harm._replace(
-            effects=frozenset((str(one.kind), one.target) for one in own),
-            lines=frozenset((str(one.kind), one.target, f"{one.where} {one.caller}") for one in apart),
+            effects=frozenset((str(difference.kind), difference.target) for difference in own),
+            lines=frozenset(
+                (str(difference.kind), difference.target, f"{difference.where} {difference.caller}")
+                for difference in apart
+            ),
         )
 
     return [*map(add_effects, harms)]

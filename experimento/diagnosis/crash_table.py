@@ -73,7 +73,7 @@ def describe_coverage(rows: Sequence[CrashRow], effects: int, unexamined: Sequen
 
 def name_altered(rows: Sequence[CrashRow]) -> str:
     """Name the first effect that had other content after a crash, and count the rest; "" if there is none."""
-    altered = (one for row in rows for one in row.effects if one.deviation is Deviation.ALTERED)
+    altered = (difference for row in rows for difference in row.effects if difference.deviation is Deviation.ALTERED)
     first, *rest = dict.fromkeys(map(format_difference, altered)) or [""]
     return f"{first} {_('y {n} más', n=count(len(rest)))}" if rest else first
 
@@ -87,7 +87,7 @@ def list_remarks(rows: Sequence[CrashRow], pools: str) -> list[str]:
     ]
     if any(row.outcome is CrashOutcome.RAN_TWICE and row.is_counted and not row.is_compared for row in rows):
         remarks.append(_("«Un solo efecto» vale para lo que ven los testigos: compruebe que cubren cada tarea."))
-    doubts = {one.deviation for row in rows if row.is_undecided for one in row.effects}
+    doubts = {difference.deviation for row in rows if row.is_undecided for difference in row.effects}
     if doubts & {Deviation.UNSEEN, Deviation.UNEXPECTED}:
         remarks.append(
             _("Lo que el agente no ve no se da por bueno: un `[[witness]]` que cuente ese efecto lo decide.")
@@ -147,7 +147,7 @@ def draw_request(rows: Sequence[CrashRow], effects: Sequence[RequestEffect]) -> 
     sections = []
     for number, title in enumerate(titles, 1):
         own_rows = crashes.get(title, [])
-        own_effects = [one for one in effects if one.task == (own_rows[0].point.task if own_rows else title)]
+        own_effects = [effect for effect in effects if effect.task == (own_rows[0].point.task if own_rows else title)]
         steps = Steps(list(_list_steps(own_rows, own_effects)))
         sections.append(Section(Styled([f"{number}. ", Untrusted(title)], bold=True), [steps]))
     legend = {
@@ -170,14 +170,16 @@ def _list_steps(rows: Sequence[CrashRow], effects: Sequence[RequestEffect]) -> I
     positions += enumerate(effects)
     entries = [entry for _position, entry in sorted(positions, key=lambda pair: pair[0])]
     for is_harmless, group in groupby(
-        entries, lambda one: isinstance(one, CrashRow) and _choose_tone(one) is Tone.GOOD
+        entries, lambda entry: isinstance(entry, CrashRow) and _choose_tone(entry) is Tone.GOOD
     ):
         if is_harmless:
             yield _fold_harmless([entry for entry in group if isinstance(entry, CrashRow)])
         else:
             yield from (
-                _describe_crash(one) if isinstance(one, CrashRow) else Item(Untrusted(format_effect(one), _LONGEST))
-                for one in group
+                _describe_crash(entry)
+                if isinstance(entry, CrashRow)
+                else Item(Untrusted(format_effect(entry), _LONGEST))
+                for entry in group
             )
 
 
@@ -185,10 +187,15 @@ def _place_crash(row: CrashRow, rows: Sequence[CrashRow], effects: Sequence[Requ
     """Return a crash's position among its task's effects, which are at 0, 1, 2 and so on."""
     step, gap = row.point.step, row.point.effect
     if gap:
-        position = next((index for index, one in enumerate(effects) if one.site == gap.site), len(effects))
+        position = next((index for index, effect in enumerate(effects) if effect.site == gap.site), len(effects))
         return position - 0.25 if gap.occurrence == 1 else position + 0.25  # the last pass of a loop
-    if step is CrashStep.PUBLISHED and CrashStep.FINISHED not in (one.point.step for one in rows[: rows.index(row)]):
-        return next((index for index, one in enumerate(effects) if one.kind is EffectKind.PUBLISH), len(effects)) + 0.1
+    if step is CrashStep.PUBLISHED and CrashStep.FINISHED not in (
+        earlier.point.step for earlier in rows[: rows.index(row)]
+    ):
+        return (
+            next((index for index, effect in enumerate(effects) if effect.kind is EffectKind.PUBLISH), len(effects))
+            + 0.1
+        )
     return len(effects) + 1 if step.has_begun or step is CrashStep.RUNNING else -1
 
 

@@ -90,9 +90,11 @@ def inspect_settings(
     timings: Mapping[str, Timing] = {}
     queues: Mapping[str, QueueWait] = {}
     now, publications = time.time(), read_publications(system.journals)
-    uncommitted = [one for one in publications if one.uncommitted and one.time >= since]
+    uncommitted = [publication for publication in publications if publication.uncommitted and publication.time >= since]
     try:
-        if earlier := [one for one in publications if one.uncommitted and one.time < since]:
+        if earlier := [
+            publication for publication in publications if publication.uncommitted and publication.time < since
+        ]:
             uncommitted += select_running(earlier, system.journals, list_containers(system), now)
         timings = measure_timings(stream_events(Journals(tuple(system.journals))), broker.etas)
         queues = _examine_queues(system, workers) if broker.transport else {}
@@ -169,7 +171,11 @@ def _list_unexamined_publishers(
     """Yield which publishers an all-clear covers, and those that have ended lately without a successor."""
     yield Fact.of("other_publishers", publishers=name_publishers(current)) if current else Fact("no_publishers")
     roles = {publisher.role for publisher in current}
-    if ended := [one for one in recorded if one.role not in roles and now - one.seen <= PUBLISHER_SILENCE]:
+    if ended := [
+        publication
+        for publication in recorded
+        if publication.role not in roles and now - publication.seen <= PUBLISHER_SILENCE
+    ]:
         yield Fact.of("ended_publishers", publishers=name_publishers(reversed(ended)))
 
 
@@ -177,8 +183,10 @@ def _list_unexamined_commits(
     publications: Sequence[Publication], current: Sequence[Publication], now: float
 ) -> Iterator[Fact]:
     """Yield the tasks that an ended process has lately published before a commit, and none has published since."""
-    latest = {one.task: one for one in publications if now - one.time <= PUBLISHER_SILENCE}
-    for task in sorted(latest.keys() - {one.task for one in current}):
+    latest = {
+        publication.task: publication for publication in publications if now - publication.time <= PUBLISHER_SILENCE
+    }
+    for task in sorted(latest.keys() - {publication.task for publication in current}):
         if latest[task].uncommitted:
             yield Fact.of(ENDED_UNCOMMITTED, task=task, where=latest[task].where or "?")
 

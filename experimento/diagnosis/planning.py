@@ -116,7 +116,9 @@ def _identify_place(snippet: Snippet) -> tuple[object, ...]:
 
 def _change_publisher(deployment: Deployment, publisher: Publisher, change: Change) -> Deployment:
     fields: Mapping[str, Any] = {_WORKER_FIELDS[change.name]: True}  # each of a publisher's changes enables something
-    publishers = [replace(one, **fields) if one.key == publisher.key else one for one in deployment.publishers]
+    publishers = [
+        replace(current, **fields) if current.key == publisher.key else current for current in deployment.publishers
+    ]
     return deployment._replace(publishers=publishers)
 
 

@@ -207,7 +207,7 @@ def _build_answer(report: DiagnosisReport, verdicts: Sequence[RiskVerdict]) -> A
     blocks: Document = [
         Paragraph([*map(Untrusted, filter(None, (coverage, format_versions(report.versions))))], Emphasis.NOTE),
         Paragraph(notes, Emphasis.WARNING),
-        Section(_("Qué puede salir mal"), [Bullets([_summarize_verdict(report, one) for one in verdicts])]),
+        Section(_("Qué puede salir mal"), [Bullets([_summarize_verdict(report, verdict) for verdict in verdicts])]),
         Section(_("Qué cambiar"), list(_build_changes(report, verdicts))),
         Paragraph(_label([(_("Siguiente paso"), _choose_next_step(report))])),
     ]
@@ -320,12 +320,16 @@ def _build_acceptances(report: DiagnosisReport) -> Section:
 def _build_limits(report: DiagnosisReport) -> Document:
     """List the limits that call for no change. If the patch changes a limit, show only its new value."""
     changed = {fact.code for fact in report.patch.prices}
-    limits = [one for one in judge_risks(report) if one.risk and not one.counts and one.risk.fact.code not in changed]
-    items = [_quote(explain_risk(one.risk)) for one in limits if one.risk]
+    limits = [
+        verdict
+        for verdict in judge_risks(report)
+        if verdict.risk and not verdict.counts and verdict.risk.fact.code not in changed
+    ]
+    items = [_quote(explain_risk(verdict.risk)) for verdict in limits if verdict.risk]
     items += _label((_("Con los ajustes nuevos"), text) for text in describe_patch(report, format_setting).prices)
     remedies = [
-        Item(one.diagnosis.title, _label([*_list_evidence(report, one), *_list_remedies(report, one)]))
-        for one in limits
+        Item(verdict.diagnosis.title, _label([*_list_evidence(report, verdict), *_list_remedies(report, verdict)]))
+        for verdict in limits
     ]
     return [Bullets(items), OnPage([Details(_("Cómo reducir estos límites"), [Bullets(remedies)])])]
 
@@ -380,7 +384,7 @@ def _list_evidence(
     risk = verdict.risk
     if risk and risk.tasks:
         harmed = {finding.task for _proof, finding in verdict.findings} if risk.is_tradeoff else set()
-        yield _("Tareas expuestas"), format_task_names([one for one in risk.tasks if one in harmed] or risk.tasks)
+        yield _("Tareas expuestas"), format_task_names([task for task in risk.tasks if task in harmed] or risk.tasks)
     for proof, finding in (pair for pair in verdict.findings if pair[1] not in omitted):
         outcome = format_count(finding)
         if finding.task and not any(finding.task in fact.values.values() for fact in finding.evidence):
@@ -467,7 +471,13 @@ def _format_verdict(report: DiagnosisReport) -> str:
     if choose_exit_code(report) is Exit.INCONCLUSIVE:
         verdict, altered = _("Ningún riesgo encontrado, pero falta evidencia"), crash_table.name_altered(report.crashes)
         return f"{verdict}; {altered}" if altered else verdict
-    if not verdicts and (accepted := {(one.task, one.outcome) for one in report.acceptances if one.count or one.risks}):
+    if not verdicts and (
+        accepted := {
+            (acceptance.task, acceptance.outcome)
+            for acceptance in report.acceptances
+            if acceptance.count or acceptance.risks
+        }
+    ):
         return ngettext(
             "Ningún riesgo, salvo {n} resultado aceptado",
             "Ningún riesgo, salvo {n} resultados aceptados",

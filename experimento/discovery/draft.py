@@ -278,7 +278,7 @@ class Draft:
         others = {(worker.host, worker.process) for worker in workers}
         others |= {(beat.host, beat.process) for beat in read_beats(journals)}
         first = (entry for entry in trace.entries if entry.event.kind == Kind.PUBLISHED and not entry.event.parent)
-        publishers = [one for entry in first if (one := (entry.host, entry.event.process)) not in others]
+        publishers = [publisher for entry in first if (publisher := (entry.host, entry.event.process)) not in others]
         pids = list(filter(None, starmap(machine.find_pid, publishers)))
         web, is_sure, relay = web_process.find_services(self.server, pids, journals)
         if web:

@@ -79,6 +79,10 @@ def _list_addresses(pid: int) -> set[object]:
     """Return the ports at which a process listens, and the paths of its Unix sockets."""
     with suppress(*DENIED):
         sockets = psutil.Process(pid).net_connections("all")
-        bound = (one.laddr for one in sockets if one.status == psutil.CONN_LISTEN or isinstance(one.laddr, str))
+        bound = (
+            connection.laddr
+            for connection in sockets
+            if connection.status == psutil.CONN_LISTEN or isinstance(connection.laddr, str)
+        )
         return set(filter(None, bound))
     return set()

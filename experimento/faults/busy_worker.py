@@ -117,18 +117,20 @@ class RunningTasks:
 
     def runners(self) -> dict[str, float]:
         """Read the new lines, and return each busy process's name and the seconds that its oldest task has run."""
-        starts = sorted((one.start for one in self._read(DeliveryState.RUNNING) if one.start), key=_get_time)
+        starts = sorted(
+            (delivery.start for delivery in self._read(DeliveryState.RUNNING) if delivery.start), key=_get_time
+        )
         return {event.process: max(0.0, time.time() - _get_time(event) / 1e6) for event in reversed(starts)}
 
     @property
     def has_backlog(self) -> bool:
         """Whether a task from before the load is running."""
-        starts = (one.start for one in self._deliveries.select(DeliveryState.RUNNING) if one.start)
+        starts = (delivery.start for delivery in self._deliveries.select(DeliveryState.RUNNING) if delivery.start)
         return any((event.request or event.task) in self._backlog and is_running(event.process) for event in starts)
 
     def holders(self) -> set[str]:
         """Read the new lines, and return the names of the processes with a message that has not started."""
-        return {one.receipt.process for one in self._read(DeliveryState.RESERVED) if one.receipt}
+        return {delivery.receipt.process for delivery in self._read(DeliveryState.RESERVED) if delivery.receipt}
 
     def _read(self, state: DeliveryState) -> list[Delivery]:
         """Read the new lines, and return the load's deliveries in a state."""

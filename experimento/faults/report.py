@@ -422,9 +422,11 @@ def build_answer(fault_runs: Sequence[FaultRun], path: str = "", rerun: str = ""
 
 def _describe_subject(fault_runs: Sequence[FaultRun]) -> Paragraph:
     """Say what was tested and when: the request, its rate, and the component that a file's own commands broke."""
-    if not (run := next((summary["run"] for one in fault_runs if "run" in (summary := _get_summary(one))), None)):
+    if not (
+        run := next((summary["run"] for fault_run in fault_runs if "run" in (summary := _get_summary(fault_run))), None)
+    ):
         return Paragraph([])
-    plan, commands = run["plan"], [one.fault for one in fault_runs if one.fault.action == "command"]
+    plan, commands = run["plan"], [fault_run.fault for fault_run in fault_runs if fault_run.fault.action == "command"]
     parts = [_("Petición: {request}", request=request)] if (request := plan.get("url") or plan.get("request")) else []
     parts += [_("{n} peticiones/s", n=format_setting(round(rate, 1)))] if (rate := plan.get("rate")) else []
     if components := dict.fromkeys(fault.component for fault in commands if fault.component != fault.name):

@@ -75,11 +75,13 @@ class Deliveries:
         deliveries = self._by_task.get(event.task, [])
         unended = [delivery for delivery in deliveries if delivery.end is None]
         if event.kind == Kind.PUBLISHED:  # its line may be later than that of the receipt
-            self._pick(event, [one for one in deliveries if one.publication is None]).publication = event
+            self._pick(event, [delivery for delivery in deliveries if delivery.publication is None]).publication = event
         elif event.kind == Kind.RECEIVED:
-            self._pick(event, [one for one in unended if one.receipt is None]).receipt = event
+            self._pick(event, [delivery for delivery in unended if delivery.receipt is None]).receipt = event
         elif event.kind == Kind.STARTED:  # the latest receipt, since an earlier one may have died with its worker
-            waiting = sorted((one for one in unended if one.start is None), key=_get_receipt_time, reverse=True)
+            waiting = sorted(
+                (delivery for delivery in unended if delivery.start is None), key=_get_receipt_time, reverse=True
+            )
             delivery = self._pick(event, waiting)
             delivery.start, delivery.name = event, event.name
         elif event.kind in _ENDS and (ended := _find_ended(event, unended)):
@@ -107,11 +109,11 @@ def _get_receipt_time(delivery: Delivery) -> int:
 
 def _find_ended(end: Event, unended: list[Delivery]) -> Delivery | None:
     """Return the delivery that an event ends. A run's process reports its end, or the worker if that process died."""
-    own = [one for one in unended if one.start and one.start.process == end.process]
-    received = [one for one in unended if one.receipt and one.receipt.process == end.process]
+    own = [delivery for delivery in unended if delivery.start and delivery.start.process == end.process]
+    received = [delivery for delivery in unended if delivery.receipt and delivery.receipt.process == end.process]
     if end.kind == Kind.REVOKED:  # a worker discards a revoked message instead of starting it
-        return _first([one for one in unended if one.start is None]) or _first(own) or _first(received)
-    return _first(own) or _first([one for one in received if one.start]) or _first(received)
+        return _first([delivery for delivery in unended if delivery.start is None]) or _first(own) or _first(received)
+    return _first(own) or _first([delivery for delivery in received if delivery.start]) or _first(received)
 
 
 def _first(deliveries: list[Delivery]) -> Delivery | None:

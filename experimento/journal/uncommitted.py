@@ -40,7 +40,9 @@ def select_running(
     liveness = Liveness(folders, containers)
     workers = drop_replaced_workers(read_workers(folders, containers), folders)
     current = {(worker.host, worker.process) for worker in workers if worker.is_alive is not False}
-    current |= {(one.host, one.process) for one in select_current_publishers(read_publishers(folders), now)}
+    current |= {
+        (publisher.host, publisher.process) for publisher in select_current_publishers(read_publishers(folders), now)
+    }
     receipts = _list_receipts(folders, {publication.parent for publication in publications} - {""})
 
     def find_main_process(publication: Publication) -> str:

@@ -53,7 +53,9 @@ def read_workers(folders: Iterable[Path], containers: Sequence[Container] = ()) 
     workers = {worker.key: worker for worker in records}.values()  # a folder may be given twice, or be a copy
     latest = {(worker.role, worker.pid): worker for worker in workers}
     liveness = Liveness(folders, containers)
-    return [replace(one, is_alive=_is_alive(one, latest[one.role, one.pid], liveness)) for one in workers]
+    return [
+        replace(worker, is_alive=_is_alive(worker, latest[worker.role, worker.pid], liveness)) for worker in workers
+    ]
 
 
 def read_beats(folders: Iterable[Path]) -> list[Beat]:

@@ -244,13 +244,19 @@ def select_current_publishers(publishers: Collection[Publisher], now: float) -> 
 
     One that cannot be checked has ended if it has not published for a day, or since a successor began to.
     """
-    latest_starts = {one.role: one.started for one in sorted(publishers, key=lambda one: one.started)}
+    latest_starts = {
+        publisher.role: publisher.started for publisher in sorted(publishers, key=lambda publisher: publisher.started)
+    }
 
     def is_outdated(publisher: Publisher) -> bool:
         successor = latest_starts[publisher.role]
         return now - publisher.seen > PUBLISHER_SILENCE or successor > max(publisher.seen, publisher.started)
 
-    return [one for one in publishers if one.is_alive or (one.is_alive is None and not is_outdated(one))]
+    return [
+        publisher
+        for publisher in publishers
+        if publisher.is_alive or (publisher.is_alive is None and not is_outdated(publisher))
+    ]
 
 
 def name_publishers(publishers: Iterable[Publisher]) -> str:
@@ -277,10 +283,10 @@ def select_current_beats(beats: Collection[Beat]) -> list[Beat]:
 def find_double_schedules(beats: Iterable[Beat]) -> dict[str, tuple[Beat, Beat]]:
     """Return the tasks that two beat processes published in turns. A restart or a standby's takeover is no overlap."""
     return {
-        task: (one, other)
-        for one, other in combinations(beats, 2)
-        for task in sorted(one.sent.keys() & other.sent.keys())
-        if one.sent[task][0] < other.sent[task][-1] and other.sent[task][0] < one.sent[task][-1]
+        task: (first, second)
+        for first, second in combinations(beats, 2)
+        for task in sorted(first.sent.keys() & second.sent.keys())
+        if first.sent[task][0] < second.sent[task][-1] and second.sent[task][0] < first.sent[task][-1]
     }
 
 

@@ -120,9 +120,9 @@ def _iter_injected_incidents(observations: Observations) -> Iterator[IncidentEnt
         previous = recovered
 
 
-def _are_overlapping(one: IncidentEntry, other: IncidentEntry) -> bool:
-    ends = [entry["recovered"] for entry in (one, other) if entry["recovered"] is not None]
-    return not ends or max(one["first_failure"], other["first_failure"]) <= min(ends)
+def _are_overlapping(first: IncidentEntry, second: IncidentEntry) -> bool:
+    ends = [entry["recovered"] for entry in (first, second) if entry["recovered"] is not None]
+    return not ends or max(first["first_failure"], second["first_failure"]) <= min(ends)
 
 
 def _fill_uptimes(entries: Sequence[IncidentEntry]) -> None:

@@ -113,7 +113,9 @@ def _iter_translations() -> Iterator[dict[str, str]]:
             for message in mofile.read_mo(source):
                 texts = [[forms] if isinstance(forms, str) else forms for forms in (message.id, message.string)]
                 yield from (
-                    {source_language: one, language: other} for one, other in zip(*texts, strict=True) if one and other
+                    {source_language: original, language: translation}
+                    for original, translation in zip(*texts, strict=True)
+                    if original and translation
                 )
 
 

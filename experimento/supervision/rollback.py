@@ -174,7 +174,7 @@ def _play(step: Step) -> str:
 
 def _is_replaced(step: Step) -> bool:
     others = (process.info for process in psutil.process_iter(["cmdline", "cwd"]))
-    return any((one["cmdline"], one["cwd"]) == (step.get("argv"), step.get("folder")) for one in others)
+    return any((process["cmdline"], process["cwd"]) == (step.get("argv"), step.get("folder")) for process in others)
 
 
 def _terminate(step: Step) -> None:

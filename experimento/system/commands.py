@@ -147,20 +147,24 @@ def find_obstacle(command: str, folder: Path, environment: Mapping[str, str]) ->
             return _("el shell no la entiende") + quote_last_line(decode_line(parsed.stderr))
     commands, path = split_commands(command), environment.get("PATH")
     has_search_path = "CDPATH" in environment or "CDPATH" in command
-    for number, one in enumerate(commands):
-        for word in (word for word in one.prefix if word.lstrip("'\"").startswith("PATH")):
+    for number, simple_command in enumerate(commands):
+        for word in (word for word in simple_command.prefix if word.lstrip("'\"").startswith("PATH")):
             name, _equals, value = (_read_literal(word) or "PATH=").partition("=")
             path = (value or None) if name == "PATH" else path
-        target = _get_target(one, has_search_path=has_search_path) if one.program == "cd" else None
-        if obstacle := next(_list_obstacles(one, folder, path, target), ""):
+        target = (
+            _get_target(simple_command, has_search_path=has_search_path) if simple_command.program == "cd" else None
+        )
+        if obstacle := next(_list_obstacles(simple_command, folder, path, target), ""):
             is_fatal = all(later.separator in ("&&", "") for later in commands[number:])
             return obstacle if is_fatal else ""
         # Go on only while it is known where, and with which files and PATH, the next command runs.
-        if one.separator == "&" or (one.program and one.prefix):
+        if simple_command.separator == "&" or (simple_command.program and simple_command.prefix):
             break
         if target:
             folder = Path(os.path.normpath(folder / target))
-        elif one.program not in {"", *_HARMLESS} or any(not word.endswith(".pid") for _how, word in one.redirections):
+        elif simple_command.program not in {"", *_HARMLESS} or any(
+            not word.endswith(".pid") for _how, word in simple_command.redirections
+        ):
             break
     return ""
 

@@ -247,9 +247,9 @@ class Witness(Table):
         for key, kinds in _ONLY_FOR.items():
             if getattr(self, key) and not any(getattr(self, kind) for kind in kinds):
                 raise ValueError(_("«{one}» necesita «{other}»", one=key, other="» / «".join(kinds)))
-        for one, other in (("sql", "database"), ("redis", "key")):
-            if getattr(self, one) and not getattr(self, other):
-                raise ValueError(_("«{one}» necesita «{other}»", one=one, other=other))
+        for given_key, needed_key in (("sql", "database"), ("redis", "key")):
+            if getattr(self, given_key) and not getattr(self, needed_key):
+                raise ValueError(_("«{one}» necesita «{other}»", one=given_key, other=needed_key))
         if self.url and MARK not in self.url:
             raise ValueError(_("la dirección tiene que llevar {mark}", mark=MARK))
         return self
@@ -434,7 +434,9 @@ class Experiment(Table):
     def _find_uncaptured(self) -> Iterator[str]:
         """Yield an error for each placeholder that no earlier set-up step captures."""
         known = {"id"}
-        witnesses = [text for one in self.witness for text in (one.url, one.token, *one.headers.values())]
+        witnesses = [
+            text for witness in self.witness for text in (witness.url, witness.token, *witness.headers.values())
+        ]
         uses = [(list(step.placeholders()), step.capture) for step in self.setup]
         uses.append(([*self.put.placeholders(), *PLACEHOLDER.findall(" ".join(witnesses))], {}))
         for names, captures in uses if self.setup else ():

@@ -150,8 +150,8 @@ def _set_length(order: RunSpec, requests: int) -> tuple[str, str] | None:
     """Return the option that makes the load this long; None for a shape, a replay or an impossible length."""
     model = order.model
     if isinstance(model, ClosedModel):
-        each = ceil(requests / model.threads)
-        return ("--requests", str(each)) if each <= MOST_PER_USER else None
+        requests_per_thread = ceil(requests / model.threads)
+        return ("--requests", str(requests_per_thread)) if requests_per_thread <= MOST_PER_USER else None
     seconds = ceil(1.1 * requests / model.rate)
     return None if model.is_uneven or seconds > LONGEST else ("--duration", f"{seconds}s")
 

@@ -85,7 +85,7 @@ def measure_window(window: Window, chunks: Mapping[Chunk, Sequence[int]], watche
     """Sum a window's counters. Settled seconds after `watched_since` in which the monitor was down are unknown."""
     settled = sum_counters(window.settled, chunks)
     fresh = sum_counters(window.fresh, chunks)
-    counters = [one + other for one, other in zip(settled, fresh, strict=True)]
+    counters = [settled_count + fresh_count for settled_count, fresh_count in zip(settled, fresh, strict=True)]
     unknown = 0
     if watched_since is not None and window.settled:
         start = min(span.first * span.level.seconds for span in window.settled)

@@ -231,9 +231,9 @@ def _describe_target_paths(second: Json) -> Json:
 
 def _describe_run_paths(html: dict[int, Json]) -> Json:
     folder = {"type": "string", "pattern": f"^{FOLDER.pattern}$", "description": _("la carpeta de una ejecución")}
-    one = _describe_parameter("a", folder, _("La primera ejecución."))
-    other = _describe_parameter("b", folder, _("La segunda ejecución."))
-    sides = [{**parameter, "required": True} for parameter in (one, other)]
+    first = _describe_parameter("a", folder, _("La primera ejecución."))
+    second = _describe_parameter("b", folder, _("La segunda ejecución."))
+    sides = [{**parameter, "required": True} for parameter in (first, second)]
     string = {**STRING, "description": _("un texto")}
     by_name = _describe_parameter("name", string, _("La carpeta de la ejecución."), "path")
     inner = [_describe_parameter(name, string, _("Una subcarpeta."), "path") for name in ("fault", "run")]

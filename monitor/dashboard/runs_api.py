@@ -70,11 +70,11 @@ def make_runs_api(sources: RunSources) -> Blueprint:
         allow_parameters("a", "b", "anyway")
         if is_unsolicited(request.environ):  # a comparison costs two seconds of CPU
             raise Forbidden(_("Una página de otro sitio o una precarga del navegador no compara ejecuciones."))
-        one, other = (runs.folder(request.args.get(side, "")) for side in ("a", "b"))
+        first, second = (runs.folder(request.args.get(side, "")) for side in ("a", "b"))
         anyway = query.read_integer("anyway", 0, 0, 1) == 1
-        if one is None or other is None:
+        if first is None or second is None:
             raise NotFound(_("No se conoce alguna de esas dos ejecuciones."))
-        return jsonify(_call_or_conflict(process.comparison, one, other, anyway=anyway))
+        return jsonify(_call_or_conflict(process.comparison, first, second, anyway=anyway))
 
     @api.get("/runs/<name>/report.html")
     def show_report(name: str) -> Response:

@@ -75,5 +75,5 @@ def read_send_time(raw: str | None) -> int | None:
     return last if type(last) is int else None
 
 
-def _has_same_role_and_host(one: Beat, other: Beat) -> bool:
-    return bool(one["role"] == other["role"] and one["host"] == other["host"])
+def _has_same_role_and_host(first: Beat, second: Beat) -> bool:
+    return bool(first["role"] == second["role"] and first["host"] == second["host"])

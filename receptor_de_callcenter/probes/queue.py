@@ -291,7 +291,9 @@ class QueueProbe(BlockingProbe):
             return False
         surveys = self._list_surveys_since(state.sent)
         own = surveys[-1].list_consumers(self._queue.name) if surveys else []
-        is_taken = any(map(self._task.has_id, (one for w in own for one in (*w.reserved, *(t.id for t in w.running)))))
+        is_taken = any(
+            map(self._task.has_id, (task_id for w in own for task_id in (*w.reserved, *(t.id for t in w.running))))
+        )
         if is_taken or (view.is_probe_held and not surveys):
             return False
         if is_redis:
