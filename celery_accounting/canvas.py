@@ -37,7 +37,8 @@ def _find_last_published(role: Role, signature: _Signature) -> Iterator[Successo
 
     The members of a group are published in order and an error stops the rest, so the last one stands for all.
     """
-    kind, inner = signature.get("subtask_type"), signature.get("kwargs") or {}
+    kind = signature.get("subtask_type")
+    inner = signature.get("kwargs") or {}
     if kind == "chain":
         candidates = _as_list(inner["tasks"])
     elif kind == "group":

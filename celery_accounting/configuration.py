@@ -30,11 +30,14 @@ _SETTINGS = (  # those that advice may name
 
 def describe_configuration(app: Any) -> dict[str, Any]:
     """Return the names and places of the application's settings. The only value is an ignored timeout."""
-    conf, prefix = app.conf, app.conf.prefix or ""
+    conf = app.conf
+    prefix = app.conf.prefix or ""
     module, variables = _find_settings_module(app)
     is_old_style = _TO_OLD_KEY["task_acks_late"] in conf.maps[-1]  # the defaults have the style that Celery detected
     is_django = hasattr(getattr(conf.maps[-2], "obj", None), "SETTINGS_MODULE")
-    names, in_code, in_module = {}, [], []
+    names = {}
+    in_code = []
+    in_module = []
     for setting in (setting for setting in _SETTINGS if setting in _TO_OLD_KEY):
         prefixed = prefix + (setting.upper() if prefix.isupper() else setting)
         names[setting] = _TO_OLD_KEY[setting] if is_old_style and not prefix else prefixed

@@ -32,8 +32,11 @@ def describe(consumer: Any) -> dict[str, Any]:
 
     `tasks` has every registered task, with the settings in which it differs from `defaults`.
     """
-    app, worker, connection = consumer.app, consumer.controller, consumer.connection
-    transport, options = connection.transport.driver_type, connection.transport_options
+    app = consumer.app
+    worker = consumer.controller
+    connection = consumer.connection
+    transport = connection.transport.driver_type
+    options = connection.transport_options
     timeout = _VISIBILITY_TIMEOUTS.get(transport)
     defaults = _read_task_settings(app.tasks["celery.backend_cleanup"], worker)  # this task overrides nothing
     return {
@@ -67,7 +70,8 @@ def describe(consumer: Any) -> dict[str, Any]:
 def describe_publishing(app: Any) -> dict[str, Any]:
     """Return the settings with which an application publishes. It opens no connection."""
     connection = app.connection_for_write()
-    transport, options = connection.get_transport_cls().driver_type, connection.transport_options
+    transport = connection.get_transport_cls().driver_type
+    options = connection.transport_options
     timeout = _VISIBILITY_TIMEOUTS.get(transport)
     return {
         "main": name_module(str(app.main or "")),
@@ -94,8 +98,10 @@ def consumed(consumer: Any) -> dict[str, list[str]]:
 
 def _describe_recovery(consumer: Any) -> dict[str, Any]:
     """Return the settings that decide what happens after a crash, and how the application spells its settings."""
-    conf, connection = consumer.app.conf, consumer.connection
-    options, is_redis = connection.transport_options, connection.transport.driver_type == "redis"
+    conf = consumer.app.conf
+    connection = consumer.connection
+    options = connection.transport_options
+    is_redis = connection.transport.driver_type == "redis"
     interval, throttle = (
         _to_seconds(options.get(name, 10)) if is_redis and hasattr(connection.transport.Channel, name) else 10
         for name in _RESTORE_OPTIONS

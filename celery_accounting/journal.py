@@ -129,7 +129,8 @@ class Journal:
         except OSError as exc:
             self._open_error = exc
             return
-        self._identity, self._open_error = os.fstat(descriptor), None
+        self._identity = os.fstat(descriptor)
+        self._open_error = None
         if segment_stat:
             # Keep the descriptor's number: another thread may be about to write to it, and a closed number could be
             # reused for one of the application's files.
@@ -153,7 +154,8 @@ class Journal:
         if now < self._quiet_until:
             return
         self._quiet_until = now + _WARNING_INTERVAL  # set first: a log handler may publish a task and re-enter here
-        dropped_events, self._dropped_events = self._dropped_events, 0
+        dropped_events = self._dropped_events
+        self._dropped_events = 0
         _log.warning("events missing in the journal in %s: %d (%s)", self._segments.folder, dropped_events, reason)
         with suppress(OSError, NotImplementedError):  # if this fails, a later event still reveals the gap
             self._segments.mark_incomplete()

@@ -15,7 +15,9 @@ class ProcessName:
     """The latest name of this process. A forked child gets another."""
 
     def __init__(self) -> None:
-        self._pid, self._name, self._is_taken = 0, "", False
+        self._pid = 0
+        self._name = ""
+        self._is_taken = False
 
     def get(self) -> str:
         if self._pid != os.getpid():
@@ -26,12 +28,15 @@ class ProcessName:
         """Return a name that no other journal has."""
         if self._is_taken:
             self._renew()
-        name, self._is_taken = self.get(), True
+        name = self.get()
+        self._is_taken = True
         return name
 
     def _renew(self) -> None:
         name = f"{os.getpid()}.{_read_start_time()}-{_read_namespace()}-{os.urandom(4).hex()}"
-        self._pid, self._name, self._is_taken = os.getpid(), name, False
+        self._pid = os.getpid()
+        self._name = name
+        self._is_taken = False
 
 
 PROCESS_NAME = ProcessName()

@@ -28,7 +28,8 @@ class _Publication:
     """Celery's context, which behaves as before and also reports an exception."""
 
     def __init__(self, context: AbstractContextManager[Any], report_error: Callable[[], None]) -> None:
-        self._context, self._report_error = context, report_error
+        self._context = context
+        self._report_error = report_error
 
     def __enter__(self) -> Any:
         try:

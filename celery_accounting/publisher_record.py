@@ -67,7 +67,8 @@ class PublisherRecord(WorkerRecord):
         """Remove the ended runs of this program, once. Beyond `KEPT`, other ended processes go before running ones."""
         if self._is_pruned:
             return
-        self._is_pruned, kept = True, []
+        self._is_pruned = True
+        kept = []
         for path in self._list_own_host():
             with suppress(OSError, ValueError, LookupError, TypeError, OverflowError):  # damaged, or just removed
                 record = json.loads(path.read_text("utf-8")) if path.is_file() else {}

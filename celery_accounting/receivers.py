@@ -83,7 +83,10 @@ class Receivers:
         """Connect the receivers and write to `journal`. Safe to repeat: Celery ignores duplicate receivers."""
         if not self.listening:
             atexit.register(self._at_exit)
-        self.journal, self.exception_texts, self.id_from, self.listening = journal, exception_texts, id_from, True
+        self.journal = journal
+        self.exception_texts = exception_texts
+        self.id_from = id_from
+        self.listening = True
         for signal, receiver in (
             (signals.before_task_publish, self._before_publish),
             (signals.after_task_publish, self._after_publish),
@@ -119,13 +122,15 @@ class Receivers:
     @_never_raises
     def on_send_error(self, kwargs: _SignalArgs) -> None:
         """Record a failed publication before its exception reaches the application."""
-        options, (headers, _properties, body, _event) = kwargs["call"]["options"], kwargs["call"]["message"]
+        options = kwargs["call"]["options"]
+        (headers, _properties, body, _event) = kwargs["call"]["message"]
         if HEADER in headers:  # `_before_publish` has seen it, and `_after_publish` too if only its event failed
             self._record_unsent()
             return
         headers = {**headers, **(options.get("headers") or {})}
         headers[HEADER] = belongs_to(headers, body, self.id_from)
-        message, queue = headers if "id" in headers else body, options.get("queue")  # protocol 1
+        message = headers if "id" in headers else body  # protocol 1
+        queue = options.get("queue")
         destination = getattr(queue, "name", queue) or _strip_delay(options.get("routing_key") or "")
         self._write_message(Kind.UNSENT, headers, message["id"], message["task"], destination)
 
@@ -143,7 +148,8 @@ class Receivers:
     def _after_publish(self, kwargs: _SignalArgs) -> None:
         headers = kwargs["headers"]
         message = headers if "id" in headers else kwargs["body"]  # protocol 1
-        columns, publication = _read_columns(headers, message["id"], message["task"]), _publishing.get()
+        columns = _read_columns(headers, message["id"], message["task"])
+        publication = _publishing.get()
         _publishing.set(None)
         if columns[0] == _running.get()[0][0]:
             _resent.set(True)
@@ -168,7 +174,8 @@ class Receivers:
 
     @_never_raises
     def _on_prerun(self, kwargs: _SignalArgs) -> None:
-        task, request = kwargs["task"], kwargs["task"].request
+        task = kwargs["task"]
+        request = kwargs["task"].request
         if not request.is_eager:  # an eager call has no message to account for
             columns = _get_task_columns(task, request)
             current.set(columns[1])
@@ -187,7 +194,8 @@ class Receivers:
         current.set("")
         _running.set(_IDLE)
         self._record_unsent()
-        state, active_exception = kwargs["state"], sys.exc_info()[1]
+        state = kwargs["state"]
+        active_exception = sys.exc_info()[1]
         if active_exception is not outer_exception:  # includes SystemExit and greenlet timeouts
             self.journal.write(Kind.FAILED, *columns, self._format_exception(active_exception, task=kwargs["task"]))
         elif state in {states.SUCCESS, states.IGNORED}:
@@ -204,7 +212,9 @@ class Receivers:
 
     @_never_raises
     def _on_retry(self, kwargs: _SignalArgs) -> None:
-        task, request, reason = kwargs["sender"], kwargs["request"], kwargs.get("reason")
+        task = kwargs["sender"]
+        request = kwargs["request"]
+        reason = kwargs.get("reason")
         if request.is_eager:
             return
         columns = _get_task_columns(task, request)
@@ -215,7 +225,9 @@ class Receivers:
 
     @_never_raises
     def _on_failure(self, kwargs: _SignalArgs) -> None:
-        task, task_id, exception = kwargs["sender"], kwargs["task_id"], kwargs["exception"]
+        task = kwargs["sender"]
+        task_id = kwargs["task_id"]
+        exception = kwargs["exception"]
         if isinstance(exception, Reject) or task.request.is_eager:
             return  # `_on_postrun` records rejections, since it knows whether they are requeued
         is_current_task = task.request.id == task_id  # false when the main process reports a lost pool child
@@ -345,7 +357,8 @@ def _get_task_columns(task: Any, request: Any) -> _Columns:
 
 def _name_arguments(task: Any) -> list[tuple[str, object]]:
     """Return the arguments of a task's current run, each with its parameter's name."""
-    args, kwargs = task.request.args or (), task.request.kwargs or {}
+    args = task.request.args or ()
+    kwargs = task.request.kwargs or {}
     try:
         return list(inspect.signature(task.run).bind_partial(*args, **kwargs).arguments.items())
     except (TypeError, ValueError):  # the call does not fit the task, which may be why it failed
@@ -354,7 +367,8 @@ def _name_arguments(task: Any) -> list[tuple[str, object]]:
 
 def _describe_attempt(task: Any, request: Any) -> str:
     """Return the detail of a `started` line."""
-    attempt, delivery = f"attempt {(request.retries or 0) + 1}", request.delivery_info or {}
+    attempt = f"attempt {(request.retries or 0) + 1}"
+    delivery = request.delivery_info or {}
     if request.eta:
         attempt = f"{attempt} {ETA}{request.eta}"
     if name := delivery.get("exchange"):

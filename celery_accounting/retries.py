@@ -69,7 +69,8 @@ def _list_explicit_delays(task: Any) -> Iterator[object]:
 def _evaluate(node: ast.expr, variables: Mapping[str, Any]) -> float | None:
     """Return an upper bound of arithmetic on constants and `request.retries`. No code of the application runs."""
     if isinstance(node, ast.BinOp) and type(node.op) in _OPERATORS:
-        left, right = _evaluate(node.left, variables), _evaluate(node.right, variables)
+        left = _evaluate(node.left, variables)
+        right = _evaluate(node.right, variables)
         return None if left is None or right is None else _OPERATORS[type(node.op)](left, right)
     if isinstance(node, ast.Call) and ast.unparse(node.func) == "min":
         bounds = (_evaluate(argument, variables) for argument in node.args)

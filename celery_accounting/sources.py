@@ -67,7 +67,8 @@ def find_sites(app: Any, *, is_global: bool) -> list[Site]:
 
     `is_global` says that a module creates it at its top level, so that no function does.
     """
-    loader, task_class = str(app.loader_cls).partition(":")[0], getattr(app.task_cls, "__qualname__", "")
+    loader = str(app.loader_cls).partition(":")[0]
+    task_class = getattr(app.task_cls, "__qualname__", "")
     ranked: dict[Site, tuple[bool, ...]] = {}
     for name, module, source in _read_modules():
         for site, creates in _list_sites(name, module, source, is_loader=name == loader):

@@ -26,7 +26,8 @@ class WorkerRecord:
 
     def __init__(self, folder: Path, process: str, settings: Mapping[str, Any], *, suffix: str = SUFFIX) -> None:
         host = socket.gethostname().replace(os.sep, "_")
-        self._prefix, self._suffix = f"{host}.", suffix
+        self._prefix = f"{host}."
+        self._suffix = suffix
         self._path = folder / f"{host}.{process}{suffix}"
         self._content = {"version": VERSION, "host": host, "process": process, "started": time(), **settings}
         self._pid = os.getpid()
@@ -62,7 +63,8 @@ class WorkerRecord:
     def _save(self) -> None:
         if os.getpid() != self._pid:  # a pool child inherits this object
             return
-        self._is_saved, temporary = False, self._path.with_suffix(".tmp")
+        self._is_saved = False
+        temporary = self._path.with_suffix(".tmp")
         try:
             self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             temporary.unlink(missing_ok=True)

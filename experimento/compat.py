@@ -40,7 +40,8 @@ class Order(RunSpec):
     def __init__(self, system: System | str = "", *args: Any, url: str = "", **fields: Any) -> None:
         if isinstance(system, str):
             fields |= dict(zip(_FIRST_FIELDS, args, strict=False))
-            system, args = load_suite_system(Settings.load(), url or system), ()
+            system = load_suite_system(Settings.load(), url or system)
+            args = ()
         super().__init__(system, *args, **fields)
 
     @property

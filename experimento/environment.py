@@ -23,7 +23,9 @@ from comun.installation import IS_INSTALLED, ROOT
 
 VENV = ROOT / "venv"
 PYTHON = VENV / ("Scripts/python.exe" if os.name == "nt" else "bin/python")
-OLDEST, NEWEST = (3, 11), (3, 14)  # `requires-python` in pyproject.toml
+# As `requires-python` in pyproject.toml.
+OLDEST = (3, 11)
+NEWEST = (3, 14)
 NEEDED = ("celery", "click", "granian")  # check several: a system Python may well have one of them
 
 

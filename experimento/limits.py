@@ -1,3 +1,4 @@
 """Limits that the command line and experiment files share."""
 
-SLOWEST, FASTEST = 0.001, 100_000  # requests per second
+SLOWEST = 0.001  # requests per second
+FASTEST = 100_000  # requests per second

@@ -219,7 +219,8 @@ def _withhold_losses_while_queued(
 
 def _has_later_gap(tasks: Collection[Task], gaps: Sequence[Gap]) -> bool:
     """Return whether lines are missing from the time since the first of these tasks."""
-    hosts, first = {task.host for task in tasks}, min((task.first for task in tasks), default=None)
+    hosts = {task.host for task in tasks}
+    first = min((task.first for task in tasks), default=None)
     return first is not None and any(gap.damage is Damage.WORKER or gap.overlaps(first, inf, hosts) for gap in gaps)
 
 
@@ -231,7 +232,8 @@ def _locate_missing_effects(endings: dict[str, Ending], tasks: Mapping[str, Task
     published_names: dict[str, set[str]] = defaultdict(set)  # task id → names of the tasks that it published
     for task in tasks.values():
         published_names[task.parent].add(task.name)
-    runs, successor_counts = Counter[str](), Counter[tuple[str, str]]()
+    runs = Counter[str]()
+    successor_counts = Counter[tuple[str, str]]()
     for task_id, task in tasks.items():
         runs[task.name] += task.copies
         for name in published_names.get(task_id, ()):

@@ -144,7 +144,8 @@ def take_account(
     queues = {*asked.queues, *(task.queue for task in journals.sample.values() if task.queue)}
     snapshot = read_snapshot(asked.broker, queues) if asked.broker_url else BrokerSnapshot()
     journals.read(reading)
-    workers, liveness = read_workers(journals.folders, containers), Liveness(journals.folders, containers)
+    workers = read_workers(journals.folders, containers)
+    liveness = Liveness(journals.folders, containers)
     is_process_alive = _LivenessCheck(asked.longest, workers, liveness)
     answers, respelled, witness, doubts = _query_witnesses(journals, asked, snapshot)
     gaps = journals.gaps()
@@ -208,7 +209,8 @@ def _query_effects(
         if isinstance(query.witness, CombinedWitness)
         else CombinedWitness([("command", 1, query.witness)])
     )
-    witness.request_of, witness.journaled = lambda name: directory.request_of(spellings(name)), directory.began
+    witness.request_of = lambda name: directory.request_of(spellings(name))
+    witness.journaled = directory.began
     witness.is_task = directory.is_task
     witness.find_sole_tasks = directory.find_sole_tasks
     return witness, witness(directory.began.keys() if query.accepted is None else query.accepted)
@@ -252,7 +254,8 @@ def _find_broker_doubt(account: Account, query: AccountQuery, queues: Collection
 
 def check_liveness(account: Account, liveness: Liveness | None = None) -> dict[str, bool | None]:
     """Return whether the processes that received a task, or still have a run of it, are alive."""
-    liveness, tasks = liveness or Liveness(), account.sample.values()
+    liveness = liveness or Liveness()
+    tasks = account.sample.values()
     receivers = {name: task.receiver for task in tasks for name in (task.receiver, *task.runners) if name}
     return {name: _check_process(liveness, name, receiver) for name, receiver in receivers.items()}
 

@@ -11,11 +11,14 @@ from experimento.journal.lazy import get_loaded
 from experimento.journal.tasks import Stage, Task, find_request
 
 UNDELIVERED_REASONS = (Stage.HANDED_OVER, Reason.NO_JOURNAL, Reason.SOME_WAIT)  # no worker received the task
-BOX_WIDTH, BOX_HEIGHT = 190, 74  # box size, in SVG units
-_COLUMN_GAP, _ROW_GAP = 80, 46  # gaps between columns and between rows
+BOX_WIDTH = 190  # SVG units
+BOX_HEIGHT = 74
+_COLUMN_GAP = 80
+_ROW_GAP = 46
 LOST_LABEL = N_("perdidas: {n}")
 _LABEL_LENGTH = 19  # characters that fit in a box
-_PAGE_WIDTH, _MIN_SCALE = 1_040, 0.7  # available width in pixels; minimum scale
+_PAGE_WIDTH = 1_040  # available pixels
+_MIN_SCALE = 0.7
 _MARGIN = 26  # margin, with room for the loss markers
 
 
@@ -46,7 +49,8 @@ class TaskGraph:
 
 def build_task_graph(account: Account) -> TaskGraph:
     """Build the task graph of the requests in an account."""
-    tasks, endings = account.sample, get_loaded(account.endings)
+    tasks = account.sample
+    endings = get_loaded(account.endings)
     hops: dict[str, Hop] = {}
     edges = Counter[tuple[str, str]]()
     for task_id, task in tasks.items():
@@ -74,7 +78,8 @@ def _measure_depth(hops: Mapping[str, Hop], edges: Mapping[tuple[str, str], int]
     children: dict[str, list[str]] = defaultdict(list)
     for parent, name in edges:
         children[parent].append(name)
-    level, depth = children[""] or list(hops), 0
+    level = children[""] or list(hops)
+    depth = 0
     while level:
         for name in level:
             hops[name].depth = depth
@@ -118,10 +123,8 @@ def lay_out_graph(path: TaskGraph) -> Diagram:
     box_counts = Counter[int]()
     boxes: dict[str, Box] = {}
     for hop in path.hops:
-        x, y = (
-            _MARGIN + hop.depth * (BOX_WIDTH + _COLUMN_GAP),
-            _MARGIN + box_counts[hop.depth] * (BOX_HEIGHT + _ROW_GAP),
-        )
+        x = _MARGIN + hop.depth * (BOX_WIDTH + _COLUMN_GAP)
+        y = _MARGIN + box_counts[hop.depth] * (BOX_HEIGHT + _ROW_GAP)
         box_counts[hop.depth] += 1
         boxes[hop.name] = Box(hop, x, y, _split_status_bar(hop))
     max_count = max(path.edges.values(), default=1)
@@ -146,7 +149,8 @@ def _split_status_bar(hop: Hop) -> tuple[tuple[str, int, int], ...]:
         "pending": sum(times for stage, times in hop.stages.items() if stage.is_pending),
         "lost": sum(times for stage, times in hop.stages.items() if stage.is_lost and hop.vanished),
     }
-    parts, x = [], 0
+    parts = []
+    x = 0
     for kind, times in kinds.items():
         if times:
             width = max(4, round(BOX_WIDTH * times / hop.total))
@@ -156,10 +160,14 @@ def _split_status_bar(hop: Hop) -> tuple[tuple[str, int, int], ...]:
 
 
 def _draw_arrow(source: Box, target: Box) -> str:
-    x1, y1, x2, y2 = source.x + BOX_WIDTH, source.y + BOX_HEIGHT // 2, target.x, target.y + BOX_HEIGHT // 2
+    x1 = source.x + BOX_WIDTH
+    y1 = source.y + BOX_HEIGHT // 2
+    x2 = target.x
+    y2 = target.y + BOX_HEIGHT // 2
     if x2 <= source.x:  # back edge: curve below the boxes
         low = max(source.y, target.y) + BOX_HEIGHT + _ROW_GAP // 2
-        x1, x2 = x1 - BOX_WIDTH // 2, x2 + BOX_WIDTH // 2
+        x1 = x1 - BOX_WIDTH // 2
+        x2 = x2 + BOX_WIDTH // 2
         return f"M{x1},{source.y + BOX_HEIGHT} C{x1},{low} {x2},{low} {x2},{target.y + BOX_HEIGHT}"
     bend = (x2 - x1) // 2
     return f"M{x1},{y1} C{x1 + bend},{y1} {x2 - bend},{y2} {x2},{y2}"

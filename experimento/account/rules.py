@@ -110,7 +110,8 @@ class OutcomeRules:
 
     def _judge_task(self, task_id: str, ids: list[str], *, is_proved: bool) -> Iterator[tuple[_Rank, Ending]]:
         """Yield each reason why a task is not done. `is_proved` means that a witness confirms the request."""
-        task, state = self.tasks[task_id], self.states.get(task_id)
+        task = self.tasks[task_id]
+        state = self.states.get(task_id)
         stage = task.stage
         if stage.is_pending:
             yield _Rank.POLLING if is_poller(task) else _Rank.PENDING, Ending(Outcome.UNDER_WAY, stage, task_id)
@@ -187,7 +188,8 @@ class OutcomeRules:
         for successor in self.workflow.unsent(task_id) if task.successors else ():
             is_body = successor.role is Role.CHORD
             cause = Reason.IGNORED if task.ignored else Reason.BODY_UNSENT if is_body else Reason.SUCCESSOR_UNSENT
-            ending, state = Ending(Outcome.LOST, cause, task_id, successor.name), self.states.get(successor.task)
+            ending = Ending(Outcome.LOST, cause, task_id, successor.name)
+            state = self.states.get(successor.task)
             if broker_stage := self.held.ids.get(successor.task):
                 yield _Rank.PENDING, Ending(Outcome.UNDER_WAY, broker_stage, task_id)
             elif state in _FAILED_STATES:
@@ -276,7 +278,8 @@ class OutcomeRules:
         if not self.gaps:
             return False
         tasks = [self.tasks[task_id] for task_id in ids]
-        first, last = min(task.first for task in tasks), max(task.at for task in tasks)
+        first = min(task.first for task in tasks)
+        last = max(task.at for task in tasks)
         hosts = {host for task in tasks for host in (task.host, task.process.partition("/")[0]) if host}
         return any(gap.overlaps(first, last, hosts) for gap in self.gaps)
 

@@ -62,7 +62,8 @@ def judge_by_sample(
     doubts: Sequence[Doubt],
 ) -> Account:
     """Return an account equal to `judge(all tasks, answers)`. The judge uses this broker snapshot, gaps and doubts."""
-    effects, states = answers.effects or {}, answers.states or {}
+    effects = answers.effects or {}
+    states = answers.states or {}
     accepted, effect_rows, state_rows, held_rows = map(
         index.locate, (answers.accepted or (), effects, states, held.ids)
     )
@@ -80,7 +81,8 @@ def judge_by_sample(
     index.replay(np.concatenate([examples["group"], *(groups[groups != 0] for groups in named_groups)]))
     stand_ins = index.stand_ins(examples)
     while True:
-        hidden, sample = index.hidden_requests(classify), dict(index.tasks)
+        hidden = index.hidden_requests(classify)
+        sample = dict(index.tasks)
         members = {key: stand_ins[key] for key in hidden.keys() & stand_ins.keys()}  # ignored tasks have none
         for key, ids in members.items():
             sample |= {task_id: replace(sample[task_id], copies=1 + hidden[key]) for task_id in ids}
@@ -99,7 +101,8 @@ def judge_by_sample(
         index.replay_classes(classify, unfoldable_classes)
     models = {key: ids[0] for key, ids in members.items() if find_request(ids[0], sample) in account.endings}
     done = sum(hidden[key] for key in models)
-    tasks, is_hidden = sum(hidden[key] * len(ids) for key, ids in members.items()), index.hides()
+    tasks = sum(hidden[key] * len(ids) for key, ids in members.items())
+    is_hidden = index.hides()
     if not tasks:
         return account
 
@@ -148,7 +151,8 @@ def _make_classifier(statements: Sequence[tuple[Table, int | Integers]], gaps: S
     )
     order = groups.argsort()
     starts = find_run_starts(groups[order])
-    marked, totals = groups[order[starts]], np.append(np.add.reduceat(marks[order], starts), np.uint64(0))
+    marked = groups[order[starts]]
+    totals = np.append(np.add.reduceat(marks[order], starts), np.uint64(0))
     thresholds = np.sort([time for gap in gaps for time in gap.thresholds()])
     compares_hosts = any(gap.damage not in (Damage.PUBLISHER, Damage.WORKER) for gap in gaps)
 
@@ -210,7 +214,9 @@ class RequestListing:
 
     def _list_hidden(self, heads: Table) -> Iterator[tuple[int, RequestModel]]:
         models = {key: find_request(name, self.sample) for key, name in self.models.items()}
-        writers, tasks, by_rank = self.index.lines.writers.listed, self.index.tasks, heads["rank"].argsort()
+        writers = self.index.lines.writers.listed
+        tasks = self.index.tasks
+        by_rank = heads["rank"].argsort()
         for start in range(0, len(heads), _CHUNK):
             rows = heads.take(by_rank[start : start + _CHUNK])
             order = rows["offset"].argsort()

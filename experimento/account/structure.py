@@ -36,7 +36,8 @@ def _reclassify_requests(account: Account, parts: Sequence[DeclaredTask], gaps: 
     interrupted: dict[str, Counter[str]] = defaultdict(Counter)  # by a death; they may have been redelivered
     example_ids: dict[tuple[str, str], str] = {}  # (request, task name) → one task id
     first: dict[str, Task] = {}
-    pending, failed = {}, {}
+    pending = {}
+    failed = {}
     for task_id, task in account.tasks.items():
         request = find_request(task_id, account.tasks)
         if not task.parent:

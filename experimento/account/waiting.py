@@ -36,7 +36,8 @@ def examine_queues(
 
 
 def _collect_waits(account: Account, queues: Collection[str]) -> dict[str, QueueWait]:
-    tasks, under_way = account.sample, account.of(Outcome.UNDER_WAY)
+    tasks = account.sample
+    under_way = account.of(Outcome.UNDER_WAY)
     running = {name: task for name, task in tasks.items() if task.runners and task.stage.is_pending}
     loads = Counter(task.receiver for task in running.values())
     busy_workers = {worker.key for worker in account.workers if loads[worker.key] >= (worker.concurrency or 1)}

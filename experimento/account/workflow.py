@@ -81,7 +81,8 @@ class Workflow:
 
     def _is_awaited(self, task_id: str) -> bool:
         """Return whether a task in the replacement canvas is expected to publish this id again."""
-        pending, visited = list(self._children.get(task_id, ())), {task_id}
+        pending = list(self._children.get(task_id, ()))
+        visited = {task_id}
         while pending:
             if (descendant := pending.pop()) not in visited:
                 visited.add(descendant)

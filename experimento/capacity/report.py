@@ -76,7 +76,8 @@ def summarize_search(found: Capacity, by: str, done: Sequence[FinishedRun] = ())
         proven = format_load(by, found.proven)
         lines.append(_("Capacidad: al menos {load}; no se llegó a una carga que no cumpla.", load=proven))
     else:
-        proven, refuted = format_load(by, found.proven), count(found.refuted)
+        proven = format_load(by, found.proven)
+        refuted = count(found.refuted)
         lines.append(_("Capacidad: {load}; con {more} ya no queda demostrado.", load=proven, more=refuted))
     if found.moved_from:
         lines.append(
@@ -106,11 +107,14 @@ def summarize_search(found: Capacity, by: str, done: Sequence[FinishedRun] = ())
 def build_report(done: Sequence[FinishedRun], found: Capacity, law: Scalability | None, by: str) -> Document:
     """Return the answer of a search, its charts, and a row for each probe."""
     if found.proven:
-        tone, headline = Tone.GOOD, format_load(by, found.proven)
+        tone = Tone.GOOD
+        headline = format_load(by, found.proven)
     elif found.is_unknown or not found.probes:
-        tone, headline = Tone.UNSURE, _("Nada se pudo juzgar")
+        tone = Tone.UNSURE
+        headline = _("Nada se pudo juzgar")
     else:
-        tone, headline = Tone.BAD, _("Ninguna carga probada cumple")
+        tone = Tone.BAD
+        headline = _("Ninguna carga probada cumple")
     axis = _("según los hilos a la vez") if by == "threads" else _("según las peticiones por segundo")
     bars = _(
         "Cada barra es una prueba: el intervalo del {sure} de la parte de las peticiones que lo cumple. Demuestra el "
@@ -213,7 +217,8 @@ def _list_column_titles() -> tuple[str, ...]:
 
 
 def _format_cells(probe: LoadProbe, run: FinishedRun) -> tuple[str, ...]:
-    service, stages = run.summary["service"], run.summary["latency"]
+    service = run.summary["service"]
+    stages = run.summary["latency"]
     return (
         count(probe.load),
         describe_outcome(run),

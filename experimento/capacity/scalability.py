@@ -54,8 +54,10 @@ def fit_scalability(users: Sequence[int], throughputs: Sequence[float]) -> Scala
     from scipy.optimize import curve_fit  # noqa: PLC0415
     from scipy.special import stdtrit  # noqa: PLC0415
 
-    loads, rates = np.array(users, float), np.array(throughputs)
-    loads, rates = loads[rates > 0], rates[rates > 0]
+    loads = np.array(users, float)
+    rates = np.array(throughputs)
+    loads = loads[rates > 0]
+    rates = rates[rates > 0]
     if len(np.unique(loads)) < MIN_LOADS:
         return None
     scale = np.array([1, 1 / loads.max(), 1 / loads.max() ** 2])  # scale parameters to about 1 for the solver
@@ -64,7 +66,8 @@ def fit_scalability(users: Sequence[int], throughputs: Sequence[float]) -> Scala
         alone, contention, coherency = scale * scaled
         return np.asarray(alone + np.log(load) - np.log(1 + (load - 1) * (contention + coherency * load)))
 
-    start, lowest = (np.log(rates / loads).max(), 1, 1), (-inf, 0, 0)
+    start = (np.log(rates / loads).max(), 1, 1)
+    lowest = (-inf, 0, 0)
     try:
         fitted, covariance = curve_fit(predict_log_throughput, loads, np.log(rates), start, bounds=(lowest, inf))
     except RuntimeError:  # no convergence

@@ -174,11 +174,14 @@ class Capacity:
 
 def search_capacity(probe: Callable[[int], LoadProbe], *, start: int, highest: int, most: int = MAX_PROBES) -> Capacity:
     """Probe loads until the limit is bracketed and confirmed, or the search ends for another reason in `SearchEnd`."""
-    capacity, load, limited = Capacity(highest=highest), start, False
+    capacity = Capacity(highest=highest)
+    load = start
+    limited = False
     while load:
         last = probe(load)
         capacity = replace(capacity, probes=(*capacity.probes, last))
-        was_limited, limited = limited, last.met and last.generator_limited
+        was_limited = limited
+        limited = last.met and last.generator_limited
         if was_limited and limited:
             return replace(capacity, end=SearchEnd.GENERATOR)
         if (
@@ -203,7 +206,8 @@ def search_capacity(probe: Callable[[int], LoadProbe], *, start: int, highest: i
 
 def _choose_next_load(capacity: Capacity, probes_left: int) -> int:
     """Return the next load: the posterior median, or the best answer once the range is narrow or one probe is left."""
-    proven, met = capacity.proven or 0, [probe.load for probe in capacity.probes if probe.met]
+    proven = capacity.proven or 0
+    met = [probe.load for probe in capacity.probes if probe.met]
     if probes_left == 1 or (capacity.is_narrow and (capacity.refuted or proven == capacity.highest or not met)):
         return max(proven, capacity.sure(_CONFIDENCE))
     if capacity.is_narrow:

@@ -108,7 +108,8 @@ def _predict_killed_child(deployment: Deployment) -> Iterator[Prediction]:
     for worker, name, task in deployment.list_tasks():
         is_requeued = task.retry_on_worker_lost or (task.acks_late and task.reject_on_worker_lost)
         if worker.pool == "prefork" and not is_requeued:
-            changes, outcomes = _list_changes(worker, name), (Outcome.LOST, Outcome.FAILED)
+            changes = _list_changes(worker, name)
+            outcomes = (Outcome.LOST, Outcome.FAILED)
             yield Prediction(Fact("not_requeued"), worker, name, changes=changes, outcomes=outcomes)
         if worker.pool == "prefork" and task.retry_on_worker_lost:  # even with `reject_on_worker_lost`
             yield Prediction(Fact("last_retry"), worker, name, is_tradeoff=True)
@@ -122,7 +123,8 @@ def _list_changes(worker: Worker, task: str) -> tuple[Change, ...]:
 @EARLY_ACK.advises
 @KILLED_CHILD.advises
 def _choose_remedy(worker: Worker, task: str) -> Advice:
-    settings, defaults = worker.task(task), worker.defaults
+    settings = worker.task(task)
+    defaults = worker.defaults
     if not settings.acks_late:
         if defaults.acks_late:
             return TASK_LATE_ACK

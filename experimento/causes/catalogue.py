@@ -82,7 +82,8 @@ class Diagnosis(Enum):
 
     def __new__(cls, cause: model.Cause) -> "Diagnosis":
         member = object.__new__(cls)
-        member._value_, member.cause = cause.code, cause
+        member._value_ = cause.code
+        member.cause = cause
         return member
 
     @property

@@ -130,7 +130,8 @@ def _detect_discarded(context: Context, ending: Ending, task: Task) -> Case | No
         return _blame_expiry(task, "expired_silently")
     if not ending.is_failure_of(task):
         return None
-    worker, error = context.worker_of(task), Fact.of("error", error=task.why)
+    worker = context.worker_of(task)
+    error = Fact.of("error", error=task.why)
     if task.why == "not registered":
         name = _find_similar_name(task.name, tuple(worker.own_tasks)) if worker else ""
         hints = [Fact.of("similar_name", name=name)] if name else []

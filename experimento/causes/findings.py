@@ -99,7 +99,8 @@ def diagnose_retries(account: Account) -> list[Finding]:
 
     A large account keeps only a sample of its tasks, so each task counts `copies` times.
     """
-    context, tasks = Context(account, {}), account.sample
+    context = Context(account, {})
+    tasks = account.sample
     groups: dict[tuple[object, ...], dict[str, tuple[str, Case]]] = defaultdict(dict)
     for task_id, task in tasks.items():
         if task.retried and task.finished and (case := explain_missing_row(context, task)):
@@ -125,7 +126,8 @@ def _merge_cases(account: Account, cases: dict[str, Case]) -> Finding:
     request, case = max(cases.items(), key=lambda item: item[1].weight)
     ending = account.endings[request]
     task = account.tasks.get(ending.task)
-    names, remedy = collect_names(select_current_workers(account.workers)), case.remedy.text
+    names = collect_names(select_current_workers(account.workers))
+    remedy = case.remedy.text
     errors = len({other.error for other in cases.values()})
     return Finding(
         DIAGNOSES[case.cause.code],

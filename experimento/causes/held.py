@@ -144,7 +144,8 @@ def _detect_unrecorded(context: Context, ending: Ending) -> Case | None:
 def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
     if (ending.fate, ending.cause) != (Outcome.UNDER_WAY, Stage.TAKEN):
         return None
-    broker, worker = context.broker, context.worker(task.receiver)
+    broker = context.broker
+    worker = context.worker(task.receiver)
     taken_at = broker.taken.get(ending.task)
     age = broker.time - taken_at if taken_at else 0.0
     received_at = max((step.time / SECOND for step in task.steps if step.kind == "received"), default=0.0)

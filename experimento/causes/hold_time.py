@@ -38,7 +38,8 @@ def find_run_limit(deployment: Deployment, worker: Worker, name: str) -> float |
 
 def find_longest_run(deployment: Deployment, worker: Worker, name: str) -> float | None:
     """Return the longest run that was declared, allowed or measured, or else a limit that the pool ignores."""
-    task, measured = worker.task(name), deployment.timings.get(name, Timing()).run
+    task = worker.task(name)
+    measured = deployment.timings.get(name, Timing()).run
     stated = find_run_limit(deployment, worker, name) or task.time_limit or task.soft_time_limit
     return max((seconds for seconds in (stated, measured) if seconds is not None), default=None)
 

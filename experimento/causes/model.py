@@ -306,7 +306,9 @@ class Context:
     """An account with the indexes that the rules need. `endings` are the requests that did not simply finish."""
 
     def __init__(self, account: Account, endings: Mapping[str, Ending]) -> None:
-        self.account, self.broker, self.workers = account, account.broker, account.workers
+        self.account = account
+        self.broker = account.broker
+        self.workers = account.workers
         self._endings = endings
         self._by_key = {worker.key: worker for worker in account.workers}
 

@@ -183,10 +183,8 @@ def _predict_missed_heartbeats(deployment: Deployment) -> Iterator[Prediction]:
             heartbeat = min(worker.heartbeat, _RABBITMQ_HEARTBEAT)
             is_long = (hold_time.find_longest_run(deployment, worker, name) or 0) >= heartbeat
             if is_long or hold_time.find_run_limit(deployment, worker, name) is None:
-                fact, changes = (
-                    Fact.of("no_heartbeat", seconds=heartbeat),
-                    (Change(Scope.SETTING, "broker_heartbeat", 0),),
-                )
+                fact = Fact.of("no_heartbeat", seconds=heartbeat)
+                changes = (Change(Scope.SETTING, "broker_heartbeat", 0),)
                 yield Prediction(fact, worker, name, not is_long, NO_HEARTBEAT, changes)
 
 
@@ -231,7 +229,8 @@ def _name_overrun(hold: hold_time.Hold, timeout: float) -> str:
 @ETA_BEYOND_TIMEOUT.detects(Outcome.UNDER_WAY)
 def _detect_distant_eta(context: Context, ending: Ending, task: Task) -> Case | None:
     """Diagnose a message that will be delivered again before its ETA."""
-    taken_at, eta = context.broker.taken.get(ending.task), context.broker.etas.get(ending.task)
+    taken_at = context.broker.taken.get(ending.task)
+    eta = context.broker.etas.get(ending.task)
     holder = context.worker(task.receiver)
     restorer = context.find_restorer(holder)
     timeout = restorer.visibility_timeout if restorer else None
@@ -253,7 +252,8 @@ def detect_redelivery(context: Context, ending: Ending, task: Task) -> Case | No
             continue
         delay = max((eta - delivered_at for eta in _list_etas(context, task, ending.task)), default=0.0)
         restorer = _find_restorer(context, worker, delivered_at, held_for)
-        timeout, others = restorer.visibility_timeout if restorer else None, Fact.list_for_restorer(restorer, worker)
+        timeout = restorer.visibility_timeout if restorer else None
+        others = Fact.list_for_restorer(restorer, worker)
         if timeout is None and worker.uses_rabbitmq and held_for >= _MIN_CONSUMER_TIMEOUT:
             is_eta = wait_time is None and delay > MIN_VISIBLE_SHARE * held_for
             evidence = Fact.of("late_redelivery", seconds=held_for)
@@ -301,7 +301,8 @@ def _find_redeliveries(context: Context, task: Task) -> Iterator[_Redelivery]:
         ends = sum(step.kind not in ("received", "started") for step in steps[:second])
         start = next((step for step in steps[first:second] if step.kind == "started"), None)
         if ends < number and _was_held(context, task, steps[first], steps[second], start):
-            delivered_at, again_at = steps[first].time / SECOND, steps[second].time / SECOND
+            delivered_at = steps[first].time / SECOND
+            again_at = steps[second].time / SECOND
             wait_time = start.time / SECOND - delivered_at if start else None
             yield _Redelivery(context.worker(steps[first].process), delivered_at, again_at - delivered_at, wait_time)
 

@@ -132,7 +132,8 @@ def _explain_wait(queue: str, wait: QueueWait) -> Case | None:
     """Return the case of an examined queue, with one fact."""
     if wait.cause is None:
         return None
-    code, detail = wait.cause.code, wait.cause.detail
+    code = wait.cause.code
+    detail = wait.cause.detail
     if code is Code.NO_CONSUMER:
         return NO_CONSUMER.blame(Fact.of("unserved", queue=queue))
     if code is Code.STALLED:
@@ -167,7 +168,8 @@ def _predict_waits(deployment: Deployment) -> Iterator[Prediction]:
 
 @STALLED.detects(Outcome.UNDER_WAY, rank=Rank.FALLBACK)
 def _detect(context: Context, ending: Ending, _task: Task) -> Case | None:
-    request, queues = context.account.request(ending.task), context.account.queues
+    request = context.account.request(ending.task)
+    queues = context.account.queues
     cases = (_explain_wait(queue, wait) for queue, wait in queues.items() if request in wait.requests)
     return next(filter(None, cases), None)
 

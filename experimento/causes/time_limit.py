@@ -77,7 +77,8 @@ def _enable_ack_on_timeout(worker: Worker, task: str) -> Change:
 
 @TIME_LIMIT.detects(Outcome.FAILED)
 def _detect_failure(context: Context, ending: Ending, task: Task) -> Case | None:
-    worker, error_type = context.worker_of(task), task.error_type
+    worker = context.worker_of(task)
+    error_type = task.error_type
     is_greenlet = error_type == "Timeout" and worker and worker.pool == "gevent" and worker.task(task.name).time_limit
     setting = "time_limit" if is_greenlet else _SETTINGS_BY_ERROR.get(error_type)
     if not setting or not ending.is_failure_of(task):

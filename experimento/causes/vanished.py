@@ -303,7 +303,8 @@ def _find_pop_gap(context: Context, task: Task | None) -> Fact | None:
     """
     if task and task.stage is not Stage.HANDED_OVER:
         return None
-    is_restart, since = has_restarted(context, task), _get_last_seen(context, task)
+    is_restart = has_restarted(context, task)
+    since = _get_last_seen(context, task)
 
     def count_interruptions(since: float) -> int:
         workers = _list_consumers(context, task, since)
@@ -311,7 +312,8 @@ def _find_pop_gap(context: Context, task: Task | None) -> Fact | None:
         return sum(worker.was_killed for worker in workers) + (0 if is_restart else reconnections)
 
     times = context.undelivered.get(task.queue if task else "", [])
-    first, last = 0, len(times)
+    first = 0
+    last = len(times)
     if task:  # count only the messages on its side of the broker's start
         earlier = bisect_left(times, (context.broker.started or 0) + _RESOLUTION)
         first, last = (0, earlier) if is_restart else (earlier, last)

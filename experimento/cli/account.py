@@ -217,7 +217,8 @@ def _find_recorded_requests(account: Account, runs: Path) -> list[str]:
     """
     if not account.gaps or any(gap.damage is not Damage.PUBLISHER for gap in account.gaps):
         return []
-    names, loads = {gap.name for gap in account.gaps}, []
+    names = {gap.name for gap in account.gaps}
+    loads = []
     for plan in runs.glob(f"**/{records.PLAN}"):
         with suppress(records.UnreadableRun):
             if records.read_plan(plan.parent).get("request") in names:

@@ -62,12 +62,15 @@ _MARKS = {True: ("✓", "green"), False: ("✕", "red"), None: ("!", "yellow")}
 
 def check_experiment(file: Path, wait: float) -> Exit:
     """Print one line per check, marked as passed or failed."""
-    settings, paint, all_passed = Settings.load(), make_painter(), True
+    settings = Settings.load()
+    paint = make_painter()
+    all_passed = True
     system = read_system(file, suite.make_variable_lookup(settings))
     for passed, message in _run_checks(system, settings, wait):
         all_passed &= passed is not False
         echo(f"{paint(*_MARKS[passed])} {clean(message, 1_000)}")
-    name, faults = shell_join(str(file)), _list_declared_faults(system)
+    name = shell_join(str(file))
+    faults = _list_declared_faults(system)
     if not all_passed:
         echo(
             _(
@@ -186,7 +189,8 @@ def _check_process(system: System, process: Process) -> Iterator[CheckResult]:
         if why := describe_shared_container(instances[0]):
             raise SuiteError(why)
     else:
-        pids, instances = find_pids(process, system.folder), find_instances(system, process.name)
+        pids = find_pids(process, system.folder)
+        instances = find_instances(system, process.name)
         yield True, _("[[process]] {name}: PID {pid}", name=process.name, pid=pids[0])
     if why := next(filter(None, (instance.describe_missing_wrapper() for instance in instances)), ""):
         yield False, f"[[process]] {why}"
@@ -208,7 +212,8 @@ def _wait_until_reachable(system: System, wait: float) -> None:
 
 def _follow_in_ledger(system: System, settings: Settings, record: Record, wait: float) -> Iterator[CheckResult]:
     """Follow a request to the suite's own call center through its ledger."""
-    running_suite, ids = running.find(settings), [record.id or ""]
+    running_suite = running.find(settings)
+    ids = [record.id or ""]
     for problem in describe_problems(
         [consumers for consumers in read_consumers(running_suite) if not consumers.is_supervised]
     ):
@@ -230,7 +235,8 @@ def _list_independent_tasks(system: System, name: str, published: Sequence[Journ
     """Return the names, by id, of the tasks that were published during a request and lack its id."""
     if system.tables.app is None or system.tables.put.task:
         return {}
-    events, beats = [entry.event for entry in published], {beat.process for beat in read_beats(system.journals)}
+    events = [entry.event for entry in published]
+    beats = {beat.process for beat in read_beats(system.journals)}
     siblings = Siblings({*system.tables.app.ignore}, set())
     found = siblings.select(events, Trace.of(name, published).tasks, beats, answered=len(events), closed=0)
     return {event.task: event.name for event in found}
@@ -240,7 +246,8 @@ def _follow_in_application(
     system: System, settings: Settings, record: Record, wait: float, published: Sequence[JournalEntry]
 ) -> Iterator[CheckResult]:
     """Follow a request through another system's journals, broker and witnesses. `published` preceded the response."""
-    evidence, tables = ApplicationEvidence(system, settings), system.tables
+    evidence = ApplicationEvidence(system, settings)
+    tables = system.tables
     if tables.app is None and not tables.witness:
         yield False, _("ni [app] ni [[witness]]: solo se conocerá la respuesta de cada petición")
         return

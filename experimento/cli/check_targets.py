@@ -55,7 +55,8 @@ def check_as_nagios_plugin(file: Path, names: Sequence[str]) -> int:
     if not code and any(outcome.cause and outcome.cause.code is Code.PROBE_REFUSED for outcome in outcomes.values()):
         code = 1
     if len(targets) == 1:
-        status, lines = " ".join(lines[0].split()[1:]), lines[1:]
+        status = " ".join(lines[0].split()[1:])
+        lines = lines[1:]
     else:
         failing = [name for name, outcome in outcomes.items() if not outcome.is_up]
         status = _summarise(outcomes) + (f" ({clean(', '.join(failing), 200)})" if failing else "")
@@ -92,7 +93,8 @@ def _try_targets(file: Path, names: Sequence[str]) -> tuple[list[Target], dict[s
 
 
 def _describe_targets(targets: Sequence[Target], outcomes: Mapping[str, CheckOutcome], paint: Paint) -> list[str]:
-    width, lines = max(len(target.name) for target in targets), []
+    width = max(len(target.name) for target in targets)
+    lines = []
     for target in targets:
         name = target.name.ljust(width)
         if (outcome := outcomes.get(target.name)) is None:

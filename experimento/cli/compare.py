@@ -105,7 +105,8 @@ def command(
     if len(runs) == 1:
         raise click.UsageError(_("{path}: no hay dos ejecuciones que comparar.", path=runs[0]))
     split = len(runs) - ctx.meta.get(_AFTER, len(runs) // 2)
-    before, after = _expand_folders(runs[:split]), _expand_folders(runs[split:])
+    before = _expand_folders(runs[:split])
+    after = _expand_folders(runs[split:])
     if _AFTER not in ctx.meta and len(runs) != 2:
         raise click.UsageError(_("Separe los dos lados con --: compare A1 A2 A3 -- B1 B2 B3."))
     single = len(before) == len(after) == 1
@@ -120,10 +121,8 @@ def command(
         _suggest_overrides(blocking)
         return Exit.INCOMPARABLE
     measured = [[measure_run(run) for run in side] for side in sides]
-    (name_a, name_b), ([*samples_before], [*samples_after]) = (
-        [", ".join(run.name for run in side) for side in (before, after)],
-        measured,
-    )
+    (name_a, name_b) = [", ".join(run.name for run in side) for side in (before, after)]
+    ([*samples_before], [*samples_after]) = measured
     figures = (
         compare_two_runs(samples_before[0], samples_after[0]) if single else compare_runs(samples_before, samples_after)
     )

@@ -113,7 +113,8 @@ def command(
         risk.fact.values.get("timeout", 0) for risk in report.risks if risk.fact.code == "held" and risk.is_tradeoff
     )
     is_explicit = bool(select_typed_options(ctx, ("rate", "seconds")))
-    results, began = ProofResults(), time.time()
+    results = ProofResults()
+    began = time.time()
 
     def inspect_again() -> None:
         """Rebuild the report, since the request may have revealed an ETA, a publisher or an open transaction."""
@@ -159,7 +160,8 @@ def command(
 
 
 def _inspect(system: System, workers: Sequence[Worker], *, prove: bool, since: float = inf) -> DiagnosisReport:
-    report, app = inspect_settings(system, workers, since=since), system.tables.app
+    report = inspect_settings(system, workers, since=since)
+    app = system.tables.app
     ignored = (
         [Fact.of("ignored_tasks", tasks=render.format_task_names(app.ignore))] if prove and app and app.ignore else []
     )

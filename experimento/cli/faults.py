@@ -180,7 +180,8 @@ def run_command(
     out: Path,
     **_load: Any,
 ) -> Exit:
-    program, system = _choose_program(stock=stock, late=late), _unless_suite(described)
+    program = _choose_program(stock=stock, late=late)
+    system = _unless_suite(described)
     faults = [_find_fault(name, system) for name in names]
     if system is not None:
         if here or stock:

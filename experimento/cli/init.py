@@ -120,7 +120,8 @@ def command(
     if not (url or curls):
         raise click.UsageError(_("falta --curl o una URL"))
     name = re.sub(r"[^\w.-]", "-", out.resolve().parent.name, flags=re.ASCII)
-    name, options = name if NAME.fullmatch(name) else "experiment", add_key_prefix(transport_options or {}, prefix)
+    name = name if NAME.fullmatch(name) else "experiment"
+    options = add_key_prefix(transport_options or {}, prefix)
     order = DiscoveryRequest((), out, name, wait, journals, broker or "", options)
     for path in (out, order.env_file) if curls else (out,):  # before any request is sent
         if os.path.lexists(path) and not force:
@@ -196,7 +197,8 @@ def _generate_from_url(url: str, order: DiscoveryRequest) -> str:
     written_address = (
         address if order.broker or variable("BROKER_URL") is None else "${BROKER_URL}"
     )  # may hold a password
-    operation, options = _fetch_operation(url), order.transport_options
+    operation = _fetch_operation(url)
+    options = order.transport_options
     workers = list(_find_workers(BrokerAddress(address, options), order.file.resolve().parent))
     if workers and not any(worker.journals for worker in workers):
         _warn(
@@ -266,7 +268,9 @@ def _fetch_worker_stats(broker: BrokerAddress) -> dict[str, Any]:
 
 
 def _describe_worker(process: psutil.Process, folder: Path) -> RunningWorker:
-    words, variables, cwd = process.cmdline(), process.environ(), Path(process.cwd())
+    words = process.cmdline()
+    variables = process.environ()
+    cwd = Path(process.cwd())
     journals = cwd / (variables.get("CELERY_ACCOUNTING_DIR") or _JOURNALS)
     has_journals = journals.is_dir() or "celery_accounting" in variables.get(
         "CELERY_LOADER", ""
@@ -274,9 +278,11 @@ def _describe_worker(process: psutil.Process, folder: Path) -> RunningWorker:
     journals_path = os.path.relpath(journals, folder) if has_journals else ""
     pid_file = next((word.partition("=")[2] for word in words if word.startswith("--pidfile=")), "")
     if pid_file and (cwd / pid_file).exists():
-        key, value = "pid_file", os.path.relpath(cwd / pid_file, folder)
+        key = "pid_file"
+        value = os.path.relpath(cwd / pid_file, folder)
     else:
         speller = PathSpeller.of(folder, cwd, variables.get("PATH", ""))
         patterns = (speller.build_pattern(word, is_program=index == 0) for index, word in enumerate(words[1:]))
-        key, value = "command", " ".join(patterns)
+        key = "command"
+        value = " ".join(patterns)
     return RunningWorker(key, value, journals_path, "CELERY_ACCOUNTING_ID" in variables)

@@ -41,11 +41,13 @@ class Option(click.Option):
         self, *args: Any, values: Mapping[str, object] | None = None, aliases: Sequence[str] = (), **options: Any
     ) -> None:
         """`aliases` are released spellings, which work and are not shown."""
-        self.values, self._aliases = values or {}, aliases
+        self.values = values or {}
+        self._aliases = aliases
         super().__init__(*args, **options)
 
     def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
-        shown, self.opts = self.opts, [*self.opts, *self._aliases]
+        shown = self.opts
+        self.opts = [*self.opts, *self._aliases]
         try:
             super().add_to_parser(parser, ctx)
         finally:
@@ -89,7 +91,8 @@ def command(name: str | None = None, cls: type[Command] = Command, **options: An
 
 def list_arguments(name: str, *, without: str = "") -> list[str]:
     """Return the words that repeat the running command from any folder. `without` is an option to leave out."""
-    ctx, words = click.get_current_context(), [name]
+    ctx = click.get_current_context()
+    words = [name]
     for param in ctx.command.params:
         if without in param.opts or ctx.get_parameter_source(param.name or "") is not ParameterSource.COMMANDLINE:
             continue

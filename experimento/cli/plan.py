@@ -191,7 +191,8 @@ def _print_provable_targets(goal: PlanningGoal, load: Mapping[str, Any], request
     rows = []
     for target in sorted({*_TARGETS, goal.target}):
         target_goal = make_goal(target, goal.alpha, load)
-        needed, allowed = target_goal.needed(0), target_goal.allowed(requests)
+        needed = target_goal.needed(0)
+        allowed = target_goal.allowed(requests)
         proven = _("no bastan") if allowed is None else count(allowed)
         rows.append((percent(target, _DIGITS), count(needed), _format_duration(needed, pace), proven))
     titles = (_("Requisito"), _("Mínimo, si nada falla"), _title_duration_column(pace), _title_allowed_column(goal))

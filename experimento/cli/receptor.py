@@ -58,7 +58,8 @@ def command(ctx: click.Context) -> Exit | None:
 )
 @localized.argument("model", metavar=N_("[MODELO]"), required=False)
 def set_command(model: str | None) -> Exit:
-    chosen, settings = None if model is None else _parse_simulated(model), Settings.load()
+    chosen = None if model is None else _parse_simulated(model)
+    settings = Settings.load()
     suite = running.find(settings)
     with running.explain_store_errors(suite, settings):
         client = store.connect(suite.store)
@@ -76,7 +77,8 @@ def show(settings: Settings) -> Exit:
     """Print the active receptor model. Raises SuiteError."""
     suite = running.find(settings)
     with running.explain_store_errors(suite, settings):
-        client, until = store.connect(suite.store), time.monotonic() + _NOTICE_TIMEOUT
+        client = store.connect(suite.store)
+        until = time.monotonic() + _NOTICE_TIMEOUT
         # After `set` without a model, wait for the receptor to publish its configured model again.
         while (choice := receptor_choice.read(client)) is None and time.monotonic() < until:
             time.sleep(0.1)

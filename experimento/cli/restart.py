@@ -32,7 +32,8 @@ def command(name: str) -> Exit:
             _("No hay ningún proceso «{name}». Hay: {processes}.", name=name, processes=", ".join(suite.processes))
         )
     before = suite.processes[name]
-    old, start = before.pid, time.monotonic()
+    old = before.pid
+    start = time.monotonic()
     if old is not None:  # otherwise it is already waiting to be restarted
         send_signal(old, signal.SIGTERM)
     pid = wait_for_replacement(settings.var_dir, name, old, restarts=before.restarts)

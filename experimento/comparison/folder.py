@@ -49,7 +49,8 @@ def read_history(folders: Iterable[Path], changed: set[Aspect]) -> tuple[list[Ru
     entries = sorted(
         (entry for _name, entry in entries_by_name if entry and not entry.has_unknowns), key=lambda entry: entry.started
     )
-    comparable, excluded = [], dict[Aspect, list[str]]()
+    comparable = []
+    excluded = dict[Aspect, list[str]]()
     for entry in entries:
         differing = comparability.find_differences([entries[-1].run, entry.run]).keys() - changed
         if differing:

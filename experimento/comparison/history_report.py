@@ -74,7 +74,8 @@ render_markdown = FORMATS["markdown"]
 
 
 def _iter_rows(runs: Sequence[Run], stretches: Sequence[Stretch]) -> Iterator[Sequence[str]]:
-    keys, request = list(stretches[0].means), runs[-1].plan.get("request") or ""
+    keys = list(stretches[0].means)
+    request = runs[-1].plan.get("request") or ""
     yield (
         _("Desde la ejecución"),
         _("Commit"),
@@ -82,13 +83,15 @@ def _iter_rows(runs: Sequence[Run], stretches: Sequence[Stretch]) -> Iterator[Se
         *(to_plain(label_figure(key, request)) for key in keys),
     )
     for stretch in stretches:
-        run, signs = runs[stretch.first], {key: f"{SIGNS[change]} " for key, change in stretch.changes.items()}
+        run = runs[stretch.first]
+        signs = {key: f"{SIGNS[change]} " for key, change in stretch.changes.items()}
         figures = (signs.get(key, "") + format_value(key, stretch.means[key]) for key in keys)
         yield clean(run.name), _get_commit(run) or "—", count(stretch.size), *figures
 
 
 def _describe_changes(runs: Sequence[Run], stretches: Sequence[Stretch]) -> list[str]:
-    sentences, request = [], get_stage_title(GET, runs[-1].plan.get("request") or "")
+    sentences = []
+    request = get_stage_title(GET, runs[-1].plan.get("request") or "")
     for before, after in pairwise(stretches):
         changes = (
             _describe_change(key, change, before.means[key], after.means[key], request)

@@ -17,7 +17,10 @@ MIN_RUNS = 3  # runs per side: two give too poor an estimate of the variance
 POWER = 0.8
 _TAIL = ("p99", "p99.9")
 # The family-wise error rate of 5 % is split among the primary figures; the others are gated by those.
-_BODY_ALPHA, _TAIL_ALPHA, _SERVICE_ALPHA, _REPORTED_ALPHA = 0.025, 0.01, 0.01, 0.005
+_BODY_ALPHA = 0.025
+_TAIL_ALPHA = 0.01
+_SERVICE_ALPHA = 0.01
+_REPORTED_ALPHA = 0.005
 
 
 def compare_runs(before: Sequence[Measures], after: Sequence[Measures]) -> list[Figure]:
@@ -48,8 +51,10 @@ def compare_runs(before: Sequence[Measures], after: Sequence[Measures]) -> list[
         elif subject == primary_stage:
             is_testable = significant.get((is_tail, False), True)
         else:
-            alpha, is_testable = alpha / max(1, other_stages * number), significant.get((is_tail, True), False)
-        values_before, values_after = np.array(values[: len(before)]), np.array(values[len(before) :])
+            alpha = alpha / max(1, other_stages * number)
+            is_testable = significant.get((is_tail, True), False)
+        values_before = np.array(values[: len(before)])
+        values_after = np.array(values[len(before) :])
         least = [
             _compute_sampling_variance(side, requests) if rank is None else 0.0
             for side in (values_before, values_after)
@@ -84,7 +89,8 @@ def run_welch_test(
     if not error or not isfinite(error):
         return Interval(-inf, inf), inf
     degrees = sum(parts) ** 2 / sum(part**2 / (len(side) - 1) for part, side in zip(parts, (one, other), strict=True))
-    change, critical_value = float(other.mean() - one.mean()), float(-stdtrit(degrees, alpha / 2))
+    change = float(other.mean() - one.mean())
+    critical_value = float(-stdtrit(degrees, alpha / 2))
     return Interval(change - critical_value * error, change + critical_value * error), (
         critical_value + float(stdtrit(degrees, POWER))
     ) * error

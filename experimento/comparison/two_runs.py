@@ -72,7 +72,8 @@ class Figure:
 
 def compare_two_runs(before: Measures, after: Measures) -> list[Figure]:
     """Compare every figure that both runs have, at a family-wise error rate of FAMILY_ALPHA (Bonferroni)."""
-    (shares_a, times_a), (shares_b, times_b) = extract_columns(before), extract_columns(after)
+    (shares_a, times_a) = extract_columns(before)
+    (shares_b, times_b) = extract_columns(after)
     shares = {name: (flags, shares_b[name]) for name, flags in shares_a.items() if name in shares_b}
     times = {stage: (values, times_b[stage]) for stage, values in times_a.items() if stage in times_b}
     number = len(shares) + len(times) * len(RANKS)
@@ -127,7 +128,8 @@ def bound_difference(before: FigureEstimate, after: FigureEstimate) -> Interval:
 def estimate_share(succeeded: Flags, alpha: float) -> FigureEstimate:
     """Estimate a rate with exact bounds, using the effective sample size if failures cluster."""
     effect = design_effect(succeeded) if is_clustered(~succeeded) else 1.0
-    successes, total = int(succeeded.sum()), len(succeeded)
+    successes = int(succeeded.sum())
+    total = len(succeeded)
     effective_size = total / effect
     interval = (
         exact(successes / effect, effective_size, alpha) if effective_size >= LEAST_WORTH else Interval(-inf, inf)
@@ -137,7 +139,8 @@ def estimate_share(succeeded: Flags, alpha: float) -> FigureEstimate:
 
 def estimate_percentiles(values: Floats, alpha: float) -> list[FigureEstimate]:
     """Estimate each percentile in RANKS. `values` must be in time order, to measure their autocorrelation."""
-    ordered, shares = np.sort(values), np.array(list(RANKS.values()))
+    ordered = np.sort(values)
+    shares = np.array(list(RANKS.values()))
     estimates = [float(pick_percentile(ordered, share)) for share in RANKS.values()]  # type: ignore[arg-type]
     effects = [design_effect(values > value if isfinite(value) else np.isinf(values)) for value in estimates]
     sizes = (len(ordered) / np.array(effects)).astype(int)

@@ -17,7 +17,9 @@ from experimento.causes.trials import Trial
 from experimento.diagnosis.model import Acceptance, DiagnosisReport, choose_risk
 from experimento.proof.points import CrashOutcome, CrashRow, Deviation, EffectDifference, name_effect
 
-_LOST, _FAILED, _TWICE = Outcome.LOST.value, Outcome.FAILED.value, Outcome.EFFECT_TWICE.value
+_LOST = Outcome.LOST.value
+_FAILED = Outcome.FAILED.value
+_TWICE = Outcome.EFFECT_TWICE.value
 _DROPPED = (  # Celery gave up the task with its process. It records that as a failure if the worker survives
     Diagnosis.EARLY_ACK,
     Diagnosis.KILLED_CHILD,
@@ -85,7 +87,8 @@ def apply_acceptances(report: DiagnosisReport) -> DiagnosisReport:
     covered: dict[Acceptance, list[Finding]] = defaultdict(list)
 
     def set_aside(own_harms: Sequence[Harm]) -> tuple[list[Finding], list[Mapping[str, Any]]]:
-        findings, documents = [], list[Mapping[str, Any]]()
+        findings = []
+        documents = list[Mapping[str, Any]]()
         for harm in own_harms:
             risk = choose_risk(harm.finding, report.risks)
             if (risk is None or risk.is_tradeoff) and (
@@ -98,7 +101,8 @@ def apply_acceptances(report: DiagnosisReport) -> DiagnosisReport:
                 documents.append({**to_document(harm.finding), "reason": reasons})
         return findings, documents
 
-    rows, proofs = [], []
+    rows = []
+    proofs = []
     for row in report.crashes:
         findings, documents = set_aside(_list_row_harms(row))
         rest = [finding for finding in row.findings if finding not in findings]

@@ -185,7 +185,8 @@ def _list_steps(rows: Sequence[CrashRow], effects: Sequence[RequestEffect]) -> I
 
 def _place_crash(row: CrashRow, rows: Sequence[CrashRow], effects: Sequence[RequestEffect]) -> float:
     """Return a crash's position among its task's effects, which are at 0, 1, 2 and so on."""
-    step, gap = row.point.step, row.point.effect
+    step = row.point.step
+    gap = row.point.effect
     if gap:
         position = next((index for index, effect in enumerate(effects) if effect.site == gap.site), len(effects))
         return position - 0.25 if gap.occurrence == 1 else position + 0.25  # the last pass of a loop

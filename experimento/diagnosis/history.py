@@ -13,7 +13,8 @@ from comun.i18n.language import _
 from comun.inputs.text_reader import UnreadableText, read_text
 from experimento.diagnosis.model import VERSION, DiagnosisReport, judge_risks
 
-DOCUMENT, PAGE = "diagnosis.json", "diagnosis.html"
+DOCUMENT = "diagnosis.json"
+PAGE = "diagnosis.html"
 JUNIT = "junit.xml"
 _REPORT = TypeAdapter(DiagnosisReport)
 

@@ -89,7 +89,8 @@ def inspect_settings(
             notes.append(Fact("persistence_unknown"))
     timings: Mapping[str, Timing] = {}
     queues: Mapping[str, QueueWait] = {}
-    now, publications = time.time(), read_publications(system.journals)
+    now = time.time()
+    publications = read_publications(system.journals)
     uncommitted = [publication for publication in publications if publication.uncommitted and publication.time >= since]
     try:
         if earlier := [
@@ -105,7 +106,8 @@ def inspect_settings(
     unexplained = (queue for queue, wait in queues.items() if wait.cause and wait.cause.code is Code.UNKNOWN)
     notes += (Fact.of("unexplained_wait", queue=queue) for queue in unexplained)
     expected = replace(_read_expectations(system), long_hold=long_hold)
-    beats, recorded = read_beats(system.journals), read_publishers(system.journals)
+    beats = read_beats(system.journals)
+    recorded = read_publishers(system.journals)
     publishers = select_current_publishers(recorded, now)
     deployment = Deployment(
         workers, expected, broker.append_only, broker.eviction_policy, timings, beats, queues, publishers, uncommitted
@@ -143,7 +145,8 @@ def _read_acceptances(system: System, deployment: Deployment) -> Iterator[Accept
 
 def _examine_queues(system: System, workers: Sequence[Worker]) -> Mapping[str, QueueWait]:
     """Return what waits now in the application's queues, and why."""
-    broker, queues = system.broker, {queue for worker in workers for queue in worker.queues}
+    broker = system.broker
+    queues = {queue for worker in workers for queue in worker.queues}
     query = AccountQuery(broker.url, transport_options=broker.options, tls=broker.tls, queues=queues)
     account = take_account(Journals((*system.journals, *find_load_folders(system.journals))), query)
     return examine_queues(account, broker, longest=get_declared_longest(system), queues=queues).queues
@@ -192,7 +195,8 @@ def _list_unexamined_commits(
 
 
 def _read_expectations(system: System) -> Expected:
-    app, put = system.tables.app, system.tables.put
+    app = system.tables.app
+    put = system.tables.put
     tasks = [put.task, *(hop.task for hop in system.tables.hop)]
     return Expected(
         deadline=system.tables.require.deadline,

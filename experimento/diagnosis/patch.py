@@ -9,8 +9,11 @@ from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Change, Fact, Scope
 from experimento.journal.workers import Configuration
 
-_OPTIONS, _ANNOTATIONS = "broker_transport_options", "task_annotations"
-_OWN_LOADER, _OWN_APP = "local_celery_loader", "local_celery_app"  # modules that the user is told to create
+_OPTIONS = "broker_transport_options"
+_ANNOTATIONS = "task_annotations"
+# Modules that the user is told to create.
+_OWN_LOADER = "local_celery_loader"
+_OWN_APP = "local_celery_app"
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +47,8 @@ class _Block(NamedTuple):
 
     def write(self, variable: str = "", indent: str = "") -> tuple[str, ...]:
         """Return the assignments to the `Celery` object in `variable`, or without one those for a settings module."""
-        known, owner = self.known, f"{variable}.conf." if variable else ""
+        known = self.known
+        owner = f"{variable}.conf." if variable else ""
         lines = [f"{owner}{_spell(known, name)} = {_to_python(value)}" for name, value in sorted(self.settings.items())]
         if self.options:
             # The other options are never copied: they may be secrets, or differ between environments.
@@ -89,7 +93,8 @@ def write_services(configuration: Configuration | None, changes: Iterable[Change
         if milliseconds := rabbitmq.get("consumer_timeout"):
             yield Snippet(Fact("in_experiment"), (f'consumer_timeout = "{int(str(milliseconds)) // 1_000}s"',))
     if worker := values.get(Scope.WORKER):
-        known, queue = configuration or Configuration(), worker["queues"]
+        known = configuration or Configuration()
+        queue = worker["queues"]
         app = f"{known.app_module}:{_get_variable(known)}" if _is_dotted_name(known.app_module) else "APP"
         command = f"celery -A {app} worker --pool=prefork --concurrency=1 --queues={queue} --hostname={queue}@%h"
         yield Snippet(Fact("in_shell"), (command,))
@@ -97,7 +102,8 @@ def write_services(configuration: Configuration | None, changes: Iterable[Change
 
 def _place_block(configuration: Configuration | None, block: _Block) -> Iterator[Snippet]:
     """Yield a block in the place that every process of the application reads, and that no upgrade overwrites."""
-    known, module = block.known, block.known.module
+    known = block.known
+    module = block.known.module
     fits_module = _is_dotted_name(module) and block.names.isdisjoint(known.in_code)
     if configuration is None:
         yield Snippet(Fact("in_unknown_spelling"), block.write("app"))

@@ -55,7 +55,8 @@ def plan_patch(deployment: Deployment) -> Patch:
                 publisher_steps[publisher.key, change.name] = publisher, change
                 changed = _change_publisher(changed, publisher, change)
                 continue
-            worker, task = prediction.worker, prediction.task if change.scope is Scope.TASK else ""
+            worker = prediction.worker
+            task = prediction.task if change.scope is Scope.TASK else ""
             round_steps[worker.key if worker else "", task, change.scope, change.name] = prediction, change
         for owner, prediction, change in _list_kept_choices(changed):
             if (owner, "", Scope.SETTING, f"task_{change.name}") in round_steps:
@@ -65,11 +66,13 @@ def plan_patch(deployment: Deployment) -> Patch:
             changed = _apply_change(changed, prediction, change)
         if not pending:
             break
-    before, after = list_risks(deployment), list_risks(changed)
+    before = list_risks(deployment)
+    after = list_risks(changed)
     known_facts = [risk.fact for risk in before]
     prices = {repr(risk.fact): risk.fact for risk in after if risk.is_tradeoff and risk.fact not in known_facts}
     edits = [(configuration, key[1], change) for key, (configuration, change) in steps.items()]
-    notes, apart = list(_explain_timeout(changed, is_changed=any(key[3] in _TIMEOUTS for key in steps))), []
+    notes = list(_explain_timeout(changed, is_changed=any(key[3] in _TIMEOUTS for key in steps)))
+    apart = []
     for publisher, change in publisher_steps.values():
         shared = _find_shared_configuration(publisher, change, deployment.workers, edits)
         edits.append((shared or publisher.configuration, "", change))
@@ -175,8 +178,10 @@ def _explain_timeout(deployment: Deployment, *, is_changed: bool) -> Iterator[Fa
     hold = hold_time.find_longest_hold(deployment)
     if hold is None:
         return
-    timeout, advised = hold_time.find_timeout(deployment, hold.worker) or 0.0, hold_time.advise_timeout(deployment)
-    acceptable, has_visibility = deployment.acceptable_hold, not hold.worker.uses_rabbitmq
+    timeout = hold_time.find_timeout(deployment, hold.worker) or 0.0
+    advised = hold_time.advise_timeout(deployment)
+    acceptable = deployment.acceptable_hold
+    has_visibility = not hold.worker.uses_rabbitmq
     is_conflict = has_visibility and min(timeout, hold_time.MARGIN * hold.total) > acceptable
     if hold.total and (is_changed or is_conflict):
         parts = {name: round(getattr(hold, name), 1) for name in ("total", "delay", "wait", "run")}

@@ -178,7 +178,8 @@ def render_text(
 
 def render_page(report: DiagnosisReport, before: DiagnosisReport | None) -> str:
     """Return the self-contained HTML page."""
-    kind, name = _("Diagnóstico de una aplicación de Celery"), f"{clean(report.name)} · {_format_time(report)}"
+    kind = _("Diagnóstico de una aplicación de Celery")
+    name = f"{clean(report.name)} · {_format_time(report)}"
     return page.render_page(build_document(report, before, is_brief=False), kind, name)
 
 
@@ -289,7 +290,8 @@ def _build_details(report: DiagnosisReport, verdicts: Sequence[RiskVerdict], *, 
     """Yield a section of details for each risk. The first section of each cause has the cause's code as its anchor."""
     anchors = set()
     for verdict in verdicts:
-        cause, is_patched = verdict.diagnosis, _is_patched(report, verdict)
+        cause = verdict.diagnosis
+        is_patched = _is_patched(report, verdict)
         remedies = list(_list_remedies(report, verdict)) if is_patched else []
         if is_brief and not report.proofs:  # leave out what the table of crashes and the text to paste already say
             omitted = [finding for _proof, finding in verdict.findings if is_patched or _names_effects(finding)]
@@ -371,7 +373,8 @@ def _list_notes(report: DiagnosisReport) -> list[str]:
 
 
 def _describe_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> VerdictText:
-    risk, cause = verdict.risk, verdict.diagnosis
+    risk = verdict.risk
+    cause = verdict.diagnosis
     rows = [(_("Causa"), explain_risk(risk))] if risk else []
     rows += [*_list_evidence(report, verdict), *_list_remedies(report, verdict)]
     return VerdictText(verdict.state, _(STATES[verdict.state]), cause.title, rows, cause.link, cause.value)
@@ -396,7 +399,8 @@ def _list_evidence(
 
 def _list_remedies(report: DiagnosisReport, verdict: RiskVerdict) -> Iterator[tuple[str, str]]:
     """Yield the label and text of each remedy, and of its price."""
-    risk, remedies = verdict.risk, [finding.remedy for _proof, finding in verdict.findings]
+    risk = verdict.risk
+    remedies = [finding.remedy for _proof, finding in verdict.findings]
     if risk and (verdict.diagnosis.cause.is_observed or not remedies):
         remedies = [risk.remedy]
     for remedy in dict.fromkeys(remedies):
@@ -469,7 +473,8 @@ def format_headline(report: DiagnosisReport) -> str:
 def _format_verdict(report: DiagnosisReport) -> str:
     verdicts = [verdict for verdict in judge_risks(report) if verdict.counts]
     if choose_exit_code(report) is Exit.INCONCLUSIVE:
-        verdict, altered = _("Ningún riesgo encontrado, pero falta evidencia"), crash_table.name_altered(report.crashes)
+        verdict = _("Ningún riesgo encontrado, pero falta evidencia")
+        altered = crash_table.name_altered(report.crashes)
         return f"{verdict}; {altered}" if altered else verdict
     if not verdicts and (
         accepted := {

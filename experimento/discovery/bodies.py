@@ -46,7 +46,8 @@ def encode_data_option(option: str, value: str, folder: Path, content_type: str 
 
 def add_data(call: Call, options: Sequence[tuple[str, str]], folder: Path) -> None:
     """Set the body from the `--data…` options: as form fields if that keeps its bytes. Raises ConfigurationError."""
-    kind, body = call.header("content-type"), ""
+    kind = call.header("content-type")
+    body = ""
     for name, value in options:
         body += ("&" if body and name != "json" else "") + encode_data_option(name, value, folder, kind)
     option, value = options[0]
@@ -164,10 +165,12 @@ def _add_parts(call: Call, body: str) -> None:
     for source in re.split(rf"(?:\A|\r?\n){re.escape(boundary)}(?:--)?[ \t]*(?=\r?\n|\Z)", body):
         head, *content = re.split(r"\r?\n\r?\n|(?:\r?\n)?\Z", source, maxsplit=1)
         headers = {name.lower(): value.strip() for name, value in re.findall(r"(?m)^([\w-]+):(.*)", head)}
-        disposition, kind = decode_latin1(headers.get("content-disposition", "")), headers.get("content-type", "")
+        disposition = decode_latin1(headers.get("content-disposition", ""))
+        kind = headers.get("content-type", "")
         if (name := _get_parameter(disposition, "name")) is None:
             continue
-        text, filename = _decode_text("".join(content), kind), _get_parameter(disposition, "filename")
+        text = _decode_text("".join(content), kind)
+        filename = _get_parameter(disposition, "filename")
         part = {"name": name} | ({} if filename is None else {"filename": filename}) | ({"type": kind} if kind else {})
         has_content = filename is None or (text.strip() and not _BINARY.search(text) and len(text) <= _TEXT_LIMIT)
         call.parts.append(part | ({"content": text} if has_content else {}))

@@ -54,7 +54,8 @@ def describe_broker(url: str, folder: Path, vault: Vault, ours: Mapping[str, str
         locator = None
         if title := re.match(rf"(\S+) \S+:{port}\b", " ".join(server.words)):  # Redis has replaced its command line
             words = _rebuild_redis_command(url, server.pid, title[1])
-            server, ours = replace(server, words=words, environment={"PATH": ours.get("PATH", "")}), {}
+            server = replace(server, words=words, environment={"PATH": ours.get("PATH", "")})
+            ours = {}
             locator = {"command": rf"^\S*{Path(title[1]).name} \S+:{port}\b"}
         plan = describe.describe_process(server, folder, vault, ours, locator=locator)
         return (server.pid, plan.keys) if plan.is_complete else None
@@ -85,7 +86,8 @@ def _list_other_databases(url: str, port: int, backends: Collection[str], pids: 
     """Return the databases of a Redis that have keys or clients, and that the processes `pids` do not use."""
     with connect(BrokerAddress(url)) as connection:
         client = make_redis_client(connection)
-        filled, connections = client.info("keyspace"), client.client_list()
+        filled = client.info("keyspace")
+        connections = client.client_list()
     own_ports = {str(socket.laddr[1]) for pid in pids for socket in psutil.Process(pid).net_connections("tcp")}
     own = {int(entry["db"]) for entry in connections if entry["addr"].rpartition(":")[2] in own_ports}
     for parts in map(urlsplit, (url, *backends)):

@@ -39,7 +39,9 @@ class Browser:
         """`file` is the future experiment file, and `say` announces each request before it is sent."""
         self.steps: list[Call] = []
         self.redirects: list[Redirect] = []  # of the request under test, followed or not
-        self._file, self._vault, self._announce = file, vault, say
+        self._file = file
+        self._vault = vault
+        self._announce = say
         self._session = Session((), file.resolve().parent)
         self._credentials = Credentials()
         self._sources: list[linking.ResponseValue] = []  # the latest first
@@ -60,7 +62,8 @@ class Browser:
 
     def set_up(self, call: Call) -> None:
         """Send a prepared request as a set-up step. Raises ConfigurationError or StoreUnavailable."""
-        step, before = self._parse_step(call), self._credentials.jar.by_name()
+        step = self._parse_step(call)
+        before = self._credentials.jar.by_name()
         self._announce(_("Se envía una vez, como paso previo: {request}", request=clean(call.label)))
         inspect = partial(self._inspect_step, call)
         try:

@@ -199,7 +199,8 @@ def _rewrite_query(query: str, change: Rewrite) -> str:
 
 def _tokenise_json(body: str) -> list[re.Match[str]]:
     """Return the tokens of a JSON text, each with the white space before it; none for any other text."""
-    tokens, start = [], 0
+    tokens = []
+    start = 0
     while start < len(body):
         if (token := _JSON_TOKEN.match(body, start)) is None:
             return []
@@ -212,7 +213,8 @@ def _rewrite_json(tokens: list[re.Match[str]], change: Rewrite) -> Iterator[str]
     """Yield the text of each token. Parsing and dumping would respell numbers, escapes and white space."""
     keys = [""]  # the latest key of each open object; an array has that of its parent
     for token in tokens:
-        text, spelling = json.loads(token["string"] or '""', strict=False), (token["string"] or "")[1:-1]
+        text = json.loads(token["string"] or '""', strict=False)
+        spelling = (token["string"] or "")[1:-1]
         replacement = None
         if token["key"]:
             keys[-1] = text

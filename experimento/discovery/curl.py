@@ -87,10 +87,13 @@ def _parse_options(command: Sequence[str]) -> Iterator[Option]:
             continue
         if word.startswith("--"):
             spelling, equals, attached = word.partition("=")
-            name, has_value = spelling[2:], bool(equals)
+            name = spelling[2:]
+            has_value = bool(equals)
         else:
-            spelling, attached = word[:2], word[2:]
-            name, has_value = _SHORT.get(word[1:2], ""), bool(attached)
+            spelling = word[:2]
+            attached = word[2:]
+            name = _SHORT.get(word[1:2], "")
+            has_value = bool(attached)
         if name in _VALUED | _UNUSED_VALUED:
             if not (has_value or rest):
                 raise ConfigurationError(_("a la opción {option} de curl le falta su valor", option=spelling))
@@ -194,7 +197,8 @@ def _build_headers(option_values: Mapping[str, Sequence[str]], login: str) -> tu
         match = re.fullmatch(rf"({_HEADER_NAME.pattern})\s*(?:;|:[ \t]*([^\r\n]*))", line.strip(" \t\r\n"), re.ASCII)
         if match is None:
             raise ConfigurationError(_("una cabecera de curl (-H) no tiene la forma «Nombre: valor»"))
-        name, value = match[1], match[2]
+        name = match[1]
+        value = match[2]
         if value == "":  # `Name:` removes a header, and `Name;` sends it empty
             removed.add(name.lower())
             continue

@@ -59,7 +59,8 @@ class Draft:
 
         `whole` also has the request's independent tasks. They are no hops, but their workers and journals are listed.
         """
-        whole, by_directory = whole or trace, applications.group_workers(folders)
+        whole = whole or trace
+        by_directory = applications.group_workers(folders)
         workers = applications.find_serving_workers(whole, by_directory)
         workers.sort(key=lambda worker: (worker.host, worker.process) not in trace.receivers)
         kin = {
@@ -154,7 +155,8 @@ class Draft:
         }  # fmt: skip
 
     def _add_hops(self, trace: Trace, whole: Trace) -> None:
-        hops, used_names = trace.hops, {GET, END_TO_END}
+        hops = trace.hops
+        used_names = {GET, END_TO_END}
         self.found(
             _(
                 "Tareas: {tasks}",
@@ -255,7 +257,8 @@ class Draft:
         described = broker_process.describe_broker(self._broker_url, self.folder, self.vault, self.ours)
         if described is None:
             return
-        pid, keys = described[0], {"name": "broker", **described[1]}
+        pid = described[0]
+        keys = {"name": "broker", **described[1]}
         members = [(entry.host, entry.event.process) for entry in trace.entries if entry.event.kind == Kind.PUBLISHED]
         members += [(worker.host, worker.process) for worker in workers]
         members += [(beat.host, beat.process) for beat in read_beats(journals)]

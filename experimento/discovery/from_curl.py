@@ -69,9 +69,12 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
 
     Raises ConfigurationError, or StoreUnavailable if the application does not answer.
     """
-    folder, environment, vault = order.file.resolve().parent, get_user_environment(), Vault(variable)
+    folder = order.file.resolve().parent
+    environment = get_user_environment()
+    vault = Vault(variable)
     *steps, put = _read_calls(order.commands, environment, folder, report)
-    observer, browser = JournalObserver(put.url, order.journals, environment), Browser(order.file, vault, report.doing)
+    observer = JournalObserver(put.url, order.journals, environment)
+    browser = Browser(order.file, vault, report.doing)
     pasted_values = [value.text for call in (*steps, put) for value in call.values()]
     for step in steps:
         browser.prepare(step)
@@ -117,16 +120,14 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
             report.missing(_("El servidor no lleva diario, así que no se verá si un mensaje se pierde antes de llegar "
                              "a un trabajador. {how}",
                              how=_explain_enabling_journals(observer.server[:1])))  # fmt: skip
-    example, comments = suggest_where(response.body), {}
+    example = suggest_where(response.body)
+    comments = {}
     if redirect:
         comments["redirect"] = _("Otra redirección no cuenta como éxito. Amplíe la expresión si rechaza alguno.")
     else:
         comments["status"] = capitalise_first(explain_status_only(example, checks_work=match is not None))
         (report.missing if match is None or example else report.found)(comments["status"])
-    lines = [_("# Este archivo lo escribió la orden «init». La orden «check» lo comprueba con una petición.")]
-    lines.append(f"name = {toml_text.format_value(order.name)}")
-    if vault.values or any("${" in line for line in draft.lines):
-        lines.append(f"env_file = {toml_text.format_value(order.env_file.name)}")
+    lines = _format_header(order, vault, draft)
     for step in browser.steps:
         lines += toml_text.format_table("[[setup]]", step.table())
     lines += toml_text.format_table("[put]", put.table())
@@ -134,6 +135,15 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
         "[request]", request | ({"id": match.place} if match and match.place else {}), comments
     )
     return "\n".join([*lines, *draft.lines, ""]), env_file.format_variables(vault.values)
+
+
+def _format_header(order: DiscoveryRequest, vault: Vault, draft: Draft) -> list[str]:
+    """Return the lines of the experiment file that precede its tables."""
+    lines = [_("# Este archivo lo escribió la orden «init». La orden «check» lo comprueba con una petición.")]
+    lines.append(f"name = {toml_text.format_value(order.name)}")
+    if vault.values or any("${" in line for line in draft.lines):
+        lines.append(f"env_file = {toml_text.format_value(order.env_file.name)}")
+    return lines
 
 
 def _read_calls(commands: Sequence[str], environment: Mapping[str, str], folder: Path, report: Reporter) -> list[Call]:

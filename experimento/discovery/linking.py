@@ -79,7 +79,8 @@ def link_values(call: Call, sources: Sequence[ResponseValue], values: dict[str, 
         name = name if re.match("[a-z]", name) and name != "id" else f"value_{name}"
         while name in values and source.step.capture.get(name) != source.capture:
             name += "_2"
-        source.step.capture[name], values[name] = source.capture, source.text
+        source.step.capture[name] = source.capture
+        values[name] = source.text
         return value.text.removesuffix(token) + mark_reference(f"{{{name}}}")
 
     call.rewrite(to_placeholder)

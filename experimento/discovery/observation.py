@@ -44,7 +44,8 @@ class JournalObserver:
 
     def __init__(self, url: str, given: Sequence[Path], ours: Mapping[str, str]) -> None:
         """Start watching the `given` folders, this directory's, and those of the local server and workers."""
-        parts, cwd = urlsplit(url), Path.cwd().resolve()
+        parts = urlsplit(url)
+        cwd = Path.cwd().resolve()
         is_local = is_loopback(parts.hostname or "") or parts.hostname == "0.0.0.0"  # noqa: S104 nothing is bound
         self.server = machine.find_server(parts.port or (443 if parts.scheme == "https" else 80)) if is_local else []
         workers = machine.find_workers()
@@ -91,7 +92,8 @@ class JournalObserver:
         `waiting` is called once if that takes a while.
         """
         started_at = changed = own_ended = time.monotonic()
-        trace, has_notified = self._trace([name, *others]), False
+        trace = self._trace([name, *others])
+        has_notified = False
         while (now := time.monotonic()) < started_at + wait and (trace.unfinished or now < changed + _QUIET):
             if trace.unfinished and now > started_at + GRACE and not has_notified:
                 waiting(trace.unfinished)
@@ -102,7 +104,8 @@ class JournalObserver:
                 own_ended = time.monotonic()
             elif time.monotonic() > own_ended + _BUSY_WORKER:  # such as a reminder
                 break
-            size, trace = len(trace.entries), self._trace([name, *others])
+            size = len(trace.entries)
+            trace = self._trace([name, *others])
             changed = time.monotonic() if len(trace.entries) > size else changed
         return trace
 
@@ -151,7 +154,8 @@ class JournalObserver:
             for entry in first_tasks
             if entry not in own and (entry.host, entry.event.process) in publishers
         }
-        match.others, match.other_ids = list(others.values()), list(others)
+        match.others = list(others.values())
+        match.other_ids = list(others)
         return match
 
     def _list_first_tasks(self) -> list[JournalEntry]:

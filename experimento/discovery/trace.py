@@ -26,7 +26,8 @@ def locate_id(response: Response, ids: Collection[str]) -> tuple[str, dict[str, 
 
 
 def _iter_id_locations(response: Response, ids: Collection[str]) -> Iterator[tuple[str, dict[str, str]]]:
-    known, document = {canonical(name): name for name in ids}, parse_json(response.body)
+    known = {canonical(name): name for name in ids}
+    document = parse_json(response.body)
     values = [
         ({"json": pointer}, pointer, text)
         for pointer, text in iter_json_leaves(document)

@@ -54,7 +54,8 @@ def _keeps_journal(process: LocalProcess, journals: Collection[Path]) -> bool:
 def _find_top(pid: int) -> int | None:
     """Return the master or reloader above a process, or else itself; None if it does not run Python, or runs us."""
     with suppress(*DENIED):
-        process, own_pids = psutil.Process(pid), list_own_pids()
+        process = psutil.Process(pid)
+        own_pids = list_own_pids()
         if pid in own_pids or not _INTERPRETER.match(Path(process.exe()).name):
             return None
         while (parent := process.parent()) and parent.pid not in own_pids and _is_master(parent, process):

@@ -73,7 +73,8 @@ def decode_latin1(text: str) -> str:
 
 def _split_commands(text: str, tokens: re.Pattern[str], lookup: Lookup) -> Iterator[list[str]]:
     words: list[list[str]] = []  # each in pieces
-    start, is_in_word = 0, False
+    start = 0
+    is_in_word = False
     while start < len(text):
         if not is_in_word and text[start] == "#":
             start = end if (end := text.find("\n", start)) >= 0 else len(text)
@@ -81,7 +82,8 @@ def _split_commands(text: str, tokens: re.Pattern[str], lookup: Lookup) -> Itera
         _refuse_typography(None if is_in_word else _MISTYPED.match(text, start))
         if (token := tokens.match(text, start)) is None:
             raise _make_syntax_error(text[start:])
-        kind, start = token.lastgroup or "", token.end()
+        kind = token.lastgroup or ""
+        start = token.end()
         if kind == "end":
             yield ["".join(pieces) for pieces in words]
             words = []
@@ -174,7 +176,8 @@ def _decode_ansi(text: str) -> str:
 
 def _strip_carets(text: str) -> str:
     """Apply cmd's escapes: outside quotes a caret makes the next character literal, and it joins lines."""
-    characters, is_quoted = [], False
+    characters = []
+    is_quoted = False
     for token in re.finditer(r"\^\n\n?|\^.|.", text, re.DOTALL):
         if token[0].startswith("^\n"):
             characters.append(token[0][2:])
@@ -188,16 +191,20 @@ def _strip_carets(text: str) -> str:
 
 def _split_cmd_words(command: str) -> Iterator[str]:
     """Split a command by the rules of Microsoft's C runtime. Browsers that write `^"` double every backslash."""
-    text, doubles_backslashes = _strip_carets(command), '^"' in command
+    text = _strip_carets(command)
+    doubles_backslashes = '^"' in command
     word: str | None = None
-    offset, is_quoted = 0, False
+    offset = 0
+    is_quoted = False
     while token := _CMD_TOKEN.match(text, offset):
-        offset, piece = token.end(), token[0]
+        offset = token.end()
+        piece = token[0]
         if token[1] is not None:
             piece = token[1][: len(token[1]) // 2]
             is_doubled = is_quoted and not len(token[1]) % 2 and text.startswith('"', offset)
             if len(token[1]) % 2 or is_doubled:
-                piece, offset = piece + '"', offset + is_doubled
+                piece = piece + '"'
+                offset = offset + is_doubled
             else:
                 is_quoted = not is_quoted
         elif piece == "\\\\" and doubles_backslashes:

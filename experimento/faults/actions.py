@@ -118,7 +118,8 @@ def verdict(configuration: Configuration = None) -> int:
 
 def loading(seconds: float, told: str, configuration: Configuration = None) -> None:
     """Wait for the load's first record, then for `seconds` more. The file `told` holds the path of the load's run."""
-    state, pointer = _get_state(configuration), Path(told)
+    state = _get_state(configuration)
+    pointer = Path(told)
 
     def has_started() -> bool:
         is_current = configuration is None or state.load is not None  # until then, `told` may be of an earlier run
@@ -194,7 +195,8 @@ def repeat(
     with state.step():
         if state.failure or state.pointer is None:
             raise SuiteError(state.failure or _("La carga no ha empezado."))
-        state.fault, scope = fault, FaultScope.of(configuration)
+        scope = FaultScope.of(configuration)
+        state.fault = fault
         definition = scope.fault(fault)
 
         def undo(now: Callable[[], int]) -> tuple[int, int]:
@@ -222,11 +224,13 @@ def end(fault: str, configuration: Configuration = None) -> dict[str, int | None
     """
     state = _get_state(configuration if fault in _active else None)
     with state.step():
-        scope, was_active = FaultScope.of(configuration), fault in _active
+        scope = FaultScope.of(configuration)
+        was_active = fault in _active
         state.record_undo()
         _started, at = _undo(scope, fault, Clock().now)
         if was_active:
-            state.back, state.undone = _wait_for_process(scope, scope.fault(fault), state), at
+            state.back = _wait_for_process(scope, scope.fault(fault), state)
+            state.undone = at
     return {"at": at, "back": state.back}
 
 
@@ -244,7 +248,8 @@ def after_method_control(context: object, state: object, **_others: object) -> N
 
 def _inject(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int, int]:
     """Inject a fault, and return when the injection started and ended."""
-    definition, target = scope.fault(fault), scope.target(fault)
+    definition = scope.fault(fault)
+    target = scope.target(fault)
     if _states and (pointer := _states[0].pointer) and pointer.exists():  # written before the load's first request
         target.load_began = pointer.stat().st_mtime_ns // 1_000
     _active.add(fault)
@@ -288,7 +293,8 @@ def _wait_for_process(scope: FaultScope, fault: Fault, state: ExperimentState) -
     """Wait for a killed or restarted process while the load runs, and at least for the fault's recovery time."""
     if not fault.ends_process or state.load is None or state.failure:
         return 0
-    target, limit = scope.target(fault.name), time.monotonic() + fault.recovers
+    target = scope.target(fault.name)
+    limit = time.monotonic() + fault.recovers
     while not target.is_running(fault.arguments["process"]):
         if not state.is_loading and time.monotonic() > limit:
             return None

@@ -109,7 +109,8 @@ class RunningTasks:
     """Follows the ends of the journals, and tracks the unfinished tasks of a load that a worker has."""
 
     def __init__(self, folders: Iterable[Path], requests: LoadRequests) -> None:
-        self._tail, self._requests = JournalTail(folders, backlog=_RECENT, relist=_RELIST), requests
+        self._tail = JournalTail(folders, backlog=_RECENT, relist=_RELIST)
+        self._requests = requests
         self._backlog: set[str] = set()  # ids of the requests that began before the load
         self._load_requests: set[str] = set()  # ids of the requests that have one of the load's tasks
         self._deliveries = Deliveries()  # those that have not ended
@@ -164,7 +165,8 @@ def suspend_busy_process(
     One of the `mains` cannot acknowledge while it is suspended, so its task is first given time to run.
     The caller must have written an undo record that resumes them. Raises SuiteError, or psutil's errors.
     """
-    handles, find_pid = {pid: psutil.Process(pid) for pid in pids}, cache(partial(match_pid, pids=pids))
+    handles = {pid: psutil.Process(pid) for pid in pids}
+    find_pid = cache(partial(match_pid, pids=pids))
 
     def hold(runner: str) -> Callable[[], object]:
         handle = handles[find_pid(runner) or 0]
@@ -188,7 +190,8 @@ def catch_running_task(
 
     `hold` suspends a process, and returns the function that resumes it.
     """
-    deadline, first_seen = time.monotonic() + BUSY_TIMEOUT, 0.0
+    deadline = time.monotonic() + BUSY_TIMEOUT
+    first_seen = 0.0
     while time.monotonic() < deadline:
         for runner, seconds in tasks.runners().items():
             if not is_own(runner):

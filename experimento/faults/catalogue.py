@@ -12,7 +12,9 @@ from experimento.judgement.masking import NOTHING as NOTHING  # noqa: PLC0414 - 
 
 PROCESSES = ("api", "monitor", "platform", "callcenter", "logs")
 DEFAULT_DURATION = 5.0  # default duration of a fault, in seconds
-WORKER, BROKER = 5.0, 10.0  # recovery limits in seconds
+# Recovery limits in seconds.
+WORKER = 5.0
+BROKER = 10.0
 
 # Reasons why availability may fall below 99 % during a fault. The accounting must still be exact.
 _NO_API = N_("no queda ningún proceso de la API que atienda")

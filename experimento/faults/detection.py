@@ -49,7 +49,8 @@ class LiveRequests:
 
     def __init__(self, folder: Path) -> None:
         """Raises UnreadableRun."""
-        self._path, self._plan = folder / records.RECORDS, records.read_plan(folder)
+        self._path = folder / records.RECORDS
+        self._plan = records.read_plan(folder)
         self.requirements = read_requirements(Run("", [], plan=self._plan))
         self._records: list[Record] = []  # in order of completion
         self._position = self._judged = 0
@@ -62,7 +63,8 @@ class LiveRequests:
         self._read()
         if not self._records or self._records[-1].intended < since:
             return None
-        latest, injected = _get_end_time(self._records[-1]), observations["repetitions"][0]["failure"]["start"]
+        latest = _get_end_time(self._records[-1])
+        injected = observations["repetitions"][0]["failure"]["start"]
         recent = list(takewhile(lambda record: _get_end_time(record) > latest - SPAN, reversed(self._records)))
         before = list(takewhile(lambda record: _get_end_time(record) < injected, self._records))
         return _compute_failure_share(recent) <= _TOLERANCE * _compute_failure_share(before)
@@ -111,10 +113,12 @@ def _compute_failure_share(requests: list[Record]) -> float:
 
 
 SPREAD = 5.0  # seconds of the longest random wait, if neither the monitor's period nor a time limit is known
-_TIMEOUT, _LEAST_TIMEOUT = 30.0, 10.0  # seconds: the default without a time limit, and the least with one
+_TIMEOUT = 30.0  # seconds; the default without a time limit
+_LEAST_TIMEOUT = 10.0  # seconds; the least with a time limit
 _PERIODS = 5  # the default timeout allows for at least this many polls of the monitor
 _CHECK_SECONDS = 1.0  # seconds in which a command that follows a log may fail
-_LOG_POLL, _HTTP_POLL = 0.01, 0.05  # seconds
+_LOG_POLL = 0.01  # seconds
+_HTTP_POLL = 0.05  # seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,12 +146,15 @@ def run_detection(
 
     Returns the times of the last injection and undo (microseconds). Raises SuiteError.
     """
-    now, monitor = MonotonicClock().now, resolve_monitor(scope, fault)
+    now = MonotonicClock().now
+    monitor = resolve_monitor(scope, fault)
     requests = LiveRequests(folder)
     # The actions run in another thread, so that the monitor is read while a slow command runs.
     with closing(open_source(monitor, scope)) as source, ThreadPoolExecutor(1) as pool:
-        observations, started = create_observations(fault, repeat, monitor, source), now()
-        repetitions, earliest = observations["repetitions"], started + seconds * 1e6
+        observations = create_observations(fault, repeat, monitor, source)
+        started = now()
+        repetitions = observations["repetitions"]
+        earliest = started + seconds * 1e6
 
         def after_repetition() -> ObstacleCode | None:
             detection.write_observations(folder, observations)

@@ -15,7 +15,10 @@ from experimento.faults.catalogue import Fault
 
 ACTIONS = "experimento.faults.actions"
 _CLASS = re.compile(r"^[\w.]+: (?:\w+\.[\w.]*[A-Z]\w*: )?")  # the classes that precede the message in a traceback
-INJECT, END, REPEAT = "inject", "undo", "repeat"  # the activities that return timestamps
+# The activities that return timestamps.
+INJECT = "inject"
+END = "undo"
+REPEAT = "repeat"
 LEAST_REPETITIONS = 20  # of a repeated fault, by default
 _WARM_UP = 1.0  # seconds of load before the repetitions begin
 _IN_FLIGHT_SECONDS = 1.0  # requests sent up to this many seconds before a fault may still be in flight

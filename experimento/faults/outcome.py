@@ -149,7 +149,8 @@ def is_unobserved(fault: Fault, found: FaultResult) -> bool:
 
 def decide_exit(fault: Fault, found: FaultResult) -> Exit:
     """Return the run's exit code, made stricter by the fault's own conditions: recovery time and steady state."""
-    run_exit, failed_conditions = Exit(found.summary.get("exit", Exit.MET)), list_shortfalls(fault, found)
+    run_exit = Exit(found.summary.get("exit", Exit.MET))
+    failed_conditions = list_shortfalls(fault, found)
     if run_exit is Exit.BROKEN or found.broken:
         return Exit.BROKEN
     if run_exit is Exit.NOT_MET or "recovery" in failed_conditions or "steady" in failed_conditions:
@@ -201,17 +202,16 @@ def measure_recovery(measures: Measures, injected: int, undone: int, required: f
     """Return the microseconds from the undo until service was restored and the backlog was gone; None if never."""
     if not len(measures.intended):
         return None
-    back, drained = (
-        _find_service_restored(measures, undone, required),
-        _find_backlog_cleared(measures, injected, undone),
-    )
+    back = _find_service_restored(measures, undone, required)
+    drained = _find_backlog_cleared(measures, injected, undone)
     return None if back is None or drained is None else max(back, drained) - undone
 
 
 def _find_service_restored(measures: Measures, undone: int, required: float) -> int | None:
     """Return the time from which availability meets the target for STABLE_TIME or to the end; None if never."""
     later = measures.intended >= undone
-    times, good = measures.intended[later], measures.served[later]
+    times = measures.intended[later]
+    good = measures.served[later]
     if not len(times):
         return None
     bad_until = undone
@@ -234,7 +234,8 @@ def _find_backlog_cleared(measures: Measures, injected: int, undone: int) -> int
     """
     latencies = measures.stages[END_TO_END]
     ended = np.where(np.isnan(latencies), measures.done, measures.intended + np.nan_to_num(latencies)).astype(np.int64)
-    starts, ends = np.sort(measures.intended), np.sort(ended)
+    starts = np.sort(measures.intended)
+    ends = np.sort(ended)
     axis = np.arange(int(starts[0]), int(max(ends[-1], undone)) + STEP, STEP)
     in_flight = np.searchsorted(starts, axis, side="right") - np.searchsorted(ends, axis, side="right")
     threshold = max(_MIN_BACKLOG, 1.5 * int(in_flight[axis < injected].max(initial=0)))

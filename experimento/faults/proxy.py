@@ -119,7 +119,8 @@ class _ConnectionPair:
     def forget_server(self) -> None:
         """Abort the server connection without notifying the client."""
         if self.server is not None:
-            server, self.server = self.server, None
+            server = self.server
+            self.server = None
             _reset(server)
 
     def close(self) -> None:

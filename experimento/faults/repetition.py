@@ -42,7 +42,9 @@ class Repeater:
         self, observations: Observations, observer: StateObserver, controls: Controls, recovers: int = 0
     ) -> None:
         """`recovers` is the time that the component may need to work again after the undo."""
-        self._observations, self._observer, self._controls = observations, observer, controls
+        self._observations = observations
+        self._observer = observer
+        self._controls = controls
         self._now = controls.now
         self._random = random.Random(observations["seed"])
         self._recovers = recovers
@@ -52,7 +54,8 @@ class Repeater:
 
     def run(self, after_each: Callable[[], ObstacleCode | None]) -> None:
         """Repeat the fault. `after_each` may return a reason to stop early. Raises the errors of the actions."""
-        record, observer = self._observations, self._observer
+        record = self._observations
+        observer = self._observer
         record["stopped"] = self._start()
         while record["stopped"] is None and len(record["repetitions"]) < record["planned"]:
             wait, record["stopped"] = self._wait_random_time()
@@ -77,7 +80,8 @@ class Repeater:
 
     def _wait_for_service(self, repetition: Repetition) -> ObstacleCode | None:
         """Wait until requests are served again, since a monitor may report "up" before the component is ready."""
-        undone, is_serving = repetition["recovery"]["end"], self._controls.is_serving
+        undone = repetition["recovery"]["end"]
+        is_serving = self._controls.is_serving
         deadline = undone + self._recovers + _CONFIRMATION
         self.watch(lambda: is_serving(undone) is not None or self._now() >= deadline)
         if is_serving(undone) is False:  # the component is not healthy yet, so a report of "down" is no false alarm
@@ -94,7 +98,8 @@ class Repeater:
         self._poll_until(lambda: False, self._now() + self._observations["spread"])
         obstacle = self._wait_until_up(self._recovery_timeout)
         if not observer.shows_up:
-            self._was_down, observer.down_at = bool(observer.down_at), 0
+            self._was_down = bool(observer.down_at)
+            observer.down_at = 0
         return obstacle
 
     def _wait_random_time(self) -> tuple[int, Obstacle | None]:
@@ -113,7 +118,9 @@ class Repeater:
 
     def _stays_up(self, time: int) -> bool:
         """Watch the healthy component for this long, or until a false alarm."""
-        record, observer, start = self._observations, self._observer, self._now()
+        record = self._observations
+        observer = self._observer
+        start = self._now()
         known_changes = len(observer.changes)
         self._poll_until(lambda: len(observer.changes) > known_changes, start + time)
         end = self._now()
@@ -135,7 +142,8 @@ class Repeater:
 
     def _wait_until_up(self, timeout: int) -> Obstacle | None:
         """Wait until the monitor is readable and shows the component as up; return the obstacle if it does not."""
-        observer, start = self._observer, self._now()
+        observer = self._observer
+        start = self._now()
         if observer.shows_up:
             self._poll_until(lambda: not observer.is_down or self._is_unreadable(), start + timeout)
         elif observer.is_down:

@@ -102,7 +102,9 @@ def build_timeline(played: FaultRun) -> Mapping[str, Any] | None:
     }
 
 
-_SERVICE_COLUMNS, _REQUEST_COLUMNS = (0, 1, 2, 3, 9), (0, 4, 5, 6, 7, 8)  # a page splits the table, so that it fits
+# A page splits the table, so that it fits.
+_SERVICE_COLUMNS = (0, 1, 2, 3, 9)
+_REQUEST_COLUMNS = (0, 4, 5, 6, 7, 8)
 STATES = {  # the name of each exit code in JSON and HTML, the most serious first
     Exit.UNAVAILABLE: "failed",
     Exit.BROKEN: "broken",
@@ -146,7 +148,8 @@ def list_column_titles(ranks: Sequence[str] = ()) -> list[str]:
 
 
 def build_row(played: FaultRun, ranks: Sequence[str] = ()) -> list[str]:
-    result, name = played.result, f"{played.fault.name}: {played.fault.title}"
+    result = played.result
+    name = f"{played.fault.name}: {played.fault.title}"
     if result is None:
         return [name, *["—"] * 9, *_format_detection_cells(played, ranks), describe_verdict(played)]
     figures = [format_count(number) for number in (result.accepted, result.lost, result.duplicated, result.unknown)]
@@ -212,7 +215,8 @@ def _list_checks(fault_run: FaultRun, *, explains_met: bool) -> list[Item]:
     if fault_run.result is None:
         details = [_quote(_("Vea los detalles en {path}", path=fault_run.output))] if fault_run.output else []
         return [Item(_quote(describe_verdict(fault_run)), details, Tone.BAD)]
-    summary, tone = _get_summary(fault_run), _TONES[fault_run.exit]
+    summary = _get_summary(fault_run)
+    tone = _TONES[fault_run.exit]
     caveats = _list_run_caveats(summary)
     checks = [Item(_quote(_("Aviso: {warning}", warning=caveat)), tone=Tone.UNSURE) for caveat in caveats]
     requirements = summary.get("requirements", [])
@@ -281,7 +285,8 @@ def describe_verdict(played: FaultRun) -> str:
     if (result := played.result) is None:
         errors = "; ".join(error.removesuffix(".") for error in played.failed)
         return _("no se pudo hacer: {why}", why=clean(errors, _LONGEST_ERROR))
-    code, reasons = played.exit, list(_iter_shortfalls(played, result))
+    code = played.exit
+    reasons = list(_iter_shortfalls(played, result))
     if code in (Exit.NOT_MET, Exit.INCONCLUSIVE):
         unmet = [item for item in result.summary.get("requirements", ()) if item["verdict"] != Verdict.MET]
         deciding = [item for item in unmet if code is Exit.INCONCLUSIVE or item["verdict"] == Verdict.NOT_MET]
@@ -324,7 +329,8 @@ def _iter_doubts(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
     if fault_run.exit is Exit.INCONCLUSIVE:
         unconfirmed = [item for item in requirements if item["verdict"] == Verdict.NOT_MET]
         yield from (_advise_confirmation(item, _get_summary(fault_run)) for item in unconfirmed)
-    gaps, stopped = result.summary.get("gaps", ()), result.summary.get("detection", {}).get("stopped")
+    gaps = result.summary.get("gaps", ())
+    stopped = result.summary.get("detection", {}).get("stopped")
     if stopped and not any(stopped in gap for gap in gaps):
         yield stopped
     if gaps:
@@ -396,7 +402,8 @@ def build_answer(fault_runs: Sequence[FaultRun], path: str = "", rerun: str = ""
     """
     code = pick_worst_exit(fault_runs)
     if len(fault_runs) == 1:
-        scope, checks = _describe_injection(fault_runs[0]), _list_checks(fault_runs[0], explains_met=True)
+        scope = _describe_injection(fault_runs[0])
+        checks = _list_checks(fault_runs[0], explains_met=True)
     else:
         met = sum(fault_run.exit is Exit.MET for fault_run in fault_runs)
         scope = _("El sistema cumple con {n} de {total} fallos.", n=count(met), total=count(len(fault_runs)))
@@ -426,7 +433,8 @@ def _describe_subject(fault_runs: Sequence[FaultRun]) -> Paragraph:
         run := next((summary["run"] for fault_run in fault_runs if "run" in (summary := _get_summary(fault_run))), None)
     ):
         return Paragraph([])
-    plan, commands = run["plan"], [fault_run.fault for fault_run in fault_runs if fault_run.fault.action == "command"]
+    plan = run["plan"]
+    commands = [fault_run.fault for fault_run in fault_runs if fault_run.fault.action == "command"]
     parts = [_("Petición: {request}", request=request)] if (request := plan.get("url") or plan.get("request")) else []
     parts += [_("{n} peticiones/s", n=format_setting(round(rate, 1)))] if (rate := plan.get("rate")) else []
     if components := dict.fromkeys(fault.component for fault in commands if fault.component != fault.name):
@@ -465,7 +473,8 @@ def build_progress(fault_run: FaultRun, *, for_programs: bool) -> Document:
 
 
 def _build_fault_section(fault_run: FaultRun) -> Section:
-    summary, fault = _get_summary(fault_run), fault_run.fault
+    summary = _get_summary(fault_run)
+    fault = fault_run.fault
     link: Text = (
         [" · ", Styled(_("Informe de la ejecución"), link=page.link_to(fault_run.report))] if fault_run.report else ""
     )
@@ -483,7 +492,8 @@ def _build_fault_section(fault_run: FaultRun) -> Section:
 
 def _build_tables(fault_runs: Sequence[FaultRun]) -> Document:
     ranks = _list_detection_ranks(fault_runs)
-    titles, rows = list_column_titles(ranks), [build_row(fault_run, ranks) for fault_run in fault_runs]
+    titles = list_column_titles(ranks)
+    rows = [build_row(fault_run, ranks) for fault_run in fault_runs]
     names = [Marked(_TONES[fault_run.exit], fault_run.fault.name) for fault_run in fault_runs]
 
     def select(title: str, columns: Sequence[int]) -> Section:
@@ -579,7 +589,9 @@ def _list_detection_ranks(fault_runs: Sequence[FaultRun]) -> list[str]:
 def _format_detection_cells(fault_run: FaultRun, ranks: Sequence[str]) -> list[str]:
     if not ranks or not (detection := _get_summary(fault_run).get("detection")):
         return ["—"] * (len(ranks) + 2 if ranks else 0)
-    percentiles, misses, alarms = detection["failures"]["percentiles"], detection["misses"], detection["false_alarms"]
+    percentiles = detection["failures"]["percentiles"]
+    misses = detection["misses"]
+    alarms = detection["false_alarms"]
     missed = _("{n} de {total}", n=count(misses["count"]), total=count(len(detection["repetitions"])))
     return [
         *(format_percentile(percentiles[rank]) if rank in percentiles else "—" for rank in ranks),

@@ -83,7 +83,8 @@ def run_fault(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -> 
 
 def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -> FaultRun:
     folder.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
-    document, journal = folder / "experiment.json", folder / "journal.json"
+    document = folder / "experiment.json"
+    journal = folder / "journal.json"
     file = Path(path) if (path := sandbox.variables.get("EXPERIMENT")) else None
     records.write_document(
         document, build_experiment(fault, load, str(folder), file=file, var_dir=sandbox.settings.var_dir)
@@ -130,7 +131,8 @@ def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -
 
 def _show_repetitions(engine: subprocess.Popen[bytes], folder: Path, load: FaultLoad, planned: int) -> None:
     """Show the progress of a repeated fault and the time left, until the engine exits."""
-    console, now = make_console(), MonotonicClock().now
+    console = make_console()
+    now = MonotonicClock().now
     with ProgressBar(console, _("Repeticiones"), planned) as bar:
         while engine.poll() is None:
             with suppress(subprocess.TimeoutExpired):
@@ -157,7 +159,8 @@ def measure_fault(
     """Judge the run of a fault that was injected and undone at these `times` (microseconds)."""
     if not run.records:
         return FaultRun(fault, failed=(_("La carga no ha empezado."),))
-    start, end = run.records[0].intended, max(record.done or record.intended for record in run.records)
+    start = run.records[0].intended
+    end = max(record.done or record.intended for record in run.records)
     accepted = {record.id for record in run.records if record.outcome is RequestOutcome.ACCEPTED and record.id}
     unknown: int | None = None
     ended: dict[str, int] = {}

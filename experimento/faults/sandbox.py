@@ -28,7 +28,11 @@ from experimento.supervision import broker as embedded
 from experimento.supervision import rollback
 from experimento.supervision.running import Running, read_supervised
 
-CONTROL, CABLE, CLOCK, SLOW = "link.json", "cable", "clock", "slow"  # control files in `VAR_DIR/faults`
+# Control files in `VAR_DIR/faults`.
+CONTROL = "link.json"
+CABLE = "cable"
+CLOCK = "clock"
+SLOW = "slow"
 DISK = "96m"  # size of the log manager's tmpfs
 UP = ("experimento", "up")  # the program that starts a suite
 _SOURCES = Path(__file__).parent / "preload"

@@ -33,7 +33,8 @@ from experimento.supervision.probes import Probes
 from experimento.supervision.running import build_monitor_url
 from experimento.supervision.startup_checks import apply_overrides, claim_var_dir
 
-ANSWERS, JOURNAL = "stock.txt", "stock"  # in LOGS_DIR, as in stock.toml: the answers file and the journal folder
+ANSWERS = "stock.txt"  # a file in LOGS_DIR, as in stock.toml
+JOURNAL = "stock"  # a folder beside it
 _LATE = "late"
 _MODULE = "experimento.faults.stock"
 
@@ -71,7 +72,9 @@ def create_celery(*, late: bool) -> Celery:
 
 
 def create_app() -> Flask:
-    app, celery, clock = Flask(__name__), create_celery(late=False), Clock()
+    app = Flask(__name__)
+    celery = create_celery(late=False)
+    clock = Clock()
 
     @app.get("/status")
     def status() -> Response:

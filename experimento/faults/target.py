@@ -341,7 +341,8 @@ class CommandTarget(ApplicationTarget):
 
     def _hold_busy_process(self, instance: Instance, victim: str) -> str:
         """Return a process that runs a task. A pool process is suspended there, and a main process is left running."""
-        process, tasks = instance.process, follow_load(self, self.system)
+        process = instance.process
+        tasks = follow_load(self, self.system)
         mains = {worker.process for worker in instance.workers}
 
         @cache

@@ -97,7 +97,8 @@ def drop_replaced_workers(workers: Iterable[Worker], folders: Iterable[Path]) ->
     Such a worker cannot be checked, and has been silent since a later one with its name and queues started,
     whether or not that one still runs. A replica that has only been idle counts again with its next task.
     """
-    workers, last_writes = list(workers), dict[str, float]()
+    workers = list(workers)
+    last_writes = dict[str, float]()
     for path in find_record_files(folders, segments.SUFFIX):
         with suppress(OSError):
             host = path.stem.rpartition(".")[0]

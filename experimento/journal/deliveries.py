@@ -83,7 +83,8 @@ class Deliveries:
                 (delivery for delivery in unended if delivery.start is None), key=_get_receipt_time, reverse=True
             )
             delivery = self._pick(event, waiting)
-            delivery.start, delivery.name = event, event.name
+            delivery.start = event
+            delivery.name = event.name
         elif event.kind in _ENDS and (ended := _find_ended(event, unended)):
             ended.end = event
 

@@ -85,13 +85,17 @@ def infer_gaps(
         skips_a_step = task.received < task.started or task.started < task.finished + task.ignored
         is_garbled = task.is_mixed and task.published < 2 and task.received < 2 and not task.replaced
         if task.is_shared or is_garbled or (skips_a_step and has_receipts):
-            damage, name = Damage.CORRUPT, ""
+            damage = Damage.CORRUPT
+            name = ""
         elif task.request and task.parent and task.parent not in tasks and task.parent not in ignored:
-            damage, name = Damage.PARENT, task.name
+            damage = Damage.PARENT
+            name = task.name
         elif task.request and task.published <= task.resent and not task.unsent and not task.parent:
-            damage, name = Damage.PUBLISHER, task.name
+            damage = Damage.PUBLISHER
+            name = task.name
         elif task.request and not (task.published or task.unsent) and _has_ended(tasks.get(task.parent)):
-            damage, name = Damage.PUBLISHER, task.name  # a killed parent may not have written the line
+            damage = Damage.PUBLISHER  # a killed parent may not have written the line
+            name = task.name
         else:
             continue
         if damage is Damage.PARENT and task.published:
@@ -99,7 +103,8 @@ def infer_gaps(
         if is_past and is_past(task):
             continue
         gap = gaps.setdefault((damage, name or task.host), Gap(task.host, 0, 0, 0, since=inf, damage=damage, name=name))
-        gap.since, gap.until = min(gap.since, task.first), max(gap.until, task.at)
+        gap.since = min(gap.since, task.first)
+        gap.until = max(gap.until, task.at)
     return list(gaps.values())
 
 
@@ -144,7 +149,8 @@ class Writer:
         if number > self.last:
             if number > self.last + 1:
                 self.gaps.append(Gap(self.host, self.last + 1, number - 1, at, since=self.at))
-            self.last, self.at = number, at
+            self.last = number
+            self.at = at
         else:  # threads may write their lines out of order
             self.gaps = [part for gap in self.gaps for part in gap.without(number)]
 

@@ -21,7 +21,9 @@ class LazyMapping(Mapping[str, Value]):
         may_hide: Callable[[str], bool],
         load: Callable[[], Mapping[str, Value]],
     ) -> None:
-        self.loaded, self._hidden, self._may_hide = loaded, hidden, may_hide
+        self.loaded = loaded
+        self._hidden = hidden
+        self._may_hide = may_hide
         self.load = cache(load)
 
     def __len__(self) -> int:

@@ -187,7 +187,9 @@ class Journals:
                 yield Gap(host, 0, 0, segment.first or inf, made_way=True)
 
     def _read_segment(self, path: Path, source: BinaryIO, progress: Callable[[int], object]) -> None:
-        host, segment, line_count = parse_segment_name(path)[1], self._segments.setdefault(path, Segment()), 0
+        host = parse_segment_name(path)[1]
+        segment = self._segments.setdefault(path, Segment())
+        line_count = 0
         for block, length in read_blocks(source, path, segment):
             line_count += self._ingest_block(path, host, block, Origin(source, segment.end - length))
             progress(length)
@@ -211,7 +213,8 @@ class Journals:
 
     def _ingest_lines(self, path: Path, host: str, lines: Iterable[str]) -> None:
         segment = self._segments[path]
-        writers, corrupt = self._writers, segment.corrupt
+        writers = self._writers
+        corrupt = segment.corrupt
         record_event = (
             self.index.lines.add if self.index else partial(self._record_task, cast("dict[str, Task]", self.tasks))
         )
@@ -219,7 +222,8 @@ class Journals:
             try:
                 event = _parse_strictly(line)
                 writer = writers[host, event.process]
-                number, time = int(event.number), int(event.time)
+                number = int(event.number)
+                time = int(event.time)
                 if not writer.has(number):  # otherwise it comes from a copy of the journal
                     if event.kind == "worker":
                         self._record_worker(event)
@@ -239,7 +243,8 @@ class Journals:
 
     def _record_worker(self, event: Event) -> None:
         self._workers.add(event.name)
-        peer, time = event.detail or event.name, int(event.time)
+        peer = event.detail or event.name
+        time = int(event.time)
         self._peers[peer] = min(time, self._peers.get(peer, time))
 
     def _record_task(self, tasks: dict[str, Task], event: Event, writer: Writer) -> None:

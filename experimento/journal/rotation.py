@@ -65,13 +65,15 @@ class Pins:
 
     def follow(self, stop: threading.Event) -> None:
         """Scan whenever a folder changes, until `stop` is set."""
-        modified_times, rescan_at = None, 0.0
+        modified_times = None
+        rescan_at = 0.0
         while not stop.wait(_POLL_INTERVAL):
             folders = {*self.folders, *(path.parent for path in self._pins)}
             if (
                 current_times := [_get_modified_ns(folder) for folder in sorted(folders)]
             ) != modified_times or time.monotonic() >= rescan_at:
-                modified_times, rescan_at = current_times, time.monotonic() + _RESCAN_INTERVAL
+                modified_times = current_times
+                rescan_at = time.monotonic() + _RESCAN_INTERVAL
                 self.scan()
 
     def scan(self) -> None:
@@ -130,7 +132,9 @@ class _FileSlice(io.RawIOBase):
     """A part of a file, with a position of its own. It closes its descriptor."""
 
     def __init__(self, descriptor: int, start: int, length: int | None) -> None:
-        self._descriptor, self._start, self._position = descriptor, start, 0
+        self._descriptor = descriptor
+        self._start = start
+        self._position = 0
         self._length = os.fstat(descriptor).st_size if length is None else length
 
     def readable(self) -> bool:
@@ -166,7 +170,8 @@ def pin_segments(folders: Sequence[Path], *, for_run: bool = False) -> Iterator[
     if not folders or get_pins(folders) or not get_descriptor_limit():
         yield
         return
-    pins, stop = Pins(folders), threading.Event()
+    pins = Pins(folders)
+    stop = threading.Event()
     pins.scan()
     if for_run:
         with suppress(OSError):  # reading the journals will report it

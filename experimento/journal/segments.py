@@ -36,7 +36,8 @@ class Segment:
 
     def advance(self, time: int) -> None:
         """Record a readable line, which ends any run of unreadable ones."""
-        self.first, self.last = self.first or time, time
+        self.first = self.first or time
+        self.last = time
         if self.corrupt and self.corrupt[-1].until == inf:
             self.corrupt[-1].until = time
 
@@ -74,7 +75,8 @@ def read_blocks(source: BinaryIO, path: Path, segment: Segment) -> Iterator[tupl
     """Yield a file's new complete lines in blocks, with their sizes. An unterminated line is left for the next read."""
     segment.is_cut = False
     if source.seek(0, os.SEEK_END) < segment.end:  # truncated in place: reread, skipping known lines
-        segment.end, segment.has_shrunk = 0, True
+        segment.end = 0
+        segment.has_shrunk = True
     source.seek(0)
     head = source.read(_HEAD_SIZE)
     codec, mark = detect_encoding(head)
@@ -104,7 +106,8 @@ def _read_resaved_blocks(source: BinaryIO, path: Path, segment: Segment) -> Iter
     source.seek(0)
     lines = stream_lines(source, path, None, allow_nul=True)
     while block := list(islice(lines, _RESAVED_BLOCK_LINES)):
-        previous_end, segment.end = segment.end, max(segment.end, source.tell())
+        previous_end = segment.end
+        segment.end = max(segment.end, source.tell())
         yield block, segment.end - previous_end
 
 

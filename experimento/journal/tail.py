@@ -26,7 +26,8 @@ class JournalTail:
 
     def __init__(self, folders: Iterable[Path], *, backlog: int = 0, relist: float = 0.0) -> None:
         """Start `backlog` bytes before the end of each segment, and look for new segments every `relist` seconds."""
-        self._folders, self._relist = tuple(folders), relist
+        self._folders = tuple(folders)
+        self._relist = relist
         self._paths: list[tuple[Path, str]] = []
         self._listed_at = -inf
         self._segments = {path: Segment(max(0, size - backlog)) for _folder, path, size in self._measure_segments()}

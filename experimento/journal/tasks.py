@@ -104,7 +104,8 @@ class Task:
 
     def note(self, event: Event, host: str, process: str) -> None:
         """Record one event from a process on a host. Raises ValueError if the event is malformed."""
-        kind, time = event.kind, int(event.time)
+        kind = event.kind
+        time = int(event.time)
         if kind not in _KINDS:
             raise ValueError(kind[:100])
         if kind == "expires":
@@ -136,7 +137,8 @@ class Task:
             self.ended = time
         if not 0 < self.first <= time:
             self.first = time
-        self.at, self.host = time, host
+        self.at = time
+        self.host = host
 
     def _is_resent(self, event: Event, process: str) -> bool:
         """Return whether a publication was made by a run of this same id.
@@ -148,13 +150,16 @@ class Task:
 
     def _record_worker_event(self, counter: str, detail: str, process: str) -> None:
         """Track which processes received and are running this id."""
-        self.process, self.is_open = process, counter in ("received", "started")
+        self.process = process
+        self.is_open = counter in ("received", "started")
         if counter == "received":
-            self.queue, self.receiver = self.queue or intern(detail), process  # a worker knows the routing key only
+            self.queue = self.queue or intern(detail)  # a worker knows the routing key only
+            self.receiver = process
         elif counter == "started":
             self.runners += (process,)
             if attempt := _ATTEMPT.match(detail):
-                self.has_canvas, self.attempts = True, self.attempts | 1 << int(attempt[1])
+                self.has_canvas = True
+                self.attempts = self.attempts | 1 << int(attempt[1])
             self.is_broadcast |= detail.endswith(BROADCAST)
             self.was_redelivered |= detail.endswith(REDELIVERED)
         else:

@@ -32,7 +32,8 @@ def measure_timings(events: Iterable[Event], etas: Mapping[str, float]) -> dict[
         elif event.kind == "started":
             starts[event.task, event.process] = time
             if receipt := receipts.pop(event.task, None):
-                timing, eta = timings[event.name], _parse_eta(event.detail)
+                timing = timings[event.name]
+                eta = _parse_eta(event.detail)
                 timing.delay = max(timing.delay, eta - receipt[1])
                 timing.wait = max(timing.wait, time - max(eta, receipt[2]))
         elif event.kind in _ENDS and (start := starts.pop((event.task, event.process), None)):

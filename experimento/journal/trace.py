@@ -19,7 +19,8 @@ class Trace:
     @classmethod
     def of(cls, name: str, entries: Sequence[JournalEntry], *others: str) -> "Trace":
         """Select the events of the request that has this id, or a task with this id; likewise for the `others`."""
-        events, names = [entry.event for entry in entries if entry.event.task], {name, *others}
+        events = [entry.event for entry in entries if entry.event.task]
+        names = {name, *others}
         requests = {*names, *(event.request for event in events if event.task in names)} - {""}
         tasks = {event.task for event in events if event.task in names or event.request in requests}
         while more := {event.task for event in events if event.parent in tasks and not event.request} - tasks:

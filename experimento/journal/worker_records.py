@@ -29,7 +29,8 @@ class Liveness:
 
     def __init__(self, folders: Iterable[Path] = (), containers: Sequence[Container] = ()) -> None:
         self._marks = {path.name for path in find_record_files(folders, ENDED)}
-        self._containers, self._hostname = containers, socket.gethostname()
+        self._containers = containers
+        self._hostname = socket.gethostname()
 
     def check(self, host: str, process: str, worker: str = "") -> bool | None:
         """Return None if it is unknown. `worker` is the main process of a pool process, which ended with it."""
@@ -72,7 +73,8 @@ def read_beats(folders: Iterable[Path]) -> list[Beat]:
 def read_publishers(folders: Iterable[Path]) -> list[Publisher]:
     """Return the processes that have published and are no workers, oldest first. They are recorded from 1.7 on."""
     folders = tuple(folders)
-    publishers, liveness = {}, Liveness(folders)
+    publishers = {}
+    liveness = Liveness(folders)
     for path in find_record_files(folders, publisher_record.SUFFIX):
         with suppress(*_DAMAGE):
             record = _load(path)

@@ -76,7 +76,8 @@ def list_obstacles(sightings: Iterable[Sighting]) -> list[str]:
 
 def explain_early_end(observations: Observations) -> str:
     """Explain why the experiment ended before its plan; "" if it did not."""
-    done, planned = len(observations["repetitions"]), observations["planned"]
+    done = len(observations["repetitions"])
+    planned = observations["planned"]
     if done >= planned and observations["stopped"] is None:
         return ""
     why = describe_obstacle(observations["stopped"]) or _("el experimento se interrumpió")
@@ -90,7 +91,8 @@ def count_sightings(sightings: Iterable[Sighting], outcome: str) -> int:
 
 def describe_detection(observations: Observations, requirements: Sequence[Requirement]) -> Detection:
     """Return the figures of a repeated fault, including each percentile that a requirement names."""
-    failures, recoveries = select_sightings(observations, DETECTION), select_sightings(observations, RECOVERY_DETECTION)
+    failures = select_sightings(observations, DETECTION)
+    recoveries = select_sightings(observations, RECOVERY_DETECTION)
     required = [item.share for item in requirements if item.of_monitor and item.kind is MetricKind.TIME]
     shares = sorted({*_SHARES, *required})
     return {
@@ -134,11 +136,9 @@ def estimate_percentile(sightings: Sequence[Sighting], share: float) -> Percenti
 
 def estimate_miss_share(failures: Sequence[Sighting]) -> MissShare:
     """Return the share of misses. Its upper bound counts the unobserved repetitions as misses."""
-    missed, unobserved, total = (
-        count_sightings(failures, "missed"),
-        count_sightings(failures, "unobserved"),
-        len(failures),
-    )
+    missed = count_sightings(failures, "missed")
+    unobserved = count_sightings(failures, "unobserved")
+    total = len(failures)
     return {
         "count": missed,
         "ratio": missed / (total - unobserved) if total > unobserved else None,
@@ -149,7 +149,8 @@ def estimate_miss_share(failures: Sequence[Sighting]) -> MissShare:
 
 def summarize_false_alarms(observations: Observations) -> FalseAlarms:
     """Return the false alarms, with exact Poisson bounds for their rate while the component was healthy."""
-    number, hours = len(observations["false_alarms"]), observations["healthy"] / HOUR
+    number = len(observations["false_alarms"])
+    hours = observations["healthy"] / HOUR
     low_count, high_count = bound_poisson_mean(number)
     return {
         "count": number,
@@ -180,7 +181,8 @@ def _summarize_times(sightings: Sequence[Sighting], shares: Iterable[float]) -> 
 
 
 def _summarize_repetition(repetition: Repetition) -> RepetitionEntry:
-    failure, recovery = repetition["failure"], repetition["recovery"]
+    failure = repetition["failure"]
+    recovery = repetition["recovery"]
     return {
         "wait": repetition["wait"],
         "injected": failure["start"],

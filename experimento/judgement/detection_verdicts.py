@@ -44,10 +44,8 @@ def judge_detection(requirement: Requirement, observations: Observations | None,
     if observations is None:
         why = _("esta ejecución no repitió ningún fallo: se mide con python -m experimento faults run")
         return make_result(requirement, Verdict.INCONCLUSIVE, why)
-    sightings, stopped = (
-        detection.select_sightings(observations, requirement.subject),
-        detection.explain_early_end(observations),
-    )
+    sightings = detection.select_sightings(observations, requirement.subject)
+    stopped = detection.explain_early_end(observations)
     if requirement.subject == FALSE_ALARMS:
         item = _judge_false_alarms(requirement, observations, sightings, is_complete=not stopped)
     elif all(sighting["outcome"] == "unobserved" for sighting in sightings):
@@ -67,7 +65,8 @@ def is_refuted(requirement: Requirement, observations: Observations, tested: int
 
     Stopping at that point gives the verdict of the planned sample, so it adds no error.
     """
-    sightings, planned = detection.select_sightings(observations, requirement.subject), observations["planned"]
+    sightings = detection.select_sightings(observations, requirement.subject)
+    planned = observations["planned"]
     if requirement.kind is MetricKind.RATE:
         # A rate has no planned sample, so each of the planned looks gets an equal part of the error.
         item = judge_detection(requirement, observations)
@@ -97,24 +96,27 @@ def _count_successes(requirement: Requirement, sightings: Sequence[Sighting]) ->
 
 def _judge_share(requirement: Requirement, sightings: Sequence[Sighting], tested: int, *, is_complete: bool) -> Item:
     """Judge a percentile or a share of misses, as the share of independent repetitions that comply."""
-    total, (certain, possible) = len(sightings), _count_successes(requirement, sightings)
+    total = len(sightings)
+    (certain, possible) = _count_successes(requirement, sightings)
     interval = Interval(exact(certain, total).low, exact(possible, total).high)
     verdict = compare_with_target(interval, requirement.share)
     observed: float | None
     if requirement.kind is MetricKind.TIME:
         figures = detection.estimate_percentile(sightings, requirement.share)
-        observed, reported_interval = figures["value"] if figures else None, interval
-        parts, conclusions = _describe_reports(requirement, sightings, certain), _TIME_CONCLUSIONS
+        observed = figures["value"] if figures else None
+        reported_interval = interval
+        parts = _describe_reports(requirement, sightings, certain)
+        conclusions = _TIME_CONCLUSIONS
     else:
-        observed, reported_interval = (
-            detection.estimate_miss_share(sightings)["ratio"],
-            Interval(1 - interval.high, 1 - interval.low),
-        )
-        parts, conclusions = [_describe_misses(sightings)], _MISS_CONCLUSIONS
+        observed = detection.estimate_miss_share(sightings)["ratio"]
+        reported_interval = Interval(1 - interval.high, 1 - interval.low)
+        parts = [_describe_misses(sightings)]
+        conclusions = _MISS_CONCLUSIONS
     parts += _describe_unobserved(sightings)
     if is_complete or verdict is Verdict.NOT_MET:  # a run that ended early can only refute
         parts.append(_(conclusions[verdict], share=percent(requirement.share)))
-    needed, chance = None, intervals.binomial_p_value(possible, total, requirement.share)
+    needed = None
+    chance = intervals.binomial_p_value(possible, total, requirement.share)
     if verdict is Verdict.NOT_MET and is_complete and chance > ALPHA / tested:
         needed = intervals.count_repetitions_needed(possible, total, requirement.share, tested)
     elif verdict is Verdict.INCONCLUSIVE:
@@ -151,7 +153,8 @@ def _judge_false_alarms(
     requirement: Requirement, observations: Observations, failures: Sequence[Sighting], *, is_complete: bool
 ) -> Item:
     alarms = detection.summarize_false_alarms(observations)
-    number, seconds = alarms["count"], alarms["healthy"] / 1e6
+    number = alarms["count"]
+    seconds = alarms["healthy"] / 1e6
     if alarms["low"] is None or alarms["high"] is None:
         return make_result(requirement, Verdict.INCONCLUSIVE, _("no se pudo observar el monitor sin fallo"))
     parts = [describe_false_alarms(number, alarms["healthy"])]
@@ -165,7 +168,8 @@ def _judge_false_alarms(
             )
         verdict = decide_count(requirement, number, inf if doubts else number)
         return make_result(requirement, verdict, "; ".join(parts + doubts), observed=number)
-    low, high = alarms["low"] / 3_600, alarms["high"] / 3_600
+    low = alarms["low"] / 3_600
+    high = alarms["high"] / 3_600
     is_met = high <= requirement.value and not doubts
     verdict = Verdict.NOT_MET if low > requirement.value else Verdict.MET if is_met else Verdict.INCONCLUSIVE
     rate = _format_hourly_rate(requirement.value * 3_600)

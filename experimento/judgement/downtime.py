@@ -100,7 +100,8 @@ def judge_time(outages: Outages, worth: float, target: float | None, progress: f
     `is_plain_failure`.
     """
     size = max(outages.observed / worth, outages.longest)
-    up, count = outages.observed - outages.down, len(outages.lasted)
+    up = outages.observed - outages.down
+    count = len(outages.lasted)
     interval = bound_availability(outages, size)
     verdict = None if target is None else compare_with_target(interval, target)
     down_share = outages.down / outages.observed

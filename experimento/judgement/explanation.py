@@ -76,7 +76,8 @@ def explain_judgement(
 
 def _describe_uncertainty(requirement: Requirement, judgement: Judgement) -> str:
     """Return the interval and the clustering, as clauses that continue a reason."""
-    estimate, reason = judgement.estimate, ""
+    estimate = judgement.estimate
+    reason = ""
     if judgement.lone_outage is not None:  # the advice says why the sample is worth so little
         return f"; {describe_interval(*estimate.interval)}" if estimate.bounded else ""
     if judgement.needed is None:  # otherwise the advice on the outage replaces the interval

@@ -104,7 +104,8 @@ def _find_failure_streaks(run: Run, measures: Measures) -> Iterator[IncidentEntr
 def _iter_injected_incidents(observations: Observations) -> Iterator[IncidentEntry]:
     previous = None  # the last recovery, also from a repetition that is not listed
     for repetition in observations["repetitions"]:
-        failure, recovery = repetition["failure"], repetition["recovery"]
+        failure = repetition["failure"]
+        recovery = repetition["recovery"]
         recovered = None if recovery["outcome"] == "missed" else recovery["at"] or recovery["end"]
         if failure["outcome"] != "unobserved":
             yield {

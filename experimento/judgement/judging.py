@@ -100,7 +100,8 @@ def _judge_requests(
             for item, requirement in zip(items, requirements, strict=True)
         ]
     if discounted := discount_client_limits(run, measures):
-        best_case, cause = count_as_served(discounted[0], unknown), discounted[1]
+        best_case = count_as_served(discounted[0], unknown)
+        cause = discounted[1]
         items = [
             _downgrade_if_client_limited(item, _judge_requirement(run, best_case, requirement, assumption), cause)
             if requirement.kind is not MetricKind.COUNT and item["verdict"] != Verdict.MET
@@ -300,7 +301,8 @@ def _weigh_closed_load(
     Waiting users send fewer requests, so the share of requests understates outages, while the ASR asks for "99 % of the
     time". The share by time has no confidence interval, so it gives NOT_MET only as a plain failure or a wide miss.
     """
-    by_time, target = item["by_time"], item["target"]
+    by_time = item["by_time"]
+    target = item["target"]
     if not is_closed_model(plan) or by_time is None or by_time >= target or item["verdict"] == Verdict.NOT_MET:
         return item
     outage_share = _measure_outage_share(measures, good, selection)

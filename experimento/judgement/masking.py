@@ -62,9 +62,11 @@ def list_active_faults(run: Run) -> list[ActiveFault]:
                 later.at for later in run.events[index:] if (later.kind, later.name) == (EventKind.UNDONE, event.name)
             )
             undone = next(ends, last)
-            injected, undoing = event.at, max(undone, event.at + DEFAULT_HOLD)
+            injected = event.at
+            undoing = max(undone, event.at + DEFAULT_HOLD)
             if run.injection is not None:
-                injected, undoing = run.injection["injected"], run.injection["undoing"] or _NEVER
+                injected = run.injection["injected"]
+                undoing = run.injection["undoing"] or _NEVER
                 undoing = undoing if undoing - injected >= _INSTANT else injected + DEFAULT_HOLD
             faults.append(ActiveFault(event.at, injected, undoing, max(undone, min(undoing, last))))
     return faults
@@ -77,7 +79,8 @@ def list_fault_spans(run: Run) -> list[tuple[int, int]]:
 
 def select_requests(run: Run, measures: Measures) -> Masking:
     """Sort the requests by their relation to the run's faults."""
-    faults, failed = list_active_faults(run), ~measures.served
+    faults = list_active_faults(run)
+    failed = ~measures.served
     during = np.zeros(len(failed), bool)
     for fault, recovered in _pair_with_recoveries(faults, measures):
         during |= (measures.done >= np.where(failed, fault.started, fault.injected)) & (measures.intended < recovered)

@@ -55,7 +55,8 @@ def compute_share_by_time(intended: NDArray[np.int64], good: Flags, selection: F
     """
     spans = compute_time_weights(intended)
     if selection is not None:
-        good, spans = good[selection], spans[selection]
+        good = good[selection]
+        spans = spans[selection]
     return min(1.0, float(np.average(good, weights=spans))) if spans.any() else None
 
 

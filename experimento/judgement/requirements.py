@@ -22,8 +22,10 @@ DEFAULT = ("service>=99%", "lost==0")
 SHARES = ("service", "reported")
 COUNTS = ("lost", "duplicated", "unexpected", "altered", "unanswered", "in_flight")
 MASKED = "masked"  # the share of requests served while a fault was active
-DETECTION, RECOVERY_DETECTION = "detection", "recovery_detection"  # times until the monitor reports down, and up again
-MISSES, FALSE_ALARMS = "misses", "false_alarms"
+DETECTION = "detection"  # the time until the monitor reports down
+RECOVERY_DETECTION = "recovery_detection"  # the time until it reports up again
+MISSES = "misses"
+FALSE_ALARMS = "false_alarms"
 OF_MONITOR = (DETECTION, RECOVERY_DETECTION, MISSES, FALSE_ALARMS)
 _SYNTAX = re.compile(r"(?:([a-z_]+)_)??(?:p\(?([0-9.,]+)\)?|([a-z_]+))\s*(>=|<=|==|>|<)\s*([0-9.,][^<>=]*)").fullmatch
 _MAX_LENGTH = 1_000  # characters
@@ -100,23 +102,28 @@ def _suggest_requirement(text: str, hops: Collection[str]) -> str:
     if len(text) > _MAX_LENGTH or not (match := _LOOSE_SYNTAX(_normalise(text))):
         return ""
     name, operator, amount = (part.strip() for part in match.groups())
-    statistic, stages = _STATISTIC.search(name), (GET, *hops, END_TO_END, DETECTION, RECOVERY_DETECTION)
+    statistic = _STATISTIC.search(name)
+    stages = (GET, *hops, END_TO_END, DETECTION, RECOVERY_DETECTION)
     metrics = {metric: metric for metric in (*SHARES, MASKED, *COUNTS, MISSES, FALSE_ALARMS, *stages)} | _SYNONYMS
     bare_name = "_".join(re.findall(r"[^\W_]+", _STATISTIC.sub(" ", name))) or (GET if statistic else "")
     if not (closest := get_close_matches(bare_name, metrics, 1, 0.75)):
         return ""
-    metric, is_bare = metrics[closest[0]], not quantities.has_unit(amount)
+    metric = metrics[closest[0]]
+    is_bare = not quantities.has_unit(amount)
     operator = {"=": "==", "=>": ">=", "=<": "<="}.get(operator, operator)
     if metric in stages:
         rank = (statistic[1] or ("50" if statistic[2] else "95")) if statistic else "95"
         metric = f"p{rank}" if metric == GET else f"{metric}_p{rank}"
         unit = "s" if metric.startswith((DETECTION, RECOVERY_DETECTION)) else "ms"
-        operators, amounts = ("<",), [amount + unit if is_bare else amount] if amount else ["5s"]
+        operators = ("<",)
+        amounts = [amount + unit if is_bare else amount] if amount else ["5s"]
     elif metric in (*SHARES, MASKED):
         is_all = quantities.or_none(quantities.share, amount) == 1 or amount == "100"
-        operators, amounts = (">=",), ["99.9%"] if is_all else [amount, f"{amount}%"] if amount else ["99%"]
+        operators = (">=",)
+        amounts = ["99.9%"] if is_all else [amount, f"{amount}%"] if amount else ["99%"]
     else:
-        operators, amounts = ("<=",) if amount.strip("0") else ("==",), [amount or "0"]
+        operators = ("<=",) if amount.strip("0") else ("==",)
+        amounts = [amount or "0"]
     for candidate in (f"{metric}{sign}{value}" for sign in (operator, *operators) for value in amounts):
         with suppress(ConfigurationError):
             return _parse_exactly(candidate, hops, strict=True).text

@@ -180,7 +180,8 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         masked = estimate_masked_share(
             measures.served[requests.counted], count_affected_requests(read_declared_outage(run.plan), measures.clock)
         )
-        stray, doubt = int(requests.stray.sum()), explain_masking_doubt(run, measures)
+        stray = int(requests.stray.sum())
+        doubt = explain_masking_doubt(run, measures)
         summary["masked"] = {**_serialise_share(masked), "bounded": True, "stray": stray, "doubt": doubt}
     if run.observations is not None:
         summary["detection"] = describe_detection(run.observations, requirements)
@@ -350,8 +351,10 @@ def _build_timeline(measures: Measures, effect: float) -> Timeline:
     span = (int(measures.intended[-1]) - start) / 1e6
     step = next((step for step in _STEPS if span / step < _POINTS), max(_STEPS[-1], (span + 1) / _POINTS))
     slot = (measures.intended - start) // round(step * 1e6)
-    total, good = np.bincount(slot), np.bincount(slot, measures.served).astype(int)
-    cumulative_total, served = np.cumsum(total), np.cumsum(good)
+    total = np.bincount(slot)
+    good = np.bincount(slot, measures.served).astype(int)
+    cumulative_total = np.cumsum(total)
+    served = np.cumsum(good)
     known = cumulative_total / effect >= MIN_EFFECTIVE_SIZE
     low = np.where(known, lower_bounds(served / effect, cumulative_total / effect), 0.0)
     high = np.where(known, upper_bounds(served / effect, cumulative_total / effect), 1.0)

@@ -84,7 +84,8 @@ def _trace_back(reach: list[dict[int, int]], diagonal: int, size: int) -> Intege
     # Backtrack: record the matches after each edit, then undo that edit. On a tie, prefer a substitution.
     partners = np.full(size, -1, dtype=np.int64)
     for edits in range(len(reach) - 1, -1, -1):
-        start, end = _find_furthest_start(reach, edits, diagonal), reach[edits][diagonal]
+        start = _find_furthest_start(reach, edits, diagonal)
+        end = reach[edits][diagonal]
         partners[start:end] = np.arange(start + diagonal, end + diagonal)
         if edits:
             previous = reach[edits - 1]
@@ -96,7 +97,9 @@ def _trace_back(reach: list[dict[int, int]], diagonal: int, size: int) -> Intege
 def _measure_common_prefix(left: Statuses, right: Statuses) -> int:
     """Return the length of the common prefix, comparing chunks of growing size."""
     # Most prefixes are short, so avoid comparing up to a million remaining items on every call.
-    size, offset, step = min(len(left), len(right)), 0, 32
+    size = min(len(left), len(right))
+    offset = 0
+    step = 32
     while offset < size:
         different = left[offset : offset + step][: size - offset] != right[offset : offset + step][: size - offset]
         first = int(different.argmax())

@@ -42,7 +42,8 @@ class IdColumns:
     @classmethod
     def _sorted(cls, high: Words, low: Words) -> "IdColumns":
         order = np.lexsort((low, high))
-        high, low = high[order], low[order]
+        high = high[order]
+        low = low[order]
         is_first = np.ones(len(high), dtype=bool)
         is_first[1:] = (high[1:] != high[:-1]) | (low[1:] != low[:-1])
         return cls(high[is_first], low[is_first])

@@ -257,7 +257,9 @@ def _locate_lines(
 def _parse_events(pieces: Iterable[Bytes], plain: list[str], path: Path) -> LogLines:
     """Parse `logs.txt`, numbering lines from 0; refuse it if too much is neither a check's line nor in `plain`."""
     parts: list[LogLines] = []
-    first, lines, size = 0, FOREIGN_LINES + len(plain), FOREIGN_BYTES + sum(len(line.encode()) for line in plain)
+    first = 0
+    lines = FOREIGN_LINES + len(plain)
+    size = FOREIGN_BYTES + sum(len(line.encode()) for line in plain)
     for data in pieces:
         part = parse_log_lines(data, first)
         parts.append(part)

@@ -66,14 +66,16 @@ def parse_log_lines(data: Bytes, first: int) -> LogLines:
     """
     starts, lengths = _find_line_bounds(data)
     is_parsed = np.zeros(len(starts), dtype=bool)
-    walls, numbers = [], []
+    walls = []
+    numbers = []
     for template in TEMPLATES:
         length = len(_FRAME) + len(template.tail)
         lines = np.flatnonzero(lengths == length)
         table = _stack_lines(data, starts[lines], length)
         is_valid = (table[:, len(_FRAME) :] == template.tail).all(axis=1)
         if not is_valid.all():
-            lines, table = lines[is_valid], table[is_valid]
+            lines = lines[is_valid]
+            table = table[is_valid]
         wall, is_valid = _parse_wall_times(table)
         lines = lines[is_valid]
         is_parsed[lines] = True

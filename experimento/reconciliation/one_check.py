@@ -79,10 +79,12 @@ def _locate_steps(logs_dir: Path, steps: Sequence[RecordedHop]) -> list[Recorded
         with suppress(OSError, ValueError), files.open_bytes(path, "rb") as file:  # ValueError: an empty file
             with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
                 offsets = {n: data.rfind(step.line.encode()) for n, step in enumerate(located) if not step.file}
-            position, number = 0, 1
+            position = 0
+            number = 1
             for index, offset in sorted(offsets.items(), key=lambda item: item[1]):
                 while position < offset and (piece := file.read(min(offset - position, 1 << 20))):
-                    position, number = position + len(piece), number + piece.count(b"\n")
+                    position = position + len(piece)
+                    number = number + piece.count(b"\n")
                 if offset >= 0:
                     located[index] = located[index]._replace(file=path.name, number=number)
         if all(step.file for step in located):

@@ -29,7 +29,9 @@ def reconcile(evidence: SuiteSnapshot, wanted: IdColumns | None = None) -> Recon
     3. Each ledger event has its line in `logs.txt`, and each line has its event.
     4. The ledger's answers match the lines of `call_center_status.txt`, in order.
     """
-    scope, findings, rows = Scope(evidence, wanted), Discrepancies(), evidence.rows
+    scope = Scope(evidence, wanted)
+    findings = Discrepancies()
+    rows = evidence.rows
     pending = np.zeros(len(rows.ids), dtype=bool)
     positions = rows.ids.positions(evidence.pending)
     pending[positions[positions >= 0]] = True
@@ -38,7 +40,8 @@ def reconcile(evidence: SuiteSnapshot, wanted: IdColumns | None = None) -> Recon
     waiting = evidence.pending.holds(scope.outside)
     unknown = scope.outside.subset(~waiting)
     was_cut = np.array([unknown.text(index) <= evidence.cut.up_to for index in range(len(unknown))], dtype=bool)
-    vanished, cut = unknown.subset(~was_cut), int(was_cut.sum())
+    vanished = unknown.subset(~was_cut)
+    cut = int(was_cut.sum())
     _report_lost_checks(rows, np.flatnonzero(lost), vanished, findings)
     _check_rows(rows, scope.rows, findings)
     compare_events(evidence, scope, findings)

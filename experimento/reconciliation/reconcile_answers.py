@@ -21,7 +21,8 @@ def compare_answers(evidence: SuiteSnapshot, scope: Scope, findings: Discrepanci
         return
     expected, owners = _build_expected_answers(evidence, scope, findings, len(evidence.answers))
     if not np.array_equal(expected, evidence.answers):
-        in_scope, known = np.full(len(owners), scope.everything), owners >= 0
+        in_scope = np.full(len(owners), scope.everything)
+        known = owners >= 0
         in_scope[known] = scope.rows[owners[known]]
         classifier = _RegionClassifier(evidence, expected, owners, evidence.answers, in_scope)
         for region in find_differences(expected, evidence.answers):
@@ -36,7 +37,8 @@ def _build_expected_answers(
     evidence: SuiteSnapshot, scope: Scope, findings: Discrepancies, line_count: int
 ) -> tuple[Statuses, Integers]:
     """Return the status that each line should show and the row that it belongs to (-1: none)."""
-    rows, written = evidence.rows, evidence.answers_written
+    rows = evidence.rows
+    written = evidence.answers_written
     numbered = np.flatnonzero(rows.line != NO_LINE)
     size = min(written, len(numbered) + line_count)  # a corrupt count must not cause a huge allocation
     numbers = rows.line[numbered]
@@ -69,9 +71,13 @@ class _RegionClassifier:
     def __init__(
         self, evidence: SuiteSnapshot, expected: Statuses, owners: Integers, actual: Statuses, in_scope: Mask
     ) -> None:
-        self._ids, self._first = evidence.rows.ids, evidence.first_answer
+        self._ids = evidence.rows.ids
+        self._first = evidence.first_answer
         self._format_line_number = evidence.answers_place
-        self._expected, self._owners, self._actual, self._in_scope = expected, owners, actual, in_scope
+        self._expected = expected
+        self._owners = owners
+        self._actual = actual
+        self._in_scope = in_scope
 
     def findings(self, region: Region) -> Iterable[Discrepancy]:
         """Compare line by line if the lengths match; otherwise compare the count of each status."""
@@ -102,13 +108,12 @@ class _RegionClassifier:
     ) -> Iterable[Discrepancy]:
         a, b, c, d = region
         for value in dict.fromkeys(values):
-            candidates, count = np.flatnonzero(self._expected[a:b] == value) + a, values.count(value)
+            candidates = np.flatnonzero(self._expected[a:b] == value) + a
+            count = values.count(value)
             if kind in (Kind.LOST, Kind.ALTERED):  # report no more checks than are in scope
                 in_scope = candidates[self._in_scope[candidates]]
-                candidates, count = (
-                    in_scope if count == len(candidates) else candidates,
-                    min(count, len(in_scope) - reported.count(value)),
-                )
+                candidates = in_scope if count == len(candidates) else candidates
+                count = min(count, len(in_scope) - reported.count(value))
                 if count <= 0:
                     continue
             ids = tuple(self._ids.text(int(row)) for row in self._owners[candidates[:MAX_CANDIDATES]] if row >= 0)
@@ -126,7 +131,8 @@ class _RegionClassifier:
         return self._format_line_number(index + self._first)
 
     def _report_mismatch(self, index: int, line: int) -> Discrepancy:
-        row, actual_text = int(self._owners[index]), _format_status(int(self._actual[line]))
+        row = int(self._owners[index])
+        actual_text = _format_status(int(self._actual[line]))
         if row < 0:
             detail = _(
                 "línea {line}: «{shown}» no es de ninguna fila del libro de registro",

@@ -48,8 +48,12 @@ class _EventComparison:
     """A single pass over the templates. Without discrepancies, each costs two sorts and one comparison."""
 
     def __init__(self, evidence: SuiteSnapshot, lines: LogLines, scope: Scope, findings: Discrepancies) -> None:
-        self._rows, self._tasks, self._lines = evidence.rows, [task for task, _ in evidence.plain], lines
-        self._scope, self._findings, self._walls = scope, findings, evidence.walls
+        self._rows = evidence.rows
+        self._tasks = [task for task, _ in evidence.plain]
+        self._lines = lines
+        self._scope = scope
+        self._findings = findings
+        self._walls = evidence.walls
         self._format_line_number = evidence.logs_place
         # A `write_log` line may match a template. It is then expected among that template's lines, numbered by the
         # index of its task.
@@ -60,7 +64,8 @@ class _EventComparison:
 
     def run(self) -> None:
         """Compare each template's lines, then classify the differences."""
-        missing, foreign = [], []
+        missing = []
+        foreign = []
         for template in range(len(TEMPLATES)):
             for lacking, strays in self._compare(template):
                 missing.append(lacking)
@@ -83,7 +88,8 @@ class _EventComparison:
         walls = np.concatenate((self._walls(self._rows.times[hop - 1][owners]), self._plain.walls[template]))
         # Lines carry no id, so hop and time identify them (decision 0005). They are written in arrival order, so sort
         # both columns first.
-        expected, logged = np.sort(walls), np.sort(self._lines.walls[template])
+        expected = np.sort(walls)
+        logged = np.sort(self._lines.walls[template])
         if np.array_equal(expected, logged):
             return
         # Owners are needed only when something differs. An index beyond the rows refers to a `write_log` task.
@@ -111,7 +117,8 @@ class _EventComparison:
         duplicated = np.flatnonzero(surplus > 0)
 
         def describe_duplicate(index: int) -> Discrepancy:
-            wall, extra = int(times[duplicated[index]]), int(surplus[duplicated[index]])
+            wall = int(times[duplicated[index]])
+            extra = int(surplus[duplicated[index]])
             numbers = self._lines.numbers[template][self._lines.walls[template] == wall][:5].tolist()
             lines = ", ".join(map(self._format_line_number, numbers))
             detail = ngettext(
@@ -201,7 +208,8 @@ class _EventComparison:
 
     def _find_preceding_times(self, foreign: ForeignLines) -> Integers:
         """Return for each line the wall time of the nearest line of a template at or above it."""
-        numbers, walls = np.concatenate(self._lines.numbers), np.concatenate(self._lines.walls)
+        numbers = np.concatenate(self._lines.numbers)
+        walls = np.concatenate(self._lines.walls)
         order = np.argsort(numbers)
         index = np.searchsorted(numbers[order], foreign.number, side="right") - 1
         return np.where(index >= 0, walls[order[np.maximum(index, 0)]], _NO_TIME) if len(order) else foreign.wall
@@ -238,7 +246,8 @@ def compare_plain_lines(
 
     `sent` pairs each text with its index in `tasks`, and `seen` pairs it with its line number.
     """
-    senders, numbers = _group_by_text(sent), _group_by_text(seen)
+    senders = _group_by_text(sent)
+    numbers = _group_by_text(seen)
     if scope.everything:  # these lines belong to no check, so a list of ids excludes them
         for text, indices in senders.items():
             surplus = len(numbers.get(text, ())) - len(indices)

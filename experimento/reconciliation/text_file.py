@@ -22,7 +22,8 @@ from experimento.runs.trails import LedgerUnreadable
 
 READ_SIZE = 4 << 20  # bytes per read: bounds memory use and suits the CPU cache
 # Foreign text is held in memory to be reported, so a file with more than this is refused.
-FOREIGN_BYTES, FOREIGN_LINES = 256 * MIB, 1_000_000
+FOREIGN_BYTES = 256 * MIB
+FOREIGN_LINES = 1_000_000
 _MAX_GROWTH = 8  # maximum growth of one byte when re-saved: LF to CRLF in UTF-32
 
 
@@ -44,8 +45,11 @@ class TextFile:
 
     def __init__(self, path: Path, stack: ExitStack, kind: str = "") -> None:
         """For a rotated file, `kind` is its original name."""
-        self._path, self._kind, self._stack = path, kind or path.name, stack
-        self.name, self._block_path = path.name, path.with_name(f"{path.name}.block")
+        self._path = path
+        self._kind = kind or path.name
+        self._stack = stack
+        self.name = path.name
+        self._block_path = path.with_name(f"{path.name}.block")
         try:
             self._file: BinaryIO | None = stack.enter_context(files.open_bytes(path, "rb"))
         except FileNotFoundError:
@@ -53,7 +57,10 @@ class TextFile:
         except OSError as exc:
             raise LedgerUnreadable(_("No se puede leer {what}.", what=files.describe_error(exc))) from exc
         self._original = self._file  # `_file` becomes a converted copy if an editor saved it in another format
-        self.mark, self._size, self._foreign, self._is_replaced = Committed(), 0, 0, False
+        self.mark = Committed()
+        self._size = 0
+        self._foreign = 0
+        self._is_replaced = False
         self._is_resaved = False
         self.count = 0  # lines that `lines` has yielded
         self.is_gone = False  # rotated or deleted without the log manager noticing yet
@@ -187,7 +194,9 @@ class Generations:
     """
 
     def __init__(self, directory: Path, present: TextFile, db: sqlite3.Connection, generation: int) -> None:
-        self._directory, self._present, self._generation = directory, present, generation
+        self._directory = directory
+        self._present = present
+        self._generation = generation
         query = "SELECT generation, number, base, length, lines FROM rotated WHERE name = ? AND compared ORDER BY 1"
         self._rotated = db.execute(query, (present.name,)).fetchall() if has_rotated(db) else []
         self.offsets: dict[int, int] = {}  # generation that was read → committed lines in those before it

@@ -246,7 +246,8 @@ def _build_task_fields(task: Task | None) -> dict[str, Any]:
 
 def render_junit(account: Account, made: datetime) -> str:
     """Return JUnit XML with one test case per invariant. The results agree with the exit code."""
-    findings, notes = describe_findings(account), list_notes(account)
+    findings = describe_findings(account)
+    notes = list_notes(account)
     unknown = group_by_reason(account, Outcome.UNDER_WAY, Outcome.INCOMPLETE)
     if account.is_partial or not account.endings:
         unknown.append(("; ".join(notes), []))

@@ -48,7 +48,8 @@ def list_method_rows(summary: Summary) -> list[tuple[str, str]]:
         rows.append((_("Margen del enmascaramiento"), describe_interval(masked["low"], masked["high"])))
     if not (detection := summary.get("detection")):
         return rows
-    misses, alarms = detection["misses"], detection["false_alarms"]
+    misses = detection["misses"]
+    alarms = detection["false_alarms"]
     for title, times in (
         (N_("Detección, {rank}"), detection["failures"]),
         (N_("Detección de la recuperación, {rank}"), detection["recoveries"]),
@@ -62,7 +63,9 @@ def list_method_rows(summary: Summary) -> list[tuple[str, str]]:
 
 
 def _iter_detection_rows(detection: Detection, *, for_programs: bool) -> Iterator[tuple[str, str]]:
-    failures, misses, alarms = detection["failures"], detection["misses"], detection["false_alarms"]
+    failures = detection["failures"]
+    misses = detection["misses"]
+    alarms = detection["false_alarms"]
     format_times = _format_times_with_intervals if for_programs else _format_report_times
     if detection["stopped"]:
         yield _("Experimento incompleto"), detection["stopped"]
@@ -186,7 +189,8 @@ def _describe_incident(entry: IncidentEntry, incidents: Incidents) -> str:
     def format_with_delay(moment: int) -> str:
         return f"{format_time_with_tenths(moment)} (+{format_duration(moment - entry['first_failure'])})"
 
-    detected, recovered = entry["detected"], entry["recovered"]
+    detected = entry["detected"]
+    recovered = entry["recovered"]
     line = _(
         "incidente de {target}, {cause}: primer fallo {first}, {detected}, {recovered}",
         target=get_target_title(entry["target"]),

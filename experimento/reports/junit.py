@@ -21,7 +21,8 @@ def render_junit(summary: Summary) -> str:
     skipped, like a failed JUnit assumption. So is a "not met" that does not survive the correction for multiple
     testing.
     """
-    seconds, started = summary["run"]["seconds"], datetime.fromtimestamp(summary["run"]["started"] / 1e6, UTC)
+    seconds = summary["run"]["seconds"]
+    started = datetime.fromtimestamp(summary["run"]["started"] / 1e6, UTC)
     cases = [_judge_requirement(requirement)._replace(seconds=seconds) for requirement in summary["requirements"]]
     findings = finding_texts.format_findings(finding_texts.get_run_findings(summary))
     diagnoses = "\n".join([*summary.get("problems", ()), *findings])
@@ -37,7 +38,8 @@ def _judge_requirement(requirement: RequirementResult) -> Case:
 
 
 def _judge_accounting(summary: Summary) -> Case:
-    name, accounting = "contabilidad", summary["accounting"]
+    name = "contabilidad"
+    accounting = summary["accounting"]
     if accounting is not None and not accounting["clean"]:
         counts = ", ".join(f"{_(FINDING_TITLES[kind]).lower()}: {accounting[kind]['count']}" for kind in FINDINGS)
         message = _("los testigos no concuerdan ({counts})", counts=counts)

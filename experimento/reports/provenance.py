@@ -31,7 +31,8 @@ _LOAD: dict[str, Callable[[Any], str]] = {
 
 def list_provenance_rows(run: RunInfo) -> list[tuple[str, str]]:
     """Return the provenance as (title, text) rows. The changed settings come last."""
-    made_with, load = run["made_with"], [(_("Carga"), _describe_load(run["plan"]))]
+    made_with = run["made_with"]
+    load = [(_("Carga"), _describe_load(run["plan"]))]
     if not made_with:
         return [*load, (_("Máquina, código y ajustes"), _(UNKNOWN))]
     versions = [f"{name} {number}" for name, number in made_with.get("versions", {}).items() if number]
@@ -65,7 +66,8 @@ def describe_commit(made_with: Provenance) -> str:
     """Describe the checked-out commit and any uncommitted changes."""
     if not made_with.get("commit"):
         return _("no se sabe: no está en un repositorio de git")
-    short_hash, changes = f"{made_with['commit']:.12}", made_with.get("changes")
+    short_hash = f"{made_with['commit']:.12}"
+    changes = made_with.get("changes")
     if not changes:
         return short_hash
     return _("{commit}, con cambios sin registrar (huella {digest})", commit=short_hash, digest=changes)
@@ -80,7 +82,8 @@ def describe_clock(found: ClockInfo) -> str:
 
 
 def _describe_machine(machine: Machine) -> str:
-    cores, memory = machine.get("cores"), machine.get("memory")
+    cores = machine.get("cores")
+    memory = machine.get("memory")
     parts = [machine.get("system") or "", machine.get("cpu") or ""]
     parts += [ngettext("{n} núcleo", "{n} núcleos", cores, n=count(cores))] if cores else []
     parts += [format_gibibytes(memory)] if memory else []

@@ -60,7 +60,8 @@ class EventSummary(NamedTuple):
 
 def summarize_events(summary: Summary) -> list[EventSummary]:
     """Return one line per process and kind of event, followed by a line for the outages, if any."""
-    events, source = summary["events"]["list"], summary["events"]["source"]
+    events = summary["events"]["list"]
+    source = summary["events"]["source"]
     lines = [
         _describe_group(list(group)) for _, group in groupby(sorted(events, key=_make_group_key), key=_make_group_key)
     ]
@@ -93,7 +94,8 @@ def _describe_group(events: Sequence[EventEntry]) -> EventSummary:
 
 def _describe_outages(summary: Summary) -> Iterator[EventSummary]:
     """Yield a line with the longest outages and the request outcomes of all outages."""
-    service, number = summary["service"], summary["downtime"]["outages"]
+    service = summary["service"]
+    number = summary["downtime"]["outages"]
     stretches = summary["events"]["stretches"]
     if not number:
         return
@@ -122,7 +124,8 @@ def _describe_outages(summary: Summary) -> Iterator[EventSummary]:
 
 
 def _describe_duration(outage: OutageEntry) -> str:
-    time, requests = format_duration(outage["to"] - outage["from"]), outage["requests"]
+    time = format_duration(outage["to"] - outage["from"])
+    requests = outage["requests"]
     if outage["to"] == outage["from"]:  # an outage is measured up to the next request
         return ngettext(
             "al final de la carga ({n} petición)", "al final de la carga ({n} peticiones)", requests, n=count(requests)

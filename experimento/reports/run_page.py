@@ -121,7 +121,8 @@ def _describe_service(summary: Summary, target: float | None, budget: str | None
 
 
 def _describe_uptime(summary: Summary, target: float | None) -> Document:
-    ratio, downtime = summary["service"]["by_time"], summary["downtime"]
+    ratio = summary["service"]["by_time"]
+    downtime = summary["downtime"]
     if (proven := downtime["proven"]) is None:
         return [_show_figure(ratio), _note(_to_sentence(_(wording.BY_TIME)))]
     notes: list[Text] = []
@@ -224,7 +225,8 @@ def explain_latencies(summary: Summary) -> Paragraph:
 
 def build_trails(summary: Summary) -> Section:
     """Return sample requests, each with its time divided among the hops."""
-    title, stages = _("Recorridos de muestra"), wording.get_stage_titles(summary)
+    title = _("Recorridos de muestra")
+    stages = wording.get_stage_titles(summary)
     hops = [stage for stage in stages if stage not in (GET, END_TO_END)]
     if summary["accounting"] and not hops:
         return Section(title, [_note(_to_sentence(_("se sabe que las peticiones terminaron, pero no cuándo")))])
@@ -290,7 +292,8 @@ def _tabulate_total(title: str, parts: Sequence[tuple[str, int]], total_title: s
 def list_samples(summary: Summary) -> Section:
     """Return examples of each disagreement between the sources."""
     accounting: Mapping[str, Any] = summary["accounting"] or {}
-    names, items = _get_stage_names(summary), []
+    names = _get_stage_names(summary)
+    items = []
     for finding in FINDINGS if accounting else ():
         for sample in accounting[finding]["samples"]:
             place: list[Text] = [Styled(Untrusted(sample["id"] or _("sin id")), code=True)]
@@ -300,10 +303,8 @@ def list_samples(summary: Summary) -> Section:
                     " · ",
                     _("última noticia: {hop}", hop=hop) if finding == "lost" else _("en el salto: {hop}", hop=hop),
                 ]
-            witness, detail = (
-                Styled(Untrusted(sample["witness"]), code=True),
-                Untrusted(sample["detail"], MAX_MESSAGE_LENGTH),
-            )
+            witness = Styled(Untrusted(sample["witness"]), code=True)
+            detail = Untrusted(sample["detail"], MAX_MESSAGE_LENGTH)
             items.append(Item([Styled(_(FINDING_TITLES[finding]), bold=True), " · ", witness, ": ", detail], [place]))
     return Section(_("Muestras de los desacuerdos"), [Bullets(items)])
 
@@ -362,9 +363,13 @@ def _to_sentence(text: str) -> str:
 
 def describe_load(summary: Summary) -> Text:
     """Return one line with the size, model, rate and date of the load."""
-    run, total = summary["run"], summary["requests"]["intended"]
+    run = summary["run"]
+    total = summary["requests"]["intended"]
     plan = run["plan"]
-    model, users, per_user, rate = plan.get("model"), plan.get("threads"), plan.get("requests"), plan.get("rate")
+    model = plan.get("model")
+    users = plan.get("threads")
+    per_user = plan.get("requests")
+    rate = plan.get("rate")
     parts: list[Text] = [ngettext("{n} petición", "{n} peticiones", total, n=count(total))]
     parts += [_(MODELS[model])] if model in MODELS else []
     if users is not None and per_user is not None:
@@ -389,7 +394,9 @@ def collect_axis_marks(summary: Summary) -> dict[str, Any]:
     `bad` and `good` are failure and recovery events, `spans` are service and broker outages, and `faults` are injected
     faults.
     """
-    events, start, end = summary["events"]["list"], summary["timeline"]["start"], summary["run"]["ended"]
+    events = summary["events"]["list"]
+    start = summary["timeline"]["start"]
+    end = summary["run"]["ended"]
     outages = [(outage["from"], outage["to"]) for outage in summary["events"]["stretches"]]
     spans = {
         "spans": [*_pair_events(events, EventKind.LOST, EventKind.BACK, end), *outages],

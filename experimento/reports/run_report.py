@@ -205,7 +205,8 @@ def _build_detection(summary: Summary, *, for_programs: bool) -> Section:
 
 
 def _build_timeline(summary: Summary) -> OnPage:
-    title, events = _("Qué ocurrió entretanto"), [event.sentence for event in summarize_events(summary)]
+    title = _("Qué ocurrió entretanto")
+    events = [event.sentence for event in summarize_events(summary)]
     # The page draws each incident, so it lists only their mean times.
     means = describe_reliability(incidents) if (incidents := summary.get("incidents")) else []
     charts = [
@@ -352,7 +353,8 @@ def get_service_target(summary: Summary) -> float | None:
 
 def describe_error_budget(summary: Summary) -> str | None:
     """Describe the failures that occurred and the number that the `service` requirement allows."""
-    service, target = summary["service"], get_service_target(summary)
+    service = summary["service"]
+    target = get_service_target(summary)
     if target is None or not service["total"]:
         return None
     allowed = int(round((1 - target) * service["total"], 6))  # 1 - 0.9 falls short of 0.1 in binary
@@ -409,7 +411,8 @@ def _list_refusal_reasons(summary: Summary) -> list[str]:
 
 
 def _describe_availability(summary: Summary) -> list[str]:
-    service, reported = summary["service"], summary["reported"]
+    service = summary["service"]
+    reported = summary["reported"]
     share = _format_share(service)
     if service["basis"] == "answered":
         lines = [_("Disponibilidad del servicio: {share} (atendidas a tiempo)", share=share)]

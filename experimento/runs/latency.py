@@ -6,7 +6,8 @@ from comun.messages import PATH_HOPS
 
 PERCENTILES = {"p50": 500, "p90": 900, "p95": 950, "p99": 990, "p99.9": 999, "max": 1000}  # in thousandths
 HOPS = tuple(hop.name.lower() for hop in PATH_HOPS)  # the suite's hops; other systems define their own
-GET, END_TO_END = "get", "end_to_end"
+GET = "get"
+END_TO_END = "end_to_end"
 
 
 def pick_percentile(ordered: Sequence[int], thousandths: int) -> int:

@@ -39,10 +39,12 @@ class _Template(NamedTuple):
 
     def values(self, sentence: str) -> dict[str, str] | None:
         """Return the placeholder values in `sentence`, or None if it does not match this template."""
-        first, last = self.parts[0], self.parts[-1]
+        first = self.parts[0]
+        last = self.parts[-1]
         if not self.names:
             return {} if sentence == first else None
-        start, end = len(first), len(sentence) - len(last)
+        start = len(first)
+        end = len(sentence) - len(last)
         if start >= end or not (sentence.startswith(first) and sentence.endswith(last)):
             return None
         captured = []
@@ -121,7 +123,8 @@ def _iter_translations() -> Iterator[dict[str, str]]:
 
 def _split_template(text: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Split a template into its n + 1 literal parts and n placeholder names."""
-    parts, names = [""], []
+    parts = [""]
+    names = []
     try:
         fields = list(Formatter().parse(text))
     except ValueError:  # not a format string: its braces are literal

@@ -69,7 +69,8 @@ class Run:
     @property
     def counted(self) -> list[Record]:
         """The requests outside maintenance windows, ordered by intended time."""
-        rows, windows = sorted(self.records, key=lambda record: record.intended), self.windows
+        rows = sorted(self.records, key=lambda record: record.intended)
+        windows = self.windows
         return [row for row in rows if not any(start <= row.intended < end for start, end in windows)]
 
     @property
@@ -95,11 +96,13 @@ def read_run(path: Path) -> Run:
     folder = records.find_folder(path)
     plan = records.read_plan(folder)  # read first: it holds the format version of all files
     reconciliation = records.read_model(folder / RECONCILIATION, Reconciliation)
-    run_trails, requests = trails.read_trails(folder, len(plan.get("hops", HOPS))), records.read_records(folder)
+    run_trails = trails.read_trails(folder, len(plan.get("hops", HOPS)))
+    requests = records.read_records(folder)
     if reconciliation is not None and not _covers_requests(reconciliation, requests, run_trails):
         warning = _("lo conciliado no es de estas peticiones: se juzga solo lo que vio el cliente")
         is_merged = len(list(folder.glob("records*.jsonl"))) > 1 and _is_clean(reconciliation)
-        reconciliation, run_trails = None, {}
+        reconciliation = None
+        run_trails = {}
         plan = {**plan, "evidence": not is_merged, "warnings": [*plan.get("warnings", ()), warning]}
     if step := round(plan.get("clock_step", 0) * 1e6):
         run_trails = _remove_clock_steps(run_trails, requests, step)

@@ -50,7 +50,8 @@ def decode(fields: dict[str, Any]) -> Any:
     """
     if fields.keys() != {"code", "args"} or not isinstance(fields["code"], str):
         return fields
-    code, args = fields["code"], fields["args"]
+    code = fields["code"]
+    args = fields["args"]
     try:
         return _render(code, args)
     except (LookupError, TypeError, ValueError, ArithmeticError, AttributeError):

@@ -93,7 +93,8 @@ def read_ledger_trails(logs_dir: Path, ids: Collection[str]) -> dict[str, Trail]
 
 def find_ids_between(logs_dir: Path, start: int, end: int) -> set[str]:
     """Return the ids of the call center's checks requested from `start` to `end` (µs). Raises LedgerUnreadable."""
-    first, last = to_bytes(new_id(start, 0)), to_bytes(new_id(end + 1, 0))
+    first = to_bytes(new_id(start, 0))
+    last = to_bytes(new_id(end + 1, 0))
     with open_known_ledger(logs_dir) as ledger:
         rows = ledger.execute("SELECT id FROM checks WHERE id BETWEEN ? AND ?", (first, last))
         return {check_id for (raw,) in rows if not get_key(check_id := from_bytes(raw))}
@@ -144,7 +145,8 @@ def read_trails(run: Path, hops: int) -> dict[str, Trail]:
 
 def _parse_line(hops: int, line: str) -> tuple[str, Trail]:
     fields = validate(json.loads(line), TrailLine)
-    status, times = fields["status"], tuple(fields["trail"])
+    status = fields["status"]
+    times = tuple(fields["trail"])
     if len(times) != hops:
         raise WrongShape(_("tiene {n} de los {all} saltos", n=len(times), all=hops))
     return fields["id"], Trail(None if status is None else Status(status), times)

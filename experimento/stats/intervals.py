@@ -33,7 +33,8 @@ def bounds_against_outages(failures: int, total: int, outage: int, alpha: float 
     """
     from scipy.special import gammainccinv, gammaincinv  # noqa: PLC0415
 
-    outages, size = failures / outage, outage / total
+    outages = failures / outage
+    size = outage / total
     fewest = float(gammaincinv(outages, alpha)) if failures else 0.0
     return Interval(max(0.0, 1 - size * float(gammainccinv(outages + 1, alpha))), max(0.0, 1 - size * fewest))
 
@@ -98,7 +99,8 @@ def dispersion_p_value(failed: Flags) -> float:
     """
     from scipy.special import chdtrc  # noqa: PLC0415
 
-    total, failures = len(failed), int(failed.sum())
+    total = len(failed)
+    failures = int(failed.sum())
     if min(failures, total - failures) < _MIN_FAILURES:
         return 1.0
     blocks = min(failures, 50, total // 2)
@@ -128,12 +130,14 @@ def design_effect(values: ArrayLike) -> float:
     sample. The largest effect is returned, which is conservative.
     """
     series = np.asarray(values, float)
-    total, variance = len(series), float(np.var(series))
+    total = len(series)
+    variance = float(np.var(series))
     if not variance:
         return 1.0
     wrapped = np.concatenate((series, series[: total // 10])) - series.mean()  # wrap around so that the ends count too
     sums = np.concatenate(([0.0], np.cumsum(wrapped)))
-    effect, length = 1.0, 2
+    effect = 1.0
+    length = 2
     while length <= total // 10:
         means = (sums[length : length + total] - sums[:total]) / length
         effect = max(effect, float(np.mean(means**2)) * length / (1 - length / total) / variance)
@@ -178,10 +182,8 @@ def count_repetitions_needed(good: int, total: int, share: float, tested: int = 
         return max(total + 1, count_flawless_needed(share))
     sizes = np.unique(np.geomspace(total + 1, max(_MAX_REPETITIONS, total + 1), 1_000).round())
     successes = sizes * good / total
-    is_met, is_not_met = (
-        lower_bounds(np.floor(successes), sizes) >= share,
-        bdtr(np.ceil(successes), sizes.astype(int), share) < ALPHA / tested,
-    )
+    is_met = lower_bounds(np.floor(successes), sizes) >= share
+    is_not_met = bdtr(np.ceil(successes), sizes.astype(int), share) < ALPHA / tested
     decided = sizes[is_met | is_not_met]
     return int(decided[0]) if len(decided) else None
 

@@ -14,7 +14,8 @@ from comun.i18n.language import _
 from comun.inputs import quantities
 
 _MAX_REQUESTS = 1_000_000
-_SHORTEST, _LONGEST = 0.001, 86_400  # seconds; no load lasts longer than a day
+_SHORTEST = 0.001  # seconds
+_LONGEST = 86_400  # seconds; no load lasts longer than a day
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +69,8 @@ def count_affected_requests(outage: DeclaredOutage | None, intended: NDArray[np.
     if outage.seconds is None:
         return outage.requests or 1
     ends = np.searchsorted(intended, intended + round(outage.seconds * 1e6))
-    busiest, span = int((ends - np.arange(len(intended))).max()), int(intended[-1] - intended[0])
+    busiest = int((ends - np.arange(len(intended))).max())
+    span = int(intended[-1] - intended[0])
     if busiest < len(intended) or not span:
         return busiest
     return max(busiest, ceil(outage.seconds * 1e6 * (len(intended) - 1) / span))

@@ -15,7 +15,8 @@ from experimento.stats.verdict import count_requests_needed
 _MAX_OUTAGES = 100_000  # search limit, in outages; needing more means that the true rate is almost the target
 _RARE = 0.01  # probability that random arrivals are worse than the plan assumes
 _DEVIATIONS = 2.33  # the normal quantile of that probability
-_LEVELS, _POINTS = 20, 200  # grid sizes for the busiest window and the number of outages
+_LEVELS = 20  # grid size for the busiest window
+_POINTS = 200  # grid size for the number of outages
 _HORIZON = 20  # assumed run length, in tolerated outages; the busiest window barely depends on it
 _PAUSE_VARIANCE = 1 / 12  # of a pause that is uniform within ± 50 %, relative to its mean
 
@@ -94,7 +95,8 @@ def make_goal(target: float, alpha: float, load: Mapping[str, Any]) -> PlanningG
 
     As in the verdict, such an outage is assumed to hit as many requests as the busiest window of its length.
     """
-    outage, poisson = read_declared_outage(load), bool(load.get("rate")) and load.get("arrivals") == "poisson"
+    outage = read_declared_outage(load)
+    poisson = bool(load.get("rate")) and load.get("arrivals") == "poisson"
     if outage is None or outage.seconds is None:
         return PlanningGoal(target, alpha, bound_outage_requests(load), poisson=poisson)
     mean = (load.get("rate") or load["threads"] / load["pause"]) * outage.seconds

@@ -49,7 +49,8 @@ def bound_outage_requests(plan: Mapping[str, Any]) -> int:
         return 1 if outage is None else outage.requests or 1
     if precomputed := plan.get("outage_requests"):  # precomputed for a load with a varying rate
         return int(precomputed)
-    users, pause = plan.get("threads") or 0, plan.get("pause")
+    users = plan.get("threads") or 0
+    pause = plan.get("pause")
     pace = plan.get("rate") or (users / pause if pause else None)
     if pace is None:
         return int(users * plan["requests"])
@@ -74,7 +75,8 @@ class SequentialTest:
             raise ConfigurationError(
                 _("la prueba secuencial necesita un objetivo mayor que {low} y menor que {high}", **ends)
             )
-        self._allowed, self._alpha = 1 - target, alpha
+        self._allowed = 1 - target
+        self._alpha = alpha
         self._evidence = Evidence(self._allowed, longest, alpha)
         self._met_from: int | None = None  # None: not computed since the last failure
         self._longest = longest
@@ -95,14 +97,16 @@ class SequentialTest:
         self._streak = 0 if good else self._streak + 1
         self._longest_streak = max(self._longest_streak, self._streak)
         if not good and not self._outage_remaining:
-            self._outage_remaining, self._failures = self._longest, 0
+            self._outage_remaining = self._longest
+            self._failures = 0
             self._is_continuation = not self._last_good
         if self._outage_remaining:
             self._outage_remaining -= 1
             self._failures += not good
             if not self._outage_remaining:
                 self._evidence.add(self._failures, goes_on=self._is_continuation)
-                self._met_from, self._refuted = None, self._evidence.is_not_met(self._total)
+                self._met_from = None
+                self._refuted = self._evidence.is_not_met(self._total)
         self._served |= good
         self._last_good = good
 
@@ -140,7 +144,8 @@ class TimeTest:
     """The betting test weighted by time, against outages of at most `size` microseconds; see `time_claim`."""
 
     def __init__(self, target: float, size: float) -> None:
-        self._target, self._size = target, size
+        self._target = target
+        self._size = size
         self._observed = self._down = self._gap = 0.0
         self._last: tuple[int, bool] | None = None
 

@@ -48,7 +48,9 @@ def add_time_claim(
     """
     if item["verdict"] != Verdict.MET:
         return item
-    outage, target, gaps = read_declared_outage(plan), item["target"], compute_gaps(times)
+    outage = read_declared_outage(plan)
+    target = item["target"]
+    gaps = compute_gaps(times)
     declared_size = outage.seconds * 1e6 if outage and outage.seconds else 0.0
     by_requests = item["groups"] * pace
     low = max(declared_size or _SHORTEST * by_requests, _find_longest_outage(times, good), 1.0)

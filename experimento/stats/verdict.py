@@ -171,7 +171,8 @@ def estimate_rate(succeeded: Flags, outage: int = 1) -> Estimate:
     declaration with a longer outage or stronger clustering. A sample without any success does not count as a longer
     outage.
     """
-    good, total = int(succeeded.sum()), len(succeeded)
+    good = int(succeeded.sum())
+    total = len(succeeded)
     effect = design_effect(succeeded) if is_clustered(~succeeded) else 1.0
     longest = longest_failure_run(~succeeded) if outage > 1 and good else 0
     declared = outage > 1 and longest <= outage and effect <= _EXPLAINED * outage
@@ -205,12 +206,15 @@ def judge_rate(
 
 def _size_longer_run(judgement: Judgement, succeeded: Flags, target: float) -> Judgement:
     """Add to an inconclusive judgement the length of a run that would decide, if this run shows one."""
-    rate, outage = judgement.estimate, judgement.outage
-    failures, effect = rate.total - rate.good, rate.effect
+    rate = judgement.estimate
+    outage = judgement.outage
+    failures = rate.total - rate.good
+    effect = rate.effect
     if effect not in (1, outage):
         # The design effect is estimated from blocks of a tenth of the run, so it understates longer outages.
         first, last = _find_main_outage(~succeeded, effect)
-        length, misses = last - first + 1, count_spent_budgets(rate.failed, target) > 1
+        length = last - first + 1
+        misses = count_spent_budgets(rate.failed, target) > 1
         is_lone = np.count_nonzero(~succeeded[first : last + 1]) >= _DOMINANT * failures
         if is_lone and misses:
             # An overload does not end, while one finished outage says nothing about how often they occur.
@@ -236,7 +240,8 @@ def _find_main_outage(failed: Flags, pause: float) -> tuple[int, int]:
 
 def _count_requests_to_refute(succeeded: Flags, first: int, last: int, target: float) -> int | None:
     """Return the extra requests that give NOT_MET if the outage from `first` to `last` goes on; None if it ended."""
-    outage, total = succeeded[first : last + 1], len(succeeded)
+    outage = succeeded[first : last + 1]
+    total = len(succeeded)
     if total - 1 - last > longest_failure_run(outage):  # it was followed by more successes in a row than it contains
         return None
     size = 2 * total
@@ -273,7 +278,8 @@ def decide_verdict(
 
 def find_unproven_outage(succeeded: Flags, target: float, outage: int = 1) -> int | None:
     """Return the longest observed outage if the run is too short to prove the target against it, else None."""
-    total, failures = len(succeeded), len(succeeded) - int(succeeded.sum())
+    total = len(succeeded)
+    failures = len(succeeded) - int(succeeded.sum())
     observed_outage = infer_outage_size(total, failures, longest_failure_run(~succeeded))
     return (
         observed_outage
@@ -301,7 +307,8 @@ def estimate_extra_requests(good: int, total: int, target: float, effect: float 
     """
     from scipy.special import bdtr, betaincinv  # noqa: PLC0415
 
-    effective_size, failed = total / effect, (total - good) / effect
+    effective_size = total / effect
+    failed = (total - good) / effect
     levels = (np.arange(_SHARES) + 0.5)[:, None] / _SHARES
     shares = betaincinv(failed + 0.5, effective_size - failed + 0.5, levels) if effective_size else np.zeros((1, 1))
     sizes = np.unique(np.ceil(np.geomspace(max(effective_size, 1), _MAX_REQUESTS, 500)))
@@ -312,7 +319,8 @@ def estimate_extra_requests(good: int, total: int, target: float, effect: float 
     def chance(most: Floats) -> Floats:  # probability that at most `most` extra requests fail
         return np.asarray(np.where(most < 0, 0.0, bdtr(np.clip(most, 0, extra), extra, shares)).mean(axis=0))
 
-    met, not_met = chance(np.floor(max_failures_met - failed)), 1 - chance(np.ceil(min_failures_not_met - failed) - 1)
+    met = chance(np.floor(max_failures_met - failed))
+    not_met = 1 - chance(np.ceil(min_failures_not_met - failed) - 1)
     # The probability is a sawtooth in the sample size: find the size from which it stays high.
     unsettled = np.flatnonzero((met + not_met < _LIKELY) | (sizes < MIN_EFFECTIVE_SIZE))
     first = int(unsettled[-1]) + 1 if unsettled.size else 0
@@ -347,7 +355,8 @@ def failures_p_value(found: Estimate, target: float, outage: int = 1) -> float:
     """Return the p-value of NOT_MET: the probability of at least this many failures at the target rate."""
     from scipy.special import betainc, gammainc  # noqa: PLC0415
 
-    failures, effective_size = (found.total - found.good) / found.effect, found.worth
+    failures = (found.total - found.good) / found.effect
+    effective_size = found.worth
     if not failures or not found.bounded:
         return 1.0
     if found.effect == outage > 1:

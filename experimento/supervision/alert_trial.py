@@ -44,7 +44,8 @@ def send_test_alert(alert_channels: Mapping[str, Deliver]) -> Iterator[Delivery]
 def ask_suite(var_dir: Path, supervisor: int, *, pickup_timeout: float = PICKUP_TIMEOUT) -> list[Delivery]:
     """Have the supervisor with this PID try its channels. Raises SuiteError if it does not reply."""
     request = var_dir / REQUEST.format(os.getpid())
-    reply, start = request.with_suffix(".reply"), time.monotonic()
+    reply = request.with_suffix(".reply")
+    start = time.monotonic()
     try:
         reply.unlink(missing_ok=True)
         files.replace(request, "")

@@ -65,7 +65,8 @@ class BackgroundWriter:
                 self._changed.wait_for(lambda: self._flushing, self._linger)
                 lines = b"".join(self._lines)
                 self._lines.clear()
-                dropped, self._dropped = self._dropped, 0
+                dropped = self._dropped
+                self._dropped = 0
             try:
                 self._take(lines, dropped)
             finally:

@@ -30,7 +30,8 @@ NO_SERVER_ADVICE = N_(
   - export BROKER_URL=redis://servidor:6379/0   (un broker que ya funcione)"""
 )
 
-SOCKET, PROBE = "broker.sock", "broker.test"  # equal lengths, so the probe also tests the path limit
+SOCKET = "broker.sock"
+PROBE = "broker.test"  # as long as SOCKET, so that it also tests the path limit
 CONFIGURATION = """\
 # Written at each start by the availability suite; changes are lost.
 unixsocket {socket}
@@ -85,7 +86,8 @@ def prepare(var_dir: Path, port: int = 0, *, fsync: str = "no") -> Broker:
     Raises SuiteError if no server is installed, `port` is in use, no directory can hold the socket, or a file or
     directory cannot be created.
     """
-    data, identity = var_dir / "broker", _load_identity(var_dir / "broker.json")
+    data = var_dir / "broker"
+    identity = _load_identity(var_dir / "broker.json")
     try:
         if port and not is_port_free(port):
             raise SuiteError(
@@ -175,7 +177,8 @@ def _load_identity(path: Path) -> dict[str, str]:
         saved = dict(json.loads(files.read_text(path)))
     except (OSError, ValueError, TypeError, RecursionError):
         saved = {}
-    password, server = saved.get("password"), saved.get("server")
+    password = saved.get("password")
+    server = saved.get("server")
     if not (isinstance(password, str) and re.fullmatch(r"[0-9a-f]{16,128}", password)):
         password = secrets.token_hex(24)
     if not (isinstance(server, str) and _is_recent(server)):

@@ -59,14 +59,17 @@ class Child:
         return self.stopping.is_set() or self.reloading
 
     def enter(self, state: str) -> None:
-        self.state, self.since = state, time.time()
+        self.state = state
+        self.since = time.time()
 
     async def start(self) -> None:
         """Start the process. Must run in the main thread: the parent-death signal is tied to the starting thread."""
         self.restarts += 1
-        self.born, self.ready_at = time.monotonic(), None
+        self.born = time.monotonic()
+        self.ready_at = None
         self.ready.clear()
-        self.reloading, self.said_ready = False, not self.spec.ready_text
+        self.reloading = False
+        self.said_ready = not self.spec.ready_text
         self.retry.clear()
         self._voice.last.clear()
         self._output_ended.clear()
@@ -131,8 +134,10 @@ class Child:
 
     def _listen(self, output: int) -> None:
         loop = asyncio.get_running_loop()
-        ready_text, recent = self.spec.ready_text.encode(), b""
-        crash_text, crashes = self.spec.crash_text.encode(), 0
+        ready_text = self.spec.ready_text.encode()
+        recent = b""
+        crash_text = self.spec.crash_text.encode()
+        crashes = 0
 
         def move() -> None:
             nonlocal recent, crashes

@@ -104,12 +104,14 @@ class Console:
 
     def count(self, work: WorkSnapshot | None) -> None:
         """Update the in-flight count and the completion rate. `work` is None if the broker is unreachable."""
-        now, rate = time.monotonic(), None
+        now = time.monotonic()
+        rate = None
         ended = work.ended if work else None
         if self._last_sample and ended is not None and ended >= self._last_sample[1]:
             rate = (ended - self._last_sample[1]) / (now - self._last_sample[0])
         self._last_sample = None if ended is None else (now, ended)
-        in_flight, shows_flow = work.in_flight if work else None, self._picture.shows_flow or bool(rate)
+        in_flight = work.in_flight if work else None
+        shows_flow = self._picture.shows_flow or bool(rate)
         self._picture = replace(self._picture, rate=rate, in_flight=in_flight, shows_flow=shows_flow)
 
     def resume(self) -> None:
@@ -163,7 +165,8 @@ class Console:
             return self._format_log_line(text)
         first = further = f"{OWN:{NAME_WIDTH}} │ "
         if self._has_live_table:
-            first, further = f"{time.strftime('%H:%M:%S')} ", ""
+            first = f"{time.strftime('%H:%M:%S')} "
+            further = ""
         lines = escape_lines(text).rstrip("\n").replace("\n", f"\n{further}").split("\n")
         lines[0] = first + lines[0]
         return "".join(f"\x1b[1m{line}\x1b[0m\n" if self._bold else f"{line}\n" for line in lines).encode()

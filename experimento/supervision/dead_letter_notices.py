@@ -36,10 +36,12 @@ class Notices:
     def poll(self, newest: NewestLetter | None, now: float) -> str:
         """Return the notice due at `now` (monotonic seconds), or "". `newest` is None if the list is empty."""
         self._pending = newest is not None and (self._pending or self._is_new(newest))
-        self._has_polled, self._previous = True, newest
+        self._has_polled = True
+        self._previous = newest
         if newest is None or not self._pending or now - self._announced_at < self._interval:
             return ""
-        self._pending, self._announced_at = False, now
+        self._pending = False
+        self._announced_at = now
         return _(
             "Mensaje inválido o tarea fallida (cola {queue}, tarea {task}): {reason}\n"
             "En total hay {total}. Para verlos: python -m experimento dead-letters",

@@ -56,9 +56,11 @@ class ApiWorkers:
     def ended(self, main: int | None, seen: Collection[int]) -> set[int]:
         """Return the workers that exited since the last poll, except when granian itself (`main`) has changed."""
         if main != self._main:
-            self._main, self._pids = main, set()
+            self._main = main
+            self._pids = set()
         alive = {pid for pid in (*self._pids, *seen) if self._is_alive(pid)}
-        ended, self._pids = self._pids - alive, alive
+        ended = self._pids - alive
+        self._pids = alive
         return ended
 
 

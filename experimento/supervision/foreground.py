@@ -150,7 +150,8 @@ def _build_footer(settings: Settings, logs: Path, *, has_panel: bool) -> dict[st
 
 def build_welcome(settings: Settings, seconds: float) -> str:
     """Return the message shown once all processes are ready: URLs, files and the next command to try."""
-    url, logs = build_monitor_url(settings), settings.logs_dir
+    url = build_monitor_url(settings)
+    logs = settings.logs_dir
     return _(
         "Todo listo en {seconds} s. Ctrl-C detiene la suite en orden.\n"
         "  Panel      {url}/\n"

@@ -243,7 +243,8 @@ def _preload(modules: Iterable[str]) -> Callable[[], bool]:
 
     It does not once a loaded file is edited, nor if a module has started a thread or opened a connection or a file.
     """
-    started, resources = time.time_ns(), _count_resources()
+    started = time.time_ns()
+    resources = _count_resources()
     for module in modules:
         with suppress(Exception):  # the process that needs the module reports the error in its own log
             import_module(module)

@@ -50,7 +50,8 @@ class LineSplitter:
 
     def _take_line(self) -> bytes:
         line = self._partial + (_format_truncation(self._truncated) if self._truncated else b"")
-        self._partial, self._truncated = b"", 0
+        self._partial = b""
+        self._truncated = 0
         return line
 
 
@@ -111,7 +112,9 @@ class _OutputMasker:
     def _note_open_value(self, line: str, indent: int) -> None:
         start = next((start for start, end in find_named_values(line) if end == len(line)), len(line))
         if line.startswith(("[", "{", "("), start):
-            self._depth, self._indent, self._lines_left = _count_open_brackets(line[start:]), indent, LONGEST_VALUE
+            self._depth = _count_open_brackets(line[start:])
+            self._indent = indent
+            self._lines_left = LONGEST_VALUE
 
 
 def _count_open_brackets(text: str) -> int:

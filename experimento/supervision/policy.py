@@ -4,7 +4,8 @@ from collections.abc import Iterable, Mapping
 from itertools import groupby
 from typing import NamedTuple
 
-FIRST_PAUSE, LONGEST_PAUSE = 0.2, 5.0  # backoff in seconds; the first restart is immediate
+FIRST_PAUSE = 0.2  # backoff in seconds; the first restart is immediate
+LONGEST_PAUSE = 5.0
 STABLE_SECONDS = 10.0  # seconds of readiness that reset the backoff
 CRASH_LOOP = 5  # consecutive crashes with the same cause
 LONGEST_REST = 30.0  # maximum backoff in a crash loop, in seconds

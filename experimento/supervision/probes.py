@@ -48,7 +48,8 @@ class Probes:
 
     def __init__(self, store_url: str, url: str, broker_url: str = "") -> None:
         """`url` is the API's URL. Without `broker_url`, the store is also the broker."""
-        self._store_url, self._broker_url = store_url, broker_url or store_url
+        self._store_url = store_url
+        self._broker_url = broker_url or store_url
         self._store = store.connect(store_url)
         self._queues = queues.connect(self._broker_url, self._store)
         self._outbox = Outbox(self._store)

@@ -19,7 +19,8 @@ from comun.config.settings import ROOT, Settings, get_bare_environment
 from comun.errors import StoreUnavailable
 
 PACKAGES = ("celery", "kombu", "redis", "flask", "granian")
-_CPUS, _CLOCK = Path("/proc/cpuinfo"), Path("/sys/devices/system/clocksource/clocksource0/current_clocksource")
+_CPUS = Path("/proc/cpuinfo")
+_CLOCK = Path("/sys/devices/system/clocksource/clocksource0/current_clocksource")
 _GIT_TIMEOUT = 5.0  # seconds for git
 
 

@@ -133,7 +133,9 @@ def replay(var_dir: Path, own: str = "", *, last: bool = False, experiments: boo
 def _replay_file(path: Path, own: str, *, last: bool) -> Iterator[str]:
     try:
         record = json.loads(files.read_text(path))
-        owner, steps, name = (record["by"], record["born"]), list(record["steps"]), str(record["fault"])
+        owner = (record["by"], record["born"])
+        steps = list(record["steps"])
+        name = str(record["fault"])
     except FileNotFoundError:
         return  # another process has just replayed it
     except (OSError, ValueError, LookupError, TypeError) as exc:

@@ -160,7 +160,8 @@ def read(path: Path, environment: Mapping[str, str]) -> list[Service]:
 
 
 def _find_errors(service: Service, environment: Mapping[str, str]) -> Iterator[tuple[KeyPath, str]]:
-    table, program = ("services", service.name), service.command[0]
+    table = ("services", service.name)
+    program = service.command[0]
     search_path = {**environment, **service.env}.get("PATH")
     if not _NAME.fullmatch(service.name):
         yield table, _("el nombre lleva hasta 32 minúsculas, cifras, «-» o «_», y empieza por una letra")
@@ -242,7 +243,8 @@ class _Readiness:
 
     def __call__(self, pid: int) -> bool:
         if pid != self._pid:
-            self._pid, self._first_seen = pid, time.monotonic()
+            self._pid = pid
+            self._first_seen = time.monotonic()
         return time.monotonic() - self._first_seen >= SETTLE and (not self._port or _is_listening(self._port))
 
 

@@ -61,7 +61,8 @@ def claim_var_dir(settings: Settings, *, patience: float = ORPHAN_TIMEOUT) -> in
     """
     require_posix()
     orphans.stop(settings.var_dir, list_orphaned(settings.var_dir), click.echo)
-    start, has_announced = time.monotonic(), False
+    start = time.monotonic()
+    has_announced = False
     while (lock := _lock(settings.var_dir)) is None:
         if suite := read_supervised(settings.var_dir):
             raise SuiteError(
@@ -105,7 +106,8 @@ def _lock(var_dir: Path) -> int | None:
 
 def claim_port(settings: Settings, arguments: Sequence[str] = ("up",)) -> None:
     """Reserve the API's port until this program exits. Raises SuiteError if the port is unavailable."""
-    host, port = settings.monitor_host, settings.monitor_port
+    host = settings.monitor_host
+    port = settings.monitor_port
     try:
         free = is_port_free(port, host, keep=True)
     except OSError as exc:

@@ -90,7 +90,8 @@ class Supervisor:
         self._welcome = welcome
         self._watcher = watcher
         self._keepers: dict[str, asyncio.Task[None]] = {}
-        self._stop, self._kill = asyncio.Event(), asyncio.Event()
+        self._stop = asyncio.Event()
+        self._kill = asyncio.Event()
         self._defect: BaseException | None = None
         self._hopeless = False
         self._troubles: set[str] = set()
@@ -120,7 +121,8 @@ class Supervisor:
                 task.cancel()
             for companion in () if self._defect else self._companions:
                 companion.stop()
-            shutdown_task, kill_task = self._spawn(self._shut_down()), self._spawn(self._kill.wait())
+            shutdown_task = self._spawn(self._shut_down())
+            kill_task = self._spawn(self._kill.wait())
             await asyncio.wait({shutdown_task, kill_task}, return_when=asyncio.FIRST_COMPLETED)
             shutdown_task.cancel()
             kill_task.cancel()
@@ -186,12 +188,14 @@ class Supervisor:
                 await self._probe(partial(child.spec.ready, child.pid), False)
 
     async def _wait_until_ready(self, group: Sequence[Child]) -> None:
-        reported_at, last_message = time.monotonic(), ""
+        reported_at = time.monotonic()
+        last_message = ""
         while not all(child.ready.is_set() for child in group):
             missing = [child.spec.name for child in group if not child.ready.is_set() and not child.given_up]
             if missing and time.monotonic() - reported_at > READY_WARNING:
                 error = await self._probe(self._observer.trouble, "")
-                reported_at, last_message = time.monotonic(), self._report_not_ready(missing, error, last_message)
+                reported_at = time.monotonic()
+                last_message = self._report_not_ready(missing, error, last_message)
             await asyncio.sleep(READY_POLL)
 
     def _report_not_ready(self, missing: Sequence[str], error: str, last_message: str) -> str:
@@ -211,7 +215,8 @@ class Supervisor:
         history = policy.Restarts()
         while not child.stopping.is_set():
             if child.reloading:  # new code: earlier failures no longer count
-                history, child.given_up = policy.Restarts(), False
+                history = policy.Restarts()
+                child.given_up = False
             code = await self._run_once(child)
             self._publish()
             report_task = self._spawn(self._ends.tell())
@@ -238,7 +243,9 @@ class Supervisor:
                 self._hopeless = True
                 self._stop.set()
                 return
-            name, reason, pause = child.spec.name, describe_exit_code(code), decimal(history.pause, 1)
+            name = child.spec.name
+            reason = describe_exit_code(code)
+            pause = decimal(history.pause, 1)
             self._console.say(
                 _("«{name}» ha terminado ({how}). Se reinicia en {pause} s.", name=name, how=reason, pause=pause)
                 if history.pause
@@ -260,7 +267,8 @@ class Supervisor:
         elif child.reloading:  # the code changed while it was being started
             child.reload(GRACE)
         probe_task = self._spawn(self._probe_until_ready(child))
-        pid, code = child.pid or 0, await child.ended()
+        pid = child.pid or 0
+        code = await child.ended()
         probe_task.cancel()
         has_failed = child.ready_at is None and not child.reloading
         child.failure = self._console.cause(child.spec.name, KEPT_LINES) if has_failed else ""
@@ -272,7 +280,8 @@ class Supervisor:
             await self._probe(partial(child.spec.ready, pid), False) and child.said_ready
         ):
             await asyncio.sleep(READY_POLL)
-        child.ready_at, child.failure = time.monotonic(), ""
+        child.ready_at = time.monotonic()
+        child.failure = ""
         child.enter("ready")
         child.ready.set()
         child.ever_ready = True
@@ -288,7 +297,8 @@ class Supervisor:
 
     def _kill_hung_workers(self, work: WorkSnapshot | None) -> None:
         for child in self._children:
-            queue, pid = child.spec.queue, child.pid
+            queue = child.spec.queue
+            pid = child.pid
             if queue is None or pid is None or work is None or not work.heard or not child.ready.is_set():
                 child.progress = None
                 continue

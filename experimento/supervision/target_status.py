@@ -37,7 +37,8 @@ class TargetNotices:
             yield "\n".join([_("Destinos: {summary}", summary=self.summary), *_list_causes(new)])
         if report.versions and not self._has_versions:
             yield monitoring.describe_versions(report.versions)
-        self._down, self._has_versions = report.down_causes, bool(report.versions)
+        self._down = report.down_causes
+        self._has_versions = bool(report.versions)
 
 
 def describe_targets(client: redis.Redis, *, has_file: bool) -> list[str]:

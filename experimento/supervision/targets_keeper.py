@@ -50,8 +50,11 @@ class TargetsKeeper:
         After a crash of the whole suite, an invalid file gives way to the version that was in force. With
         `fallback_dir`, which keeps that version, it also does after a graceful stop.
         """
-        self._settings, self._functions, self._clock = settings, functions, clock
-        self._path, self._accepted = Path(settings.targets), targets_file.locate_accepted(settings)
+        self._settings = settings
+        self._functions = functions
+        self._clock = clock
+        self._path = Path(settings.targets)
+        self._accepted = targets_file.locate_accepted(settings)
         self._fallback = fallback_dir / f"last-valid-{self._accepted.name}" if fallback_dir else None
         self._seen = self._examined = files.read_signature(self._path)
         self._examined_at = self._clock()
@@ -66,7 +69,8 @@ class TargetsKeeper:
         except ConfigurationError as exc:
             if (leftover := self._read_leftover()) is None:
                 raise
-            (self._text, self.targets), self._errors = leftover, str(exc)
+            (self._text, self.targets) = leftover
+            self._errors = str(exc)
 
     @property
     def summary(self) -> str:
@@ -83,7 +87,8 @@ class TargetsKeeper:
 
     def start(self, say: Callable[[str], object]) -> None:
         """Publish the version in force, before any process starts, and follow the file."""
-        self._say, client = say, store.connect(self.store_url)
+        self._say = say
+        client = store.connect(self.store_url)
         for notice in _describe_url_options(NO_TARGETS, self.targets):
             say(notice)
         self._save_fallback()
@@ -105,7 +110,8 @@ class TargetsKeeper:
             self._remove_copies()
 
     def poll(self, client: redis.Redis) -> None:
-        previous, self._seen = self._seen, files.read_signature(self._path)
+        previous = self._seen
+        self._seen = files.read_signature(self._path)
         had_errors = bool(self._errors)
         if self._seen == previous and self._is_due():
             self._examine()
@@ -125,8 +131,10 @@ class TargetsKeeper:
         return bool(self._errors) and self._clock() - self._examined_at >= RETRY
 
     def _examine(self) -> None:
-        held, self._held = self._held if self._seen == self._examined else None, None
-        self._examined, self._examined_at = self._seen, self._clock()
+        held = self._held if self._seen == self._examined else None
+        self._held = None
+        self._examined = self._seen
+        self._examined_at = self._clock()
         try:
             text, targets = (held.text, held.targets) if held else self._validate(self._path)
             if files.read_signature(self._path) != self._examined:
@@ -151,7 +159,9 @@ class TargetsKeeper:
             self._say(_describe_edit(self.targets, targets))
         for notice in _describe_url_options(self.targets, targets):
             self._say(notice)
-        self._text, self.targets, self._errors = text, targets, ""
+        self._text = text
+        self.targets = targets
+        self._errors = ""
         self._save_fallback()
 
     def _save_fallback(self) -> None:

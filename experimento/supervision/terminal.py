@@ -48,7 +48,8 @@ class Terminal:
             self._write(lines)
             return
         if self._elsewhere:
-            self._elsewhere, self._drawn = False, []
+            self._elsewhere = False
+            self._drawn = []
         size = self._measure_screen()
         same = size == self._size or not self._drawn
         # After a resize, the terminal may have rewrapped the table unpredictably, so redraw the whole screen.

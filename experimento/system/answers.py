@@ -39,7 +39,8 @@ def read_answer(
     `made` is the client-generated id. Without one, the id is read from the response, even if the request was refused.
     The outcome is UNKNOWN when a client-side limit prevents a decision. `hide` masks secrets in quoted text.
     """
-    code, document = answer.code, parse_json(answer.body)
+    code = answer.code
+    document = parse_json(answer.body)
     request_id = made or _extract_id(asked.id, answer, document) or None
     is_accepted = is_accepting(code, asked)
     if is_accepted and (doubt := _find_doubt(answer, asked, request_id)):

@@ -150,7 +150,9 @@ class ApplicationEvidence:
 
     def question(self, accepted: Collection[str] | None, wait: float) -> tuple[Journals, AccountQuery]:
         """Return the journals and query for `wait_for_account`. With `accepted` None, cover every request."""
-        app, put, broker = self.system.tables.app, self.system.tables.put, self.system.broker
+        app = self.system.tables.app
+        put = self.system.tables.put
+        broker = self.system.broker
         witness, results = self._build_witnesses()
         if app is None:
             return Journals(()), AccountQuery(witness=witness, accepted=accepted, wait=wait, results=results)
@@ -186,7 +188,8 @@ class ApplicationEvidence:
         Polls for up to `wait` seconds, because a task may write the mapping row later.
         """
         names: dict[str, str] = {}
-        query, deadline = self.system.tables.request.known_as, time.monotonic() + wait
+        query = self.system.tables.request.known_as
+        deadline = time.monotonic() + wait
         while query and (missing := set(ids) - names.keys()):
             pairs = query_rows(sources.resolve_database_url(query.database, self.system.folder), query.sql, missing)
             if any(len(pair) != 2 for pair in pairs):
@@ -235,7 +238,8 @@ class ApplicationEvidence:
 
     def _build_witnesses(self) -> tuple[CombinedWitness | None, ResultBackends | None]:
         """Return the witnesses that list effects, and the result backends."""
-        effects, backends = [], []
+        effects = []
+        backends = []
         for witness in self.system.tables.witness:
             if sources.reads_states(witness):
                 backends.append((witness.title, sources.make_backend_reader(witness, self.system.folder)))
@@ -257,7 +261,8 @@ class ApplicationEvidence:
         """Convert an account to the reconciliation document that every run stores."""
         counts = Counter[Outcome]()
         findings: dict[str, list[dict[str, Any]]] = defaultdict(list)
-        lacking, contradictions = self.lacking(), account.contradictions
+        lacking = self.lacking()
+        contradictions = account.contradictions
         is_misdirected = self._is_misdirected(account)
         for request_id, name in names.items():
             request = account.request(name)
@@ -304,7 +309,8 @@ class ApplicationEvidence:
         """Return the tasks in memory that were published during the load, and are of a kind that no request has."""
         if self.system.tables.app is None or self.system.tables.put.task or not self.started:
             return []
-        tasks, followed = account.sample, {name for beat in read_beats(self.system.journals) for name in beat.sent}
+        tasks = account.sample
+        followed = {name for beat in read_beats(self.system.journals) for name in beat.sent}
         requests = {task_id: find_request(task_id, tasks) for task_id in tasks}
         followed |= {task.name for task_id, task in tasks.items() if requests[task_id] in account.endings}
         firsts = {

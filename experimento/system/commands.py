@@ -121,7 +121,8 @@ def split_commands(source: str) -> list[SimpleCommand]:
     commands: list[SimpleCommand] = []
     words: list[str] = []
     redirections: list[tuple[str, str]] = []
-    operator, end = "", 0
+    operator = ""
+    end = 0
     for token in _TOKEN.finditer(f"{source}\n"):
         if token["other"] or (not words and token["word"] in _KEYWORDS):
             return []
@@ -135,7 +136,8 @@ def split_commands(source: str) -> list[SimpleCommand]:
             end = token.end()
         elif token["separator"] and (words or redirections):
             commands.append(SimpleCommand(words, redirections, end, token[0]))
-            words, redirections = [], []
+            words = []
+            redirections = []
     return [*commands[:-1], *(last._replace(separator="") for last in commands[-1:])]
 
 
@@ -145,7 +147,8 @@ def find_obstacle(command: str, folder: Path, environment: Mapping[str, str]) ->
         parsed = subprocess.run(["/bin/sh", "-n", "-c", command], capture_output=True, check=False, timeout=10)
         if parsed.returncode:
             return _("el shell no la entiende") + quote_last_line(decode_line(parsed.stderr))
-    commands, path = split_commands(command), environment.get("PATH")
+    commands = split_commands(command)
+    path = environment.get("PATH")
     has_search_path = "CDPATH" in environment or "CDPATH" in command
     for number, simple_command in enumerate(commands):
         for word in (word for word in simple_command.prefix if word.lstrip("'\"").startswith("PATH")):

@@ -31,7 +31,8 @@ class CookieJar:
         for line in (value for name, value in headers.items() if name.lower() == "set-cookie"):
             pair, _semicolon, rest = line.partition(";")
             attributes = {name.lower(): value for name, value in parse_cookie_pairs(rest)}
-            domain, path = attributes.get("domain", "").lower().lstrip("."), attributes.get("path", "")
+            domain = attributes.get("domain", "").lower().lstrip(".")
+            path = attributes.get("path", "")
             if "=" not in pair or (domain and not _is_within(host, domain)):
                 continue
             name, _equals, value = map(str.strip, pair.partition("="))
@@ -43,7 +44,8 @@ class CookieJar:
 
     def sent_to(self, url: URL) -> dict[str, str]:
         """Return the cookies for a URL. As in browsers, a loopback address counts as secure."""
-        host, path = url.raw_host or "", url.raw_path + "/"
+        host = url.raw_host or ""
+        path = url.raw_path + "/"
         return {
             scope.name: value
             for scope, value in sorted(self._cookies.values(), key=lambda cookie: len(cookie[0].path))

@@ -27,7 +27,8 @@ def read(path: Path) -> dict[str, str]:
         return {}
     except OSError as exc:
         raise ConfigurationError(files.describe_error(exc)) from exc
-    values, offset = {}, 0
+    values = {}
+    offset = 0
     while offset < len(text):
         entry = _ENTRY.match(text, offset)
         bare = re.split(r"[ \t]#", entry["bare"] or "", maxsplit=1)[0].strip() if entry else ""

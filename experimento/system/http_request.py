@@ -88,7 +88,8 @@ class RequestTemplate:
         for name, value in self._iter_fields(values):
             yield _encode(f"{opening % name.translate(_IN_PART_HEADER)}\r\n\r\n{value}\r\n")
         for name, upload, content in self._uploads:
-            head, kind = opening % name.translate(_IN_PART_HEADER), upload.type
+            head = opening % name.translate(_IN_PART_HEADER)
+            kind = upload.type
             if not isinstance(upload, FormPart) or upload.path or upload.filename is not None:
                 filename = _choose_filename(upload, values).translate(_IN_PART_HEADER)
                 head += f'; filename="{filename}"'

@@ -124,7 +124,8 @@ class System:
 
     def defaults(self) -> dict[str, Any]:
         """Return the file's values as defaults for command-line options, by parameter name."""
-        require, load = self.tables.require, self.tables.load.model_dump(exclude_none=True)
+        require = self.tables.require
+        load = self.tables.load.model_dump(exclude_none=True)
         # If the file lists no requirements, the default ones apply where they can be judged.
         declared = require.that if "that" in require.model_fields_set else ()
         shares = [text.partition(">=")[2].strip() for text in declared if text.replace(" ", "").startswith("service>=")]

@@ -100,7 +100,8 @@ def audit_refusals(
     for name in ids.keys() - findings.keys():
         if publication := publications.get(own[name]):
             findings[name] = _describe_publication(name, publication)
-    matched, unchecked = list[str](), 0
+    matched = list[str]()
+    unchecked = 0
     if table.id is not None or table.known_as is not None:  # otherwise the application uses the client's ids
         traced = [record for record in refused if record.id not in findings]
         matched, unchecked = match_publications(requests, traced, publications, own)
@@ -133,7 +134,8 @@ def _ask_witnesses(
             elif knows_such_ids and not limits.doubt and own_id not in limits.unanswered:
                 answered.add(name)
     if query.results and ids:  # a missing result proves nothing
-        states, title = query.results(set(ids.values()), with_children=True), query.results.backends[0][0]
+        states = query.results(set(ids.values()), with_children=True)
+        title = query.results.backends[0][0]
         detail = _("fue rechazada, pero su tarea tiene un resultado")
         findings |= {name: Unexpected(name, title, detail) for name, own_id in ids.items() if own_id in states}
     return findings, answered
@@ -205,7 +207,9 @@ def _measure_offsets(known: Collection[tuple[Record, Publication]]) -> tuple[int
 
 def _match_to_spans(times: Mapping[str, int], spans: Iterable[tuple[int, int]]) -> list[str]:
     """Return as many keys as can each be given a span of their own that contains their time."""
-    waiting, open_ends, matched = sorted(spans, reverse=True), list[int](), []
+    waiting = sorted(spans, reverse=True)
+    open_ends = list[int]()
+    matched = []
     for key in sorted(times, key=times.__getitem__):
         while waiting and waiting[-1][0] <= times[key]:
             heappush(open_ends, waiting.pop()[1])

@@ -61,7 +61,8 @@ _Harm = Literal["lost", "failed", "effect_twice"]
 
 
 def _spell_effects(effects: tuple[str, ...]) -> tuple[str, ...]:
-    kinds, spelled = [kind.value for kind in EffectKind if kind.is_seen], []
+    kinds = [kind.value for kind in EffectKind if kind.is_seen]
+    spelled = []
     for effect in effects:
         kind, *target = effect.split() or [""]
         if kind.lower() not in kinds or _LINE.search(effect.strip()):

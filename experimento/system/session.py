@@ -61,7 +61,8 @@ class _FieldParser(HTMLParser):
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         attributes = dict(attrs)
-        name, value = attributes.get("name") or attributes.get("id"), attributes.get("value", attributes.get("content"))
+        name = attributes.get("name") or attributes.get("id")
+        value = attributes.get("value", attributes.get("content"))
         if tag in ("input", "meta") and name and value:
             self.fields.setdefault(name, value)
 
@@ -181,7 +182,8 @@ class Session:
             return fetch_all(filled, headers=headers, timeout=timeout, at_once=at_once, verify=not table.insecure)
 
         responses: dict[int, Response] = {}
-        waiting, is_fresh = list(range(len(urls))), False
+        waiting = list(range(len(urls)))
+        is_fresh = False
         while waiting:
             credentials = self.open()
             responses |= zip(waiting, fetch([urls[index] for index in waiting], credentials), strict=True)
@@ -190,7 +192,8 @@ class Session:
             credentials.has_worked |= has_progressed
             if not (denied and self.steps) or (is_fresh and not has_progressed):
                 break
-            waiting, is_fresh = denied if asyncio.run(self.renew(credentials)) is not credentials else [], True
+            waiting = denied if asyncio.run(self.renew(credentials)) is not credentials else []
+            is_fresh = True
         return [responses[index] for index in range(len(urls))]
 
     def keep_secret(self, values: Iterable[str]) -> None:
@@ -232,7 +235,8 @@ class Session:
             raise (SetupFailed if isinstance(exc, ClientLimit) else HttpError)(label_error(exc)) from exc
         register(*credentials.jar.by_name().values())
         inspect(responses)
-        first, last = responses[0].status, responses[-1].status
+        first = responses[0].status
+        last = responses[-1].status
         if not ({r.status for r in responses} & set(step.status) if step.status else last < HTTPStatus.BAD_REQUEST):
             if last >= HTTPStatus.INTERNAL_SERVER_ERROR:
                 raise HttpError(label_error(_("respuesta {code}", code=last)))
@@ -261,8 +265,11 @@ async def send_with_redirects(
 
     Returns one response per redirect. A redirect to another origin is not followed.
     """
-    built, method = credentials.build(template, request_id), str(template.table.method)
-    url, headers, body = parse_url(built.url), built.headers, built.body
+    built = credentials.build(template, request_id)
+    method = str(template.table.method)
+    url = parse_url(built.url)
+    headers = built.headers
+    body = built.body
     connection = Connection(Destination(verify=not template.table.insecure), omit=template.omitted_headers)
     responses: list[Response] = []
     try:
@@ -274,9 +281,11 @@ async def send_with_redirects(
             if target is None or len(responses) > MOST_REDIRECTS:
                 return responses
             if response.status not in (HTTPStatus.TEMPORARY_REDIRECT, HTTPStatus.PERMANENT_REDIRECT):
-                method, body = "GET", None
+                method = "GET"
+                body = None
                 headers = {name: value for name, value in headers.items() if name.lower() != "content-type"}
-            url, headers = target, credentials.with_cookies(headers, str(target), {})
+            url = target
+            headers = credentials.with_cookies(headers, str(target), {})
     finally:
         await connection.close()
 

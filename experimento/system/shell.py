@@ -51,13 +51,15 @@ class _Expansion:
     """One pass over a command that tracks quotes, command substitutions, comments and here-documents."""
 
     def __init__(self, command: str, lookup: Lookup) -> None:
-        self._command, self._lookup = command, lookup
+        self._command = command
+        self._lookup = lookup
         self._values: dict[str, str] = {}  # by the name of the shell variable
         self._open = [""]  # quotes and parentheses, the innermost last
         self._documents: list[re.Match[str]] = []  # here-documents that start after this line
 
     def result(self) -> str:
-        parts, offset = [], 0
+        parts = []
+        offset = 0
         while offset < len(self._command):
             text, offset = self._expand_token(offset)
             parts.append(text)
@@ -67,7 +69,8 @@ class _Expansion:
 
     def _expand_token(self, offset: int) -> tuple[str, int]:
         """Return the expanded token at offset `offset` and the offset after it."""
-        command, inside = self._command, self._open[-1]
+        command = self._command
+        inside = self._open[-1]
         char = command[offset]
         if variable := VARIABLE.match(command, offset):
             if inside not in _REFERENCES and self._is_program(variable):
@@ -88,7 +91,9 @@ class _Expansion:
         return command[offset:end], end
 
     def _expand_unquoted(self, offset: int) -> tuple[str, int]:
-        command, char, end = self._command, self._command[offset], offset + 1
+        command = self._command
+        char = self._command[offset]
+        end = offset + 1
         before = command[offset - 1] if offset else " "
         if char in "'\"(":
             self._open.append(char)

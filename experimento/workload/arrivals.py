@@ -84,14 +84,17 @@ def iter_offsets(arrivals: Arrivals, parts: Sequence[LoadSegment], rng: random.R
         unit_arrivals: Iterator[float] = iter(range(round(total)))
     else:
         unit_arrivals = _iter_poisson_arrivals(rng)
-    before, started = 0.0, 0.0  # requests and microseconds of the finished segments
+    before = 0.0  # requests of the finished segments
+    started = 0.0  # their microseconds
     remaining = iter(parts)
     part = next(remaining)
     for number in unit_arrivals:
         if number >= total:
             return
         while number - before >= part.requests and (following := next(remaining, None)) is not None:
-            before, started, part = before + part.requests, started + part.seconds * 1e6, following
+            before = before + part.requests
+            started = started + part.seconds * 1e6
+            part = following
         yield round(started + _solve_arrival_time(part, number - before))
 
 

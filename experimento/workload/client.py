@@ -35,7 +35,9 @@ class Publications:
     """
 
     def __init__(self, folders: Iterable[Path], task: str, within: float | None = None) -> None:
-        self._tail, self._task, self._within = JournalTail(folders), task, within or GRACE
+        self._tail = JournalTail(folders)
+        self._task = task
+        self._within = within or GRACE
         self._seen = set[str]()
         self._unclaimed: list[tuple[int, str]] = []  # (position, request id), sorted
 
@@ -155,7 +157,8 @@ class LoadClient:
             if is_stopped():
                 return None
             position = self._publications.position() if self._publications else 0
-            sent, stalled = now(), self._stalls.total()
+            sent = now()
+            stalled = self._stalls.total()
             try:
                 async with asyncio.timeout(self._timeout):
                     answer = self.latest = await transport.ask(unique_id)
@@ -178,8 +181,10 @@ class LoadClient:
             generated_id = await self._publications.claim(position)
         outcome, request_id, why = answers.read_answer(answer, self._request_table, generated_id, mask)
         if is_signed_out and (outcome is not RequestOutcome.ACCEPTED or self._makes_id):
-            outcome, why = RequestOutcome.UNKNOWN, self._describe_signed_out(answer)
-        limited, lag = outcome is RequestOutcome.UNKNOWN, lag if lag > LATE else 0
+            outcome = RequestOutcome.UNKNOWN
+            why = self._describe_signed_out(answer)
+        limited = outcome is RequestOutcome.UNKNOWN
+        lag = lag if lag > LATE else 0
         return Record(request_id, intended, sent, done, outcome, answer.code, why, client_limit=limited, lag=lag)
 
     def _is_refused(self, answer: Answer) -> bool:

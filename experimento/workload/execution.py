@@ -54,7 +54,10 @@ def execute_load(
     Denials (401 or 403) tend to arrive before other responses, so access counts as denied only after at least as many
     requests as there are concurrent users.
     """
-    clock, completed, decided, is_denied = Clock(), list[Record](), False, False
+    clock = Clock()
+    completed = list[Record]()
+    decided = False
+    is_denied = False
     codes = set[int]()
     users = model.threads if isinstance(model, ClosedModel) else _OPEN_CONCURRENCY
     started = clock.now()

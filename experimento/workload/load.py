@@ -60,7 +60,8 @@ def _iter_entries(lines: Sequence[str]) -> Iterator[tuple[int, str]]:
     cells = table.split or (lambda line: [line])
     entries = ((number, unquote_cell("\t".join(cells(line)).strip(" \t;,"))) for number, line in table.lines())
     entries = (entry for entry in entries if entry[1])
-    first, second = next(entries, None), next(entries, None)
+    first = next(entries, None)
+    second = next(entries, None)
     if first and second:
         is_header = not re.search(r"[0-9]|^[+-]?(?:inf|nan)", first[1]) and "," not in first[1]
         yield from [second] if is_header else [first, second]
@@ -244,7 +245,8 @@ class LoadGenerator:
 
         In-flight requests are awaited for at most the timeout.
         """
-        started, cpu_before = time.monotonic(), time.process_time()
+        started = time.monotonic()
+        cpu_before = time.process_time()
         tally = DelayCounter()
         self._pending[_DISPATCHER] = self._clock.now()  # lower bound until the first request is scheduled
         thread = threading.Thread(target=self._run_loop, daemon=True)
@@ -304,7 +306,8 @@ class LoadGenerator:
             self._error = exc
 
     async def _generate(self) -> None:
-        self._loop, self._main = asyncio.get_running_loop(), asyncio.current_task()
+        self._loop = asyncio.get_running_loop()
+        self._main = asyncio.current_task()
         async with self._client:
             try:
                 async with asyncio.TaskGroup() as tasks:

@@ -104,7 +104,8 @@ class PreparedRun:
             self._generator, order.model, folder, self._console, test=test, maintenance=order.maintenance, show=show,
             stop_file=stop_file,
         )  # fmt: skip
-        plan, requirements = _build_final_plan(order, result), order.requirements
+        plan = _build_final_plan(order, result)
+        requirements = order.requirements
         if stop_file is not None:
             stop_file.unlink(missing_ok=True)
             plan |= _measure_length(order.model, result)

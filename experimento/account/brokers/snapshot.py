@@ -97,7 +97,9 @@ def _connect_to_servers(address: BrokerAddress) -> Iterator[Connection]:
 def _read_redis(address: BrokerAddress, queues: Collection[str]) -> BrokerSnapshot:
     ids: dict[str, Stage] = {}
     queued: dict[str, list[str]] = {}
-    undeclared, is_used, hint = set(queues), False, ""
+    undeclared = set(queues)
+    is_used = False
+    hint = ""
     details = BrokerDetails()
     for connection in _connect_to_servers(address):
         with translate_errors():
@@ -205,11 +207,14 @@ def _read_rabbitmq(address: BrokerAddress, queues: Collection[str]) -> BrokerSna
     Countdown messages for quorum queues wait in Celery's delay queues. Their destination is unknown, so they are added
     to the count of every queue.
     """
-    counts, undeclared, idle_queues = dict.fromkeys(queues, 0), set(queues), set[str]()
+    counts = dict.fromkeys(queues, 0)
+    undeclared = set(queues)
+    idle_queues = set[str]()
     lengths: dict[str, int] = {}
     consumer_counts: dict[str, int] = {}
     for connection in _connect_to_servers(address):
-        delayed, vhost = 0, connection.virtual_host
+        delayed = 0
+        vhost = connection.virtual_host
         with translate_errors():
             for level in range(MAX_LEVEL, -1, -1):  # in the order that messages move, so none is missed
                 if (waiting := count_messages(connection, level_name(level))) is None:
@@ -219,7 +224,8 @@ def _read_rabbitmq(address: BrokerAddress, queues: Collection[str]) -> BrokerSna
                 waiting, consumers = read_queue_state(connection, queue)
                 if waiting is not None:
                     undeclared.discard(queue)
-                    lengths[queue], consumer_counts[queue] = waiting, max(consumers, consumer_counts.get(queue, 0))
+                    lengths[queue] = waiting
+                    consumer_counts[queue] = max(consumers, consumer_counts.get(queue, 0))
                 if waiting and not consumers:
                     idle_queues.add(queue)
                 counts[queue] = max(counts[queue], delayed + (waiting or 0))  # cluster nodes report the same count

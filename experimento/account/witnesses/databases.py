@@ -29,7 +29,9 @@ from experimento.account.effects import Effects, WitnessReader
 _TIMEOUT = 60.0  # timeout in seconds
 _BATCH_SIZE = 500  # ids per query: older SQLite builds allow 999 parameters
 _BARE_UUID = (32, 36)  # characters, without and with hyphens
-_NO_KEY, _NO_EXPIRY = -2, -1  # replies of PTTL
+# Replies of PTTL.
+_NO_KEY = -2
+_NO_EXPIRY = -1
 _AT_IN_PASSWORD = re.compile(
     r"[\w+]+://[^:/]*:[^@]*@(?:[^@/?]*@|[^@=]*@[^@/]*/)"
 )  # SQLAlchemy ends it at the first `@`
@@ -200,7 +202,8 @@ def _read_lifetimes(client: Any, key: str, requests: Sequence[Sequence[bytes]]) 
     """Return the PTTL of each request's key, under whichever spelling exists."""
     lifetimes = []
     for start in range(0, len(requests), _BATCH_SIZE):
-        batch, pipe = requests[start : start + _BATCH_SIZE], client.pipeline(transaction=False)
+        batch = requests[start : start + _BATCH_SIZE]
+        pipe = client.pipeline(transaction=False)
         for name in chain.from_iterable(batch):
             pipe.pttl(key.encode().replace(b"{id}", name))
         replies = iter(pipe.execute())

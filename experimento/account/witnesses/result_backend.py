@@ -77,7 +77,8 @@ def _explain_missing_results(results: Mapping[str, StoredResult]) -> str:
 
 
 def _find_worst_state(task_id: str, results: Mapping[str, StoredResult]) -> TaskState:
-    family, unvisited = {task_id}, [task_id]
+    family = {task_id}
+    unvisited = [task_id]
     while unvisited:
         children = set(results.get(unvisited.pop(), StoredResult(None)).children) - family
         family |= children

@@ -106,7 +106,8 @@ def _count_listed_ids(lines: Sequence[str], name: object, ids: Collection[str], 
 
 
 def _count_matches(lines: Iterable[str], path: Path, pattern: re.Pattern[str]) -> Effects:
-    effects, group = Effects(), min(pattern.groups, 1)
+    effects = Effects()
+    group = min(pattern.groups, 1)
     for match in filter(None, map(pattern.search, lines)):
         if name := match[group]:
             effects[name] = effects.get(name, 0) + 1

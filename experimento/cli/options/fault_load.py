@@ -29,7 +29,9 @@ from experimento.system.reading import System
 from experimento.workload.load import ClosedModel, OpenModel
 from experimento.workload.run import count_requests_to_prove
 
-SHORTEST, LONGEST = 10, 3_600  # seconds of a closed load that is given by its duration, or computed
+# Seconds of a closed load that is given by its duration, or computed.
+SHORTEST = 10
+LONGEST = 3_600
 OTHER_PAUSE = 1.0  # seconds, for another system: the default of `load`
 _SPARE = 2  # failures that a computed duration allows for
 _ANSWER = 0.01  # minimum seconds between a user's requests, for estimates
@@ -37,7 +39,9 @@ _AFTER = 10.0  # least seconds of load after a fault is undone
 _LONGEST_HOLD = 600  # seconds for which a fault is held to prove `masked`, unless its file says otherwise
 _ACTIONS = 30.0  # seconds of a repetition that its commands may take, for the upper bound of the load
 _LONG_INTERVAL = 60.0  # seconds, assumed for that bound: only the running suite knows a target's interval
-_MOST_SECONDS, _MOST_REQUESTS = 86_400, 10**6  # the limits of `load`
+# The limits of `load`.
+_MOST_SECONDS = 86_400
+_MOST_REQUESTS = 10**6
 _OF_REPEATED = ("misses==0", "false_alarms==0")  # the default requirements of a repeated fault
 _PASSED_ON = ("seed", "timeout", "settle")
 _TOO_FEW = N_("Aviso: {n} peticiones no demostrarán los requisitos aunque no falle ninguna: hacen falta unas {needed}.")

@@ -18,7 +18,8 @@ from experimento.workload.load import ClosedModel, OpenModel, make_open_model
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-_CLOSED, _OPEN = ("threads", "requests", "pause", "lockstep"), ("duration", "arrivals")
+_CLOSED = ("threads", "requests", "pause", "lockstep")
+_OPEN = ("duration", "arrivals")
 _IGNORED = {"": _OPEN, "shape": ("duration",), "replay": _OPEN}  # arrival option → the options it would ignore
 WAYS = ("rate", "shape", "replay")  # the options that schedule arrivals
 

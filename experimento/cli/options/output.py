@@ -50,4 +50,6 @@ def file_option(formats: Collection[str]) -> Callable[[F], F]:
     )
 
 
-form, written = partial(_format, "form"), file_option(())  # the released forms of the two options
+# The released forms of the two options.
+form = partial(_format, "form")
+written = file_option(())

@@ -21,7 +21,8 @@ class Seconds(click.ParamType[float]):
     name: Any = localized.Translated(N_("tiempo"))
 
     def __init__(self, low: float, high: float) -> None:
-        self._low, self._high = low, high
+        self._low = low
+        self._high = high
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         if isinstance(value, float):  # already parsed, for example from an experiment file
@@ -50,7 +51,8 @@ class Rate(click.ParamType[float]):
             return value
         rate = _read(partial(quantities.rate, high=FASTEST), value)
         if rate is None or not SLOWEST <= rate <= FASTEST:
-            low, high = _format_limit(SLOWEST), _format_limit(FASTEST)
+            low = _format_limit(SLOWEST)
+            high = _format_limit(FASTEST)
             self.fail(
                 _(
                     "«{value}» debe ser un ritmo entre {low}/s y {high}/s, como 200/s o 600/min.",
@@ -70,7 +72,8 @@ class Count(click.IntRange):
         try:
             return super().convert(value if number is None else number, param, ctx)
         except click.BadParameter:
-            low, high = count(self.min or 0), count(self.max or 0)
+            low = count(self.min or 0)
+            high = count(self.max or 0)
             self.fail(_("«{value}» debe ser un número entero entre {low} y {high}.", value=value, low=low, high=high))
 
 

@@ -28,7 +28,8 @@ class StatePatterns:
     """The regular expressions for a component's "down" and "up" lines. A line that matches both means down."""
 
     def __init__(self, down: str, up: str = "") -> None:
-        self._down, self._up = re.compile(down), re.compile(up) if up else None
+        self._down = re.compile(down)
+        self._up = re.compile(up) if up else None
         self.shows_up = bool(up)
 
     def match(self, line: str) -> Reading:
@@ -45,7 +46,9 @@ class LogDecoder:
 
     def __init__(self, head: bytes = b"") -> None:
         """`head` is the start of the stream, if the first bytes that are fed come from its middle."""
-        self._head, self._unfed, self._rest = head, b"", ""
+        self._head = head
+        self._unfed = b""
+        self._rest = ""
         self._decoder: codecs.IncrementalDecoder | None = None
         self._is_narrow = True
         self._returned = ""  # the unfinished line, if it has been returned
@@ -68,7 +71,8 @@ class LogDecoder:
         *lines, rest = _ENDING.split(self._rest + self._decoder.decode(data))
         self._rest = rest.lstrip("\0")[:_LONGEST]
         if lines:
-            lines, self._returned = lines[lines[0] == self._returned :], ""
+            lines = lines[lines[0] == self._returned :]
+            self._returned = ""
         if is_idle and self._rest != self._returned:
             lines.append(self._rest)
             self._returned = self._rest
@@ -87,14 +91,17 @@ class _OpenLog:
         self.file: BinaryIO = path.open("rb", buffering=0)
         self.status = os.fstat(self.file.fileno())
         self._position = 0 if history is None else max(0, self.status.st_size - history) // 4 * 4  # whole characters
-        self._lines, self._tail = LogDecoder(self.file.read(_FINGERPRINT) if self._position else b""), b""
+        self._lines = LogDecoder(self.file.read(_FINGERPRINT) if self._position else b"")
+        self._tail = b""
 
     def new_lines(self) -> list[str]:
         """Raises OSError."""
         self.file.seek(self._position - len(self._tail))
         data = self.file.read(len(self._tail) + _CHUNK)
         if not data.startswith(self._tail):  # truncated, and perhaps already longer than before
-            self._position, self._lines, self._tail = 0, LogDecoder(), b""
+            self._position = 0
+            self._lines = LogDecoder()
+            self._tail = b""
             return self.new_lines()
         new_data = data[len(self._tail) :]
         self._position += len(new_data)
@@ -106,8 +113,10 @@ class MonitorLogFile:
     """A log file that may be missing, rotated or truncated."""
 
     def __init__(self, path: Path, patterns: StatePatterns, name: str = "") -> None:
-        self.name, self.shows_up = mask(name or str(path)), patterns.shows_up
-        self._path, self._patterns = path, patterns
+        self.name = mask(name or str(path))
+        self.shows_up = patterns.shows_up
+        self._path = path
+        self._patterns = patterns
         self._logs: list[_OpenLog] = []  # the current file last; a writer may still append to the one before it
 
     def read(self) -> list[Reading]:
@@ -137,8 +146,11 @@ class LogCommand:
 
     def __init__(self, command: str, folder: Path, patterns: StatePatterns) -> None:
         """Start the command. Raises OSError."""
-        self.name, self.shows_up = mask(shell.get_program_name(command)), patterns.shows_up
-        self._patterns, self._lines, self._last = patterns, LogDecoder(), ""
+        self.name = mask(shell.get_program_name(command))
+        self.shows_up = patterns.shows_up
+        self._patterns = patterns
+        self._lines = LogDecoder()
+        self._last = ""
         self._output, writer = os.pipe()
         os.set_blocking(self._output, False)
         try:
@@ -147,7 +159,8 @@ class LogCommand:
             os.close(writer)
 
     def read(self) -> list[Reading]:
-        code, data = self._process.poll(), b""
+        code = self._process.poll()
+        data = b""
         with suppress(BlockingIOError):
             while len(data) < _CHUNK and (chunk := os.read(self._output, _CHUNK)):
                 data += chunk

@@ -33,7 +33,8 @@ class StateObserver:
         self.problem = ""  # why the last reading failed
         self.last_text = self.down_text = ""
         self.blind: list[tuple[int, int, str]] = []  # start, end and cause of each period without readings
-        self._source, self._now = source, now
+        self._source = source
+        self._now = now
         self._evidence = self._baseline = ""
         self._has_read = False
 
@@ -54,7 +55,8 @@ class StateObserver:
             self.blind.append((self.read_at, at, cause))
         self.problem = problem
         if not problem:
-            self.read_at, self._has_read = started, True
+            self.read_at = started
+            self._has_read = True
 
     def keep_baseline(self) -> None:
         """Remember the current reading as the one of a healthy component."""
@@ -65,11 +67,14 @@ class StateObserver:
         return sum(max(0, min(end, last) - max(start, first)) for first, last, _cause in self.blind)
 
     def _apply_reading(self, reading: Reading, at: int) -> None:
-        self.last_text, self.is_live = reading.text, self.is_live or self._has_read
+        self.last_text = reading.text
+        self.is_live = self.is_live or self._has_read
         if reading.state is ReportedState.DOWN:
-            self.down_at, self.down_text = at, reading.text
+            self.down_at = at
+            self.down_text = reading.text
         elif reading.state is ReportedState.UP:
-            self.has_said_up, self._evidence = True, reading.evidence
+            self.has_said_up = True
+            self._evidence = reading.evidence
             if reading.evidence and reading.evidence in (CERTAIN, self._baseline):
                 self.confirmed_at = at
         if reading.state is not ReportedState.OTHER and self.is_down != (reading.state is ReportedState.DOWN):

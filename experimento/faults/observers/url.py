@@ -65,7 +65,8 @@ class StateUrl:
 
 def classify_response(response: Response, monitor: Monitor) -> Reading:
     """Return the state that a response shows."""
-    status, body = response.status, decode_text(response.body)
+    status = response.status
+    body = decode_text(response.body)
     if status // 100 not in (2, 5) and status not in monitor.status:
         return Reading(ReportedState.UNREADABLE, f"HTTP {status}")
     reads_body = bool(monitor.where or monitor.down or monitor.up)
@@ -105,7 +106,8 @@ class SuiteTarget:
     shows_up = True
 
     def __init__(self, api: MonitorApi, name: str) -> None:
-        self.name, self._api = name, api
+        self.name = name
+        self._api = api
 
     def period(self) -> float:
         """Return the seconds between two checks of this target, or between its heartbeats. Raises SuiteError."""

@@ -54,7 +54,8 @@ class LineBlock:
     """Complete journal lines. Raises ValueError unless each is printable UTF-8 with all columns and this version."""
 
     def __init__(self, text: bytes) -> None:
-        self.text, self._data = text, text + PADDING
+        self.text = text
+        self._data = text + PADDING
         octets = np.frombuffer(text, np.int8)
         marks = np.flatnonzero(octets < ord(" ")) if text.isascii() else _find_control_characters(text)
         ends = marks.reshape(-1, len(_COLUMNS))
@@ -99,11 +100,15 @@ class LineBlock:
 
     def lines(self, ignore: Collection[str]) -> Table:
         """Return a `LINE` for each line. Offsets count from the block's start, and `writer` is not set."""
-        task, group, parent = self.digests("task"), self.digests("request"), self.digests("parent")
-        has_request, has_root = group != 0, np.less(*self._get_range("root"))
+        task = self.digests("task")
+        group = self.digests("request")
+        parent = self.digests("parent")
+        has_request = group != 0
+        has_root = np.less(*self._get_range("root"))
         if not has_request.all():
             group = np.where(has_request, group, np.where(has_root, self.digests("root"), task))
-        is_resent, names = parent == task, self.digests("name")
+        is_resent = parent == task
+        names = self.digests("name")
         detail, successor = self._digest_details()
         flags = has_request + 2 * has_root + 4 * (parent != 0) + 8 * is_resent + 16 * (successor != 0)
         # In a journal without successors, the rules test whether the id of a request that is no task is a UUID.
@@ -138,7 +143,8 @@ class LineBlock:
         kept_ends = np.where(self.is_of(Kind.FAILED, Kind.RETRIED, Kind.EXPIRES), starts, ends)
         successors = np.zeros(len(starts), np.uint64)
         if len(rows := np.flatnonzero(self.is_of(Kind.EXPECTS))):  # `ROLE NAME|ID CHECKSUM`
-            first, last = starts[rows], ends[rows]
+            first = starts[rows]
+            last = ends[rows]
             bars = np.array([self.text.find(b"|", *span) for span in zip(first.tolist(), last.tolist(), strict=True)])
             kept_ends[rows] = bars = np.where(bars < 0, last, bars)  # only an ignored task's line may lack it
             successors[rows] = digest_ranges(self._data, bars + 1, np.maximum(bars + 1, last - 9))

@@ -47,7 +47,8 @@ def digest_ranges(data: bytes, starts: Integers, ends: Integers) -> Digests:
     """Return the digest of each `data[start:end]`."""
     lengths = ends - starts
     digests = scramble(_digest_slices(data, starts, lengths) + lengths.astype(np.uint64))
-    rows, offset = np.flatnonzero(lengths > _SLICE), _SLICE
+    rows = np.flatnonzero(lengths > _SLICE)
+    offset = _SLICE
     while len(rows):
         digests[rows] = scramble(digests[rows] + _digest_slices(data, starts[rows] + offset, lengths[rows] - offset))
         offset += _SLICE
@@ -69,7 +70,8 @@ def _digest_slices(data: bytes, starts: Integers, lengths: Integers) -> Digests:
 
 def digest_texts(texts: Collection[str]) -> Digests:
     """Return the digests of some texts, equal to those of their UTF-8 bytes in a journal."""
-    parts, rest = [np.zeros(0, np.uint64)], iter(texts)
+    parts = [np.zeros(0, np.uint64)]
+    rest = iter(texts)
     while encoded := [text.encode(errors="surrogatepass") for text in islice(rest, _TEXTS)]:
         lengths = np.fromiter(map(len, encoded), np.int64, len(encoded))
         ends = lengths.cumsum()

@@ -29,7 +29,8 @@ class TaskForms:
     """Numbers the forms of finished tasks. Lines in another order often give the same form."""
 
     def __init__(self, lines: LineStore, note: EventRecorder) -> None:
-        self._lines, self._record_event = lines, note
+        self._lines = lines
+        self._record_event = note
         self._by_signature: dict[int, int] = {}
         self._numbers: dict[Hashable, int] = {}
 

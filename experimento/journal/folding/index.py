@@ -39,12 +39,15 @@ class RequestIndex:
     """
 
     def __init__(self, lines: LineStore, note: EventRecorder) -> None:
-        self.lines, self._record_event, self._forms = lines, note, TaskForms(lines, note)
+        self.lines = lines
+        self._record_event = note
+        self._forms = TaskForms(lines, note)
         self.tasks: dict[str, Task] = {}  # in the order of their first lines
         self._origins = np.empty(0, LINE)  # the first line of each of them
         self.replayed = merge_distinct()  # groups
         self._indexed = 0  # bytes of text
-        self._shapes, self._mentions = Buckets(TASK, "group"), Buckets(MENTION, "id")
+        self._shapes = Buckets(TASK, "group")
+        self._mentions = Buckets(MENTION, "id")
         self._shared = merge_distinct()  # groups that have an id in common with another
 
     def update(self) -> bool:
@@ -52,10 +55,12 @@ class RequestIndex:
         self.lines.text.release_deleted()
         if self._indexed == self.lines.text.size:
             return False
-        self._shapes, self._mentions = Buckets(TASK, "group"), Buckets(MENTION, "id")
+        self._shapes = Buckets(TASK, "group")
+        self._mentions = Buckets(MENTION, "id")
         names: dict[str, int] = {}
         hosts = np.array([names.setdefault(writer.host, len(names)) for writer in self.lines.writers.listed])
-        unfoldable, new_lines = [], []
+        unfoldable = []
+        new_lines = []
         for rows in self.lines.rows.batches():
             shapes = compute_shapes(rows, hosts, self._forms)
             self._shapes.add(shapes.tasks)
@@ -93,16 +98,19 @@ class RequestIndex:
         rows = self.lines.of(groups) if new_lines is None else join_tables([self.lines.of(groups), new_lines], LINE)
         if not len(rows):
             return
-        tasks, first_rows = dict(self.tasks), []  # earlier accounts keep the dictionary that they have
+        tasks = dict(self.tasks)  # earlier accounts keep the dictionary that they have
+        first_rows = []
         task_count = len(tasks)
         for index in self.lines.replay(rows, partial(self._record_event, tasks)):
             if len(tasks) > task_count:
                 task_count += 1
                 first_rows.append(index)
-        origins, ids = join_tables([self._origins, rows.take(first_rows)], LINE), list(tasks)
+        origins = join_tables([self._origins, rows.take(first_rows)], LINE)
+        ids = list(tasks)
         order = origins["offset"].argsort()
         self.tasks = {ids[position]: tasks[ids[position]] for position in iter_integers(order)}
-        self._origins, self.replayed = origins.take(order), merge_distinct(self.replayed, groups)
+        self._origins = origins.take(order)
+        self.replayed = merge_distinct(self.replayed, groups)
 
     def replay_classes(self, classify: Classify, classes: Sequence[int]) -> None:
         """Replay all requests of some classes."""
@@ -134,7 +142,8 @@ class RequestIndex:
         """Return the ids of the tasks of each class's stand-in, which must have been replayed."""
         first = examples.compress(examples["place"] == 0)
         classes = dict(zip(first["group"].tolist(), first["key"].tolist(), strict=True))
-        members, ids = defaultdict(list), list(self.tasks)
+        members = defaultdict(list)
+        ids = list(self.tasks)
         for position in iter_integers(
             np.flatnonzero(search_sorted(merge_distinct(first["group"]), self._origins["group"])[1])
         ):
@@ -172,12 +181,14 @@ class RequestIndex:
     def locate(self, names: Collection[str]) -> Table:
         """Return a `MENTION` row for each name. Its group is 0 if no line mentions the name."""
         ids = digest_texts(names)
-        mention_rows, order = make_table(MENTION, id=ids, group=0, place=OUTSIDE), ids.argsort()
+        mention_rows = make_table(MENTION, id=ids, group=0, place=OUTSIDE)
+        order = ids.argsort()
         ids = ids[order]
         for rows in self._mentions.buckets_of(ids):
             if len(rows):
                 mentions = rows.take(rows["id"].argsort())
-                start, end = ids.searchsorted(mentions["id"][0]), ids.searchsorted(mentions["id"][-1], "right")
+                start = ids.searchsorted(mentions["id"][0])
+                end = ids.searchsorted(mentions["id"][-1], "right")
                 positions, is_present = search_sorted(np.ascontiguousarray(mentions["id"]), ids[start:end])
                 mention_rows[order[start:end][is_present]] = mentions.take(positions[is_present])
         return mention_rows

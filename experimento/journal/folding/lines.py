@@ -34,8 +34,10 @@ class LineStore:
     """The valid task lines, each once, as text and as `LINE` rows."""
 
     def __init__(self, writers: Writers, ignore: Collection[str]) -> None:
-        self.writers, self._ignore = writers, ignore
-        self.text, self.rows = JournalText(), Buckets(LINE, "group")
+        self.writers = writers
+        self._ignore = ignore
+        self.text = JournalText()
+        self.rows = Buckets(LINE, "group")
         self._valid_codes: set[int] = set()
         self._recent = np.empty(0, LINE)  # the rows of the last block
         self._pending: list[tuple[str, int]] = []  # lines from `add`, with their writers
@@ -45,7 +47,9 @@ class LineStore:
         """Store a block of lines. If any line is unusual, store nothing and return None: `add` takes them singly."""
         try:
             block = LineBlock(text.replace(b"\r\n", b"\n") if b"\r" in text else text)
-            rows, numbers, is_task = block.lines(self._ignore), block.numbers("number"), ~block.is_of(Kind.WORKER)
+            rows = block.lines(self._ignore)
+            numbers = block.numbers("number")
+            is_task = ~block.is_of(Kind.WORKER)
             if not (numbers.all() and rows["time"].all()):
                 return None
             self._validate(block, rows, is_task & ~rows["is_ignored"])
@@ -72,7 +76,8 @@ class LineStore:
             rows = block.lines(self._ignore)
             rows["writer"] = [writer for _line, writer in self._pending]
             self._store(block, rows)
-            self._pending, self._pending_tasks = [], set()
+            self._pending = []
+            self._pending_tasks = set()
 
     def of(self, groups: Digests) -> Table:
         """Return the rows of some groups, whose digests are sorted."""
@@ -94,7 +99,8 @@ class LineStore:
 
     def replay(self, rows: Table, note: Callable[[Event, Writer], object]) -> Iterator[int]:
         """Pass these lines to `note` in reading order, and yield the index of each in `rows` afterwards."""
-        order, writers = rows["offset"].argsort(), self.writers.listed
+        order = rows["offset"].argsort()
+        writers = self.writers.listed
         events = self.events(rows["offset"][order], rows["task"][order])
         for event, writer, index in zip(
             events, iter_integers(rows["writer"][order]), iter_integers(order), strict=True
@@ -140,14 +146,17 @@ class LineStore:
         writers = {row: self.writers[host, block.event(row).process].index for row in sorted(first_rows.tolist())}
         rows["writer"] = np.array([writers[row] for row in first_rows.tolist()])[index]
         order = index.astype(np.min_scalar_type(len(first_rows))).argsort(kind="stable")
-        numbers, times, indexes = numbers[order], rows["time"][order], rows["writer"][order]
+        numbers = numbers[order]
+        times = rows["time"][order]
+        indexes = rows["writer"][order]
         breaks = np.flatnonzero((np.diff(numbers) != 1) | (np.diff(indexes) != 0)) + 1
         is_new = np.ones(len(rows), np.bool_)
         for start, end in pairwise([0, *breaks.tolist(), len(rows)]):  # consecutive lines of one writer
             writer = self.writers.listed[indexes[start]]
             if numbers[start] > writer.last:
                 writer.note(int(numbers[start]), int(times[start]))
-                writer.last, writer.at = int(numbers[end - 1]), int(times[end - 1])
+                writer.last = int(numbers[end - 1])
+                writer.at = int(times[end - 1])
             elif numbers[end - 1] <= writer.last and not writer.gaps:
                 is_new[order[start:end]] = False
             else:

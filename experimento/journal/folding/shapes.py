@@ -23,8 +23,12 @@ from experimento.journal.folding.digests import (
 )
 from experimento.journal.folding.storage import Table, join_tables, make_table
 
-UNFOLDABLE, IGNORED = -1, 0  # forms that are not those of a finished task
-REQUEST, OUTSIDE = -1, -2  # places of ids that are no task of their group: its own name, and any other id
+# Forms that are not those of a finished task.
+UNFOLDABLE = -1
+IGNORED = 0
+# Places of ids that are no task of their group: its own name, and any other id.
+REQUEST = -1
+OUTSIDE = -2
 
 TASK = np.dtype(
     [
@@ -76,16 +80,21 @@ def compute_shapes(lines: Table, hosts: Integers, forms_of: Forms) -> Shapes:
     # 1. Reduce each task's lines to its form. Tasks are sorted by their key.
     keys = _make_key(lines["group"], lines["task"])
     order = keys.argsort(kind="stable")
-    lines, by_task = lines.take(order), _Runs(keys[order])
-    keys, heads = keys[order[by_task.starts]], lines.take(by_task.starts)
-    groups, ids = heads["group"], heads["task"]
+    lines = lines.take(order)
+    by_task = _Runs(keys[order])
+    keys = keys[order[by_task.starts]]
+    heads = lines.take(by_task.starts)
+    groups = heads["group"]
+    ids = heads["task"]
     forms = _compute_forms(lines, by_task, forms_of)
     parents = by_task.reduce(np.maximum, lines["parent"])
     # 2. Number the tasks of each group, and replace the ids that refer to them.
     order = np.lexsort((heads["offset"], groups))
     by_group = _Runs(groups[order])
-    positions, group_index = np.empty_like(order), np.empty_like(order)
-    positions[order], group_index[order] = by_group.positions, by_group.index
+    positions = np.empty_like(order)
+    group_index = np.empty_like(order)
+    positions[order] = by_group.positions
+    group_index[order] = by_group.index
 
     def find_position(group: Digests, names: Digests) -> Integers:
         rows, is_present = search_sorted(keys, _make_key(group, names))
@@ -127,7 +136,8 @@ def compute_shapes(lines: Table, hosts: Integers, forms_of: Forms) -> Shapes:
     )
     is_name_row = (positions == 0) & ~reduce_by_group(np.logical_or, ids == groups)
     is_empty = ~reduce_by_group(np.logical_or, forms != IGNORED)
-    strays, unsent = lines[has_stray_parent], lines[expects[successors == OUTSIDE]]
+    strays = lines[has_stray_parent]
+    unsent = lines[expects[successors == OUTSIDE]]
     mentions = [
         make_table(MENTION, id=ids, group=groups, place=np.where(forms == IGNORED, OUTSIDE, positions)),
         make_table(
@@ -172,6 +182,7 @@ def _compute_forms(lines: Table, by_task: _Runs, forms_of: Forms) -> Integers:
 def find_shared_groups(mentions: Table) -> Digests:
     """Return the groups that mention an id that another group mentions too. All rows of an id must be present."""
     order = mentions["id"].argsort()
-    groups, by_id = mentions["group"][order], _Runs(mentions["id"][order])
+    groups = mentions["group"][order]
+    by_id = _Runs(mentions["id"][order])
     is_shared = by_id.reduce(np.minimum, groups) != by_id.reduce(np.maximum, groups)
     return merge_distinct(groups[is_shared[by_id.index]])

@@ -59,7 +59,8 @@ class Buckets:
     """A table on disk, partitioned by a digest column. Rows with equal digests keep the order in which they came."""
 
     def __init__(self, dtype: np.dtype[Any], key: str) -> None:
-        self._dtype, self._key = dtype, key
+        self._dtype = dtype
+        self._key = key
         self._spool = Spool()
         self._pending: list[Table] = []
         self._chunks: list[tuple[int, Integers]] = []  # offset, and the row at which each bucket begins
@@ -98,7 +99,8 @@ class Buckets:
 
     def _read(self, first: int, end: int) -> Table:
         spans = [(offset, int(bounds[first]), int(bounds[end])) for offset, bounds in self._chunks]
-        rows, filled = np.empty(sum(stop - start for _offset, start, stop in spans), self._dtype), 0
+        rows = np.empty(sum(stop - start for _offset, start, stop in spans), self._dtype)
+        filled = 0
         for offset, start, stop in spans:
             self._spool.read_into(offset + start * self._dtype.itemsize, rows[filled : filled + stop - start])
             filled += stop - start

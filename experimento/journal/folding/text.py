@@ -58,7 +58,8 @@ class JournalText:
             if not os.fstat(segment.fileno()).st_nlink:
                 for block in (block for block in self._blocks if block.file is segment):
                     segment.seek(block.offset)
-                    block.file, block.offset = self._spool.file, self._spool.append(segment.read(block.length))
+                    block.offset = self._spool.append(segment.read(block.length))
+                    block.file = self._spool.file
                 self._segments.pop(key).close()
 
     def lines(self, offsets: Integers) -> Iterator[bytes]:
@@ -68,8 +69,10 @@ class JournalText:
         return chain.from_iterable(self._read_lines(int(blocks[start]), offsets[start:end]) for start, end in bounds)
 
     def _read_lines(self, index: int, offsets: Integers) -> list[bytes]:
-        block, lines = self._blocks[index], []
-        seek, readline = block.file.seek, block.file.readline
+        block = self._blocks[index]
+        lines = []
+        seek = block.file.seek
+        readline = block.file.readline
         for offset in (offsets + (block.offset - self._starts[index])).tolist():
             seek(offset)
             lines.append(readline())

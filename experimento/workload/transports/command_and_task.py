@@ -36,7 +36,8 @@ class CommandTransport:
     reached = False
 
     def __init__(self, command: str, folder: Path) -> None:
-        self._command, self._folder = command, folder
+        self._command = command
+        self._folder = folder
 
     async def ask(self, request_id: str) -> Answer:
         """Return the command's exit code and output. On timeout or cancellation, kill its process group."""

@@ -38,7 +38,8 @@ class HttpTransportFactory:
         """
         self._put = put
         self._accepted = accepted
-        self._session, self._redirect = session, redirect
+        self._session = session
+        self._redirect = redirect
         self._template = RequestTemplate(put, folder)
         self._destination = Destination(verify=not put.insecure)
         proxy = self._destination.route(prepare(put.url)).proxy
@@ -69,7 +70,8 @@ class HttpTransport:
         """Without a `session`, a denial is an ordinary refusal."""
         self._put = put
         self._accepted = accepted
-        self._session, self._redirect = session or Session(), redirect
+        self._session = session or Session()
+        self._redirect = redirect
         self._can_expire = session is not None and bool(
             session.steps or put.token or put.cookies or any(map(_CREDENTIAL.search, put.headers))
         )
@@ -87,14 +89,17 @@ class HttpTransport:
         Raises HttpError, or SetupFailed if the first login is refused.
         """
         self._connection.reached = False
-        session, started, self.delay = self._session, time.monotonic(), 0.0
+        session = self._session
+        started = time.monotonic()
+        self.delay = 0.0
         credentials = session.credentials or await session.renew(None)
         response = await self._send(credentials, request_id)
         self.is_signed_out = self._is_denied(response)
         may_repeat = self.is_signed_out and not (response.diverted and response.status >= HTTPStatus.BAD_REQUEST)
         if may_repeat and session.steps and (renewed := await session.renew(credentials)) is not credentials:
             # The service did not process the request, as it may have if only the redirect's target was denied.
-            credentials, self.delay = renewed, time.monotonic() - started
+            credentials = renewed
+            self.delay = time.monotonic() - started
             response = await self._send(credentials, request_id)
             self.is_signed_out = self._is_denied(response)
         credentials.has_worked |= not self.is_signed_out
