@@ -102,7 +102,8 @@ def describe_ending(ending: Ending, task: Task | None) -> str:
     text = _UNPROVED.get(ending.cause, text) if ending.fate is Outcome.INCOMPLETE else text
     if task is None:  # its publisher keeps no journal
         text = N_("espera en una cola") if ending.cause is Stage.QUEUED else text
-        return _(text, missing=clean(ending.missing), why="FAILURE", queue="?") if text else ""
+        process = _("un proceso de {host}", host="?")
+        return _(text, missing=clean(ending.missing), why="FAILURE", queue="?", process=process) if text else ""
     process = _("un proceso de {host}", host=clean(task.process.partition("/")[0]))
     error = clean(task.why, 200) or "FAILURE"
     sentence = _(text, queue=clean(task.queue), process=process, why=error, missing=clean(ending.missing))

@@ -392,3 +392,8 @@ def test_a_worker_that_returns_its_message_at_shutdown_suggests_no_shorter_timeo
     steps = [received(), started(), received(65), started(66, OTHER, "attempt 1 redelivered")]
     holder = worker(alive=False, stopping=T0 + 60, stopped=T0 + 96)
     assert only([*steps, finished(95), finished(96, OTHER)], [holder]).diagnosis is Diagnosis.NOT_IDEMPOTENT
+
+
+@pytest.mark.parametrize("stage", [Stage.RUNNING, Stage.DROPPED, Stage.BROKEN_OFF])
+def test_an_ending_in_a_process_is_described_without_its_task(stage):
+    assert "un proceso de ?" in describe_ending(Ending(Outcome.INCOMPLETE, stage, "a"), None)
