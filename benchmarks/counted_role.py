@@ -16,9 +16,6 @@ import time
 from importlib import import_module
 from typing import Any
 
-import redis
-from celery import signals, states
-
 FIRST_REQUEST_NS = 1_800_000_000 * 10**9  # an id contains its time, and the receptor's answer depends on the id
 STEP_NS = 10**7  # between two batches, and between two hops
 REQUEST_THREADS = ("intake", "publisher")  # all other threads run on timers
@@ -61,7 +58,10 @@ def _start_counting() -> None:
 
 
 def _remove_variation(counter: BatchCounter) -> None:
-    """Fix the clock, the random numbers and the order of threads, and start no thread that runs on a timer."""
+    """Fix the clocks, the random numbers and the order of threads, and start no thread that runs on a timer.
+
+    Call it before importing any library, because libraries keep their own reference to `time.monotonic`.
+    """
     start_thread = threading.Thread.start
 
     def start_request_thread(thread: threading.Thread) -> None:
@@ -70,6 +70,7 @@ def _remove_variation(counter: BatchCounter) -> None:
 
     threading.Thread.start = start_request_thread  # type: ignore[method-assign, assignment]
     time.time_ns = counter.read_clock
+    time.monotonic = lambda: 1_000.0  # on a busy machine, timers would otherwise run in more batches
     random.seed(0)
     sys.setswitchinterval(60)  # a thread runs until it blocks, so all requests of a batch share one write
 
@@ -81,7 +82,7 @@ async def _serve_requests(server: Any, queue: str, counter: BatchCounter, batche
         if message.get("status", 200) != 200:
             raise SystemExit(f"GET /status: {message['status']}")
 
-    broker = redis.Redis.from_url(os.environ["BROKER_URL"], socket_timeout=None)
+    broker = import_module("redis").Redis.from_url(os.environ["BROKER_URL"], socket_timeout=None)
     while counter.finished < batches:
         await asyncio.gather(*(server(REQUEST, None, check_response) for _request in range(batch_size)))
         # The publisher polls while a queue has messages, so they wait under another key.
@@ -94,13 +95,13 @@ def _consume_messages(celery: Any, queue: str, counter: BatchCounter, batches: i
     """Run a real worker, with the options that `up` gives it, until it has handled every batch."""
 
     def finish_task(state: str, **_signal: Any) -> None:
-        if state != states.SUCCESS:  # the next role would wait for this batch for ever
+        if state != "SUCCESS":  # the next role would wait for this batch for ever
             os._exit(1)
         counter.finish_batch()
         if counter.finished == batches:
             os._exit(0)
 
-    signals.task_postrun.connect(finish_task)
+    import_module("celery.signals").task_postrun.connect(finish_task)
     celery.worker_main(["--quiet", "worker", "--pool=solo", "--loglevel=info", "--without-heartbeat", "-Q", queue])
 
 
@@ -109,7 +110,7 @@ def main(module_name: str, queue: str, hop: int, batches: int, batch_size: int) 
     _remove_variation(counter)
     role = import_module(module_name)
     if hop == 1:
-        asyncio.run(_serve_requests(role.server, queue, counter, batches, batch_size))
+        import_module("uvloop").run(_serve_requests(role.server, queue, counter, batches, batch_size))
     else:
         _consume_messages(role.celery, queue, counter, batches)
 

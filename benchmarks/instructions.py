@@ -109,7 +109,7 @@ def _drop_unacknowledged(broker_url: str) -> None:
 
 
 def _read_median_batch(directory: Path, stage: Stage) -> float:
-    """Return the instructions of the median batch, which leaves out the few in which one of Celery's timers ran."""
+    """Return the instructions of the median batch after the warm-up."""
     counts = []
     for batch in range(WARM_UP_BATCHES + 1, BATCHES + 1):
         profile = directory / f"{stage.name}.profile.{batch}"
