@@ -141,6 +141,7 @@ class Digests:
     def describe_words(self, *parts: object) -> tuple[str, ...]:
         """Return `Effect.content`: a digest for each distinct word of a message, other than times.
 
+        A number is digested with its label, so `order 6` differs from `invoice 6`.
         Each missing value, such as a `None` that a template printed, adds `null0`, `null1` and so on.
         """
         if not self._hash:
@@ -150,7 +151,7 @@ class Digests:
         for part in parts:
             text = _normalise(part)[: _MAX_PARSED - 1]
             timeless_text = _rewrite_times(text, self._since).timeless
-            for word, phrase in _read_words(timeless_text):
+            for word, phrase in _pair_words_with_phrases(timeless_text):
                 if len(phrases) >= MAX_WORDS:
                     break
                 phrases[phrase] = None
@@ -167,7 +168,7 @@ class Digests:
         return state.hexdigest()
 
 
-def _read_words(text: str) -> Iterator[tuple[str, str]]:
+def _pair_words_with_phrases(text: str) -> Iterator[tuple[str, str]]:
     """Yield each word, except times of day, and the phrase by which it is compared.
 
     A number's phrase includes the label before it. Otherwise "order 5, invoice 6" and

@@ -157,7 +157,7 @@ class _StackReader:
     def __init__(self) -> None:
         self._stack: list[str] = []
         self._files: list[str] = []
-        self._overrides = 0  # how many of the innermost lines only pass on a call, as `super().save()` does
+        self._override_count = 0  # how many of the innermost lines only pass on a call, as `super().save()` does
         self._is_private = False
         self._is_background = False
         self._is_watched = False
@@ -192,14 +192,19 @@ class _StackReader:
         return self._build_origin(innermost)
 
     def _add_application_line(self, frame: FrameType, module: _Module, callee: FrameType) -> None:
+        """Add an application's frame to the stack.
+
+        Innermost overrides, such as a `save` that calls `super().save()`, do not count towards MAX_FRAMES.
+        """
         function = frame.f_code.co_name
         is_override = function in _OVERRIDDEN_METHODS and function == callee.f_code.co_name
-        if is_override and len(self._stack) == self._overrides:
-            self._overrides += 1
-        if len(self._stack) < MAX_FRAMES + self._overrides:
+        has_only_overrides = len(self._stack) == self._override_count
+        if is_override and has_only_overrides:
+            self._override_count += 1
+        if len(self._stack) < MAX_FRAMES + self._override_count:
             self._stack.append(f"{module.label}:{frame.f_lineno}")
             self._files.append(module.file)
-        self._is_canvas = False  # the application started any canvas seen so far, not Celery
+        self._is_canvas = False  # the walk goes outwards, so the application called any canvas frame seen so far
 
     def _note_entry_point(self, role: _Role) -> None:
         """Note whether the walk ended at a task, or at work that belongs to no request."""
@@ -238,8 +243,8 @@ class _StackReader:
         if scheduler and not stack:
             stack = scheduler.stack
             files = scheduler.files
-        if self._overrides < len(stack):  # drop the overrides, unless no line would remain
-            stack = stack[self._overrides :]
+        if self._override_count < len(stack):  # drop the overrides, unless no line would remain
+            stack = stack[self._override_count :]
         return Origin(
             stack=stack[:MAX_FRAMES],
             files=files,

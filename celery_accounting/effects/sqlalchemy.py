@@ -14,7 +14,7 @@ from celery_accounting.effects.origin import find_calling_module
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Intent, describe_unseen, guard, locate_call
-from celery_accounting.effects.transactions import Connection, add_open_write, is_watched
+from celery_accounting.effects.transactions import Connection, is_watched, register_open_transaction
 
 # By the `id` of a driver's connection, until its transaction ends: that connection, and its writes.
 _connections: dict[int, tuple[Any, Connection]] = {}
@@ -167,4 +167,4 @@ def _note_pending(session: Any, state: Any) -> None:
         is_pending = getattr(state_reference(), "pending", False)
         return effect if is_pending else None
 
-    add_open_write(find_write)
+    register_open_transaction(find_write)

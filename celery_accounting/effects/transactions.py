@@ -38,7 +38,7 @@ def find_uncommitted() -> Effect | None:
     return None
 
 
-def add_open_write(find_write: Callable[[], Effect | None]) -> None:
+def register_open_transaction(find_write: Callable[[], Effect | None]) -> None:
     """Add a transaction to `open_writes`, and drop the transactions that have ended."""
     still_open = [find_other for find_other in open_writes.get() if find_other != find_write and find_other()]
     open_writes.set((*still_open, find_write))
@@ -69,8 +69,9 @@ class Transaction:
 
         is_first = not writes
         writes.extend(effects)
+        # A transaction that began in another context is not registered in this one yet.
         if is_first or not find_uncommitted():
-            add_open_write(find_first_write)
+            register_open_transaction(find_first_write)
 
     def clear(self) -> None:
         """Forget the transaction, after its commit or rollback."""
@@ -162,7 +163,8 @@ def prepare_statement(
 ) -> tuple[Statement, Write | None]:
     """Return a parsed statement, and its `Write` if it has an effect.
 
-    If a query can write, as it can outside SQLite, its call of a user's function is recorded as unseen.
+    A SELECT may write through a user-defined function, except in SQLite. With `can_queries_write`,
+    such a call is recorded as an unseen effect.
     """
     if isinstance(text, bytes):
         text = text.decode(errors="replace")

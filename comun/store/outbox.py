@@ -106,14 +106,17 @@ class Outbox:
     ) -> int:
         """Add ids, first due after `grace` microseconds, and run the `counting` commands. Return the outbox's size.
 
+        `counting` holds the Redis commands that update counters. `write` is an idempotency key.
+
         Takes one round trip. A retry with the same `write` is safe, even if the checks have ended since. Without
         `write`, a retry repeats `counting`. `within` is the timeout of `Script`, and is ignored when replicas must
         confirm. Raises StoreUnavailable.
         """
         keys = (store.CLOCK, store.OUTBOX, store.WRITERS + write.writer)
-        start = requested_at(ids[0])
+        initial_clock = requested_at(ids[0])
         with store.translate_errors():
-            args: list[str | bytes | int] = [*keys, write.number, start, grace, len(ids), *ids, orjson.dumps(counting)]
+            args: list[str | bytes | int] = [*keys, write.number, initial_clock, grace, len(ids), *ids]
+            args.append(orjson.dumps(counting))
             if not self._replicas:
                 return cast(int, self._add(*args, within=within))
             pipe = self._client.pipeline(transaction=False)

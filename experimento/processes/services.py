@@ -60,7 +60,7 @@ def is_serving(system: System, *, timeout: float = 5.0) -> bool:
     return True
 
 
-def has_opt_in(instance: Instance) -> bool:
+def has_pauses_enabled(instance: Instance) -> bool:
     """Return whether an instance is known to run with pauses."""
     return (instance.read_environment() or {}).get(PAUSES_VARIABLE) == "1"
 

@@ -84,31 +84,31 @@ class ChangeCounter:
         effect = write.effect
         if effect.action not in (Action.SET, Action.REMOVE) or not effect.item:
             return _Change.YES
-        previous = _select_same_item(earlier, effect)
+        item_history = _select_same_item(earlier, effect)
         if effect.action is Action.REMOVE:
-            was_removed = any(other.action is Action.REMOVE for other in previous)
+            was_removed = any(other.action is Action.REMOVE for other in item_history)
             return _Change.NO if was_removed else _Change.YES
         # An INSERT has no condition by which to recognise its row, so any from this site may have made the item.
-        previous += [
+        item_history += [
             other.effect for other in earlier if other.effect.action is Action.ADD and other.site == write.site
         ]
-        if not previous:
+        if not item_history:
             return _Change.YES
-        return self._judge_overwrite(write, previous, earlier, later)
+        return self._judge_overwrite(write, item_history, earlier, later)
 
     def _judge_overwrite(
         self,
         write: OwnedEffect,
-        previous: Sequence[Effect],
+        item_history: Sequence[Effect],
         earlier: Sequence[OwnedEffect],
         later: Sequence[OwnedEffect],
     ) -> _Change:
-        """Return whether a write left new values in an item that the `previous` effects had already written."""
+        """Return whether a write left new values in an item. `item_history` has the earlier writes to that item."""
         remaining = [write.effect, *_select_same_item(later, write.effect)]
         if remaining[-1].action is Action.REMOVE:  # such as a lock with a random token
             return _Change.NO
-        # A full save also writes back what another line has stored, perhaps under another condition.
-        sources = [*previous, *_select_other_sites(earlier, write.site)]
+        # Saving a whole row also rewrites values that another line stored, perhaps with a different WHERE clause.
+        sources = [*item_history, *_select_other_sites(earlier, write.site)]
         final_values = _collect_last_values(remaining)
 
         changed_fields = set()
@@ -215,7 +215,7 @@ def _find_constant_final_values(recordings: Sequence[Recording]) -> dict[str, se
 
 
 def _find_constant_item_values(recordings: Sequence[Recording]) -> dict[str, set[str]]:
-    """Return the fields that are last set to the same value in every item of every request, with that value."""
+    """Return each field that ends with the same value in all the items that set it, at least two, with that value."""
     samples: list[tuple[str, Sequence[str]]] = []
     for recording in recordings:
         effects_by_item = defaultdict(list)

@@ -24,13 +24,13 @@ class Reference:
         # An example of each site's effects.
         self.effects = {site: tally.effect for tallies in self._tallies for site, tally in tallies.items()}
 
-    def compare(self, recording: Recording, *, exposed: Collection[str]) -> list[EffectDifference]:
+    def compare(self, recording: Recording, *, disrupted: Collection[str]) -> list[EffectDifference]:
         """Return how a request differs from the baselines.
 
-        `exposed` has the owners whose body was interrupted or repeated. The web server's effects count only if it is
-        among them.
+        `disrupted` names the tasks that were interrupted or ran again. It includes WEB if the web server was killed,
+        and only then are the server's effects compared.
         """
-        return _Comparison(self, recording, exposed).list_differences()
+        return _Comparison(self, recording, disrupted).list_differences()
 
     def is_stable(self, owner: str, site: str) -> bool:
         """Return whether every baseline had a site equally often."""
@@ -62,10 +62,10 @@ class Reference:
 class _Comparison:
     """The comparison of one request with a reference."""
 
-    def __init__(self, reference: Reference, recording: Recording, exposed: Collection[str]) -> None:
+    def __init__(self, reference: Reference, recording: Recording, disrupted: Collection[str]) -> None:
         self._reference = reference
         self._recording = recording
-        self._exposed = exposed
+        self._disrupted = disrupted
         self._tallies = reference.counter.tally(recording)
         self._usual_sites = [site for site in reference.effects if self._is_compared(site)]
         self._interrupted = {owned.site: owned.effect for owned in recording.interrupted}
@@ -79,7 +79,7 @@ class _Comparison:
         differences += self._list_unexpected()
         # After a loss, other effects naturally have another content. After a repeat, so do the stored values.
         has_loss = any(difference.deviation is Deviation.MISSING for difference in differences)
-        if self._exposed and not has_loss:
+        if self._disrupted and not has_loss:
             differences += self._list_altered(compares_fields=not differences and not self._interrupted)
         differences += self._list_unseen()
         return list(dict.fromkeys(differences))
@@ -88,7 +88,7 @@ class _Comparison:
         """A site of the web server is compared only if the server was crashed, and every baseline has the site."""
         if site.owner != WEB:
             return True
-        return WEB in self._exposed and self._reference.get_lowest_count(site) > 0
+        return WEB in self._disrupted and self._reference.get_lowest_count(site) > 0
 
     def _list_missing(self) -> Iterator[EffectDifference]:
         """Yield the effects that happened less often than in any baseline, unless something made up for them."""
@@ -231,7 +231,7 @@ class _Comparison:
             yield self._describe(Deviation.UNSEEN, site, effect, count, expected)
 
     def _list_altered(self, *, compares_fields: bool) -> Iterator[EffectDifference]:
-        """Yield the effects whose words, or stored fields, differ where at least two baselines agree."""
+        """Yield the effects whose text or stored values differ from what all baselines share. It takes two or more."""
         baselines = self._reference.recordings
         if len(baselines) < 2:
             return
@@ -247,7 +247,7 @@ class _Comparison:
     def _list_unseen(self) -> list[EffectDifference]:
         """Return the effects that cannot be judged.
 
-        These are the interrupted effects and, of an exposed owner, those that the agent cannot see into, those whose
+        These are the interrupted effects and, of a disrupted owner, those that the agent cannot see into, those whose
         count varies without a crash, and the cache entries that got a second value.
         """
         effects = self._reference.effects | {site: tally.effect for site, tally in self._tallies.items()}
@@ -257,7 +257,7 @@ class _Comparison:
             if varies or not effect.kind.is_seen:
                 doubtful[site] = effect
         doubtful |= _find_changed_caches(self._recording)
-        unseen = {site: effect for site, effect in doubtful.items() if site.owner in self._exposed}
+        unseen = {site: effect for site, effect in doubtful.items() if site.owner in self._disrupted}
         unseen |= self._interrupted
         return [self._describe(Deviation.UNSEEN, site, effect) for site, effect in unseen.items()]
 

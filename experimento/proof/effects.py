@@ -106,7 +106,7 @@ class EffectJudge:
         return effect.site in self._web_sites and self._reference.is_stable(WEB, effect.site)
 
     def list_task_gaps(self, run: Delivery) -> list[NextEffect]:
-        """Return the effects before which a run of the baseline is to be crashed: those of its body but the first."""
+        """Return the effects to crash a task before. Skip its first, and Celery's own publications for a canvas."""
         probe = self._baseline.probe
         has_canvas = any(event.kind == Kind.EXPECTS and event.task == run.task for event in probe.events)
 
@@ -177,29 +177,29 @@ class EffectJudge:
 
         `with_relayed` includes every new task that is named like one of the request's, since a relay may publish it.
         """
-        recording = self.record(probe, with_relayed=with_relayed)
-        exposed = self._find_exposed(probe, crash, with_relayed=with_relayed)
-        differences = self._reference.compare(recording, exposed=exposed)
+        recording = self.build_recording(probe, with_relayed=with_relayed)
+        disrupted = self._find_disrupted(probe, crash, with_relayed=with_relayed)
+        differences = self._reference.compare(recording, disrupted=disrupted)
         return [replace(difference, task=self._name_owner(difference.task)) for difference in differences]
 
-    def _find_exposed(self, probe: Probe, crash: Crash, *, with_relayed: bool) -> set[str]:
+    def _find_disrupted(self, probe: Probe, crash: Crash, *, with_relayed: bool) -> set[str]:
         """Return the owners of effects whose code ran more often than usual, or was interrupted."""
         runs = _count_runs(probe, self._select_tasks(probe, with_relayed=with_relayed))
         if crash.task and crash.point.step.is_in_pool and not crash.has_begun:
             runs[crash.point.task] -= 1  # the journal has its start, but its body never began
-        exposed = set(runs - self._usual_runs)
+        disrupted = set(runs - self._usual_runs)
         if crash.point.trial.hits_web:
-            exposed.add(WEB)
+            disrupted.add(WEB)
         elif crash.has_begun and not crash.has_returned:
-            exposed.add(crash.point.task)
-        return exposed
+            disrupted.add(crash.point.task)
+        return disrupted
 
     def has_repeated_run(self, probe: Probe) -> bool:
         """Return whether a task, perhaps published by a relay, ran more often than without a crash."""
         runs = _count_runs(probe, self._select_tasks(probe, with_relayed=True))
         return bool(runs - self._usual_runs)
 
-    def record(self, probe: Probe, *, with_relayed: bool) -> Recording:
+    def build_recording(self, probe: Probe, *, with_relayed: bool) -> Recording:
         """Return what a request has done so far."""
         tasks = self._select_tasks(probe, with_relayed=with_relayed)
         return self._keep_followed(_build_recording(probe, tasks, self._web_sites))

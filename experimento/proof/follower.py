@@ -258,9 +258,9 @@ class Follower:
     def _is_about_once_per_request(self, count: int) -> bool:
         return self._request_count / 2 < count < self._request_count * 2
 
-    def _choose_service(self, processes: Sequence[str]) -> str:
-        """Return the `[[process]]` to which an effect of these processes is attributed, or ""."""
-        names = {self._service_names[process] for process in processes if process in self._service_names}
+    def _choose_service(self, process_ids: Sequence[str]) -> str:
+        """Return the name of the service that runs these processes, preferring the web server; "" if unknown."""
+        names = {self._service_names[process] for process in process_ids if process in self._service_names}
         if self.web in names:
             return self.web
         if names:

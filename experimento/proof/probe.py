@@ -76,7 +76,7 @@ class Probe:
         self._clocks = ClockAligner()
         self._entries: list[JournalEntry] = []  # of every task, as they were read
         self._entries_before_response = 0
-        self._discovery_end = 0  # among this many entries, a task may be a sibling although it is not expected
+        self._discovery_end = 0  # an index into `_entries`; from there on, only expected tasks count as siblings
         self._journal_id = ""  # the request's id as the journals spell it
         self._has_announced_wait = False
 
@@ -267,8 +267,8 @@ class Probe:
         processes = {(entry.host, entry.event.process) for entry in self.trace.entries}
         return {process for host, process in processes if liveness.check(host, process) is False}
 
-    def mark_time(self) -> int:
-        """Mark the moment of the crash. Return it in epoch microseconds, between the events so far and the next."""
+    def mark_crash(self) -> int:
+        """Mark everything recorded so far as preceding the crash. Return the crash's time in epoch microseconds."""
         self._tail.relist()
         self.read()
         self.operations_before_crash = min(self.operations_before_crash, len(self.operations))

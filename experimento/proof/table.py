@@ -14,7 +14,7 @@ from experimento.causes.model import Fact
 from experimento.output.terminal import GrowingLine, echo
 from experimento.processes.instance import Instance, list_workers
 from experimento.processes.restarter import Restarter
-from experimento.processes.services import find_services, has_opt_in
+from experimento.processes.services import find_services, has_pauses_enabled
 from experimento.proof.crasher import CrashContext
 from experimento.proof.estimate import Forecast
 from experimento.proof.follower import CrashPlan, Follower
@@ -67,14 +67,14 @@ class CrashTable:
             self._restore_processes()
 
     def _fill_with_pauses(self, plan: CrashPlan) -> bool:
-        """Turn the pauses on, record the effects and make the crashes. Return as `fill` does."""
+        """Enable pauses, record the effects and make the crashes. Return False to fall back on kills under load."""
         self._enable_pauses()
         workers = list_workers(self._follower.list_instances())
         unpausable = [worker for worker in workers if not worker.can_pause]
         if unpausable and plan.points:
             self._results.notes += [Fact.of("no_pauses", node=worker.node) for worker in unpausable]
             return False
-        if unpausable:  # the request fails by itself, so a load would show nothing more
+        if unpausable:  # the request fails even without a crash, so kills under load would add nothing
             self._record_plan(plan)
             return True
         with PauseControl(self._system.journals, workers) as control:
@@ -86,7 +86,10 @@ class CrashTable:
         return True
 
     def _enable_pauses(self) -> None:
-        """Restart with the pause variable the processes that lack it, unless some worker could not pause even then."""
+        """Restart the processes that lack `CELERY_ACCOUNTING_PAUSES=1`.
+
+        None is restarted if a worker that needs it has no `start` command, or too old an agent.
+        """
         instances = []
         for instance in self._follower.list_instances():
             self._start_seconds = max(self._start_seconds, instance.measure_start())
@@ -95,7 +98,7 @@ class CrashTable:
         if not all(map(_can_enable_pauses, instances)):
             return
         services = find_services(self._system)
-        instances += [service for service in services if service.process.start and not has_opt_in(service)]
+        instances += [service for service in services if service.process.start and not has_pauses_enabled(service)]
         if not instances:
             return
         for instance in instances:

@@ -49,7 +49,7 @@ class PausedTask(NamedTuple):
         """Take the present as the time of the fault. Return the crash with that time, and how far the task had got."""
         return replace(
             self.crash,
-            time=self.probe.mark_time(),
+            time=self.probe.mark_crash(),
             has_begun=self.crash.point.step.has_begun,
             has_returned=self.status.has_returned,
         )

@@ -42,7 +42,7 @@ class Deployer(WorkerCrasher):
         with self._restarter.ending(instance):
             deploy = instance.deploy(to_all=instance.process.sigterm == "all", on_stopping=resume_task)
         status = self._control.read_status(pause.STARTED)
-        ended_at = paused.probe.mark_time()
+        ended_at = paused.probe.mark_crash()
         crash = replace(
             paused.crash,
             time=ended_at,

@@ -120,7 +120,7 @@ class WebKiller(Crasher):
                 server = self._find_paused_server(point)
                 if not self._judge.has_recorded_up_to(probe, effect):
                     raise _Unrecorded(_("el servidor web no registró los efectos anteriores a este"))
-                probe.mark_time()
+                probe.mark_crash()
                 self._restarter.kill(server)
             finally:
                 self._control.clear()
@@ -140,7 +140,7 @@ class WebKiller(Crasher):
         """
         crash = Crash(point)
         have_tasks_ended = self._judge.wait_for_tasks(probe)
-        is_void = not was_answered and not self._judge.record(probe, with_relayed=True).has_changes
+        is_void = not was_answered and not self._judge.build_recording(probe, with_relayed=True).has_changes
         if awaits_relay and not is_void:
             self._judge.wait_for_relay(probe, crash)
             have_tasks_ended = self._judge.wait_for_tasks(probe)
@@ -149,7 +149,8 @@ class WebKiller(Crasher):
 
         differences = self._judge.compare(probe, crash, with_relayed=True)
         if is_void:
-            differences = _select_unseen_before_crash(differences, probe)
+            # A void request owes no effects, but a call that the agent cannot inspect may have changed something.
+            differences = _select_reached_unseen_effects(differences, probe)
         aftermath = Aftermath(events=(), ending=Ending(Outcome.DONE), differences=differences)
         task_outcome = CrashOutcome.RAN_TWICE if self._judge.has_repeated_run(probe) else CrashOutcome.ONCE
         findings = explain_effects(point, aftermath, is_loss_explained=False)
@@ -164,7 +165,7 @@ class WebKiller(Crasher):
         )
 
 
-def _select_unseen_before_crash(differences: Sequence[EffectDifference], probe: Probe) -> list[EffectDifference]:
+def _select_reached_unseen_effects(differences: Sequence[EffectDifference], probe: Probe) -> list[EffectDifference]:
     """Select the effects that began before the crash, and whose result the agent cannot see."""
     operations = probe.operations[: probe.operations_before_crash]
     reached_lines = {effect.where for operation in operations for effect in operation.effects}

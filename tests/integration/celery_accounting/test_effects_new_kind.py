@@ -44,7 +44,7 @@ operations = [entry.operation for entry in EffectTail([Path("journal")], from_st
 add, remove = [OwnedEffect("task", operation.effects[0]) for operation in operations if operation.has_ended]
 reference = Reference([Recording([add], {})] * 2)
 for effects in ([], [add, add], [add, remove, add]):
-    differences = reference.compare(Recording(effects, {}), exposed=["task"])
+    differences = reference.compare(Recording(effects, {}), disrupted=["task"])
     print("; ".join(map(format_difference, differences)))
 """
 

@@ -22,9 +22,9 @@ def update(line, item="row", **values):
     return effect(line, SQL, Action.SET, item, **values)
 
 
-def compare(usual, crashed, *, exposed=("task",), tasks=(), second=None, interrupted=()):
+def compare(usual, crashed, *, disrupted=("task",), tasks=(), second=None, interrupted=()):
     reference = Reference([Recording(usual, dict(tasks)), Recording(second or usual, dict(tasks))])
-    differences = reference.compare(Recording(crashed, dict(tasks), interrupted), exposed=exposed)
+    differences = reference.compare(Recording(crashed, dict(tasks), interrupted), disrupted=disrupted)
     return [f"{one.deviation} {one.where.partition(':')[2]}" for one in differences]
 
 
@@ -133,15 +133,15 @@ def test_a_cache_entry_that_a_second_run_changes_may_be_a_counter():
 
 def test_an_effect_of_a_shared_helper_names_its_caller():
     usual = [OwnedEffect("task", mail.effect._replace(stack=("util.py:3", f"tasks.py:{line}"))) for line in (7, 8)]
-    (difference,) = Reference([Recording(usual)]).compare(Recording(usual[:1]), exposed=())
+    (difference,) = Reference([Recording(usual)]).compare(Recording(usual[:1]), disrupted=())
     assert (difference.where, difference.caller) == ("util.py:3", "tasks.py:8")
 
 
 def test_what_is_not_seen_matters_only_in_a_body_that_was_repeated_or_interrupted():
     child = effect(1, EffectKind.PROCESS)
-    assert compare([child], [child], exposed=()) == []
+    assert compare([child], [child], disrupted=()) == []
     assert compare([child], [child]) == ["unseen 1"]
-    assert compare([mail, flag], [mail, flag], exposed=(), interrupted=[mail]) == ["unseen 1"]
+    assert compare([mail, flag], [mail, flag], disrupted=(), interrupted=[mail]) == ["unseen 1"]
     assert compare([flag], [flag, mail], second=[flag, mail]) == ["unseen 1"]  # not every request has it
 
 
@@ -157,9 +157,9 @@ def test_a_relay_makes_up_for_the_web_server_and_one_that_records_nothing_leaves
 
     order = effect(1, owner=WEB)
     usual = [order, *list_effects(WEB, 2)]
-    assert compare(usual, [order], exposed=[WEB]) == ["missing 2", "missing 3"]
-    assert compare(usual, [order, *list_effects(RELAY, 20)], exposed=[WEB], tasks={"next": 1}) == []
-    assert compare(usual, [order], exposed=[WEB], tasks={"next": 1}) == ["unseen 3"]
+    assert compare(usual, [order], disrupted=[WEB]) == ["missing 2", "missing 3"]
+    assert compare(usual, [order, *list_effects(RELAY, 20)], disrupted=[WEB], tasks={"next": 1}) == []
+    assert compare(usual, [order], disrupted=[WEB], tasks={"next": 1}) == ["unseen 3"]
     assert compare(usual, []) == []  # in a task's crash, the web server has had its turn
 
 
