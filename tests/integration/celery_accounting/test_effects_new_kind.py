@@ -63,7 +63,7 @@ def test_a_module_and_a_row_get_an_effect_recorded_compared_and_named(tmp_path):
     )
 
     assert output.splitlines() == [
-        "falta notes orders, shop.py:11",
-        "notes orders dos veces, shop.py:11",
+        "falta notes orders, shop.py:12",
+        "notes orders dos veces, shop.py:12",
         "",  # as in any store, deleting an item and adding it again does no harm
     ]
