@@ -106,9 +106,9 @@ class Application:
             runner = self._add_run(lines, runner, columns, 2)
         fails = draw < self._failing
         lines.append((runner, f"failed\t{columns}\tValueError: declined" if fails else f"finished\t{columns}\t"))
-        self.tasks = self.tasks + 1
-        self.requests = self.requests + 1
-        self.failed = self.failed + fails
+        self.tasks += 1
+        self.requests += 1
+        self.failed += fails
         return request, lines, not fails
 
     def _add_run(

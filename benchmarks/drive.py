@@ -31,9 +31,8 @@ def generator(url: str, users: int, requests_per_user: int) -> Codes:
     def collect(new: "list[Record]") -> None:
         codes.update(record.code for record in new)
 
-    LoadGenerator(load_suite_system(Settings(), url), ClosedModel(users, requests_per_user, 0), timeout=_TIMEOUT).run(
-        collect
-    )
+    model = ClosedModel(users, requests_per_user, 0)
+    LoadGenerator(load_suite_system(Settings(), url), model, timeout=_TIMEOUT).run(collect)
     return codes
 
 

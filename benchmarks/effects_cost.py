@@ -103,9 +103,8 @@ def one_round(folder: Path, variables: dict[str, str], tasks: int) -> list[float
             seconds.append([app.send_task("order", [number], queue=f"side{side}").get(60) for side in "01"])
     (path,) = folder.glob(f"*{SUFFIX}")
     operations = map(parse, path.read_bytes().splitlines())
-    if sum(len(operation.effects) for operation in operations if operation.has_ended and operation.task) != EFFECTS * (
-        tasks + 1
-    ):
+    recorded = sum(len(operation.effects) for operation in operations if operation.has_ended and operation.task)
+    if recorded != EFFECTS * (tasks + 1):
         sys.exit(f"The task does not have {EFFECTS} recorded effects.")
     return list(np.median(seconds[1:], axis=0))  # the first task is for warming up
 

@@ -123,7 +123,7 @@ class Receivers:
     def on_send_error(self, kwargs: _SignalArgs) -> None:
         """Record a failed publication before its exception reaches the application."""
         options = kwargs["call"]["options"]
-        (headers, _properties, body, _event) = kwargs["call"]["message"]
+        headers, _properties, body, _event = kwargs["call"]["message"]
         if HEADER in headers:  # `_before_publish` has seen it, and `_after_publish` too if only its event failed
             self._record_unsent()
             return

@@ -45,7 +45,7 @@ class CauseLog:
             self._logged = None
             log.info(_("«{name}» vuelve a estar disponible", name=self._target.name))
         elif self._tokens >= 1:
-            self._tokens = self._tokens - 1
+            self._tokens -= 1
             self._logged = cause
             log.warning(self._target.redact(self._describe(failure)))  # as an argument it would be cut to one line
 

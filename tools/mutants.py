@@ -160,7 +160,7 @@ def tell(mutants: list[Mutant], reached: list[Mutant], tried: list[Mutant], aliv
     click.echo(f"\n{len(tried) - len(alive)} of {len(tried)} killed: {low:.1%} to {high:.1%} of those reached\n")
     for mutant in sorted(alive, key=lambda mutant: (mutant.file, mutant.line)):
         before = linecache.getline(mutant.file, mutant.line).strip()
-        (now, _) = made(mutant)
+        now, _ = made(mutant)
         shown = ast.unparse(now).partition("\n")[0]
         click.echo(f"{Path(mutant.file).relative_to(ROOT)}:{mutant.line}: {before} → {shown}")
 

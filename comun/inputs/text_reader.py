@@ -131,7 +131,7 @@ def _read_line_blocks(stream: IO[bytes], name: object, limit: int | None, *, all
             yield _repair_encoding("".join([*pending, whole, ending]))
             pending = []
             length = 0
-            number = number + text.count("\n")
+            number += text.count("\n")
         pending.append(rest)
         length += len(rest)
     if last := _repair_encoding("".join(pending).removesuffix(_END_OF_FILE)):

@@ -166,8 +166,8 @@ def _draw_arrow(source: Box, target: Box) -> str:
     y2 = target.y + BOX_HEIGHT // 2
     if x2 <= source.x:  # back edge: curve below the boxes
         low = max(source.y, target.y) + BOX_HEIGHT + _ROW_GAP // 2
-        x1 = x1 - BOX_WIDTH // 2
-        x2 = x2 + BOX_WIDTH // 2
+        x1 -= BOX_WIDTH // 2
+        x2 += BOX_WIDTH // 2
         return f"M{x1},{source.y + BOX_HEIGHT} C{x1},{low} {x2},{low} {x2},{target.y + BOX_HEIGHT}"
     bend = (x2 - x1) // 2
     return f"M{x1},{y1} C{x1 + bend},{y1} {x2 - bend},{y2} {x2},{y2}"

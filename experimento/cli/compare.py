@@ -121,8 +121,8 @@ def command(
         _suggest_overrides(blocking)
         return Exit.INCOMPARABLE
     measured = [[measure_run(run) for run in side] for side in sides]
-    (name_a, name_b) = [", ".join(run.name for run in side) for side in (before, after)]
-    ([*samples_before], [*samples_after]) = measured
+    name_a, name_b = [", ".join(run.name for run in side) for side in (before, after)]
+    samples_before, samples_after = map(list, measured)
     figures = (
         compare_two_runs(samples_before[0], samples_after[0]) if single else compare_runs(samples_before, samples_after)
     )
@@ -137,9 +137,8 @@ def command(
         return Exit.INCONCLUSIVE
     if any(figure.change is Change.WORSE for figure in figures):
         return Exit.NOT_MET
-    is_empty = not figures or not all(
-        len(item.intended) for item in (*samples_before, *samples_after)
-    )  # a run has no requests
+    all_have_requests = all(len(sample.intended) for sample in (*samples_before, *samples_after))
+    is_empty = not figures or not all_have_requests
     differs = any(figure.change is Change.SHIFTED and figure.subject != "reported" for figure in figures)
     return Exit.INCONCLUSIVE if differs or is_empty or find_undecided(figures) or is_cut else Exit.MET
 

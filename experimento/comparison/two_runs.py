@@ -72,8 +72,8 @@ class Figure:
 
 def compare_two_runs(before: Measures, after: Measures) -> list[Figure]:
     """Compare every figure that both runs have, at a family-wise error rate of FAMILY_ALPHA (Bonferroni)."""
-    (shares_a, times_a) = extract_columns(before)
-    (shares_b, times_b) = extract_columns(after)
+    shares_a, times_a = extract_columns(before)
+    shares_b, times_b = extract_columns(after)
     shares = {name: (flags, shares_b[name]) for name, flags in shares_a.items() if name in shares_b}
     times = {stage: (values, times_b[stage]) for stage, values in times_a.items() if stage in times_b}
     number = len(shares) + len(times) * len(RANKS)

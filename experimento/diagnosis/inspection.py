@@ -174,11 +174,8 @@ def _list_unexamined_publishers(
     """Yield which publishers an all-clear covers, and those that have ended lately without a successor."""
     yield Fact.of("other_publishers", publishers=name_publishers(current)) if current else Fact("no_publishers")
     roles = {publisher.role for publisher in current}
-    if ended := [
-        publication
-        for publication in recorded
-        if publication.role not in roles and now - publication.seen <= PUBLISHER_SILENCE
-    ]:
+    recent = [publisher for publisher in recorded if now - publisher.seen <= PUBLISHER_SILENCE]
+    if ended := [publisher for publisher in recent if publisher.role not in roles]:
         yield Fact.of("ended_publishers", publishers=name_publishers(reversed(ended)))
 
 

@@ -476,13 +476,9 @@ def _format_verdict(report: DiagnosisReport) -> str:
         verdict = _("Ningún riesgo encontrado, pero falta evidencia")
         altered = crash_table.name_altered(report.crashes)
         return f"{verdict}; {altered}" if altered else verdict
-    if not verdicts and (
-        accepted := {
-            (acceptance.task, acceptance.outcome)
-            for acceptance in report.acceptances
-            if acceptance.count or acceptance.risks
-        }
-    ):
+    used_tables = [acceptance for acceptance in report.acceptances if acceptance.count or acceptance.risks]
+    accepted = {(acceptance.task, acceptance.outcome) for acceptance in used_tables}
+    if accepted and not verdicts:
         return ngettext(
             "Ningún riesgo, salvo {n} resultado aceptado",
             "Ningún riesgo, salvo {n} resultados aceptados",

@@ -204,7 +204,7 @@ def _split_cmd_words(command: str) -> Iterator[str]:
             is_doubled = is_quoted and not len(token[1]) % 2 and text.startswith('"', offset)
             if len(token[1]) % 2 or is_doubled:
                 piece = piece + '"'
-                offset = offset + is_doubled
+                offset += is_doubled
             else:
                 is_quoted = not is_quoted
         elif piece == "\\\\" and doubles_backslashes:

@@ -429,9 +429,9 @@ def build_answer(fault_runs: Sequence[FaultRun], path: str = "", rerun: str = ""
 
 def _describe_subject(fault_runs: Sequence[FaultRun]) -> Paragraph:
     """Say what was tested and when: the request, its rate, and the component that a file's own commands broke."""
-    if not (
-        run := next((summary["run"] for fault_run in fault_runs if "run" in (summary := _get_summary(fault_run))), None)
-    ):
+    summaries = map(_get_summary, fault_runs)
+    run = next((summary["run"] for summary in summaries if "run" in summary), None)
+    if not run:
         return Paragraph([])
     plan = run["plan"]
     commands = [fault_run.fault for fault_run in fault_runs if fault_run.fault.action == "command"]

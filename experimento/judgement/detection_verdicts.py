@@ -97,7 +97,7 @@ def _count_successes(requirement: Requirement, sightings: Sequence[Sighting]) ->
 def _judge_share(requirement: Requirement, sightings: Sequence[Sighting], tested: int, *, is_complete: bool) -> Item:
     """Judge a percentile or a share of misses, as the share of independent repetitions that comply."""
     total = len(sightings)
-    (certain, possible) = _count_successes(requirement, sightings)
+    certain, possible = _count_successes(requirement, sightings)
     interval = Interval(exact(certain, total).low, exact(possible, total).high)
     verdict = compare_with_target(interval, requirement.share)
     observed: float | None

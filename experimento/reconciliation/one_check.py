@@ -83,8 +83,8 @@ def _locate_steps(logs_dir: Path, steps: Sequence[RecordedHop]) -> list[Recorded
             number = 1
             for index, offset in sorted(offsets.items(), key=lambda item: item[1]):
                 while position < offset and (piece := file.read(min(offset - position, 1 << 20))):
-                    position = position + len(piece)
-                    number = number + piece.count(b"\n")
+                    position += len(piece)
+                    number += piece.count(b"\n")
                 if offset >= 0:
                     located[index] = located[index]._replace(file=path.name, number=number)
         if all(step.file for step in located):

@@ -69,7 +69,7 @@ class TargetsKeeper:
         except ConfigurationError as exc:
             if (leftover := self._read_leftover()) is None:
                 raise
-            (self._text, self.targets) = leftover
+            self._text, self.targets = leftover
             self._errors = str(exc)
 
     @property

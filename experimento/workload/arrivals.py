@@ -92,8 +92,8 @@ def iter_offsets(arrivals: Arrivals, parts: Sequence[LoadSegment], rng: random.R
         if number >= total:
             return
         while number - before >= part.requests and (following := next(remaining, None)) is not None:
-            before = before + part.requests
-            started = started + part.seconds * 1e6
+            before += part.requests
+            started += part.seconds * 1e6
             part = following
         yield round(started + _solve_arrival_time(part, number - before))
 

@@ -39,8 +39,8 @@ class LiveStats:
 
     @property
     def rate(self) -> float:
-        (before, count_before) = self._samples[0]
-        (after, count_after) = self._samples[-1]
+        before, count_before = self._samples[0]
+        after, count_after = self._samples[-1]
         return (count_after - count_before) * 1e6 / (after - before) if after > before else 0.0
 
     @property

@@ -162,7 +162,7 @@ def _read_badge(sources: Sources, board: TargetBoard) -> tuple[str, Share, str, 
     Without parameters, it is the monitor's own, unless the call center is a real component: then it is that one's.
     """
     allow_parameters("window", "target", "metric")
-    (name, length) = query.read_window("24h")
+    name, length = query.read_window("24h")
     requested = query.read_target(board.find)
     metric = query.read_choice("metric", METRICS)
     target = requested or board.default()

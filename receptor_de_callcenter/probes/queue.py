@@ -183,7 +183,7 @@ class QueueProbe(BlockingProbe):
             include_shared = not state.sent and not is_starved
             left = max(left, count_processed(surveys[0], surveys[1], self._queue.name, include_shared=include_shared))
         if left and state.since:
-            state.drained = state.drained + left
+            state.drained += left
             state.moved = now
         if not view.length:
             self._nonempty_since = None
