@@ -12,6 +12,7 @@ from multiprocessing import current_process
 from pathlib import Path
 from types import SimpleNamespace
 
+import psutil
 import pytest
 
 from tests.areas import AREAS, list_areas
@@ -110,6 +111,21 @@ def _temporary_directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[N
         patch.setattr(tempfile, "tempdir", own)
         patch.setitem(current_process()._config, "tempdir", own)  # else multiprocessing makes one, and removes it later
         yield
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _release_journals() -> Iterator[None]:
+    """Release the journal files that a module's tests wrote in this process, as a load that publishes tasks does.
+
+    A `Journal` keeps its file open for life. `init` would take that file for the journal of any server that a later
+    test runs in this process, and wait ten seconds for an event in it.
+    """
+    yield
+    with Path(os.devnull).open("wb") as null:
+        for file in psutil.Process().open_files():
+            if file.path.endswith(".tsv"):
+                # The journal still has the descriptor's number, so no other file may get it.
+                os.dup2(null.fileno(), file.fd, inheritable=False)
 
 
 @pytest.fixture(autouse=True)

@@ -1,4 +1,5 @@
 import subprocess
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -7,6 +8,7 @@ from flask.testing import FlaskClient
 
 from comun.config.settings import Settings
 from comun.errors import SuiteError
+from comun.store import retry
 from comun.store.retry import Loop
 from experimento.supervision import broker as embedded
 from experimento.supervision.probes import Probes
@@ -18,6 +20,22 @@ from tests.support.waiting import free_port, missing, wait_until
 from tests.support.workers import APPS, workers
 
 _started: list[Loop] = []
+_stopped_threads: set[threading.Thread | None] = set()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _end_retries() -> Iterator[None]:
+    """Block a stopped loop that is still retrying. Its broker is gone, so it would reconnect until the session ends."""
+    before_next_attempt = retry._exit_on_shutdown
+
+    def block_if_stopped() -> None:
+        if threading.current_thread() in _stopped_threads:
+            threading.Event().wait()
+        before_next_attempt()
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(retry, "_exit_on_shutdown", block_if_stopped)
+        yield
 
 
 @pytest.fixture(autouse=True)
@@ -36,7 +54,9 @@ def _loops(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 def stop_loops() -> None:
     while _started:
-        _started.pop().stop()
+        loop = _started.pop()
+        loop.stop()
+        _stopped_threads.add(loop._thread)
 
 
 @pytest.fixture
