@@ -2,7 +2,7 @@
 PYTHON ?= python3
 PORT ?=
 ARGS ?=# more options for `up`, such as --reload
-JOBS ?= 6# parallel test workers; most tests wait on subprocesses
+JOBS ?= $(if $(ALL),6,8)# parallel test workers; most tests wait on subprocesses, and those of ALL=1 start heavier ones
 UV ?= uv# the installer, fetched if it is missing; `make UV=` uses pip
 BIN := venv/bin
 # A worker takes whole files, so a module's fixtures are built once. tests/conftest.py orders the files.
@@ -35,6 +35,7 @@ test: venv/.requirements-dev ## Ejecuta las pruebas de la suite (AREA=proof, sol
 test-unit: venv/.requirements-dev ## Ejecuta solo las pruebas unitarias: sin broker| Runs the unit tests only: no broker
 	@exec $(BIN)/python -m pytest tests/unit -n auto
 
+coverage: ALL = 1
 coverage: venv/.requirements-dev ## Ejecuta las pruebas (como ALL=1) y muestra las líneas sin cubrir| Runs the tests (as with ALL=1) and shows uncovered lines
 	@$(BIN)/python -m coverage erase
 	@ended=0; $(BIN)/python -m coverage run -m pytest -m "not slow" $(PARALLEL) || ended=$$?; \

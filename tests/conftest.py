@@ -1,5 +1,6 @@
 """Global test setup: Spanish messages, and a temporary directory that is removed after the session."""
 
+import fcntl
 import gc
 import os
 import signal
@@ -43,6 +44,19 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--area", choices=AREAS, help="collect only the test files of this subject")
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
+    """Let one parallel worker per core collect at a time, so that the later ones find the bytecode of the first."""
+    if not hasattr(session.config, "workerinput"):
+        return (yield)
+    worker = int(session.config.workerinput["workerid"].removeprefix("gw"))
+    core = worker % (os.cpu_count() or 1)
+    shared_folder = Path(session.config.getoption("basetemp")).parent
+    with (shared_folder / f"collection-{core}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        return (yield)
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Skip the test files outside `--area` without importing them. None leaves the decision to pytest."""
     area = config.getoption("area")
@@ -82,13 +96,17 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         items[:] = [item for item in items if any(m.args[0] in pages.split(",") for m in item.iter_markers("page"))]
     if hasattr(config, "workerinput"):
         long_files = {item.path for item in items if item.get_closest_marker("elsewhere")}
-        items.sort(key=lambda item: (TIERS.get(item.nodeid.split("/")[1], 0), item.path not in long_files))
+        # The sorts are stable, so the last one counts most.
+        items.sort(key=lambda item: item.path not in long_files)
+        items.sort(key=lambda item: TIERS.get(item.nodeid.split("/")[1], 0))
+        items.sort(key=lambda item: not item.get_closest_marker("early"))
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtestloop() -> None:
     """Exclude the objects created during test collection from garbage collection, and re-enable it."""
     gc.freeze()
+    gc.set_threshold(20_000)  # allocations between collections; simulations and syntax trees build many objects
     gc.enable()
 
 

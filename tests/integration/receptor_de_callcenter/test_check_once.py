@@ -15,17 +15,12 @@ from comun.brokers.address import BrokerAddress
 from comun.brokers.survey import take_survey
 from comun.errors import ConfigurationError
 from experimento.cli import check
-from tests.support.rabbitmq import rabbitmq
 from tests.support.raw_server import answering, response
 from tests.support.servers import redis_server
 from tests.support.waiting import free_port, wait_until
 from tests.support.watched_queue import Application
 
-
-@pytest.fixture(scope="module")
-def rabbit(tmp_path_factory):
-    with rabbitmq(tmp_path_factory.mktemp("rabbitmq")) as server:
-        yield server
+pytestmark = pytest.mark.early
 
 
 @pytest.fixture(params=["redis", pytest.param("rabbitmq", marks=pytest.mark.elsewhere)])

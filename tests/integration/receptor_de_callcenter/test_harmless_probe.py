@@ -11,19 +11,12 @@ from comun.causes import Code, Obstacle
 from receptor_de_callcenter.once import check_once
 from tests.support.packaging import UV, run
 from tests.support.probed_shop import FOREIGN, RunningShop, Shop
-from tests.support.rabbitmq import rabbitmq
 from tests.support.servers import redis_server
 from tests.support.waiting import wait_until
 from tests.support.watched_queue import Watch
 
 SEEDS = range(*map(int, os.environ.get("PROBE_SEEDS", "1-5").split("-")))
 THREADS = {"pool": "threads", "queues": "no default"}
-
-
-@pytest.fixture(scope="module")
-def rabbit(tmp_path_factory):
-    with rabbitmq(tmp_path_factory.mktemp("rabbitmq")) as server:
-        yield server
 
 
 @pytest.fixture(scope="module")

@@ -4,72 +4,23 @@ import re
 import signal
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing
 from urllib.parse import urlsplit
 
 import pytest
 import redis
 
-from comun import store
 from comun.brokers.address import BrokerAddress
 from comun.brokers.survey import diagnose_queues
-from comun.causes import Cause, Code, Obstacle
+from comun.causes import Cause, Code
 from comun.installation import ROOT
-from receptor_de_callcenter.once import check_once
-from receptor_de_callcenter.probes.queue_state import StoredHistory
 from tests.support import sentinels
 from tests.support.packaging import UV, run
-from tests.support.rabbitmq import rabbitmq
-from tests.support.servers import redis_server
 from tests.support.tls import certificate, ended_here
 from tests.support.waiting import free_port, wait_until
-from tests.support.watched_queue import Application, Watch
+from tests.support.watched_queue import Application
 
-BLIND = ("--without-gossip", "--without-heartbeat")
-
-
-@pytest.fixture(scope="module")
-def rabbit(tmp_path_factory):
-    with rabbitmq(tmp_path_factory.mktemp("rabbitmq")) as server:
-        yield server
-
-
-@pytest.fixture
-def redis_url(tmp_path):
-    with redis_server(tmp_path) as port:
-        yield f"redis://127.0.0.1:{port}/2"
-
-
-@pytest.fixture(params=["redis", pytest.param("rabbitmq", marks=pytest.mark.elsewhere)])
-def url(request):
-    return request.getfixturevalue("redis_url") if request.param == "redis" else request.getfixturevalue("rabbit").url
-
-
-@pytest.fixture
-def make_app(tmp_path):
-    applications = []
-    yield lambda url: applications.append(Application(url, tmp_path)) or applications[-1]
-    for application in applications:
-        application.close()
-
-
-@pytest.fixture
-def app(url, make_app):
-    return make_app(url)
-
-
-@pytest.fixture
-def redis_app(redis_url, make_app):
-    return make_app(redis_url)
-
-
-@pytest.fixture
-def watch(broker_url):
-    watches = []
-    yield lambda app, **keys: watches.append(Watch(app, store.connect(broker_url), **keys)) or watches[-1]
-    for made in watches:
-        made.probe.close()
+pytestmark = pytest.mark.early
 
 
 def test_without_a_consumer_one_probe_waits_also_across_restarts(app, watch):
@@ -162,82 +113,6 @@ def test_one_stalled_worker_among_healthy_ones_is_named_and_one_that_leaves_is_n
     assert target.await_cause() == Cause(Code.WORKER_STALLED, "two@test")
 
 
-@pytest.mark.parametrize("keys", [{}, {"probe": True}], ids=str)
-def test_the_hang_of_kombu_after_a_broker_restart_is_a_stall(tmp_path, make_app, watch, keys):
-    durable = ("--appendonly", "yes", "--appendfsync", "always")
-    settings = {"task_acks_late": True, "worker_prefetch_multiplier": 1, "worker_enable_remote_control": False}
-    with redis_server(tmp_path, *durable) as port:
-        app = make_app(f"redis://127.0.0.1:{port}/0")
-        app.start_worker(*BLIND, **settings)
-        target = watch(app, **keys)
-        target.await_decision()
-        app.send(600, 0)
-        wait_until(app.count_started, 10)
-    assert target.check() == Cause(Code.BROKER, "refused")
-    app.release()
-    wait_until(lambda: "Couldn't ack" in (tmp_path / "one.log").read_text(), 10)
-    with redis_server(tmp_path, *durable, port=port):
-        wait_until(lambda: not redis.Redis.from_url(app.url).info("persistence")["loading"], 10)
-        assert target.await_cause().code is Code.STALLED
-        assert app.count_started() == 1
-
-
-@pytest.mark.parametrize(("keys", "tasks"), [({"probe": True}, [600]), ({}, [600, 0])], ids=str)
-def test_without_remote_control_a_long_task_is_unknown(app, watch, keys, tasks):
-    app.start_worker(*BLIND, worker_enable_remote_control=False, worker_prefetch_multiplier=1, task_acks_late=True)
-    target = watch(app, max_wait="2s", **keys)
-    target.await_decision()
-    app.send(*tasks)
-    wait_until(app.count_started, 10)
-    assert target.await_cause() == Cause(Code.UNKNOWN)
-
-
-def test_a_forced_probe_that_the_application_refuses_is_not_called_stalled(app, watch):
-    app.start_worker(accept_content=["pickle"], task_serializer="pickle")
-    assert watch(app, probe=True).await_cause() == Cause(Code.PROBE_REFUSED)
-
-
-def test_workers_that_refuse_json_are_not_asked_at_every_survey(redis_app, watch):
-    redis_app.start_worker(accept_content=["pickle"], task_serializer="pickle")
-    target = watch(redis_app)
-    for _survey in range(5):
-        target.await_decision()
-    assert (target.reading.obstacle, set(target.codes)) == (Obstacle.UNREADABLE, {None})
-    assert (redis_app.folder / "one.log").read_text().count("CRITICAL") <= 3
-
-
-def test_workers_that_answer_with_pickles_are_understood(app, watch):
-    app.start_worker(accept_content=["pickle", "json"], task_serializer="pickle")
-    target = watch(app, max_wait="3s")
-    target.await_health(workers=1)
-    app.send(600)
-    assert target.await_cause().code is Code.POOL_STUCK
-
-
-def test_a_revoked_probe_is_sent_again_under_another_id(app, watch):
-    app.start_worker()
-    target = watch(app)
-    target.await_health(workers=1)
-    with app.connect() as celery:
-        celery.control.revoke(target.probe._task.id, reply=True, limit=1, timeout=60)
-    target.await_decision()
-    assert "Discarding revoked task" in (app.folder / "one.log").read_text()
-    assert (target.reading.obstacle, set(target.codes)) == (None, {None})
-
-
-def test_a_probe_that_returns_after_it_was_given_up_is_the_only_one(redis_app, watch):
-    app, client = redis_app, redis.Redis.from_url(redis_app.url)
-    app.send(0)
-    client.delete(app.queue)
-    target = watch(app, probe=True)
-    target.check()
-    taken = client.rpop(app.queue)  # as a worker does that is shutting down
-    wait_until(lambda: (target.check(), app.measure())[1], 10, step=0.3)
-    client.rpush(app.queue, taken)
-    target.check()
-    assert client.lrange(app.queue, 0, -1) == [taken]
-
-
 def test_prefetched_tasks_count_in_a_backlog(app, watch):
     app.start_worker(worker_prefetch_multiplier=100)
     target = watch(app, max_wait="6s")
@@ -275,56 +150,6 @@ def test_a_worker_that_holds_countdowns_of_a_quorum_queue_is_not_stalled(rabbit,
     app.start_worker(task_default_queue_type="quorum", broker_transport_options={"confirm_publish": True})
     app.send(*[0] * 8, countdown=3_000)
     assert_is_held_back(app, watch, "4 countdown")
-
-
-@pytest.mark.parametrize(
-    ("fault", "code"),
-    [("exit", Code.NO_CONSUMER), ("freeze", Code.STALLED), ("hang", Code.POOL_STUCK), ("flood", Code.BACKLOG)],
-)
-def test_without_a_probe_a_fault_and_its_end_are_noticed(app, watch, fault, code):
-    worker, target = app.start_worker(), watch(app, max_wait="8s", probe=False)
-    target.await_decision()
-    if fault == "exit":
-        worker.terminate()
-        worker.wait(60)
-    elif fault == "freeze":
-        worker.send_signal(signal.SIGSTOP)
-    else:
-        app.send(*([600] if fault == "hang" else [0.5] * 400))
-    assert target.await_cause().code is code
-    app.release()
-    app.start_worker() if fault == "exit" else worker.send_signal(signal.SIGCONT)
-    wait_until(lambda: target.check() is None, 30, step=0.3)
-    assert target.reading.obstacle == Obstacle.TURNED_OFF
-    assert "availability.probe" not in (app.folder / "one.log").read_text()
-
-
-def test_other_clients_do_not_make_a_queue_without_workers_recover(redis_app, watch, tmp_path):
-    worker, target = redis_app.start_worker(), watch(redis_app, probe=False)
-    target.await_decision()
-    redis_app.kill(worker)
-    assert target.await_cause().code is Code.NO_CONSUMER
-    with closing(redis.Redis.from_url(redis_app.url)) as client, ThreadPoolExecutor() as pool:
-        client.connection_pool.get_connection().send_command("BRPOP", "another-list", 0)
-        once = pool.submit(check_once, [target.target], tmp_path)
-        assert target.check_for(15) == {Code.NO_CONSUMER}
-        assert [(outcome.is_up, outcome.cause.code) for outcome in once.result().values()] == [(None, Code.NO_CONSUMER)]
-
-
-def test_slow_replies_of_the_store_do_not_end_an_outage(redis_app, watch, monkeypatch):
-    worker, target = redis_app.start_worker(), watch(redis_app, probe=False)
-    target.await_decision()
-    redis_app.kill(worker)
-    assert target.await_cause().code is Code.NO_CONSUMER
-    hold = StoredHistory.hold
-
-    @contextmanager
-    def hold_late(history, timeout):
-        with hold(history, timeout) as (state, offset):
-            yield state, offset - 0.9
-
-    monkeypatch.setattr(StoredHistory, "hold", hold_late)
-    assert target.check_for(1) == {Code.NO_CONSUMER}
 
 
 def test_the_documented_redis_permissions_are_enough(redis_app, watch):

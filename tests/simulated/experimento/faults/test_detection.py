@@ -8,7 +8,6 @@ from itertools import pairwise
 import numpy as np
 import pytest
 import scipy  # loads `stats` on first use
-from scipy.stats import binom
 
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.detection import estimate_end, estimate_min_seconds
@@ -292,7 +291,7 @@ def test_the_number_of_repetitions_needed_to_prove_a_share():
 @pytest.mark.parametrize(("good", "total"), [(20, 24), (10, 12), (25, 30), (17, 20)])
 def test_the_advised_repetitions_refute_the_whole_run(good, total, tested):
     needed = repetitions.count_repetitions_needed(good, total, 0.95, tested)
-    chance = binom.cdf(-(-needed * good // total), needed, 0.95)
+    chance = scipy.stats.binom.cdf(-(-needed * good // total), needed, 0.95)
     item = {"verdict": "not_met", "chance": chance, "reason": ""}
     others = [{"verdict": "met", "chance": 1.0}] * (tested - 1)
     assert mark_refuting([item, *others])[0]["refutes"]
