@@ -1,6 +1,7 @@
 import subprocess
 import threading
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -16,10 +17,14 @@ from log_manager.ledger import Ledger
 from tests.support.broker_process import BrokerProcess
 from tests.support.monitor import Monitor
 from tests.support.rabbitmq import rabbitmq
+from tests.support.redis_version import cache_redis_version
 from tests.support.waiting import free_port, missing, wait_until
 from tests.support.workers import APPS, workers
 
+cache_redis_version()
+
 _started: list[Loop] = []
+_find_binary_once = cache(embedded.find_binary)  # each search runs the server to read its version
 _stopped_threads: set[threading.Thread | None] = set()
 
 
@@ -65,7 +70,9 @@ def broker(tmp_path: Path) -> embedded.Broker:
     var_dir = tmp_path / "broker-var"
     var_dir.mkdir()
     try:
-        return embedded.prepare(var_dir)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(embedded, "find_binary", _find_binary_once)
+            return embedded.prepare(var_dir)
     except SuiteError as exc:
         missing(str(exc))
         raise

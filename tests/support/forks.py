@@ -132,6 +132,7 @@ def _interpret(words, directory, environment, descriptors, start_new_session):
     os.chdir(directory)
     time.tzset()
     tempfile.tempdir = None
+    sys.dont_write_bytecode = bool(environment.get("PYTHONDONTWRITEBYTECODE"))
     multiprocessing.process._parent_process = None  # or the monitor takes this process for one of granian's workers
     _open_streams(descriptors)
 

@@ -5,12 +5,16 @@ import pkgutil
 from importlib import import_module
 
 from comun.i18n import language
+from tests.support.redis_version import cache_redis_version
 
 language.use("es")  # before click is imported, as in a command
 
 LIBRARIES = (
     *("celery.apps.worker", "celery.bin.celery", "celery.concurrency.prefork", "celery.concurrency.solo"),
     *("celery.worker.autoscale", "celery.worker.components", "celery.worker.consumer", "celery.worker.loops"),
+    *("celery.app.amqp", "celery.app.control", "celery.app.events", "celery.app.log", "celery.backends.redis"),
+    *("celery.events.dispatcher", "celery.events.receiver", "celery.events.state", "celery.fixups.django"),
+    *("celery.worker.consumer.delayed_delivery", "celery.worker.strategy", "kombu.transport.redis"),
     *("flask", "prometheus_client", "scipy.special", "tests.support.forks"),
 )
 COMMANDS = [module.name for module in pkgutil.iter_modules(import_module("experimento.cli").__path__)]
@@ -18,5 +22,11 @@ COMMANDS = [module.name for module in pkgutil.iter_modules(import_module("experi
 gc.disable()
 for name in (*LIBRARIES, *(f"experimento.cli.{command}" for command in COMMANDS)):
     import_module(name)
+
+# These cache what they read from the metadata of the installed packages.
+cache_redis_version()
+import_module("comun.dependencies").find_stale_packages()
+import_module("celery.app.backends").by_name("redis")
+
 gc.freeze()  # keeps the garbage collector from writing to shared pages
 gc.enable()

@@ -11,7 +11,7 @@ from pydantic import TypeAdapter
 from experimento.causes.model import Change, Scope
 from experimento.diagnosis.patch import write_settings
 from experimento.journal.workers import Configuration
-from tests.support import accounted
+from tests.support import accounted, forks
 from tests.support.pasting import FLASK_FACTORY, MAKE_CELERY, paste, write_files
 
 OPTIONS = '{"global_keyprefix": "shop:"}'
@@ -109,11 +109,18 @@ print(json.dumps([late, app.conf.broker_transport_options, configuration.describ
 """
 
 
+def read_environment_after(shell_lines, environment, folder):
+    """Run the lines in a shell, and return the environment that its next command would get."""
+    script = "\n".join([*shell_lines, "env -0"])
+    output = subprocess.check_output(["sh", "-c", script], env=environment, cwd=folder, text=True)
+    return dict(entry.split("=", 1) for entry in output.split("\0") if entry)
+
+
 def run(folder, start, shell, imports):
     environment = accounted.environment(folder / "lib" / "site-packages", PYTHONDONTWRITEBYTECODE="1")
-    argv = ["sh", "-c", "\n".join([*shell, 'exec "$@"']), "sh", sys.executable, "-c"]
+    environment = read_environment_after(shell, environment, folder)
     code = "\n".join([*imports, start, REPORT])
-    return json.loads(subprocess.check_output([*argv, code], env=environment, cwd=folder))
+    return json.loads(forks.run([sys.executable, "-c", code], env=environment, cwd=folder, check=True).stdout)
 
 
 @pytest.mark.parametrize("place", ["", "lib/site-packages"], ids=["own", "installed"])

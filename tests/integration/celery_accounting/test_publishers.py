@@ -13,7 +13,7 @@ from experimento.diagnosis.inspection import inspect_settings, read_current_work
 from experimento.diagnosis.render import explain_risk
 from experimento.journal.worker_records import read_publishers, read_workers
 from experimento.system.reading import read_system
-from tests.support import accounted
+from tests.support import accounted, forks
 from tests.support.pasting import FLASK_FACTORY, MAKE_CELERY, paste, write_files
 from tests.support.rabbitmq import rabbitmq
 from tests.support.waiting import free_port, wait_until
@@ -113,10 +113,10 @@ os._exit(0)
 """
     watched = make_environment(tmp_path) | {"CELERY_ACCOUNTING_ID": "0"}
     errors = [
-        subprocess.check_output([sys.executable, "-c", code], env=environment, cwd=tmp_path)
+        forks.run([sys.executable, "-c", code], env=environment, cwd=tmp_path, check=True).stdout
         for environment in (watched, watched | {"CELERY_LOADER": ""})
     ]
-    assert errors[0] == errors[1] != b""
+    assert errors[0] == errors[1] != ""
     assert list_events(tmp_path) == [("unsent", "work", "celery")]
     assert accounted.events(tmp_path / "journal")[0].request == "7"
 

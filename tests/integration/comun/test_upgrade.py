@@ -3,7 +3,6 @@
 import base64
 import json
 import os
-import subprocess
 import sys
 
 import pytest
@@ -26,7 +25,7 @@ from experimento.journal.worker_records import read_beats, read_publishers, read
 from experimento.supervision import last_run
 from monitor.counters import call_center
 from monitor.dashboard import history
-from tests.support import releases
+from tests.support import forks, releases
 from tests.support.monitor import Monitor
 from tests.support.releases import DOCUMENTED, FIRST, FIXTURES, RELEASES, SECOND
 from tests.support.waiting import wait_until
@@ -49,7 +48,7 @@ def run(data, broker_url):
 
     def run(*words, code=0):
         argv = [sys.executable, "-m", "experimento", *map(str, words)]
-        done = subprocess.run(argv, cwd=ROOT, env=environment, input="", capture_output=True, text=True, check=False)
+        done = forks.run(argv, cwd=ROOT, env=environment)
         assert done.returncode == code, done.stdout + done.stderr
         return done.stdout + done.stderr
 

@@ -3,7 +3,6 @@
 import html
 import re
 import shlex
-import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -21,6 +20,7 @@ from experimento.workload.load import OpenModel
 from experimento.workload.next_step import describe_next_step
 from experimento.workload.run import RunSpec
 from tests.simulated.experimento.judgement.test_summary import judged
+from tests.support import forks
 from tests.support.made_run import make_run
 from tests.support.stub import serving
 
@@ -36,7 +36,7 @@ def read_arguments(command):
 
 def run_command(arguments, folder):
     argv = [sys.executable, "-m", "experimento", *arguments, "--runs", str(folder)]
-    return subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=False)
+    return forks.run(argv, cwd=ROOT)
 
 
 @pytest.fixture

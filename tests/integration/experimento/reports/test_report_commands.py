@@ -2,7 +2,6 @@ import json
 import os
 import re
 import shutil
-import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -25,6 +24,7 @@ from experimento.reports.formats import SUMMARY, ReportUnwritable
 from experimento.reports.run_report import render_text
 from experimento.runs import events, records, run_folder, trails
 from experimento.runs.records import RequestOutcome, UnreadableRun
+from tests.support import forks
 from tests.support.made_run import START, make_run, write_run
 
 
@@ -38,12 +38,13 @@ def typed(folder: Path, *, terminal: bool, **variables: str) -> str:
     read, write = os.openpty() if terminal else os.pipe()
     environment = {name: value for name, value in os.environ.items() if name != "NO_COLOR"} | variables
     argv = [sys.executable, "-m", "experimento", "report", str(folder)]
-    with subprocess.Popen(argv, cwd=ROOT, env=environment | {"TERM": "xterm"}, stdout=write):
-        os.close(write)
-        shown = b""
-        with suppress(OSError):  # how a terminal says that nobody writes any more
-            while chunk := os.read(read, 65_536):
-                shown += chunk
+    process = forks.Fork(argv, cwd=ROOT, env=environment | {"TERM": "xterm"}, stdout=write, stderr=sys.__stderr__)
+    os.close(write)
+    shown = b""
+    with suppress(OSError):  # how a terminal says that nobody writes any more
+        while chunk := os.read(read, 65_536):
+            shown += chunk
+    process.wait()
     os.close(read)
     return shown.decode()
 
