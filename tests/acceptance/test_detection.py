@@ -189,7 +189,7 @@ class GatewayHandler(BaseHTTPRequestHandler):
 @pytest.fixture
 def gateway(tmp_path):
     with Gateway(tmp_path) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         yield server
         server.shutdown()
 

@@ -89,7 +89,7 @@ class Echo(BaseHTTPRequestHandler):
 def echo():
     with ThreadingHTTPServer(("127.0.0.1", 0), Echo) as server:
         server.paths, server.alerts = set(), []
-        threading.Thread(target=server.serve_forever).start()
+        threading.Thread(target=server.serve_forever, args=(0.05,)).start()
         yield server
         server.shutdown()
 

@@ -1,6 +1,7 @@
 import subprocess
 import threading
 from collections.abc import Iterator
+from copy import deepcopy
 from functools import cache
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from comun.errors import SuiteError
 from comun.store import retry
 from comun.store.retry import Loop
 from experimento.supervision import broker as embedded
+from experimento.supervision import provenance
 from experimento.supervision.probes import Probes
 from log_manager.ledger import Ledger
 from tests.support.broker_process import BrokerProcess
@@ -25,6 +27,7 @@ cache_redis_version()
 
 _started: list[Loop] = []
 _find_binary_once = cache(embedded.find_binary)  # each search runs the server to read its version
+_describe_generator_once = cache(provenance.describe_load_generator)
 _stopped_threads: set[threading.Thread | None] = set()
 
 
@@ -62,6 +65,12 @@ def stop_loops() -> None:
         loop = _started.pop()
         loop.stop()
         _stopped_threads.add(loop._thread)
+
+
+@pytest.fixture(autouse=True)
+def _reuse_provenance(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run `git diff` once, and not for each of the hundreds of runs that the tests judge in this process."""
+    monkeypatch.setattr(provenance, "describe_load_generator", lambda: deepcopy(_describe_generator_once()))
 
 
 @pytest.fixture

@@ -79,7 +79,12 @@ def test_the_compiled_catalogue_matches_its_source(kind: Kind) -> None:
     assert texts(compiled) == texts(kept(kind)), "make catalogues"
 
 
-def calls() -> Iterator[tuple[str, ast.Call]]:
+@pytest.fixture(scope="module")
+def calls() -> list[tuple[str, ast.Call]]:
+    return list(find_calls())
+
+
+def find_calls() -> Iterator[tuple[str, ast.Call]]:
     """Yield the location and node of every call that translates or marks a message in the Python sources."""
     paths = {path for folder, pattern, how in KINDS[0].sources if how == "python" for path in folder.glob(pattern)}
     for path in sorted(paths):
@@ -92,16 +97,16 @@ def texts_of(call: ast.Call) -> list[ast.expr]:
     return call.args[: SAYING[cast(ast.Name, call.func).id]]
 
 
-def test_no_translated_message_is_an_f_string_or_a_concatenation() -> None:
+def test_no_translated_message_is_an_f_string_or_a_concatenation(calls) -> None:
     """Such messages are not extracted into the catalogue, so they would never be translated."""
     assert KINDS[0].domain == OURS
     pieces = (ast.JoinedStr, ast.BinOp)
-    assert [place for place, call in calls() for text in texts_of(call) if isinstance(text, pieces)] == []
+    assert [place for place, call in calls for text in texts_of(call) if isinstance(text, pieces)] == []
 
 
-def test_the_arguments_of_a_translation_call_match_its_placeholders() -> None:
+def test_the_arguments_of_a_translation_call_match_its_placeholders(calls) -> None:
     wrong = []
-    for place, call in calls():
+    for place, call in calls:
         given = {keyword.arg for keyword in call.keywords}
         said = [text.value for text in texts_of(call) if isinstance(text, ast.Constant)]
         if not given or None in given or not said:  # none, or those of a dictionary, or of a table's text
@@ -112,10 +117,10 @@ def test_the_arguments_of_a_translation_call_match_its_placeholders() -> None:
     assert wrong == []
 
 
-def test_the_suites_command_appears_only_where_it_is_respelled_as_the_user_typed_it() -> None:
+def test_the_suites_command_appears_only_where_it_is_respelled_as_the_user_typed_it(calls) -> None:
     """`_` respells `python -m experimento` in a text. It leaves a bare `experimento`, and its values, as they are."""
     bare = re.compile(rf"(?<!-m )\bexperimento (?:{'|'.join(COMMANDS)})\b")
     texts = [text for message in kept(KINDS[0]) for text in (message.id, message.string)]
     assert [text for text in texts if bare.search(str(text))] == []
-    values = ((place, ast.unparse(keyword)) for place, call in calls() for keyword in call.keywords)
+    values = ((place, ast.unparse(keyword)) for place, call in calls for keyword in call.keywords)
     assert [place for place, value in values if MODULE_COMMAND in value] == []

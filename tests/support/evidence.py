@@ -43,9 +43,14 @@ def declare(url, **transport_options):
 
 
 def send(url, task_id, priority=None, **transport_options):
+    send_all(url, [task_id], priority, **transport_options)
+
+
+def send_all(url, task_ids, priority=None, **transport_options):
     app = application(url, **transport_options)
     with app.connection_for_write() as connection:
-        app.send_task("shop.pay", task_id=task_id, priority=priority, connection=connection)
+        for task_id in task_ids:
+            app.send_task("shop.pay", task_id=task_id, priority=priority, connection=connection)
 
 
 def write_experiment(folder, text):

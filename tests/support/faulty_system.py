@@ -75,7 +75,7 @@ class Service(ThreadingHTTPServer):
                 pass
 
         super().__init__(("127.0.0.1", 0), Handler)
-        threading.Thread(target=self.serve_forever, daemon=True).start()
+        threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
         (folder / "worker.sh").write_text("echo $$ > worker.new; mv worker.new worker.pid; exec sleep 600\n")
         self._first = subprocess.Popen(["sh", "worker.sh"], cwd=folder)
         wait_until((folder / "worker.pid").exists, timeout=30)

@@ -35,6 +35,8 @@ class Watched:
         self._serve(first)
         for port in others:
             self._serve(port, "--replicaof", "127.0.0.1", str(first))
+        # A sentinel asks for the replicas when it starts, and then only every ten seconds.
+        wait_until(lambda: self._are_replicas_online(first), timeout=40)
         for port in self._sentinels:
             configuration = self._directory / f"{port}.conf"
             configuration.write_text(
@@ -126,15 +128,16 @@ class Watched:
     def _is_whole(self) -> bool:
         with suppress(redis.RedisError):
             states = map(self._state, self._sentinels)
-            return all(state["num-slaves"] == state["num-other-sentinels"] == 2 for state in states) and self._follow()
+            are_all_known = all(state["num-slaves"] == state["num-other-sentinels"] == 2 for state in states)
+            return are_all_known and self._are_replicas_online(self._primary())
         return False
 
-    def _follow(self) -> bool:
-        """Return whether both replicas are online."""
-        with redis.Redis(port=self._primary(), password=PASSWORD, socket_timeout=5) as client:
+    def _are_replicas_online(self, primary: int) -> bool:
+        with suppress(redis.RedisError), redis.Redis(port=primary, password=PASSWORD, socket_timeout=5) as client:
             found = client.info("replication")
             replicas = [found.get(f"slave{place}", {}).get("state") for place in range(2)]
             return found["role"] == "master" and replicas == ["online"] * 2
+        return False
 
 
 @contextmanager

@@ -1,5 +1,6 @@
 """What granian, which serves the API, does with the suite's application."""
 
+import os
 import signal
 import subprocess
 import sys
@@ -12,6 +13,8 @@ from tests.support.waiting import is_gone, wait_until
 # handler that does anything.
 PARENT = """
 import multiprocessing, os, signal, time
+import comun.signals
+comun.signals.EXIT_TIMEOUT = 1
 def work():
     import monitor.app
     {then}
@@ -26,7 +29,7 @@ print(process.exitcode)
 def parent(directory: Path, then: str) -> subprocess.Popen[str]:
     """Start a server whose process does something once it has the application."""
     argv = [sys.executable, "-c", PARENT.format(then=then)]
-    env = {"LOGS_DIR": str(directory), "VAR_DIR": str(directory)}
+    env = {"LOGS_DIR": str(directory), "VAR_DIR": str(directory), "BROKER_URL": os.environ["BROKER_URL"]}
     return subprocess.Popen(argv, cwd=ROOT, env=env, stdout=subprocess.PIPE, text=True)
 
 

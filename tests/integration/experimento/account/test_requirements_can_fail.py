@@ -24,7 +24,7 @@ from experimento.workload.load import ClosedModel
 from experimento.workload.next_step import describe_next_step
 from experimento.workload.run import RunSpec, conclude_run
 from tests.simulated.experimento.judgement.test_summary import altered, judged
-from tests.support.evidence import DONE, FAILED, declare, send, write_experiment
+from tests.support.evidence import DONE, FAILED, declare, send_all, write_experiment
 from tests.support.made_run import make_run
 
 SOURCES = {
@@ -69,8 +69,9 @@ class Application:
             (self.folder / name).mkdir()
         (self.folder / "celery-accounting" / "host.1.tsv").write_bytes(b"".join(self.lines))
         (self.folder / "mails").write_text("".join(f"{name}\n" for name in self.effects))
-        for name, status in self.results.items():
-            (self.folder / "results" / f"celery-task-meta-{name}").write_text(json.dumps({"status": status}))
+        if "backend" in self.sources:
+            for name, status in self.results.items():
+                (self.folder / "results" / f"celery-task-meta-{name}").write_text(json.dumps({"status": status}))
         declare(self.url)
         with redis.from_url(self.url) as client:
             client.sadd("mailed", *self.effects)
@@ -121,10 +122,11 @@ FAULTS = {  # requirement → what the last requests do, and the kinds of system
 def test_a_broken_requirement_is_never_met(text, kind, tmp_path, broker_url):
     fault, able = FAULTS[text]
     application = Application(tmp_path, broker_url, SOURCES[kind])
-    for number in range(520):  # the healthy ones are enough for a wrong "met"
-        name = application.request(**(fault if number >= 400 else {}))
-        if text == "in_flight==0" and number >= 400 and kind in WITH_JOURNALS:
-            send(broker_url, name)
+    for _number in range(400):  # the healthy ones are enough for a wrong "met"
+        application.request()
+    faulty_names = [application.request(**fault) for _number in range(120)]
+    if text == "in_flight==0" and kind in WITH_JOURNALS:
+        send_all(broker_url, faulty_names)
     (item,) = application.judge(text)["requirements"]
     assert item["verdict"] == ("not_met" if kind in able else "inconclusive"), item["reason"]
     assert kind in able or any(

@@ -57,7 +57,7 @@ class Link:
 def link(tmp_path: Path) -> Iterator[Link]:
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), _Echo) as server:
         server.daemon_threads = True
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         relay = Link(tmp_path, server.server_address[1])
         yield relay
         relay.process.kill()
