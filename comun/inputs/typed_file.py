@@ -306,9 +306,14 @@ def _drop_type_labels(error: ErrorDetails, data: Any) -> KeyPath:
     return key_path
 
 
+@cache  # a file may have many unknown keys
+def _build_schema(model: type[BaseModel]) -> dict[str, Any]:
+    return model.model_json_schema()
+
+
 def _list_keys(model: type[BaseModel], key_path: KeyPath) -> Iterator[str]:
     """Yield the valid keys of the table at `key_path`."""
-    schema = model.model_json_schema()
+    schema = _build_schema(model)
     node: dict[str, Any] = schema
     for step in key_path:
         if isinstance(step, str):  # a key, or a name that the user chose
