@@ -49,6 +49,16 @@ def table(runs: Path) -> list[dict[str, Any]]:
     return list(json.loads(path.read_text())["faults"])
 
 
+def test_a_fault_on_the_running_suite_loses_nothing_and_leaves_a_table(suite: Suite, tmp_path: Path) -> None:
+    killed = suite.pid("platform")
+    done = suite.run("faults", "run", "platform-kill", "--here", "--out", str(tmp_path / "runs"), *SHORT)
+    assert done.returncode in TOO_FEW, done.stdout + done.stderr
+    (row,) = table(tmp_path / "runs")
+    assert (row["fault"], row["lost"], row["duplicated"]) == ("platform-kill", 0, 0)
+    assert row["accepted"] > 0
+    assert suite.pid("platform") != killed
+
+
 @pytest.mark.elsewhere
 def test_three_faults_lose_nothing_and_leave_a_table_and_no_process(
     environment: dict[str, str], tmp_path: Path
@@ -202,7 +212,8 @@ def test_what_does_not_fit_is_refused_with_a_sentence(words: tuple[str, ...], sa
 
 
 def test_without_a_suite_it_is_said_how_to_start_one(environment: dict[str, str]) -> None:
-    done = run(environment, "run", "platform-kill", "--here")
+    nobody = {"BROKER_URL": os.environ["BROKER_URL"]}  # another test may have a broker at the default URL
+    done = run(environment | nobody, "run", "platform-kill", "--here")
     assert done.returncode == 69
     assert "python -m experimento up" in done.stderr
 

@@ -136,7 +136,6 @@ def test_a_wrong_password_writes_no_file(tmp_path):
     assert [path.name for path in tmp_path.iterdir()] == ["clip.bin"]
 
 
-@pytest.mark.elsewhere
 def test_a_login_and_an_upload_pass_check_with_or_without_an_id(tmp_path):
     (tmp_path / "clip.bin").write_bytes(b"\0\xff")
     with flawed(tmp_path) as app, web(app, CELERY_ACCOUNTING_DIR=str(tmp_path / "web")) as url:
