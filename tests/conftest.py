@@ -17,6 +17,7 @@ import psutil
 import pytest
 
 from tests.areas import AREAS, list_areas
+from tests.support.redis_version import cache_redis_version
 
 os.environ["LANGUAGE"] = "es"  # tests assert on Spanish messages, whatever the locale
 os.environ["EXPERIMENTO_COMMAND"] = "python -m experimento"  # in hints, wherever the interpreter is
@@ -35,6 +36,7 @@ def _check_iri_syntax(rule: str, text: str) -> bool:
 # jsonschema imports this parser, which takes three seconds to build its grammars. Import it on first use instead.
 sys.modules["rfc3987_syntax"] = SimpleNamespace(is_valid_syntax=_check_iri_syntax)
 
+cache_redis_version()
 gc.disable()  # during test collection, which creates little garbage
 
 
@@ -95,11 +97,17 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if pages := config.getoption("pages"):
         items[:] = [item for item in items if any(m.args[0] in pages.split(",") for m in item.iter_markers("page"))]
     if hasattr(config, "workerinput"):
-        long_files = {item.path for item in items if item.get_closest_marker("elsewhere")}
-        # The sorts are stable, so the last one counts most.
-        items.sort(key=lambda item: item.path not in long_files)
-        items.sort(key=lambda item: TIERS.get(item.nodeid.split("/")[1], 0))
-        items.sort(key=lambda item: not item.get_closest_marker("early"))
+        _order_files(items)
+
+
+def _order_files(items: list[pytest.Item]) -> None:
+    long_files = {item.path for item in items if item.get_closest_marker("elsewhere")}
+    files_with_suite = {item.path for item in items if "take_suite" in item.fixturenames}
+    # The sorts are stable, so the last one counts most.
+    items.sort(key=lambda item: item.path not in long_files)
+    items.sort(key=lambda item: item.path in files_with_suite)  # together, because an idle suite takes CPU too
+    items.sort(key=lambda item: TIERS.get(item.nodeid.split("/")[1], 0))
+    items.sort(key=lambda item: not item.get_closest_marker("early"))
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -112,8 +112,18 @@ def test_without_a_terminal_checks_add_no_lines_and_after_a_stop_the_commands_sa
         assert refused.stderr.splitlines()[0].endswith("Se arranca con: python -m experimento up")
 
 
-def test_with_verbose_every_line_of_every_process_is_shown(launch_suite: Callable[..., Suite]) -> None:
-    suite = launch_suite(options=["--verbose"]).wait_ready()
+def test_up_warns_of_a_large_folder_and_with_verbose_shows_every_line_of_every_process(
+    launch_suite: Callable[..., Suite], tmp_path: Path
+) -> None:
+    var = tmp_path / "var"
+    var.mkdir(mode=0o700)
+    with (var / "old").open("wb") as file:
+        file.truncate(40_000_000)
+    suite = launch_suite(options=["--verbose"], VAR_DIR=str(var)).wait_ready()
+    notices = "\n".join(line for line in suite.output().splitlines() if line.startswith("suite "))
+    assert f"{var} ocupa 40,0 MB. " in notices
+    assert "LEDGER_KEPT" in notices
+
     ask(suite, 3)
     assert suite.interrupt() == Exit.MET
     lines = suite.output().splitlines()
@@ -149,13 +159,3 @@ def test_a_broker_that_nobody_serves_is_named_without_its_password(launch_suite:
     said = "redis://***@127.0.0.1:1/0: el broker no responde: nadie escucha en esa dirección."
     wait_until(lambda: said in suite.output(), timeout=30)
     assert "secreto" not in suite.output()
-
-
-def test_up_says_what_can_be_done_where_much_room_is_taken(launch_suite: Callable[..., Suite], tmp_path: Path) -> None:
-    var = tmp_path / "var"
-    var.mkdir(mode=0o700)
-    with (var / "old").open("wb") as file:
-        file.truncate(40_000_000)
-    suite = launch_suite(VAR_DIR=str(var)).wait_ready()
-    assert f"{var} ocupa 40,0 MB. " in suite.output()
-    assert "LEDGER_KEPT" in suite.output()

@@ -59,6 +59,7 @@ def test_one_command_brings_requests_to_both_files_and_ctrl_c_under_load_ends_al
             try:
                 response = requests.get(f"{suite.url}/status", timeout=60)
             except requests.ConnectionError:
+                stop.wait(0.05)  # the API has stopped, and the workers need the CPU to finish
                 continue
             if response.status_code == 200:
                 accepted.append(response.json()["id"])
@@ -395,8 +396,7 @@ def run_alone(*words: str, **variables: str) -> subprocess.CompletedProcess[str]
     return forks.run([sys.executable, "-m", "experimento", *words], env=os.environ | variables, cwd=ROOT)
 
 
-def test_stop_shuts_the_suite_down_gracefully_and_can_be_repeated(start_suite):
-    suite = start_suite()
+def test_stop_shuts_the_suite_down_gracefully_and_can_be_repeated(suite):
     pids = suite.processes()
     for said in ("La suite se ha detenido", "No hay ninguna suite en marcha"):
         done = suite.run("stop")

@@ -19,11 +19,8 @@ from log_manager.ledger import Ledger
 from tests.support.broker_process import BrokerProcess
 from tests.support.monitor import Monitor
 from tests.support.rabbitmq import rabbitmq
-from tests.support.redis_version import cache_redis_version
 from tests.support.waiting import free_port, missing, wait_until
 from tests.support.workers import APPS, workers
-
-cache_redis_version()
 
 _started: list[Loop] = []
 _find_binary_once = cache(embedded.find_binary)  # each search runs the server to read its version

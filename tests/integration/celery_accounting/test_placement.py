@@ -102,10 +102,14 @@ def make():
         *GLOBAL,
     ),
 }
-REPORT = """
+PRINT_CONFIGURATION = """
 import json, celery_accounting.configuration as configuration
-late = app.tasks["celery.chord"].acks_late
-print(json.dumps([late, app.conf.broker_transport_options, configuration.describe_configuration(app)]))
+app.finalize()
+print(json.dumps(configuration.describe_configuration(app)))
+"""
+PRINT_SETTINGS = """
+import json
+print(json.dumps([app.tasks["celery.chord"].acks_late, app.conf.broker_transport_options]))
 """
 
 
@@ -116,10 +120,10 @@ def read_environment_after(shell_lines, environment, folder):
     return dict(entry.split("=", 1) for entry in output.split("\0") if entry)
 
 
-def run(folder, start, shell, imports):
+def run(folder, program, shell, imports):
     environment = accounted.environment(folder / "lib" / "site-packages", PYTHONDONTWRITEBYTECODE="1")
     environment = read_environment_after(shell, environment, folder)
-    code = "\n".join([*imports, start, REPORT])
+    code = "\n".join([*imports, program])
     return json.loads(forks.run([sys.executable, "-c", code], env=environment, cwd=folder, check=True).stdout)
 
 
@@ -130,7 +134,9 @@ def test_two_blocks_in_a_row_reach_both_kinds_of_process(tmp_path, layout, place
     write_files(tmp_path / place, files)
     shell, imports = [], []
     for changes in (FIRST, SECOND):
-        configuration = TypeAdapter(Configuration).validate_python(run(tmp_path, worker, shell, imports)[2])
+        configuration = TypeAdapter(Configuration).validate_python(
+            run(tmp_path, worker + PRINT_CONFIGURATION, shell, imports)
+        )
         for snippet in write_settings(configuration, changes):
             if snippet.place.code in ("in_environment", "in_publishers"):
                 (shell if snippet.place.code == "in_environment" else imports).extend(snippet.lines)
@@ -138,13 +144,13 @@ def test_two_blocks_in_a_row_reach_both_kinds_of_process(tmp_path, layout, place
                 paste(tmp_path, snippet)
     options = {"global_keyprefix": "shop:", "confirm_publish": 1, "visibility_timeout": 900}
     for start in (worker, publisher):
-        assert run(tmp_path, start, shell, imports)[:2] == [True, options]
+        assert run(tmp_path, start + PRINT_SETTINGS, shell, imports) == [True, options]
     if place:
         assert {name: Path(tmp_path, place, name).read_text() for name in files} == files
 
 
 def test_a_factory_that_names_no_variable_is_named(tmp_path):
     write_files(tmp_path, HOLDER | {"shop.py": "from celery import Celery\ndef make():\n    return Celery()"})
-    configuration = TypeAdapter(Configuration).validate_python(run(tmp_path, FACTORY[0], [], [])[2])
+    configuration = TypeAdapter(Configuration).validate_python(run(tmp_path, FACTORY[0] + PRINT_CONFIGURATION, [], []))
     (snippet,) = write_settings(configuration, FIRST)
     assert (snippet.place.code, snippet.place.values) == ("in_factory", {"functions": "`shop.make`"})
