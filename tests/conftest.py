@@ -107,7 +107,8 @@ def _order_files(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: item.path not in long_files)
     items.sort(key=lambda item: item.path in files_with_suite)  # together, because an idle suite takes CPU too
     items.sort(key=lambda item: TIERS.get(item.nodeid.split("/")[1], 0))
-    items.sort(key=lambda item: not item.get_closest_marker("early"))
+    if not long_files:  # a run with ALL=1 is long enough to absorb the waits
+        items.sort(key=lambda item: not item.get_closest_marker("early"))
 
 
 @pytest.hookimpl(tryfirst=True)

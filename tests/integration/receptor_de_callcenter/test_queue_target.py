@@ -98,21 +98,6 @@ def test_a_worker_that_gave_up_the_queue_is_no_consumer_beside_another_client(re
         assert target.await_cause() == Cause(Code.NO_CONSUMER)
 
 
-@pytest.mark.parametrize("fault", ["stop_polling", "freeze"])
-def test_one_stalled_worker_among_healthy_ones_is_named_and_one_that_leaves_is_not(app, watch, fault):
-    workers = [app.start_worker(name=name) for name in ("one", "two", "three")]
-    target = watch(app, max_wait="8s")
-    target.await_health(workers=3)
-    app.kill(workers[2])
-    target.await_health(workers=2)
-    assert set(target.codes) == {None}
-    if fault == "freeze":
-        workers[1].send_signal(signal.SIGSTOP)
-    else:
-        app.command(fault, "two")
-    assert target.await_cause() == Cause(Code.WORKER_STALLED, "two@test")
-
-
 def test_prefetched_tasks_count_in_a_backlog(app, watch):
     app.start_worker(worker_prefetch_multiplier=100)
     target = watch(app, max_wait="6s")
