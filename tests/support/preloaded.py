@@ -26,7 +26,7 @@ for name in (*LIBRARIES, *(f"experimento.cli.{command}" for command in COMMANDS)
 # These cache what they read from the metadata of the installed packages.
 cache_redis_version()
 import_module("comun.dependencies").find_stale_packages()
-import_module("celery.app.backends").by_name("redis")
+import_module("celery.utils.imports").load_extension_class_names("celery.result_backends")
 
 gc.freeze()  # keeps the garbage collector from writing to shared pages
 gc.enable()
