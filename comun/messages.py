@@ -231,7 +231,10 @@ def _copy_with_fields(check: _DetailedCheck, fields: tuple[object, ...]) -> Chec
 
 
 def encode(checks: Iterable[Check]) -> Wire:
-    """Convert checks to the wire format, which omits the time of hop 1 because the id has it."""
+    """Convert each check to `[id, status, time of hop 2, ...]`, followed by its cause and reading if it has them.
+
+    The time of hop 1 is omitted because the id contains it.
+    """
     entries = []
     for check in checks:
         entry: list[str | int | list[int] | None] = [check.id, check.status, *check.trail[1:]]

@@ -280,9 +280,9 @@ def make_guard(
 
 
 def split_heartbeat_path(path: str, names: Container[str]) -> tuple[str, str, str]:
-    """Split what follows HEARTBEATS, `[TOKEN/]NAME[/REPORT]`. The token and the report may be empty.
+    """Split a heartbeat path, `[TOKEN/]NAME[/REPORT]`, into token, name and report. A missing part is "".
 
-    `names` are those of the heartbeat targets. The guard and the view must pass the same, to agree on the target.
+    `names` lists the heartbeat targets. The guard and the view must pass the same names, to agree on the target.
     """
     segments = [segment.strip() for segment in path.split("/") if segment.strip()]
     if not segments:

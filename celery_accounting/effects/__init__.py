@@ -4,4 +4,22 @@
 with `patching`, and describes each call as an `Intent`. `recorder` writes it in the format of
 `record`, with the line of code from `origin` and the task from `runs`. `digests` and `targets` keep
 the application's values out of the file.
+
+Glossary:
+
+- agent: this library, inside the application. The suite is the program that reads its files.
+- blind spot: something that stays open and whose uses cannot be observed, such as a child process.
+- digest: a salted hash, which lets the suite compare values without knowing them.
+- effect: one change outside the process, such as an SQL write, a mail or a published task.
+- intent: the description of a call that is about to be made.
+- item: the digest of exactly what an effect changes, such as a row or a key.
+- lease: a file that holds the salt. The suite renews it during a proof (`diagnose --prove`).
+- operation: effects that a crash cannot separate, such as a commit's. It has a start record and an end record.
+- private: done by logging, telemetry or Celery for its own purposes, and so not an effect.
+- run: one execution of a task.
+- site: an effect's kind and call stack, plus its table or published task. It is equal across requests.
+- target: the readable name of what an effect changes, without values: `orders` or `INCR visits:*`.
+- unseen: a driver, a socket or a child process was used, but the agent cannot tell what that changed.
+- unsure: the call was observed, but whether it succeeded, or what a repeat would do, is unknown.
+- watcher: the code that wraps one library to observe its calls.
 """

@@ -127,6 +127,6 @@ def _describe_other_message() -> Intent | None:
 
 
 def add_existing_applications() -> None:
-    """Count as the application's code the package that each existing Celery object is named after."""
+    """Mark the package that each existing Celery object is named after as application code."""
     for app in list(sys.modules["celery._state"]._apps):
         add_package(app.main)

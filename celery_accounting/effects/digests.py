@@ -19,7 +19,7 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 
 NULL = "null"  # takes the place of the digest of a missing value
-MAX_WORDS = 512  # of one message
+MAX_WORDS = 512  # the most words that are recorded for one message
 RECENT = 3_600  # seconds before now that count as now, if the lease does not say when the request began
 _CLOCK_MARGIN = 5  # seconds by which the present extends at both ends
 _EPOCH_RANGE = 400 * 86_400  # seconds around now in which a number is taken for a time
@@ -42,7 +42,7 @@ _TIME = re.compile(
     """,
     re.VERBOSE,
 )
-_SECONDS_DIGITS = 10  # of a time since the epoch
+_SECONDS_DIGITS = 10  # the length of an epoch time in seconds
 _MILLISECONDS_DIGITS = 13
 _NOW = "\0now"  # replaces a time that is ignored
 
@@ -186,7 +186,7 @@ def _pair_words_with_phrases(text: str) -> Iterator[tuple[str, str]]:
 
 
 def _is_run_stamp(text: str) -> bool:
-    """Return whether a text is the present time of day, or names this process, as `web1:4312` does."""
+    """Return whether a text is the present time of day, or this process's PID, such as `web1:4312`."""
     if len(text) >= _MAX_STAMP:
         return False
     if _TIME_OF_DAY.fullmatch(text):

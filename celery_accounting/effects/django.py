@@ -1,4 +1,4 @@
-"""Record the committed writes of Django's database connections. Those to SQLite are recorded by `sqlite`."""
+"""Record the committed writes of Django's database connections. The module `sqlite` handles SQLite."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def _execute(execute: Callable[..., Any], cursor: Any, sql: Any, parameters: Any
     def send(values: Any) -> Any:
         return execute(cursor, sql, values, *others)
 
-    is_composed = hasattr(sql, "as_string")  # with `psycopg.sql`
+    is_composed = hasattr(sql, "as_string")  # it was built with `psycopg.sql`
     text = guard(sql.as_string, cursor.cursor) if is_composed else sql
     connection = _get_connection(cursor.db)
     return connection.execute(send, cursor.cursor, text, parameters, is_many=is_many, autocommits=cursor.db.autocommit)

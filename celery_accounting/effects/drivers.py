@@ -1,4 +1,4 @@
-"""Report as unseen the use of drivers that are written in C, whose sockets and files Python never sees."""
+"""Report the use of C drivers as unseen, because Python never sees their sockets and files."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ MODULES = (*_USES, *_CONNECTS, *_IMPORTS)
 
 
 def watch(module: Any) -> None:
-    """Watch one of `MODULES` in the way that its table describes."""
+    """Watch one of `MODULES` according to its entry in `_USES`, `_CONNECTS` or `_IMPORTS`."""
     name = module.__name__
     driver = name.partition(".")[0]
     for path in _USES.get(name, "").split():

@@ -140,7 +140,7 @@ def watch_held_files(run: Run) -> None:
 
 
 def _update_held_files() -> None:
-    """Empty `_opened`, and add to `_held` its files that are still open, except stdout and stderr."""
+    """Move the files that are still open from `_opened` to `_held`, except stdout and stderr. Drop the rest."""
     effect_by_inode = {}
     while _opened:
         path, effect = _opened.popitem()
@@ -181,7 +181,7 @@ def _watch_new_file(path: str, flags: int) -> None:
 
 
 def _check_new_file(run: Run, path: str, initial_size: int) -> None:
-    """Record a write if a file that was opened during a run is still open, and has another size."""
+    """Record a write if a file that was opened during a run is still open, and its size has changed."""
     _update_held_files()
     info = _stat(path)
     if not info or info.st_size == initial_size:

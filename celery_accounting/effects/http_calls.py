@@ -1,4 +1,7 @@
-"""Record the HTTP calls that may change something: those of `http.client` (so requests, urllib3, boto3) and httpx."""
+"""Record the HTTP calls that may change something.
+
+This watches httpx and `http.client`, which requests, urllib3 and boto3 use.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,7 @@ class _Call:
         self._idempotency_key = ""
         self._content_type = ""
         self._body = bytearray()
-        self._overflow = blake2b()  # of the bytes beyond `_MAX_BODY`
+        self._overflow_hash = blake2b()  # covers the bytes beyond `_MAX_BODY`
         self.operation: OpenOperation | None = None
         self.is_in_body = False  # the headers have been sent
 
@@ -69,7 +72,7 @@ class _Call:
         chunk = bytes(data) if is_readable else make_unknown().encode()
         room = _MAX_BODY - len(self._body)
         self._body += chunk[:room]
-        self._overflow.update(chunk[room:])
+        self._overflow_hash.update(chunk[room:])
 
     def make_intent(self, get_status: Callable[[Any], int]) -> Intent:
         """Return the call's intent. The response's status decides whether the effect happened."""
@@ -95,7 +98,7 @@ class _Call:
         digests = self._caller.digests
         url = self._host + _SIGNATURE.sub("", self._path)
         text = self._decode_body()
-        body = [text, self._overflow.hexdigest()]
+        body = [text, self._overflow_hash.hexdigest()]
         values = {}
         if self._idempotency_key:
             item = digests.identify(self._host, self._idempotency_key)

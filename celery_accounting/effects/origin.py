@@ -19,17 +19,17 @@ class _Role(Enum):
     """What a module's frame on the stack says about the call."""
 
     APPLICATION = auto()  # the user's code, whose lines are recorded
-    LIBRARY = auto()  # it says nothing
+    LIBRARY = auto()  # an ordinary library, whose frames are skipped
     LOGGING = auto()  # nothing that it calls has effects, not even the application's own handler
     PRIVATE = auto()  # its own work is no effect, but application code that it calls has effects
     IMPORT = auto()  # code that runs during an import belongs to no request
-    WORKER = auto()  # like PRIVATE, and the application code that it calls belongs to no request
+    WORKER = auto()  # Celery's worker: its own work is no effect, and code that it calls belongs to no request
     WATCHED = auto()  # a watcher records its effects, so its sockets and its driver are not reported
-    COMMIT_HOOKS = auto()  # like WATCHED, and it runs the callbacks of Django's `on_commit`
+    COMMIT_HOOKS = auto()  # a watched module that also runs the callbacks of Django's `on_commit`
     CACHE = auto()  # a backend of Django's cache
     SERVER = auto()  # a web request begins here
     TRACER = auto()  # a task begins here
-    CELERY_APP = auto()  # like PRIVATE while it publishes
+    CELERY_APP = auto()  # what it does inside `send_task` is Celery's own work
     CANVAS = auto()  # it publishes the tasks of a chain, a group or a chord
     LOOP = auto()  # the event loop
 
@@ -157,7 +157,7 @@ class _StackReader:
     def __init__(self) -> None:
         self._stack: list[str] = []
         self._files: list[str] = []
-        self._override_count = 0  # how many of the innermost lines only pass on a call, as `super().save()` does
+        self._override_count = 0  # how many innermost frames only forward a call, such as `super().save()`
         self._is_private = False
         self._is_background = False
         self._is_watched = False
@@ -345,7 +345,7 @@ def _is_installed(file: str, label: str, package: str) -> bool:
 
 
 def _is_library(file: str, package: str, listed_name: str) -> bool:
-    """Return whether a file that is not installed is nevertheless not the application's code."""
+    """Return whether a file outside the installed packages is library code, such as the standard library."""
     if file.startswith(_STANDARD_LIBRARY) or package in _FRAMEWORKS:
         return True
     folder_name = os.path.basename(os.path.dirname(file))

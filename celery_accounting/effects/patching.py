@@ -63,9 +63,9 @@ def ignore_call(owner: Any, name: str) -> None:
 
 
 def call_watched(intent: Intent | None, function: Callable[..., _Result], /, *args: Any, **kwargs: Any) -> _Result:
-    """Call a library's function between the two lines of its operation.
+    """Call a library's function between the start and end records of its operation.
 
-    Without an intent no line is written. Either way, the sockets and drivers that the function
+    Without an intent nothing is recorded. Either way, the sockets and drivers that the function
     uses are not reported as unseen.
     """
     operation = RECORDER.begin(intent)

@@ -47,9 +47,10 @@ def _start_child(program: str, start: Callable[..., Any], child: Any, /, *args: 
     if origin:
         RECORDER.record(describe_unseen(EffectKind.PROCESS, program, origin))
     if program in ("multiprocessing", "billiard"):
-        # A forked child never returns from this call, so it would keep `in_watched_call` set.
+        # A forked child never returns from this call, so `call_watched` would leave its flag set there.
         result = start(child, *args, **kwargs)
     else:
+        # This sets `in_watched_call`, so that the audit hook does not report the same child again.
         result = call_watched(None, start, child, *args, **kwargs)
     if origin and not origin.is_private:
         effect = make_unseen(EffectKind.PROCESS, program, origin.stack)

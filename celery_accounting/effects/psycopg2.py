@@ -1,4 +1,4 @@
-"""Report as unseen each use of psycopg2 that is not Django's or SQLAlchemy's, even on one of their connections.
+"""Report direct use of psycopg2 as unseen, even on a connection that Django or SQLAlchemy opened.
 
 Its classes are written in C and cannot be patched, so `connect` creates subclasses.
 """

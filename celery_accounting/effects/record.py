@@ -1,7 +1,7 @@
 """The format of `<host>.effects.jsonl`, shared by the agent and the suite.
 
 An operation is what a crash cannot divide: one mail, one HTTP call, or the commit of a transaction with all its
-writes. It has a line before it begins and another when it has ended. No line holds a value of the application.
+writes. It has a start record and an end record, each one line of JSON. No record holds a value of the application.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class Effect(NamedTuple):
 
     @property
     def where(self) -> str:
-        """The application's line that caused it; empty if only libraries were running."""
+        """The application's source line that caused it; empty if only libraries were running."""
         return self.stack[0] if self.stack else ""
 
     @property
@@ -125,26 +125,26 @@ class Effect(NamedTuple):
 
 
 class Operation(NamedTuple):
-    """One line of the file: the start or the end of an operation."""
+    """One record of the file: the start or the end of an operation."""
 
-    process: str  # as in the journal
-    number: int  # the same in both lines of an operation, and in no other of its process
+    process: str  # the id that the OS process also has in the journal
+    number: int  # pairs the start record with the end record; unique within the process
     time: int  # microseconds since the epoch
     has_ended: bool
-    effects: Sequence[Effect]  # before: at least the first that is about to happen. After: all that did happen
+    effects: Sequence[Effect]  # at the start, at least the first intended effect; at the end, all that happened
     task: str = ""  # the id of the running task; empty outside a task, as in a web request
     name: str = ""  # that task's name
     run: str = ""  # tells the runs of one task id apart
-    uncommitted: Effect | None = None  # of a publication: the first write of a transaction that is still open
+    uncommitted: Effect | None = None  # for a publication, the first write of a transaction that is still open
 
 
 def compose(operation: Operation) -> bytes:
-    """Encode a line with its newline."""
+    """Encode a record as one line of JSON, with its newline."""
     return _ENCODER.encode([VERSION, *operation]).encode() + b"\n"
 
 
 def parse(line: bytes) -> Operation:
-    """Parse a line. Raises ValueError if it is damaged or has another version."""
+    """Parse a record. Raises ValueError if it is damaged or has another version."""
     try:
         version, process, number, time, has_ended, effects, task, name, run, uncommitted = json.loads(line)
         if version != VERSION:
@@ -164,7 +164,7 @@ def parse(line: bytes) -> Operation:
         raise ValueError(line[:100]) from exc
 
 
-def _parse_effect(  # noqa: PLR0917 - the columns of a line
+def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
     kind: str,
     target: str,
     stack: Sequence[str],

@@ -1,4 +1,4 @@
-"""Write the two lines of each operation, and pause before it when the suite asks for that.
+"""Write the start and end records of each operation, and pause before it when the suite asks for that.
 
 No error of the agent reaches the application. It is recorded as an unseen effect, since an effect may be missing.
 """
@@ -26,7 +26,7 @@ from celery_accounting.settings import read_folder
 
 MAX_SIZE = 8 * 1024 * 1024  # bytes after which a new file is started, outside a proof
 AGENT = "celery_accounting"  # the target of an unseen effect that stands for what the agent itself missed
-_SIZE_CHECK_INTERVAL = 64  # operations
+_SIZE_CHECK_INTERVAL = 64  # operations between two checks of the file's size
 _MAX_CAUSES = 8  # exceptions of a chain that are examined
 _SIGNALS = () if os.name == "nt" else range(1, 32)
 _FLAGS = os.O_WRONLY | os.O_APPEND | os.O_CREAT
@@ -73,7 +73,7 @@ class Caller(NamedTuple):
 
 
 class OpenOperation:
-    """An operation whose first line is written."""
+    """An operation whose start record is written."""
 
     def __init__(self, number: int, run: Run, intent: Intent) -> None:
         self._number = number
@@ -82,7 +82,7 @@ class OpenOperation:
         self._has_ended = False
 
     def end(self, result: Any = None, error: BaseException | None = None) -> None:
-        """Write the second line, which lists the effects that happened. Later calls do nothing."""
+        """Write the end record, which lists the effects that happened. Later calls do nothing."""
         if self._has_ended:
             return
         self._has_ended = True
@@ -157,7 +157,7 @@ class Recorder:
         return digests
 
     def begin(self, intent: Intent | None) -> OpenOperation | None:
-        """Pause if the suite asks for that, and write an operation's first line."""
+        """Pause if the suite asks for that, and write an operation's start record."""
         if not intent:
             return None
         run = guard(self._choose_run, intent.effect)
@@ -170,12 +170,12 @@ class Recorder:
         return OpenOperation(number, run, intent)
 
     def record(self, intent: Intent | None) -> None:
-        """Write both lines of an operation whose end cannot be seen."""
+        """Write both records of an operation whose end cannot be seen."""
         if operation := self.begin(intent):
             operation.end()
 
     def note(self, effect: Effect, run: Run) -> None:
-        """Record in a given run an effect that is tied to no call, such as a child process that is alive."""
+        """Add an effect to a run although no call caused it, for example because a child process is alive."""
         calling_run = current_run.get() or OUTSIDE_TASKS
         if run is calling_run:
             self._pause_before(effect, run)
@@ -193,7 +193,7 @@ class Recorder:
                 self.note(effect, run)
 
     def note_blind_spots(self, run: Run) -> None:
-        """Record in a run one unseen effect for each call site whose blind spot is still open."""
+        """Add an unseen effect to a run for each blind spot that is still open, once per site."""
         self._drop_closed_blind_spots()
         blind_spots = list(self._blind_spots.values())
         effect_by_site = {spot.effect.site: spot.effect for spot in blind_spots}
@@ -203,7 +203,7 @@ class Recorder:
     def write(
         self, number: int, run: Run, effects: Sequence[Effect], uncommitted: Effect | None = None, *, has_ended: bool
     ) -> None:
-        """Append one line to the file."""
+        """Append one record to the file."""
         now = time.time_ns() // 1000
         operation = Operation(self.process, number, now, has_ended, effects, run.task, run.name, run.id, uncommitted)
         line = compose(operation)
@@ -242,7 +242,7 @@ class Recorder:
         return descriptor
 
     def _choose_run(self, effect: Effect) -> Run | None:
-        """Return the run that causes an effect. If several may, give each an unseen effect and return None."""
+        """Return the run that causes an effect, or None. If several may, each gets an unseen effect instead."""
         runs = RUNS.find()
         if len(runs) != 1:
             for run in runs:
@@ -371,5 +371,5 @@ def describe_unseen(kind: EffectKind, target: str, origin: Origin) -> Intent | N
     effect = make_unseen(kind, target, origin.stack)
     run = current_run.get()
     if kind is EffectKind.CONNECTION and run and run.last_effect == effect:
-        return None  # consecutive sends from one line to one peer are one operation
+        return None  # consecutive sends from one source line to one peer are one operation
     return Intent(effect)

@@ -34,14 +34,14 @@ _COMMANDS = {
 }
 _ACTIONS = {command: action for action, commands in _COMMANDS.items() for command in commands.split()}
 # With these, an empty or zero reply means that nothing changed.
-_COUNTED = frozenset(
+_REPLIES_WITH_COUNT = frozenset(
     """SETNX MSETNX HSETNX SADD PFADD EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST DEL UNLINK HDEL SREM ZREM LREM XDEL XACK
     ZREMRANGEBYSCORE ZREMRANGEBYLEX ZREMRANGEBYRANK LPUSHX RPUSHX ZPOPMIN ZPOPMAX XTRIM""".split()  # noqa: SIM905
 )
 _SCRIPTS = ("EVAL", "EVALSHA", "FCALL")
 _ZADD_OPTIONS = ("NX", "XX", "GT", "LT", "CH", "INCR")
-_MAX_ZADD_OPTIONS = 4  # in one command
-_MAX_OPTION_LENGTH = 3  # of the options that change the meaning of a reply, such as NX and GET
+_MAX_ZADD_OPTIONS = 4  # the most options that one ZADD can combine
+_MAX_OPTION_LENGTH = 3  # the options that change a reply's meaning, such as NX and GET, are this short
 _TTL = "\0ttl"  # stands for a key's expiry, as if it were a field
 # After one of these errors, no command has run.
 _ABORT_ERRORS = frozenset(("WatchError", "ExecAbortError", "NoScriptError", "DataError", "AuthenticationError"))
@@ -114,7 +114,7 @@ def _has_changed(name: str, command: Sequence[Any], reply: Any) -> bool:
             return not key_existed
         return key_existed or "XX" not in options
     is_counted_zadd = name == "ZADD" and options & {"NX", "CH"} and "INCR" not in options
-    if name in _COUNTED or name == "SET" or is_counted_zadd:
+    if name in _REPLIES_WITH_COUNT or name == "SET" or is_counted_zadd:
         return bool(reply)
     if "POP" in name or "MOVE" in name or name in ("GETDEL", "GETEX"):
         return reply is not None

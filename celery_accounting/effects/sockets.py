@@ -1,4 +1,4 @@
-"""Report as unseen what is sent on an outbound socket that no watched library is driving."""
+"""Report sends on outbound sockets as unseen, unless a watched library makes them."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ from celery_accounting.effects.sql_tokens import (
     tokenize,
 )
 
-_MAX_CACHED = 4_096  # characters of a statement
+_MAX_CACHED = 4_096  # only statements with fewer characters are cached
 _MAX_CREATE_PREFIX = 7  # words of a `CREATE` within which `IF NOT EXISTS` ends
 
 
@@ -106,7 +106,7 @@ class Statement(NamedTuple):
     verb: Verb
     name: str = ""  # a table or a savepoint
     action: Action = Action.UNSURE
-    first_word: str = ""  # empty if it may change more than rows, as `ALTER TABLE` does
+    first_word: str = ""  # empty if it may change more than rows, for example in `ALTER TABLE`
     rows: Sequence[_Fields] = ()  # its `VALUES` clause
     assignments: _Fields = ()  # its `SET` clause
     condition: Tokens = ()  # what selects its rows, if it has no `VALUES`
@@ -415,7 +415,7 @@ def _judge_assignments(assignments: _Fields) -> Action:
 
 
 def _is_bounded(column: str, expression: Tokens) -> bool:
-    """Return whether an expression only keeps a column within a bound, as `GREATEST(n, 5)` does."""
+    """Return whether an expression only keeps a column within a bound, for example `GREATEST(n, 5)`."""
     functions = set(list_calls(expression)) - {"cast"}
     if not functions or not functions <= _BOUNDS or not is_call(expression, 0):
         return False

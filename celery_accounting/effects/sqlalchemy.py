@@ -1,4 +1,4 @@
-"""Record the committed writes of SQLAlchemy's engines. Those to SQLite are recorded by `sqlite`.
+"""Record the committed writes of SQLAlchemy's engines. The module `sqlite` handles SQLite.
 
 The dialects' methods are wrapped, because SQLAlchemy has no event after a commit.
 """
@@ -48,7 +48,7 @@ def _watch_dialect(dialect: type) -> None:
 
 
 def _unwrap(connection: Any) -> Any:
-    """Return the driver's connection, given that or the pool's proxy."""
+    """Return the driver's connection behind a pool's proxy. Any other connection is returned unchanged."""
     if not type(connection).__module__.startswith("sqlalchemy.pool"):
         return connection
     if hasattr(connection, "dbapi_connection"):
@@ -56,7 +56,7 @@ def _unwrap(connection: Any) -> Any:
     return connection.connection  # SQLAlchemy 1.4
 
 
-def _execute(  # noqa: PLR0917 - those of `do_execute`
+def _execute(  # noqa: PLR0917 - it mirrors the signature of `do_execute`
     execute: Callable[..., Any],
     dialect: Any,
     cursor: Any,
@@ -143,7 +143,7 @@ _WRAPPERS: dict[str, Callable[..., Any]] = {
 
 
 def _check_cursor(proxy: Any, *_args: Any, **_kwargs: Any) -> Intent | None:
-    """Report as unseen a driver's cursor that anyone but SQLAlchemy asks for, as after `raw_connection()`."""
+    """Report a cursor as unseen if code outside SQLAlchemy opens it, for example on `raw_connection()`."""
     calling_module = find_calling_module(skipping=("celery_accounting.",))
     raw_connection = _unwrap(proxy)
     if calling_module.startswith("sqlalchemy.") or is_watched(raw_connection):

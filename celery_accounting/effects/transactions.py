@@ -243,7 +243,7 @@ class Connection:
 
 def is_watched(raw_connection: Any) -> bool:
     """Return whether a call is already recorded: by an outer wrapper, or by the watcher of `sqlite3`."""
-    # SQLAlchemy's asyncio adapter wraps aiosqlite's connection, which wraps that of sqlite3.
+    # SQLAlchemy's asyncio adapter wraps aiosqlite's connection, which wraps sqlite3's connection.
     async_connection = getattr(raw_connection, "_connection", None)
     innermost = getattr(async_connection, "_connection", None) or raw_connection
     return in_watched_call.get() or hasattr(innermost, "_accounting_transaction")

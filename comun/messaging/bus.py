@@ -32,7 +32,7 @@ class Bus:
     insist = staticmethod(retry_with_backoff)
 
     def __init__(self, settings: Settings, role: Role | str, *, clock: Clock | None = None) -> None:
-        """`role` is a `Role` or its id."""
+        """Create the role's Celery application and make it the default. `role` is a `Role` or its id."""
         if isinstance(role, str):
             role = {member.id: member for member in Role}[role]
         self.celery = SuiteCelery(settings, role.id)

@@ -8,4 +8,23 @@
 4. `effects` and `comparison` find the effects that differ, and `outcome` and `explanation` judge the request.
 
 If the workers cannot be paused, `under_load` kills them during a load instead.
+
+Glossary (`celery_accounting.effects` defines effect, operation, item and unseen):
+
+- account: the verdict of `experimento.account` on a request. Its `Ending` is an outcome with a cause.
+- agent: `celery_accounting`, which runs inside the application and writes task events to journals.
+- at rest: workers have received all of a request's messages, and none of its tasks is still running.
+- baseline: a request without a crash. "Usual" means "as in the baselines".
+- branch: a task that the request publishes directly, with all the tasks that descend from it.
+- gap: the moment just before an effect, at which a crash leaves the work half done.
+- hold: the time for which Redis keeps a dead worker's message out of its queue (the visibility timeout).
+- instance: one running copy of a `[[process]]` table of the experiment file.
+- owner: who caused an effect: a task (by name), the web server or a relay.
+- process id: the string that names an OS process in the journals. `CrashPoint.process` names a table instead.
+- relay: a process or periodic task that finishes a request's work later, for example from an outbox table.
+- service: an instance that runs the agent but is neither a worker nor beat, such as the web server.
+- sibling: a task that the request publishes directly, but that does not carry the request's id.
+- site: an effect's owner, kind and call stack, plus its table or published task. It is equal across requests.
+- trial: a kind of fault, such as killing the worker.
+- witness: a source that the user declares, such as an SQL query, which shows whether a request did its work.
 """

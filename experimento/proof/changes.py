@@ -25,7 +25,7 @@ class _Change(Enum):
 class Tally:
     """The effects of one site in one request."""
 
-    effect: Effect  # the first
+    effect: Effect  # the site's first effect, as an example
     count: int = 0
     changes: int = 0  # the effects that wrote something new to the request, or undid a write
     doubts: int = 0  # the changes that are not certain
@@ -42,11 +42,11 @@ class ChangeCounter:
     """Tallies a request's effects, knowing how the `baselines`, the requests without a crash, write their data."""
 
     def __init__(self, baselines: Sequence[Recording]) -> None:
-        self._temporary = set.intersection(*map(_find_temporary_sites, baselines))
-        self._written_back = set.intersection(*map(_find_written_back_fields, baselines))
+        self._temporary_sites = set.intersection(*map(_find_temporary_sites, baselines))
+        self._written_back_fields = set.intersection(*map(_find_written_back_fields, baselines))
         self._final_writers: set[_SiteField] = set()
         for baseline in baselines:
-            self._final_writers |= _find_final_writers(baseline, self._written_back)
+            self._final_writers |= _find_final_writers(baseline, self._written_back_fields)
         self._final_values = _find_constant_final_values(baselines)
         self._item_values = _find_constant_item_values(baselines)
 
@@ -67,7 +67,7 @@ class ChangeCounter:
         return tallies
 
     def find_stale_sites(self, recording: Recording) -> set[Site]:
-        """Return the sites that wrote a field last, and left it with another value than all the baselines do."""
+        """Return the sites whose last write to a field differs from the final value that all baselines share."""
         last_writes = {name: write for write in recording.effects for name in write.effect.values}
         return {
             write.site
@@ -77,7 +77,7 @@ class ChangeCounter:
 
     def _is_lasting(self, write: OwnedEffect) -> bool:
         action = write.effect.action
-        return action is not Action.CACHE and (write.site, action) not in self._temporary
+        return action is not Action.CACHE and (write.site, action) not in self._temporary_sites
 
     def _judge_write(self, write: OwnedEffect, earlier: Sequence[OwnedEffect], later: Sequence[OwnedEffect]) -> _Change:
         """Return whether an effect changed something, given the request's `earlier` and `later` effects."""
@@ -107,7 +107,7 @@ class ChangeCounter:
         remaining = [write.effect, *_select_same_item(later, write.effect)]
         if remaining[-1].action is Action.REMOVE:  # such as a lock with a random token
             return _Change.NO
-        # Saving a whole row also rewrites values that another line stored, perhaps with a different WHERE clause.
+        # Saving a whole row also rewrites values that another site stored, perhaps with a different WHERE clause.
         sources = [*item_history, *_select_other_sites(earlier, write.site)]
         final_values = _collect_last_values(remaining)
 
@@ -118,7 +118,7 @@ class ChangeCounter:
                 is_changed = are_equal(value, final_values[name]) and self._is_reversal(write, name, earlier)
             else:
                 ends_as_usual = are_equal(final_values[name], self._item_values.get(name, ()))
-                is_changed = not ends_as_usual and (write.site, name) not in self._written_back
+                is_changed = not ends_as_usual and (write.site, name) not in self._written_back_fields
             if is_changed:
                 changed_fields.add(name)
         if not changed_fields:
@@ -151,7 +151,7 @@ class ChangeCounter:
             return False
 
         # An update under another condition may have changed the same row, and this write may only repeat its value.
-        updates = [other for other in since_previous if _is_update(other, name, self._written_back)]
+        updates = [other for other in since_previous if _is_update(other, name, self._written_back_fields)]
         if not all(update.effect.values[name] for update in updates):
             return False  # the database computed a value, which may be this one
         # The right value may differ in every request, so it is recognised by the site that usually writes it last.
@@ -166,7 +166,7 @@ def are_equal(value: Iterable[str], other: Iterable[str]) -> bool:
 
 
 def _find_written_back_fields(recording: Recording) -> set[_SiteField]:
-    """Return the fields that a site only writes back as they were, as a save of a whole row does."""
+    """Return the fields that a site rewrites without changing them, for example by saving a whole row."""
     current_values: dict[str, Sequence[str]] = {}
     written = set()
     changed = set()
@@ -215,7 +215,7 @@ def _find_constant_final_values(recordings: Sequence[Recording]) -> dict[str, se
 
 
 def _find_constant_item_values(recordings: Sequence[Recording]) -> dict[str, set[str]]:
-    """Return each field that ends with the same value in all the items that set it, at least two, with that value."""
+    """Return the final value of each field that ends the same in all the items that set it (at least two)."""
     samples: list[tuple[str, Sequence[str]]] = []
     for recording in recordings:
         effects_by_item = defaultdict(list)

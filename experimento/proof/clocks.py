@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from experimento.journal.tail import JournalEntry
 from experimento.journal.tasks import SECOND
 
-_DELAY = SECOND // 2  # after which an event has been seen, also in a new segment
+_MAX_READ_DELAY = SECOND // 2  # the time within which a new event is read, even from a new journal file
 
 
 class ClockAligner:
@@ -28,7 +28,7 @@ class ClockAligner:
         foreign_indexes.sort(key=lambda index: int(entries[index].event.time))
         for index in foreign_indexes:
             aligned[index] = self._align_entry(entries[index], now)
-        self._floor = max(self._floor, now - _DELAY)
+        self._floor = max(self._floor, now - _MAX_READ_DELAY)
         return aligned
 
     def _align_entry(self, entry: JournalEntry, now: int) -> JournalEntry:

@@ -38,9 +38,9 @@ class Reference:
         return len(counts) == 1
 
     def find_caller(self, effect: Effect) -> str:
-        """Return the innermost calling line that distinguishes an effect from others of the same line, or "".
+        """Return the innermost calling line that distinguishes an effect from others on its source line, or "".
 
-        Several effects have the same line if they go through a shared helper.
+        Several effects have the same source line if they go through a shared helper.
         """
         stacks = [other.stack for other in self.effects.values() if other.where == effect.where]
         for depth, line in enumerate(effect.stack[1:], start=1):
@@ -70,7 +70,7 @@ class _Comparison:
         self._usual_sites = [site for site in reference.effects if self._is_compared(site)]
         self._interrupted = {owned.site: owned.effect for owned in recording.interrupted}
         # The sites that no baseline has. An effect is deducted from these tallies once it is explained.
-        self._new = {site: tally for site, tally in self._tallies.items() if site not in reference.effects}
+        self._new_tallies = {site: tally for site, tally in self._tallies.items() if site not in reference.effects}
 
     def list_differences(self) -> list[EffectDifference]:
         # The first two steps explain some effects of new sites, so they come before the third.
@@ -129,7 +129,7 @@ class _Comparison:
         """
         missing = self._reference.effects[site]
         doubts = []
-        for new_site, tally in self._new.items():
+        for new_site, tally in self._new_tallies.items():
             is_relay = new_site.owner == RELAY
             taken = min(shortfall, tally.count)
             if taken == 0 or not _makes_up_for(tally.effect, missing, is_relay=is_relay):
@@ -155,7 +155,7 @@ class _Comparison:
 
     def _list_repeated(self) -> Iterator[EffectDifference]:
         """Yield the sites that changed more than in any baseline, or whose repeat left a wrong final value."""
-        stale_sites = self._reference.counter.find_stale_sites(self._recording)
+        sites_with_wrong_value = self._reference.counter.find_stale_sites(self._recording)
         for site in self._usual_sites:
             tally = self._tallies.get(site)
             if tally is None or not tally.effect.kind.is_seen:
@@ -163,19 +163,19 @@ class _Comparison:
             usual_tallies = self._reference.list_tallies(site)
             expected = max(usual.count for usual in usual_tallies)
             surplus = _count_surplus(tally, usual_tallies)
-            if surplus == 0:
-                if tally.count > expected and site in stale_sites:
+            if surplus == 0:  # a repeat wrote nothing new, but it may have restored an outdated value
+                if tally.count > expected and site in sites_with_wrong_value:
                     yield from self._judge_surplus(site, tally.effect, tally.count, expected)
-            elif self._cancel_out(site):
+            elif self._excuse_if_rows_replaced(site):
                 continue
-            elif surplus <= tally.doubts:
+            elif surplus <= tally.doubts:  # every extra change is uncertain
                 yield self._describe(Deviation.UNSEEN, site, tally.effect, tally.count, expected)
             elif tally.count > expected:
                 yield from self._judge_surplus(site, tally.effect, tally.count, expected)
-            else:  # the copies took the place of other items
+            else:  # the count is not higher, but some items were added twice and others not at all
                 yield from self._judge_surplus(site, tally.effect, expected + surplus, expected)
 
-    def _cancel_out(self, site: Site) -> bool:
+    def _excuse_if_rows_replaced(self, site: Site) -> bool:
         """Return whether a site's repeat is one half of a harmless pair: a second run deletes rows and adds them again.
 
         A first run has nothing to delete, so the deleting site may be new. It is then marked as explained.
@@ -195,20 +195,20 @@ class _Comparison:
         if not (is_addition and 0 < extra_rows <= removed_rows):
             return False
         for remover in removers:
-            if remover in self._new:
-                self._new[remover].changes = 0
+            if remover in self._new_tallies:
+                self._new_tallies[remover].changes = 0
         return True
 
     def _count_extra_rows(self, site: Site) -> int:
         """Return how many more rows a site touched than in any baseline. It is negative if it touched fewer."""
         rows = self._tallies[site].rows
-        if site in self._new:
+        if site in self._new_tallies:
             return rows
         return rows - max(usual.rows for usual in self._reference.list_tallies(site))
 
     def _list_unexpected(self) -> Iterator[EffectDifference]:
         """Yield the unexplained changes of new sites. An addition to a target that is always written is a repeat."""
-        for site, tally in self._new.items():
+        for site, tally in self._new_tallies.items():
             effect = tally.effect
             if tally.changes <= 0 or site.owner == RELAY or not effect.kind.is_seen:
                 continue
@@ -222,7 +222,7 @@ class _Comparison:
     def _judge_surplus(self, site: Site, effect: Effect, count: int, expected: int) -> Iterator[EffectDifference]:
         """Yield the difference for an effect that happened too often.
 
-        A publication has none if its task ran on a worker that records, since the task's effects then decide.
+        An extra publication yields nothing if its task is ignored, or ran with its own effects recorded.
         """
         if effect.kind is not EffectKind.PUBLISH:
             deviation = Deviation.UNSEEN if effect.action is Action.UNSURE else Deviation.REPEATED
@@ -231,7 +231,7 @@ class _Comparison:
             yield self._describe(Deviation.UNSEEN, site, effect, count, expected)
 
     def _list_altered(self, *, compares_fields: bool) -> Iterator[EffectDifference]:
-        """Yield the effects whose text or stored values differ from what all baselines share. It takes two or more."""
+        """Yield the effects whose text or stored values differ from what two or more baselines agree on."""
         baselines = self._reference.recordings
         if len(baselines) < 2:
             return
@@ -247,8 +247,8 @@ class _Comparison:
     def _list_unseen(self) -> list[EffectDifference]:
         """Return the effects that cannot be judged.
 
-        These are the interrupted effects and, of a disrupted owner, those that the agent cannot see into, those whose
-        count varies without a crash, and the cache entries that got a second value.
+        An interrupted effect always counts. If its owner was disrupted, so does an effect of an unseen kind, an effect
+        whose count varies between baselines, and a cache entry that got a second value.
         """
         effects = self._reference.effects | {site: tally.effect for site, tally in self._tallies.items()}
         doubtful = {}

@@ -12,7 +12,7 @@ _COMPARED_WORDS = MAX_WORDS * 3 // 4  # a few more words may push the last ones 
 
 
 def has_other_words(usual: Sequence[Sequence[Effect]], crashed: Sequence[Effect]) -> bool:
-    """Return whether mails or HTTP calls lack a usual word, have a new `None`, or have another number of words."""
+    """Return whether mails or HTTP calls lack a usual word, have a new `None`, or differ in their word count."""
     new_words = _collect_words(crashed) - _collect_words(_flatten(usual))
     has_new_null = any(word.startswith(NULL) for word in new_words)
     return has_new_null or _lacks_usual_word(usual, crashed) or _has_other_word_count(usual, crashed)

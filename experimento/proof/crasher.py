@@ -21,7 +21,7 @@ class CrashContext:
     follower: Follower
     restarter: Restarter
     control: PauseControl
-    points: Sequence[CrashPoint]  # of every kind, in the order in which they are crashed
+    points: Sequence[CrashPoint]  # all the planned crashes, in the order in which they are made
     tolerated_hold: float  # seconds for which a message may be held without harm
     # The name and call of each task that the witnesses do not cover: they were satisfied before it ran.
     unwitnessed: set[tuple[str, int]] = field(default_factory=set)
@@ -40,7 +40,7 @@ class LoadSetup(NamedTuple):
     """What decides the faults to run under load."""
 
     workers: Sequence[WorkerTable]
-    causes: Collection[Diagnosis]  # that are or were a risk
+    causes: Collection[Diagnosis]  # the diagnoses that are or were a risk
     faults: Collection[str]  # the names that `faults run` accepts for this experiment file
 
 

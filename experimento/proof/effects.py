@@ -16,14 +16,14 @@ from experimento.proof.probe import Probe
 from experimento.proof.recording import RELAY, WEB, OwnedEffect, Recording
 from experimento.system.reading import System
 
-_QUIET = 0.3  # seconds without an event after which the tasks that have ended are taken to be all
+_QUIET = 0.3  # seconds without an event after which no further task is expected
 
 
 class Baseline(NamedTuple):
     """A request without a crash, followed while the agent recorded."""
 
     probe: Probe
-    web_processes: Collection[str]  # those of the web server, by their ids in the journals
+    web_processes: Collection[str]  # the web server's process ids
 
     @property
     def web_operations(self) -> list[Operation]:
@@ -47,21 +47,21 @@ class Baseline(NamedTuple):
         """Count, by name, the tasks without the request's id that the web server has published, however late."""
         first_tasks = {event.task: event.name for event in self.probe.events if not event.parent}
         first_names = Counter(first_tasks.values())
-        with_id = first_names - Counter(sibling.name for sibling in self.probe.siblings)
+        names_with_request_id = first_names - Counter(sibling.name for sibling in self.probe.siblings)
         publications = _list_publications(self.web_operations)
         published = Counter(effect.target for effect in publications if effect.target in first_names)
-        return published - with_id
+        return published - names_with_request_id
 
     def _is_from_web(self, operation: Operation) -> bool:
         return not operation.task and operation.process in self.web_processes
 
 
 class _CompletedOperation(NamedTuple):
-    """The two lines of an operation that changed something."""
+    """The start and end records of an operation that changed something."""
 
     start: Operation
     end: Operation
-    occurrence: int  # as in `NextEffect`
+    occurrence: int  # 1 for its site's first operation in the run, 2 for the second, and so on
 
 
 class EffectJudge:
@@ -72,11 +72,11 @@ class EffectJudge:
         app = system.tables.app
         self._baseline = baselines[-1]
         self._web = web
-        self._followed = followed
+        self._recorded_task_names = followed
         self._deadline = system.tables.require.deadline
         self._longest = app.longest if app else 0.0
         ignored_tasks = app.ignore if app else ()
-        recordings = [self._keep_followed(baseline.recording) for baseline in baselines]
+        recordings = [self._drop_unrecorded_tasks(baseline.recording) for baseline in baselines]
         self._reference = Reference(recordings, ignored_tasks)
         self._web_sites = {site for baseline in baselines for site in baseline.web_sites}
         self._usual_runs = _count_runs(self._baseline.probe, self._baseline.probe.own_tasks)
@@ -130,16 +130,16 @@ class EffectJudge:
         return self._list_gaps(WEB, self._baseline.web_operations, is_gap)
 
     def _list_gaps(
-        self, owner: str, lines: Sequence[Operation], is_gap: Callable[[Operation, Sequence[Operation]], bool]
+        self, owner: str, records: Sequence[Operation], is_gap: Callable[[Operation, Sequence[Operation]], bool]
     ) -> list[NextEffect]:
-        """Return the effects to crash before. `is_gap` gets an operation and those that were completed before it.
+        """Return the effects to crash before. `is_gap` gets an operation and the operations completed before it.
 
         Only the sites that every request has equally often count. Of a site that repeats, as in a loop, only the first
         and the last occurrence count.
         """
         completed = [
             operation
-            for operation in _pair_lines(lines)
+            for operation in _pair_starts_with_ends(records)
             if self._reference.is_stable(owner, operation.end.effects[0].site)
         ]
         sites = [operation.start.effects[0].site for operation in completed]
@@ -202,7 +202,7 @@ class EffectJudge:
     def build_recording(self, probe: Probe, *, with_relayed: bool) -> Recording:
         """Return what a request has done so far."""
         tasks = self._select_tasks(probe, with_relayed=with_relayed)
-        return self._keep_followed(_build_recording(probe, tasks, self._web_sites))
+        return self._drop_unrecorded_tasks(_build_recording(probe, tasks, self._web_sites))
 
     def wait_for_relay(self, probe: Probe, crash: Crash) -> None:
         """Wait until another process has produced the missing effects, or until the deadline."""
@@ -228,7 +228,7 @@ class EffectJudge:
         The wait ends at the deadline. While one of them is running, it is renewed up to `[app] longest`.
         """
         began = time.monotonic()
-        tasks = _UnlinkedTasks(probe, self._followed)
+        tasks = _UnlinkedTasks(probe, self._recorded_task_names)
         while not probe.wait(tasks.have_ended, self._deadline):
             is_running = any(delivery.state is DeliveryState.RUNNING for delivery in tasks.list_open())
             if not is_running or time.monotonic() - began > self._longest:
@@ -237,13 +237,13 @@ class EffectJudge:
 
     def has_relayed(self, probe: Probe) -> bool:
         """Return whether anything but the web server or a task has published one of the request's tasks."""
-        events = [event for event in probe.new_events if event.name in self._followed]
+        events = [event for event in probe.new_events if event.name in self._recorded_task_names]
         ids = {event.task for event in events}
         first_tasks = {event.task for event in events if event.kind == Kind.RECEIVED and event.parent not in ids}
         published_by_web = [
             effect
             for effect in _list_publications(_select_outside_tasks(probe))
-            if effect.target in self._followed and effect.site in self._web_sites
+            if effect.target in self._recorded_task_names and effect.site in self._web_sites
         ]
         return len(first_tasks) > len(published_by_web)
 
@@ -251,12 +251,12 @@ class EffectJudge:
         """Return the names, by id, of the tasks whose effects count as the request's."""
         if not with_relayed:
             return probe.own_tasks
-        namesakes = {event.task: event.name for event in probe.new_events if event.name in self._followed}
+        namesakes = {event.task: event.name for event in probe.new_events if event.name in self._recorded_task_names}
         return namesakes | probe.own_tasks
 
-    def _keep_followed(self, recording: Recording) -> Recording:
+    def _drop_unrecorded_tasks(self, recording: Recording) -> Recording:
         """Remove from a recording's counts the tasks whose workers record no effects."""
-        counts = {name: count for name, count in recording.tasks.items() if name in self._followed}
+        counts = {name: count for name, count in recording.tasks.items() if name in self._recorded_task_names}
         return recording._replace(tasks=counts)
 
     def _name_owner(self, owner: str) -> str:
@@ -337,10 +337,10 @@ def _select_run_operations(probe: Probe, run: Delivery) -> list[Operation]:
     return [operation for operation in operations if run_ids.index(operation.run) + 1 == run.attempt]
 
 
-def _pair_lines(lines: Sequence[Operation]) -> Iterator[_CompletedOperation]:
+def _pair_starts_with_ends(records: Sequence[Operation]) -> Iterator[_CompletedOperation]:
     """Pair the start of each operation with its end. One that changed nothing is counted, but not yielded."""
-    starts = [line for line in lines if line.effects and not line.has_ended]
-    ends = {(line.process, line.number): line for line in lines if line.effects and line.has_ended}
+    starts = [record for record in records if record.effects and not record.has_ended]
+    ends = {(record.process, record.number): record for record in records if record.effects and record.has_ended}
     occurrences = Counter[str]()
     for start in starts:
         site = start.effects[0].site

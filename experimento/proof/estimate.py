@@ -23,7 +23,7 @@ class Forecast:
 
     def __init__(self, follower: Follower, start_seconds: float) -> None:
         self._follower = follower
-        self._start_seconds = start_seconds  # of a worker
+        self._worker_start_seconds = start_seconds
         self._announced_end = 0.0  # on the monotonic clock
 
     def announce(self, points: Sequence[CrashPoint]) -> None:
@@ -55,7 +55,7 @@ class Forecast:
             self._announced_end = end
 
     def _estimate(self, points: Sequence[CrashPoint], rows: Sequence[CrashRow]) -> float:
-        seconds = estimate_seconds(points, rows, self._follower.request_seconds, self._start_seconds)
+        seconds = estimate_seconds(points, rows, self._follower.request_seconds, self._worker_start_seconds)
         batches = {point.trial for point in points if point.trial.spec.is_batched}
         return seconds + len(batches) * self._follower.system.tables.require.deadline
 

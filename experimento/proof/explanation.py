@@ -27,7 +27,7 @@ from experimento.proof.outcome import (
 )
 from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, Deviation, EffectDifference, choose_worst
 
-_MAX_FACTS = 5  # effects that a finding names
+_MAX_FACTS = 5  # the most effects that one finding names
 _FINDING_OUTCOMES = {
     CrashOutcome.LOST: Outcome.LOST,
     CrashOutcome.FAILED: Outcome.FAILED,
@@ -80,10 +80,10 @@ def _explain_unknown(branch_outcome: CrashOutcome, aftermath: Aftermath) -> str:
 
 
 def _explain_crash(crash: Crash, aftermath: Aftermath, outcome: CrashOutcome, tolerated_hold: float) -> list[Finding]:
-    """Return all the findings of a crash; none if it did no harm. `outcome` is that of the crashed branch."""
+    """Return all the findings of a crash; none if it did no harm. `outcome` covers only the crashed branch."""
     branch_findings = _explain_crashed_branch(crash, aftermath, outcome)
     effect_findings = explain_effects(crash.point, aftermath, is_loss_explained=not has_ended_well(crash, aftermath))
-    # A finding about an effect names its line, so it replaces a general finding of a repeat or a doubt.
+    # A finding about an effect names its source line, so it replaces a general finding of a repeat or a doubt.
     replaced_outcomes = {finding.outcome for finding in effect_findings} - {Outcome.LOST.value}
     findings = [finding for finding in branch_findings if finding.outcome not in replaced_outcomes]
     findings += effect_findings

@@ -27,10 +27,10 @@ from experimento.proof.siblings import Siblings
 from experimento.system.application import ApplicationEvidence
 from experimento.system.reading import System
 
-_MAX_BASELINES = 8  # requests among which two are sought that have the same effects
-_MAX_FAILURES = 2  # of requests without a crash, after which the application counts as failing
+_MAX_BASELINES = 8  # the most requests to send in search of two with the same effects
+_MAX_FAILURES = 2  # the application counts as broken after this many baselines fail
 _MIN_REQUESTS = 6  # with fewer, a task may be as frequent as the requests by chance
-_RETRY = 0.5  # seconds between two requests to a web server that is starting
+_RETRY_INTERVAL = 0.5  # seconds between two requests to a web server that is starting
 
 
 class CrashPlan(NamedTuple):
@@ -51,10 +51,10 @@ class _BaselineSearch:
         self._siblings = siblings
         self._recorded: list[Baseline] = []
         self._usable: list[Baseline] = []
-        self._warm_processes: set[str] | None = None  # of the web server; None until a request has warmed the workers
+        self._warm_processes: set[str] | None = None  # the web processes that have served a request; None at first
 
     def add(self, baseline: Baseline) -> None:
-        """Add a request. A process's first is not usable: it fills caches, and the agent may load halfway through."""
+        """Add a request. Skip each process's first request: it fills caches, and the agent may load midway."""
         self._recorded.append(baseline)
         if self._learn_missed_siblings():
             self._usable = []  # they lack those siblings
@@ -102,17 +102,17 @@ class Follower:
         self._evidence = ApplicationEvidence(system, settings, started=time.time())
         self._journals, _query = self._evidence.question((), 0.0)  # kept, so that each account reads only new lines
         self._siblings = Siblings(excluded=set(self._journals.ignore), earlier=set())
-        self._serving: set[str] = set()  # the names of the `[[process]]` tables that ran a task of the request
-        self._service_names: dict[str, str] = {}  # the `[[process]]` of each process that had effects outside tasks
+        self._worker_table_names: set[str] = set()  # the `[[process]]` tables that ran a task of the request
+        self._service_names: dict[str, str] = {}  # process id → the name of its `[[process]]` table
         self._task_names = {hop.task for hop in system.tables.hop}
         # This probe sends nothing, and sees everything that happens during the proof.
-        self._watch = Probe(self._evidence, self._journals, Siblings(excluded=set(), earlier=set()), on_wait)
-        self._request_count = 0  # of those that the application accepted
+        self._observer = Probe(self._evidence, self._journals, Siblings(excluded=set(), earlier=set()), on_wait)
+        self._request_count = 0  # how many requests the application has accepted
         self._expects_late_effects = False  # the web server may have effects after its response
-        self._lateness = 0.0  # seconds, if those outlast the usual wait
+        self._lateness = 0.0  # extra seconds to wait for those late effects
         self._on_request: Callable[[], object] = lambda: None
         self.queues: set[str] = set()
-        self.request_seconds = 0.0  # of the request without a crash
+        self.request_seconds = 0.0  # how long the baseline took
         self.judge: EffectJudge | None = None  # None unless the workers record effects
         self.web = ""  # the `[[process]]` that had the effects of the web request
 
@@ -134,7 +134,7 @@ class Follower:
         try:
             yield probe
             if self._expects_late_effects:
-                probe.linger(self._lateness)
+                probe.wait_for_late_effects(self._lateness)
         finally:
             probe.close()
             self._task_names |= probe.names
@@ -146,7 +146,7 @@ class Follower:
         instances = []
         for instance in find_instances(self.system):
             shares_queue = any(self.queues.intersection(worker.queues) for worker in instance.workers)
-            if shares_queue or instance.process.name in self._serving:
+            if shares_queue or instance.process.name in self._worker_table_names:
                 instances.append(instance)
         return instances
 
@@ -218,10 +218,10 @@ class Follower:
         """Return the names of the tasks that were published about once per request, however late."""
         if self._request_count < _MIN_REQUESTS or self.system.tables.put.task:
             return set()
-        self._watch.read()
+        self._observer.read()
         beats = {beat.process for beat in read_beats(self.system.journals)}
         counts = Counter[str]()
-        for event in self._watch.new_events:
+        for event in self._observer.new_events:
             is_retry = event.task == event.parent
             if event.kind == Kind.PUBLISHED and event.process not in beats and not is_retry:
                 counts[event.name] += 1
@@ -235,9 +235,11 @@ class Follower:
         """
         if not (self.judge and self.web) or self._request_count < _MIN_REQUESTS:
             return []
-        self._watch.read()
-        operations = [operation for operation in self._watch.operations if operation.has_ended and not operation.task]
-        self._name_processes(operations)
+        self._observer.read()
+        operations = [
+            operation for operation in self._observer.operations if operation.has_ended and not operation.task
+        ]
+        self._map_processes_to_services(operations)
         first_effects: dict[str, Effect] = {}
         processes_by_site = defaultdict(list)  # one entry per occurrence
         for operation in operations:
@@ -295,7 +297,7 @@ class Follower:
                     if discovers:
                         probe.discover_siblings()
                     return _judge_baseline(probe), probe
-            time.sleep(_RETRY)
+            time.sleep(_RETRY_INTERVAL)
 
     def _set_up_judge(self, baselines: Sequence[Baseline]) -> EffectJudge:
         """Make these requests the reference for all later ones, and learn how late their effects come."""
@@ -313,7 +315,8 @@ class Follower:
         A late effect that seemed to be a request's own may have been the previous request's. If none comes, return 0.
         """
         last_sent_at = baselines[-1].probe.sent_at
-        timeout = last_sent_at - baselines[0].probe.sent_at + _RETRY  # late effects are as far apart as the requests
+        # Late effects are as far apart as the requests.
+        timeout = last_sent_at - baselines[0].probe.sent_at + _RETRY_INTERVAL
         lateness = 0.0
         with closing(Probe(self._evidence, self._journals, self._siblings, self._on_wait)) as idle:
             while lateness < self.system.tables.require.deadline and judge.wait_for_web_effect(idle, timeout):
@@ -329,14 +332,14 @@ class Follower:
 
     def _make_baseline(self, probe: Probe, services: Sequence[Instance]) -> Baseline:
         """Pair a request with the web server's processes, and identify that server if it is still unknown."""
-        names = self._name_processes(probe.operations) if services else {}
+        names = self._map_processes_to_services(probe.operations) if services else {}
         if not self.web:
             self.web = _identify_web_server(probe, names)
         web_processes = {process for process, name in names.items() if name == self.web}
         return Baseline(probe, web_processes)
 
-    def _name_processes(self, operations: Sequence[Operation]) -> dict[str, str]:
-        """Return the `[[process]]` of each living process that had effects outside tasks, and remember it."""
+    def _map_processes_to_services(self, operations: Sequence[Operation]) -> dict[str, str]:
+        """Return and remember the `[[process]]` name, by process id, of each living process with non-task effects."""
         processes = dict.fromkeys(operation.process for operation in operations if not operation.task)
         if not processes:
             return {}
@@ -363,14 +366,14 @@ class Follower:
         has_broker = any(process.name == BROKER for process in self.system.tables.process)
         list_gaps = self.judge.list_task_gaps if self.judge else lambda _run: ()
         points = plan_crashes(events, workers, has_broker=has_broker, list_gaps=list_gaps)
-        self._serving = {point.process for point in points}
+        self._worker_table_names = {point.process for point in points}
         return points
 
 
 def _judge_baseline(probe: Probe) -> CrashRow:
     """Wait for the end of a request that was sent without a crash, and return its row."""
     began = time.monotonic() - probe.seconds  # leaves out the wait for further siblings
-    row = make_row(NO_CRASH, probe.gather(), probe.id)
+    row = make_row(NO_CRASH, probe.wait_for_aftermath(), probe.id)
     if row.outcome is CrashOutcome.ONCE and not probe.events:  # such as an answer from a cache
         row = CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=_("la petición no publicó ninguna tarea nueva"))
     return replace(row, seconds=time.monotonic() - began, sent_at=probe.sent_at)

@@ -34,7 +34,7 @@ _UNFINISHED = (CrashOutcome.LOST, CrashOutcome.FAILED, CrashOutcome.UNKNOWN)  # 
 class TaskRun(NamedTuple):
     """One attempt of a task."""
 
-    task: str  # its id
+    task: str  # the task's id
     name: str
     attempt: int
 
@@ -44,16 +44,16 @@ class Crash:
     """What the suite did to one task, and what it saw then."""
 
     point: CrashPoint
-    task: str = ""  # its id; empty without a crash
+    task: str = ""  # the task's id; empty without a crash
     worker: Worker | None = None
     time: int = 0  # when its process was gone, in epoch microseconds
-    has_begun: bool = False  # its body
-    has_returned: bool = False
+    has_begun: bool = False  # the task's body had begun
+    has_returned: bool = False  # the task's body had returned
     is_dropped: bool = False  # the worker outlived its pool process, and did not requeue the message
     held: float = 0.0  # the visibility timeout that the suite cut short, in seconds
     is_stranded: bool = False  # no running worker would have returned the message after that
     deploy: Deploy | None = None
-    returned: Sequence[str] = ()  # the ids of the messages that would have been held
+    returned: Sequence[str] = ()  # the ids of the tasks that the suite requeued to skip their hold
 
     @property
     def was_cut(self) -> bool:
@@ -80,8 +80,8 @@ NO_CRASH = Crash(BASELINE)
 class Branch:
     """One of the tasks that a request publishes independently, with its descendants."""
 
-    tasks: Mapping[str, str]  # their names by id
-    ending: Ending  # by the journals alone
+    tasks: Mapping[str, str]  # task id → task name
+    ending: Ending  # judged from the journals, without the witnesses
     findings: Sequence[Finding] = ()
 
     @property
@@ -100,18 +100,18 @@ class Branch:
 
 @dataclass(frozen=True, slots=True)
 class Aftermath:
-    """The evidence about a request that has come to rest. `ending` and `findings` are of the crashed branch."""
+    """The evidence about a request that has come to rest. `ending` and `findings` describe the crashed branch."""
 
     events: Sequence[Event]
     ending: Ending
-    findings: Sequence[Finding] = ()  # of the account
-    effects: int | None = None  # as a multiple of those expected; None without a witness of effects
-    is_counted: bool = False  # a witness would show a second effect
+    findings: Sequence[Finding] = ()  # the causes that the account found
+    effects: int | None = None  # what the witnesses found: 1 as expected, 2 doubled; None without a witness
+    is_counted_by_witness: bool = False  # a witness would show a second effect
     has_backend: bool = False  # a result backend is among the witnesses
-    state: TaskState | None = None  # of the crashed task, in that backend
-    others: Sequence[Branch] = ()
+    state: TaskState | None = None  # the crashed task's state in that backend
+    others: Sequence[Branch] = ()  # the branches that were not crashed
     is_sibling: bool = False  # the crashed task does not carry the request's id, so its ending ignores the witnesses
-    differences: Sequence[EffectDifference] | None = None  # in the effects that the agent recorded; None without any
+    differences: Sequence[EffectDifference] | None = None  # None if the agent's recordings were not compared
 
     def list_differences(self, *deviations: Deviation) -> list[EffectDifference]:
         return [difference for difference in self.differences or () if difference.deviation in deviations]
@@ -120,7 +120,7 @@ class Aftermath:
     def doubts(self) -> list[EffectDifference]:
         """The differences that the agent cannot judge, and that no witness settles by counting."""
         doubts = [difference for difference in self.differences or () if not difference.deviation.is_harm]
-        if self.is_counted:
+        if self.is_counted_by_witness:
             return [doubt for doubt in doubts if doubt.is_uncountable]
         return doubts
 
@@ -132,7 +132,7 @@ class Aftermath:
     @property
     def is_decided(self) -> bool:
         """Whether a second effect would have been seen, by the agent or by a witness."""
-        return (self.is_counted or self.differences is not None) and not self.doubts
+        return (self.is_counted_by_witness or self.differences is not None) and not self.doubts
 
     def add_branches(self, crash: Crash, branches: Sequence[Branch]) -> "Aftermath":
         """Return this evidence with the ending of the crashed branch, and the remaining branches as `others`.
@@ -145,8 +145,8 @@ class Aftermath:
         aftermath = replace(self, others=others)
         if crashed is not main:
             aftermath = replace(aftermath, has_backend=False, is_sibling=True)  # no client waits for its result
-            only_witnesses_object = not (crashed.harm or main.harm or self.ending.fate.is_done)
-            if not only_witnesses_object:
+            is_harm_seen_only_by_witnesses = not (crashed.harm or main.harm or self.ending.fate.is_done)
+            if not is_harm_seen_only_by_witnesses:
                 aftermath = replace(aftermath, ending=crashed.ending, findings=crashed.findings)
         # If another branch was lost or failed, that explains why the witnesses miss an effect.
         is_other_gone = any(branch.harm in (CrashOutcome.LOST, CrashOutcome.FAILED) for branch in others)
@@ -294,22 +294,22 @@ def _is_result_awaited(crash: Crash, aftermath: Aftermath) -> bool:
 
 def list_repeated_runs(crash: Crash, events: Sequence[Event]) -> list[TaskRun]:
     """Return the runs whose body began twice. A retry that the task asked for is no repeat."""
-    starts = Counter(
+    start_counts = Counter(
         TaskRun(delivery.task, delivery.name, delivery.attempt)
         for delivery in Deliveries(events)
         if delivery.start and not delivery.is_poll and not delivery.start.detail.endswith(BROADCAST)
     )
     crashed_run = TaskRun(crash.task, crash.point.task, crash.point.attempt)
     if crash.point.step.is_in_pool and not crash.has_begun:
-        starts[crashed_run] -= 1  # the journal has its start, but its body never began
+        start_counts[crashed_run] -= 1  # the journal has its start, but its body never began
 
     # With `retry_on_worker_lost`, the worker publishes the next attempt, which repeats the crashed one.
     next_run = crashed_run._replace(attempt=crashed_run.attempt + 1)
     publications = _select_task_events(crash, events, Kind.PUBLISHED)
     has_retried_itself = any(event.parent == crash.task for event in publications)
-    if crash.has_begun and next_run in starts and not has_retried_itself:
-        starts[crashed_run] += 1
-    return [run for run, count in starts.items() if count > 1]
+    if crash.has_begun and next_run in start_counts and not has_retried_itself:
+        start_counts[crashed_run] += 1
+    return [run for run, count in start_counts.items() if count > 1]
 
 
 def _select_task_events(crash: Crash, events: Sequence[Event], kind: Kind) -> list[Event]:

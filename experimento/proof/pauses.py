@@ -21,7 +21,7 @@ from experimento.journal.workers import Worker
 from experimento.proof.points import NextEffect
 
 _RENEWAL = pause.LEASE_SECONDS / 10
-_READABLE = 0o644  # a request names a task; the lease is in a folder that only the application's user can enter
+_READABLE = 0o644  # pause requests only name a task; only the application's user can enter the lease's folder
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,10 +31,10 @@ class PauseStatus:
     task: str
     process: str
     is_paused: bool
-    has_returned: bool = False  # its body
+    has_returned: bool = False  # the task's body has returned
     is_active: bool = False  # the worker counts it as running
     message: str = ""  # kombu's state: RECEIVED, ACK, REJECTED or REQUEUED
-    unacknowledged: Sequence[tuple[str, int]] = ()  # the id and attempt of each such message of this worker
+    unacknowledged: Sequence[tuple[str, int]] = ()  # the id and attempt of each message not yet acknowledged
 
 
 class PauseControl:
@@ -74,7 +74,7 @@ class PauseControl:
             self._write(pause.get_path(folder, step, "request"), json.dumps(task))
 
     def request_effect(self, task: str, effect: NextEffect) -> None:
-        """Ask for a pause before an effect of a task with this id, or of a web request if it is empty."""
+        """Ask for a pause before an effect of the task with this id. An empty `task` means a web request."""
         token = secrets.token_hex(8)  # a process counts the occurrences anew for each token
         self.request(pause.EFFECT, task=task, site=effect.site, occurrence=effect.occurrence, token=token)
 

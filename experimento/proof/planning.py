@@ -14,7 +14,7 @@ _MAX_CALLS = 3
 
 
 class _ChosenRun(NamedTuple):
-    """A run to crash. The numbers are as in `CrashPoint`."""
+    """A run to crash. `attempt` numbers the retries, and `call` the separate publications of one task name."""
 
     run: Delivery
     attempt: int = 1
@@ -30,7 +30,7 @@ def plan_crashes(
 ) -> list[CrashPoint]:
     """Return the crashes for a request with these events, in the order of its tasks and their steps.
 
-    `workers` has the `[[process]]` and the worker of each process that the suite can kill.
+    `workers` maps the process id of each worker that the suite can kill to its `[[process]]` name and the worker.
     """
     points = []
     for name, runs in _group_runs(events).items():
@@ -53,7 +53,10 @@ def plan_web_crashes(process: str, gaps: Sequence[NextEffect]) -> list[CrashPoin
 
 
 def order_crashes(points: Sequence[CrashPoint]) -> list[CrashPoint]:
-    """Sort crashes by kind. Those that can damage data follow the rest: between two effects, and then `goes_last`."""
+    """Sort crashes by kind, but postpone the ones that can damage data.
+
+    Crashes between two effects follow the others, and the kinds marked `goes_last` come at the very end.
+    """
     trials = list(Trial)
     return sorted(
         points,
@@ -92,16 +95,17 @@ def _choose_later_calls(runs: Sequence[Delivery]) -> list[_ChosenRun]:
     """Choose further runs of a task that the request itself publishes several times.
 
     Each call may do something different, so the first `_MAX_CALLS` and the last are crashed.
+    The first call is not returned, because `_choose_attempts` covers it.
     """
-    run_by_task = {}
-    request_by_task = {}
+    run_by_task_id = {}
+    request_by_task_id = {}
     for run in runs:
         if run.receipt and not run.receipt.parent and run.attempt == 1:
-            run_by_task[run.task] = run
-            request_by_task[run.task] = run.receipt.request or run.receipt.task
-    if len(set(request_by_task.values())) < 2:  # they belong together, like the members of a chord
+            run_by_task_id[run.task] = run
+            request_by_task_id[run.task] = run.receipt.request or run.receipt.task
+    if len(set(request_by_task_id.values())) < 2:  # they belong together, like the members of a chord
         return []
-    calls = sorted(run_by_task.values(), key=lambda run: _get_time(run.receipt))
+    calls = sorted(run_by_task_id.values(), key=lambda run: _get_time(run.receipt))
     return [
         _ChosenRun(run, call=call)
         for call, run in enumerate(calls[1:], start=2)

@@ -51,7 +51,7 @@ class EffectDifference:
     target: str
     where: str  # the application's `file:line`
     count: int = 0  # how often it happened
-    expected: int = 0  # and how often without a crash
+    expected: int = 0  # how often it happens without a crash
     caller: str = ""  # the calling line, if `where` is in a helper that has several callers
 
     @property
@@ -67,36 +67,36 @@ class NextEffect:
     kind: EffectKind
     target: str
     where: str
-    site: str  # as in `Effect.site`
-    occurrence: int = 1  # among the operations of that site in one run
-    number: int = 0  # among all those of the run that changed something
+    site: str  # `Effect.site`, which identifies the effect across requests
+    occurrence: int = 1  # its position among that site's operations in one run, from 1
+    number: int = 0  # its position among the run's operations that changed something, from 1
     follows_early_publication: bool = False  # it is the commit of a transaction that has published a task
-    caller: str = ""  # as in `EffectDifference`
+    caller: str = ""  # the calling line, if `where` is in a helper that has several callers
 
 
 @dataclass(frozen=True, slots=True)
 class RequestEffect:
     """An effect of the request without a crash. An effect that a loop repeats is listed once."""
 
-    task: str  # as in `EffectDifference`
+    task: str  # the task's name, or the name of the web server's `[[process]]`
     kind: EffectKind
     target: str
     where: str
-    site: str  # as in `Effect.site`
-    caller: str = ""  # as in `EffectDifference`
+    site: str  # `Effect.site`, which identifies the effect across requests
+    caller: str = ""  # the calling line, if `where` is in a helper that has several callers
 
 
 @dataclass(frozen=True, slots=True)
 class CrashPoint:
     """One crash to make."""
 
-    task: str  # its name; in a crash of the web server, the name of that `[[process]]`
+    task: str  # the task's name; in a crash of the web server, the name of that `[[process]]`
     step: CrashStep
     trial: Trial  # the kind of fault
     attempt: int = 1  # above 1, a retry
-    process: str = ""  # the `[[process]]` of its worker; empty if the file has none
-    call: int = 1  # above 1, a later one of the independent tasks that the request publishes with this name
-    effect: NextEffect | None = None  # at the step EFFECT
+    process: str = ""  # the name of the `[[process]]` table that runs it; empty if the file has none
+    call: int = 1  # which task to crash, if the request publishes several independent ones with this name
+    effect: NextEffect | None = None  # the effect to crash before; set only at the step EFFECT
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,8 +108,8 @@ class CrashRow:
     request: str = ""
     held: float = 0.0  # how long production would have kept its message from the queue
     is_stranded: bool = False  # no running worker would return it even then
-    is_counted: bool = False  # the agent or a witness counted the request's effects
-    why: str = ""  # of an unknown outcome
+    is_counted: bool = False  # the agent or a witness counted the effects, and no doubt remains
+    why: str = ""  # why the outcome is unknown, if it is
     seconds: float = 0.0
     diagnoses: tuple[Mapping[str, Any], ...] = ()
     others: Mapping[str, CrashOutcome] = field(default_factory=dict)  # the independent tasks that it also hit, by name

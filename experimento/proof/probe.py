@@ -32,11 +32,11 @@ from experimento.workload.client import send_one_request
 CONFIRMATION = 3.0  # seconds of silence after which a missing step is not merely late
 _LATE_SIBLING = 1.5  # seconds after its response in which a request may still publish, as from a thread
 _LONG_WAIT = 10.0  # seconds of silence after which the user is told what the proof waits for
-_POLL = 0.02
-_DEADLINE_MARGIN = 10 * _POLL  # seconds by which a relay is given up before `Probe.wait` times out
+_POLL_INTERVAL = 0.02
+_DEADLINE_MARGIN = 10 * _POLL_INTERVAL  # seconds by which a relay is given up before `Probe.wait` times out
 _SESSIONS = "sql django_session"  # written after the view, outside its transaction
 _GATEWAY_ERRORS = (502, 503, 504)  # a proxy's answers while its server starts
-_REREAD = 0.25  # seconds between two accounts, or two queries of `known_as`
+_REREAD_INTERVAL = 0.25  # seconds between two accounts, or two queries of `known_as`
 
 WaitListener = Callable[[Collection[str], float], object]  # gets the names of some tasks, and the seconds allowed
 
@@ -71,10 +71,10 @@ class Probe:
         self._on_wait = on_wait
         self._system = evidence.system
         self._earlier = frozenset(siblings.earlier)
-        self._tail = JournalTail(self._system.journals, relist=_REREAD)
+        self._tail = JournalTail(self._system.journals, relist=_REREAD_INTERVAL)
         self._effects = EffectTail(self._system.journals)
         self._clocks = ClockAligner()
-        self._entries: list[JournalEntry] = []  # of every task, as they were read
+        self._entries: list[JournalEntry] = []  # every task's events, in the order in which they were read
         self._entries_before_response = 0
         self._discovery_end = 0  # an index into `_entries`; from there on, only expected tasks count as siblings
         self._journal_id = ""  # the request's id as the journals spell it
@@ -86,27 +86,27 @@ class Probe:
         self._answered_at = 0.0
         self._id_sought_at = 0.0
 
-        self.id = ""  # as the client knows it
+        self.id = ""  # the request's id, spelled as the client got it
         self.sent_at = 0.0  # in epoch seconds
         self.trace = Trace(())
-        self.events: list[Event] = []  # of the request's tasks, siblings included, by time
+        self.events: list[Event] = []  # the events of the request's tasks and siblings, sorted by time
         self.deliveries = Deliveries()
-        self.siblings: list[Event] = []  # the first event of each
-        self.names: set[str] = set()  # of every task that the request has had, even if it was left out later
-        self.late_tasks: Counter[str] = Counter()  # the names of the first tasks published after the response
-        self.has_journal = False  # the process that published the request's tasks keeps one
-        self.operations: list[Operation] = []  # of every process, since the probe's creation
+        self.siblings: list[Event] = []  # the first event of each sibling
+        self.names: set[str] = set()  # every task name that the request has had, even if later excluded
+        self.late_tasks: Counter[str] = Counter()  # the root tasks, by name, published after the response
+        self.has_journal = False  # the process that published the request's tasks keeps a journal
+        self.operations: list[Operation] = []  # what all processes have recorded since the probe's creation
         self.operations_before_response = 0
         self.operations_before_crash = sys.maxsize
 
     def send(self) -> None:
         """Send the request, and note which events preceded its response. Raises Missed if it is not accepted."""
-        record = self.ask()
+        record = self.send_untracked()
         if record.outcome is not RequestOutcome.ACCEPTED or record.id is None:
             why = record.reason or _("no lleva el id donde dice [request.id]")
             error = Unreachable if record.code is None or record.code in _GATEWAY_ERRORS else Missed
             raise error(_("la aplicación no aceptó la petición: {why}", why=why))
-        self._read_new_lines()
+        self._read_new_records()
         self.id = record.id
         self.operations_before_response = len(self.operations)
         self._entries_before_response = len(self._entries)
@@ -115,7 +115,7 @@ class Probe:
         self._find_journal_id()
         self._select_events()
 
-    def ask(self) -> Record:
+    def send_untracked(self) -> Record:
         """Send the request and wait for its response, without reading any journal. Any thread may call this."""
         self.sent_at = time.time()
         return send_one_request(self._system, self._system.tables.require.deadline)[0]
@@ -167,7 +167,10 @@ class Probe:
                 self._siblings.excluded.add(sibling.name)
 
     def list_foreign_tasks(self, seconds: float) -> set[str]:
-        """Send nothing for some seconds, and return the names of the first tasks that appear meanwhile."""
+        """Send nothing for some seconds, and return the names of the tasks that appear anyway.
+
+        A task with a parent counts only if a relay is awaited.
+        """
         self.follow(seconds)
         return {event.name for event in self.new_events if not event.parent or self._siblings.awaits_relay}
 
@@ -242,7 +245,7 @@ class Probe:
                 return False
             if silence > _LONG_WAIT:
                 self._announce_wait(limit, is_relay=is_relay)
-            time.sleep(_POLL)
+            time.sleep(_POLL_INTERVAL)
 
     def follow(self, seconds: float, *, is_relay: bool = False) -> None:
         """Follow the journals for a fixed time."""
@@ -262,7 +265,7 @@ class Probe:
             self._on_wait(awaited, seconds)
 
     def list_dead_processes(self) -> set[str]:
-        """Return the processes that recorded an event of the request, and are known to have ended."""
+        """Return the ids of the processes that recorded an event of the request, and are known to have ended."""
         liveness = Liveness(self._system.journals)
         processes = {(entry.host, entry.event.process) for entry in self.trace.entries}
         return {process for host, process in processes if liveness.check(host, process) is False}
@@ -321,7 +324,7 @@ class Probe:
         kinds = [event.kind for event in self.events if event.task == task]
         return Kind.FINISHED in kinds and kinds[-1] == Kind.RECEIVED
 
-    def gather(self, crash: Crash = NO_CRASH, due: DueDeliveries = _NOTHING_DUE) -> Aftermath:
+    def wait_for_aftermath(self, crash: Crash = NO_CRASH, due: DueDeliveries = _NOTHING_DUE) -> Aftermath:
         """Wait for the request to come to rest, and return the evidence of the journals, broker and witnesses.
 
         Raises ConfigurationError or StoreUnavailable.
@@ -332,7 +335,7 @@ class Probe:
             if not self.is_at_rest(crash, due):
                 return False
             if snapshots:
-                time.sleep(_REREAD)
+                time.sleep(_REREAD_INTERVAL)
             snapshot = self._take_snapshot(crash)
             snapshots.append(snapshot)
             endings = [snapshot.ending, *(branch.ending for branch in snapshot.others)]
@@ -357,7 +360,10 @@ class Probe:
         return is_crashed_task or is_confirmed
 
     def has_effect(self) -> bool:
-        """Return whether the witnesses already have the request's effects. Raises as `gather` does."""
+        """Return whether the witnesses already have the request's effects.
+
+        Raises ConfigurationError or StoreUnavailable.
+        """
         return bool(self._take_snapshot(NO_CRASH).effects)
 
     def _take_snapshot(self, crash: Crash) -> Aftermath:
@@ -379,7 +385,7 @@ class Probe:
             account.endings[request],
             findings=diagnose(account),
             effects=effects,
-            is_counted=bool(effects) and getattr(query.witness, "counts", False),
+            is_counted_by_witness=bool(effects) and getattr(query.witness, "counts", False),
             has_backend=query.results is not None,
             state=state,
         )
@@ -405,8 +411,8 @@ class Probe:
         The list is empty if the request has no siblings.
         """
         # If the publisher keeps a journal, a missing sibling was certainly not published by this request.
-        unseen_names = () if self.has_journal else self.missing_siblings
-        if not (self.siblings or unseen_names):
+        missing_names = () if self.has_journal else self.missing_siblings
+        if not (self.siblings or missing_names):
             return []
         branches = []
         roots = [sibling.task for sibling in self.siblings]
@@ -424,21 +430,21 @@ class Probe:
             branch_findings = [finding for finding in findings if request in finding.requests]
             branches.append(Branch(tasks, account.endings[request], branch_findings))
         never_sent = Ending(Outcome.INCOMPLETE, Reason.NEVER_SENT)
-        return branches + [Branch({"": name}, never_sent) for name in unseen_names]
+        return branches + [Branch({"": name}, never_sent) for name in missing_names]
 
-    def linger(self, lateness: float) -> None:
-        """Wait for the effects that the web server has up to `lateness` seconds after its response, as in a thread."""
+    def wait_for_late_effects(self, lateness: float) -> None:
+        """Wait until `lateness` seconds, plus a margin, after the response. A web thread may still have effects."""
         until = self._answered_at + lateness + _LATE_SIBLING
         self.follow(until - time.monotonic())
 
     def read(self) -> None:
         """Read the journals' new lines, and update what is known about the request."""
-        has_new_events = self._read_new_lines()
+        has_new_events = self._read_new_records()
         has_new_id = not self.has_id and self._find_journal_id()
         if has_new_events or has_new_id:
             self._select_events()
 
-    def _read_new_lines(self) -> bool:
+    def _read_new_records(self) -> bool:
         """Store the new events and operations, and return whether there were events."""
         entries = self._clocks.align(self._tail.read())
         self._entries += entries
@@ -496,7 +502,7 @@ class Probe:
         if not self.id:
             return False
         needs_query = bool(self._system.tables.request.known_as)
-        if needs_query and time.monotonic() - self._id_sought_at < _REREAD:
+        if needs_query and time.monotonic() - self._id_sought_at < _REREAD_INTERVAL:
             return False
         self._id_sought_at = time.monotonic()
         wanted = canonical(self._evidence.known_as([self.id])[self.id])

@@ -17,11 +17,11 @@ class ProofRequest(NamedTuple):
 
     rate: float
     seconds: float | None
-    is_explicit: bool  # the user asked for them, with `--rate` or `--duration`
-    causes: Collection[Diagnosis]  # that are or were a risk
+    is_explicit: bool  # the user asked for kills under load, with `--rate` or `--duration`
+    causes: Collection[Diagnosis]  # the diagnoses that are or were a risk
     tolerated_hold: float  # seconds: a visibility timeout that the diagnosis lists only as a limit
-    format_proof: Callable[[Proof], str]  # words the result of a kill under load
-    tasks: Collection[str] = ()  # the only ones to crash, each by its name or the last parts of it; empty: all
+    format_proof: Callable[[Proof], str]  # formats the result of a kill under load
+    tasks: Collection[str] = ()  # the tasks to crash, by full name or dotted suffix; empty means all
     on_request: Callable[[], object] = lambda: None  # called when the request has been followed without a crash
     on_row: Callable[[], object] = lambda: None  # called when a row has been added to the results
 
@@ -35,10 +35,10 @@ class ProofResults:
     proofs: list[Proof] = field(default_factory=list)
     notes: list[Fact] = field(default_factory=list)
     unexamined: list[Fact] = field(default_factory=list)
-    effects: int = 0  # of one request; 0 also if they were not recorded
+    effects: int = 0  # how many effects one request has; 0 if they were not recorded
     request_effects: Sequence[RequestEffect] = ()
-    task_names: Collection[str] = ()  # of the request
-    planned: frozenset[str] = frozenset()  # those that can be crashed
+    task_names: Collection[str] = ()  # all the request's tasks
+    planned: frozenset[str] = frozenset()  # the names of the tasks that can be crashed
 
     def add_note_once(self, note: Fact) -> None:
         if note not in self.notes:

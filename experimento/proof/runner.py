@@ -77,7 +77,7 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
             table = CrashTable(follower, restarter, request, results, line)
             has_table = table.fill() if find_instances(system) else False
         except (SuiteError, OSError) as exc:
-            results.add_note_once(Fact.of("proof_aborted", why=str(exc)))  # restoring may have failed alike
+            results.add_note_once(Fact.of("proof_aborted", why=str(exc)))  # restoring may have added this note
             return
         if request.is_explicit or not has_table:
             runner = under_load.LoadRunner(system, settings, history_folder, folder)

@@ -100,7 +100,7 @@ class Siblings:
 def has_publisher_journal(
     events: Sequence[Event], with_id: Collection[str], beats: Collection[str], answered: int
 ) -> bool:
-    """Return whether the process that published a request's tasks keeps a journal. Arguments are as in `select`."""
+    """Return whether the process that published a request's tasks keeps a journal. See `Siblings.select`."""
     if with_id:
         candidates = [event for event in events if event.task in with_id]
     else:

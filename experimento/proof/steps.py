@@ -22,7 +22,7 @@ class RunShape(NamedTuple):
 
     @classmethod
     def of(cls, run: Delivery, events: Sequence[Event]) -> "RunShape":
-        """Return the shape of a started delivery. `events` are those of its request."""
+        """Return the shape of a started delivery. `events` are all its request's events."""
         run_events = _select_run_events(run, events)
         has_returned = run.end is not None and run.end.kind == Kind.FINISHED and not run.end.detail
         has_published = any(event.kind == Kind.PUBLISHED and event.parent == run.task for event in run_events)
@@ -49,8 +49,8 @@ class StepSpec(NamedTuple):
 
     code: str  # stored in diagnoses
     title: str
-    pause: str  # of `celery_accounting.pause`, at which the task waits for its crash
-    position: Callable[[RunShape], int | None]  # among the steps of a run; None if that run does not take it
+    pause: str  # the `celery_accounting.pause` step at which the task waits for its crash
+    position: Callable[[RunShape], int | None]  # its sort key among a run's steps; None if the run skips it
     loss_remark: str = ""  # explains a loss there, if it would surprise
 
 
@@ -82,7 +82,7 @@ class CrashStep(StrEnum):
     )
     PUBLISHED = StepSpec("published", N_("sucesora publicada"), pause.PUBLISHED, _place_publication)
     STORED = StepSpec("stored", N_("resultado guardado"), pause.STORED, lambda _run: 60)
-    # From its start on, for as long as a deploy lets it.
+    # The task resumes from its start, and runs until it ends or a deploy kills it.
     RUNNING = StepSpec("running", N_("en ejecución"), pause.STARTED, lambda _run: 70)
 
     def __new__(cls, *columns: object) -> "CrashStep":

@@ -37,9 +37,9 @@ class CrashTable:
         self._restarter = restarter
         self._request = request
         self._results = results
-        self._line = line  # of the crash in progress
+        self._progress_line = line
         self._system = follower.system
-        self._start_seconds = 1.0  # of a worker, until it is measured
+        self._worker_start_seconds = 1.0  # a guess, until it is measured
 
     def fill(self) -> bool:
         """Plan and make the crashes. Return False if pauses cannot be used, so that only kills under load remain."""
@@ -92,7 +92,7 @@ class CrashTable:
         """
         instances = []
         for instance in self._follower.list_instances():
-            self._start_seconds = max(self._start_seconds, instance.measure_start())
+            self._worker_start_seconds = max(self._worker_start_seconds, instance.measure_start())
             if not all(worker.can_pause for worker in instance.workers):
                 instances.append(instance)
         if not all(map(_can_enable_pauses, instances)):
@@ -106,7 +106,7 @@ class CrashTable:
         self._restarter.stop(instances)
         began = time.monotonic()
         self._restarter.start_all()
-        self._start_seconds = time.monotonic() - began
+        self._worker_start_seconds = time.monotonic() - began
 
     def _replan_with_effects(self, first_plan: CrashPlan, control: PauseControl) -> CrashPlan:
         """Record the request's effects, and return a plan that also has the crashes between them."""
@@ -158,7 +158,7 @@ class CrashTable:
     def _make_crashes(self, control: PauseControl) -> None:
         """Make the crashes, the least invasive first, and print each outcome. Stop if one breaks the application."""
         results = self._results
-        forecast = Forecast(self._follower, self._start_seconds)
+        forecast = Forecast(self._follower, self._worker_start_seconds)
         forecast.announce(results.points)
         points = order_crashes(results.points)
         context = CrashContext(self._follower, self._restarter, control, points, self._request.tolerated_hold)
@@ -169,10 +169,10 @@ class CrashTable:
             crasher = crashers[point.trial]
             if introduction := crasher.introduce(point):
                 echo(introduction)
-            self._line.add(f"[{number}/{len(points)}] {format_point(point)}:")
+            self._progress_line.add(f"[{number}/{len(points)}] {format_point(point)}:")
             row = crasher.crash(point)
             results.rows.append(row)
-            self._line.end(format_outcome(row))
+            self._progress_line.end(format_outcome(row))
             self._request.on_row()
 
             remaining = points[number:]
@@ -184,18 +184,18 @@ class CrashTable:
     def _note_trailing_effects(self) -> None:
         """Report the effects outside tasks that were not compared.
 
-        Those of the web server get a note, since its crash would lose them. Others are only listed as unexamined.
+        The web server's effects get a note, since its crash would lose them. Others are only listed as unexamined.
         """
         results = self._results
-        lines_by_process: dict[str, list[str]] = {}
+        source_lines_by_service: dict[str, list[str]] = {}
         for name, effect in self._follower.list_trailing_effects():
             if name == self._follower.web:
                 results.add_note_once(_describe_late_effect(effect))
             else:
-                lines_by_process.setdefault(name, []).append(f"`{effect.where}`")
-        if lines_by_process:  # these replace the general remark about a relay
+                source_lines_by_service.setdefault(name, []).append(f"`{effect.where}`")
+        if source_lines_by_service:  # these replace the general remark about a relay
             results.unexamined = [fact for fact in results.unexamined if fact.code != "relay"]
-        for name, lines in lines_by_process.items():
+        for name, lines in source_lines_by_service.items():
             distinct_lines = ", ".join(dict.fromkeys(lines))
             results.unexamined.append(Fact.of("other_process", name=name, lines=distinct_lines))
 

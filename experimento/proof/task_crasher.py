@@ -27,7 +27,7 @@ from experimento.proof.points import (
 from experimento.proof.probe import CONFIRMATION, DueDeliveries, Missed, Probe
 
 _TRIES = 3  # requests per point: another client's task may take the pause
-_ACKNOWLEDGEMENT = 10.0  # seconds allowed for a worker to send one; gevent in Celery 5.2 takes up to 2
+_ACK_TIMEOUT = 10.0  # seconds allowed for a worker to acknowledge; gevent in Celery 5.2 takes up to 2
 _BLOCKED = 0.5  # seconds of silence after which the tasks behind a pool's only slot are taken to be waiting for it
 _POP_TIMEOUT = 1.3  # seconds after which kombu's BRPOP has timed out
 
@@ -42,8 +42,8 @@ class PausedTask(NamedTuple):
     crash: Crash  # so far, only its point, task and worker
     status: PauseStatus
     probe: Probe
-    instance: Instance  # of its worker
-    other_instances: Sequence[Instance]  # that may get one of the request's tasks
+    instance: Instance  # the instance that runs the task's worker
+    other_instances: Sequence[Instance]  # the other instances that may get one of the request's tasks
 
     def mark_crashed(self) -> Crash:
         """Take the present as the time of the fault. Return the crash with that time, and how far the task had got."""
@@ -91,26 +91,27 @@ class TaskCrasher(Crasher):
         return CrashRow(point, CrashOutcome.UNKNOWN, why=why, seconds=time.monotonic() - began)
 
     def _crash_request(self, point: CrashPoint, probe: Probe) -> CrashRow:
+        """Send one request, crash it at the point, restart what died, and judge the result. Raises Missed."""
         instances = self._follower.list_instances()
         self.check_possible(point, instances)
         try:
             paused = self._pause_task(point, probe, instances)
-            crash, due = self.inject(paused)
+            crash, due_deliveries = self.inject(paused)
         finally:
             self._control.clear()
         self._restarter.start_all()
         self._restart_dead_workers(instances)
 
-        aftermath = probe.gather(crash, due)
+        aftermath = probe.wait_for_aftermath(crash, due_deliveries)
         aftermath = self._discount_witnesses(crash, probe, aftermath)
         aftermath = self._compare_effects(crash, probe, aftermath)
         return make_row(crash, aftermath, probe.id, tolerated_hold=self._context.tolerated_hold)
 
     def _pause_task(self, point: CrashPoint, probe: Probe, instances: Sequence[Instance]) -> PausedTask:
         """Send the request, and bring its task to the point of the crash. Raises Missed."""
-        held = self._hold_message(point, probe)
-        instance, worker = _find_worker(instances, held.process)
-        crash = Crash(point, held.task, worker)
+        reserved = self._pause_at_reservation(point, probe)
+        instance, worker = _find_worker(instances, reserved.process)
+        crash = Crash(point, reserved.task, worker)
         self._wait_for_other_tasks(crash, probe, has_started=False)
         if probe.siblings or self.drops_queued_messages:
             self._note_if_unwitnessed(point, probe)
@@ -118,7 +119,7 @@ class TaskCrasher(Crasher):
         other_instances = [other for other in instances if other is not instance]
         return PausedTask(crash, status, probe, instance, other_instances)
 
-    def _hold_message(self, point: CrashPoint, probe: Probe) -> PauseStatus:
+    def _pause_at_reservation(self, point: CrashPoint, probe: Probe) -> PauseStatus:
         """Send the request, and wait until a worker has the point's message but has not given it to its pool."""
         wanted = {"name": point.task, "attempt": point.attempt}
         if point.call > 1:  # only when needed: with this key, an older celery_accounting pauses nothing
@@ -141,7 +142,7 @@ class TaskCrasher(Crasher):
             self._context.unwitnessed.add((point.task, point.call))
 
     def _advance_to_step(self, crash: Crash, probe: Probe) -> PauseStatus:
-        """Let the held task go on to the step of its crash, and return the status of its pause."""
+        """Let the reserved task go on to the step of its crash, and return the status of its pause."""
         step = crash.point.step.spec.pause
         if crash.point.step.is_in_pool:
             if crash.point.effect:
@@ -157,7 +158,7 @@ class TaskCrasher(Crasher):
         return status
 
     def _release_message(self, crash: Crash, probe: Probe) -> None:
-        """Give the held message to the pool. If need be, delay the task's body until a pending BRPOP has timed out."""
+        """Give the reserved message to the pool. If needed, delay the task's body until a pending BRPOP times out."""
         passes_start = crash.point.step.has_begun  # otherwise the crash's own pause is at the start
         will_run_body = passes_start or self.resumes_task
         must_delay = will_run_body and self._would_prefetch_successor(crash)
@@ -212,7 +213,7 @@ class TaskCrasher(Crasher):
         paused_task = None if has_finished else crash.task
         timeout = self._follower.request_seconds + CONFIRMATION  # short, since a parent may wait for this task
         probe.wait(lambda: _have_others_ended(probe, worker, paused_task), timeout)
-        probe.wait(are_acknowledged, _ACKNOWLEDGEMENT)
+        probe.wait(are_acknowledged, _ACK_TIMEOUT)
 
     def _restart_dead_workers(self, instances: Sequence[Instance]) -> None:
         """Restart any of the `instances` that died by itself, as a worker may when its pool process is killed."""
@@ -231,7 +232,7 @@ class TaskCrasher(Crasher):
         for run in list_repeated_runs(crash, aftermath.events):
             is_unwitnessed = is_crashed_unwitnessed if run.task == crash.task else run.name in unwitnessed_names
             if is_unwitnessed and probe.siblings:
-                aftermath = replace(aftermath, is_counted=False)
+                aftermath = replace(aftermath, is_counted_by_witness=False)
         ending = aftermath.ending
         if ending.cause is Reason.UNSEEN_RUN and ending.task == crash.task and is_crashed_unwitnessed:
             # The effect is another task's, so it does not suggest that a worker without a journal ran this one.

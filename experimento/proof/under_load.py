@@ -31,7 +31,7 @@ from experimento.system.reading import System
 DEFAULT_RATE = 2.0  # requests per second, unless the file has a rate
 _SHORTEST_LOAD = 15.0  # seconds per fault, by default
 _LONGEST_LOAD = 120.0
-_REQUESTS = 8  # per fault, within those limits
+_REQUESTS = 8  # the requests to aim for in each fault's load, within those durations
 _MAX_TIMEOUT = 120.0  # the longest visibility timeout that is waited out, in seconds
 _RESTORE_INTERVAL = 110.0  # kombu looks for overdue messages every 100 s
 
@@ -44,9 +44,9 @@ class Proof:
     fault: str  # its name, as `faults run` takes it
     error: str = ""  # why it could not be injected
     report: str = ""  # the run's report, relative to the diagnosis folder
-    counts: Mapping[str, int] = field(default_factory=dict)  # by each of COUNTS
+    counts: Mapping[str, int] = field(default_factory=dict)  # the number of requests for each key in COUNTS
     is_partial: bool = False  # a source of evidence was incomplete
-    diagnoses: tuple[Mapping[str, Any], ...] = ()  # as the run stores them
+    diagnoses: tuple[Mapping[str, Any], ...] = ()  # the findings, in their stored form
 
     @property
     def findings(self) -> list[Finding]:
@@ -127,13 +127,16 @@ def choose_load_duration(rate: float) -> float:
 
 
 def list_restarted_processes(system: System, steps: Sequence[ProofStep] | None = None) -> Iterator[tuple[str, int]]:
-    """Yield the name and PID of each running process that has a `start` command; with `steps`, of those they kill."""
+    """Yield the name and PID of each running process that has a `start` command.
+
+    If `steps` is given, yield only the processes that those steps kill.
+    """
     kills = [step for step in steps or () if step.trial.spec.is_kill and step.trial.spec.needs_restart]
-    killed = {step.fault.arguments["process"] for step in kills}
+    killed_names = {step.fault.arguments["process"] for step in kills}
     for process in system.tables.process:
-        is_wanted = steps is None or process.name in killed
+        is_wanted = steps is None or process.name in killed_names
         if is_wanted and process.start and process.part != "child":
-            with suppress(SuiteError):  # also for a container, which runs as it did
+            with suppress(SuiteError):  # it is not running, or is a container, which restarts unchanged
                 yield process.name, list_process_tree(system, process.name)[0]
 
 
@@ -157,7 +160,7 @@ def make_load(rate: float, seconds: float, settle: float) -> FaultLoad:
 
 
 def summarize_proof(trial: Trial, played: FaultRun, folder: Path) -> Proof:
-    """Summarise a fault's run. `folder` is that of the diagnosis."""
+    """Summarise a fault's run. `folder` is the diagnosis folder."""
     if played.run is None or played.result is None:
         return Proof(trial, played.fault.name, error="; ".join(played.failed))
     accounting = played.result.summary["accounting"]

@@ -19,7 +19,7 @@ from experimento.proof.points import (
 )
 
 ABSENT = "—"
-_MAX_DIFFERENCES = 3  # that a line of progress names
+_MAX_DIFFERENCES = 3  # the most differences that a progress line names
 _EFFECTS = {
     EffectKind.SQL: N_("escritura en {target}"),
     EffectKind.MAIL: N_("correo"),
@@ -95,7 +95,7 @@ def list_main_differences(row: CrashRow) -> list[str]:
 
 
 def format_difference(difference: EffectDifference) -> str:
-    """Return what happened to an effect and its line, such as "mail sent twice, shop/tasks.py:41"."""
+    """Return what happened to an effect and its source line, such as "mail sent twice, shop/tasks.py:41"."""
     effect = _name_effect(difference.kind, difference.target)
     if difference.deviation is Deviation.UNSEEN:
         text = _("no se ve: {effect}", effect=effect)
@@ -112,18 +112,18 @@ def format_difference(difference: EffectDifference) -> str:
         text = _("correo enviado dos veces")
     else:
         text = _("{effect} dos veces", effect=effect)
-    place = _name_line(difference.where, difference.caller) or clean(difference.task, 200)
+    place = _format_source_line(difference.where, difference.caller) or clean(difference.task, 200)
     return f"{text}, {place}"
 
 
 def format_effect(effect: NextEffect | RequestEffect) -> str:
-    """Return an effect and its line, such as "write to orders, shop/tasks.py:41"."""
+    """Return an effect and its source line, such as "write to orders, shop/tasks.py:41"."""
     name = _name_effect(effect.kind, effect.target)
-    line = _name_line(effect.where, effect.caller)
+    line = _format_source_line(effect.where, effect.caller)
     return f"{name}, {line}" if line else name
 
 
-def _name_line(where: str, caller: str) -> str:
+def _format_source_line(where: str, caller: str) -> str:
     if caller:
         where = _("{where} desde {caller}", where=where, caller=caller)
     return clean(where, 300)

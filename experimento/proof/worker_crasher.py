@@ -80,9 +80,10 @@ class WorkerCrasher(TaskCrasher):
 def _restore_unacknowledged(broker: BrokerAddress, tasks: Collection[str], before: float) -> list[str]:
     """Requeue the unacknowledged Redis messages of these task ids, as the visibility timeout would.
 
-    A message counts only if a worker took it `before` that epoch time. Returns their ids. Raises as `connect` does.
+    A message counts only if a worker took it `before` that epoch time. Returns the requeued task ids.
+    Errors from `connect` propagate.
     """
-    returned = []
+    requeued = []
     with connect(broker) as connection:
         channel = get_redis_channel(connection)
         client = make_redis_client(connection)
@@ -95,5 +96,5 @@ def _restore_unacknowledged(broker: BrokerAddress, tasks: Collection[str], befor
                 task = message["headers"].get("id") or message["properties"]["correlation_id"]
             if task in tasks:
                 channel.qos.restore_by_tag(tag)
-                returned.append(task)
-    return returned
+                requeued.append(task)
+    return requeued

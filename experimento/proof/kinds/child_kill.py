@@ -18,9 +18,9 @@ class ChildKiller(TaskCrasher):
 
     def inject(self, paused: PausedTask) -> tuple[Crash, DueDeliveries]:
         crash = paused.mark_crashed()
-        process = paused.status.process
-        is_main_process = crash.worker is not None and process == crash.worker.process
-        if is_main_process or not self._restarter.kill_pool_process(paused.instance, process):
+        process_id = paused.status.process
+        is_main_process = crash.worker is not None and process_id == crash.worker.process
+        if is_main_process or not self._restarter.kill_pool_process(paused.instance, process_id):
             raise Missed(_("la tarea no se ejecuta en un proceso del pool"))
         paused.probe.wait(self._has_worker_reacted)
         if self._was_requeued(crash):

@@ -1,4 +1,4 @@
-"""End a worker as a deploy does, just as its task begins: SIGTERM, a grace period and SIGKILL."""
+"""Simulate a deploy just as a worker's task begins: SIGTERM, a grace period and SIGKILL."""
 
 from collections.abc import Sequence
 from dataclasses import replace

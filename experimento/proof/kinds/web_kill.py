@@ -56,22 +56,24 @@ class WebKiller(Crasher):
     def _crash_batch(self, points: Sequence[CrashPoint]) -> list[CrashRow]:
         """Make these crashes, and return their rows.
 
-        A relay may take until the deadline to make up for a crash. Most applications have none, so all crashes share
-        one wait. If a relay appears in that time, the crashes are made again, each with a wait of its own.
+        A relay, such as an outbox's publisher, may supply the missing effects as late as `[require] deadline`.
+        Most applications have none, so unless one is known, make all the crashes first and wait only once.
+        If a relay does publish in that time, the rows were judged too early: repeat the crashes, and wait after each.
         """
         if self._follower.has_relay:
             return self._crash_each(points, awaits_relay=True)
-        with self._follower.make_probe() as watch:
+        with self._follower.make_probe() as observer:
             rows = self._crash_each(points, awaits_relay=False)
             lacks_effects = any(has_missing(row.effects) for row in rows)
             if not lacks_effects or rows[-1].breaks_later_requests:
                 return rows
             deadline = self._system.tables.require.deadline
-            if not watch.wait(lambda: self._judge.has_relayed(watch), deadline, is_relay=True):
+            has_relayed = observer.wait(lambda: self._judge.has_relayed(observer), deadline, is_relay=True)
+            if not has_relayed:
                 return rows
             if len(rows) > 1:  # let the relay make up for the other crashes too
-                watch.follow(deadline, is_relay=True)
-            self._judge.wait_for_tasks(watch)
+                observer.follow(deadline, is_relay=True)
+            self._judge.wait_for_tasks(observer)
         return self._crash_each(points, awaits_relay=True)
 
     def _crash_each(self, points: Sequence[CrashPoint], *, awaits_relay: bool) -> list[CrashRow]:
@@ -113,7 +115,7 @@ class WebKiller(Crasher):
         with ThreadPoolExecutor(max_workers=1) as client:
             try:
                 self._control.request_effect(task="", effect=effect)
-                response = client.submit(probe.ask)
+                response = client.submit(probe.send_untracked)
                 probe.wait(lambda: read_status() or response.done())
                 # The effect may come after the response.
                 probe.wait(read_status, self._follower.request_seconds + CONFIRMATION)
@@ -168,9 +170,9 @@ class WebKiller(Crasher):
 def _select_reached_unseen_effects(differences: Sequence[EffectDifference], probe: Probe) -> list[EffectDifference]:
     """Select the effects that began before the crash, and whose result the agent cannot see."""
     operations = probe.operations[: probe.operations_before_crash]
-    reached_lines = {effect.where for operation in operations for effect in operation.effects}
+    reached_source_lines = {effect.where for operation in operations for effect in operation.effects}
     unseen = [difference for difference in differences if difference.deviation is Deviation.UNSEEN]
-    return [difference for difference in unseen if difference.where in reached_lines]
+    return [difference for difference in unseen if difference.where in reached_source_lines]
 
 
 CRASHER = WebKiller
