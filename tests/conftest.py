@@ -1,6 +1,5 @@
 """Global test setup: Spanish messages, and a temporary directory that is removed after the session."""
 
-import fcntl
 import gc
 import os
 import signal
@@ -49,8 +48,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.hookimpl(wrapper=True)
 def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
     """Let one parallel worker per core collect at a time, so that the later ones find the bytecode of the first."""
-    if not hasattr(session.config, "workerinput"):
+    if not hasattr(session.config, "workerinput") or os.name == "nt":
         return (yield)
+    import fcntl
+
     worker = int(session.config.workerinput["workerid"].removeprefix("gw"))
     core = worker % (os.cpu_count() or 1)
     shared_folder = Path(session.config.getoption("basetemp")).parent
