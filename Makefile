@@ -88,8 +88,8 @@ clean: ## Borra venv/, dist/ y las cachés; conserva los datos (var/, runs/, log
 announce = echo "$(call say,Instalando $(1) en venv/ con,Installing $(1) into venv/ with) $(2)…"
 define install
 @$(if $(UV),$(call announce,$(1),uv); $(BIN)/python tools/install_with_uv.py $(1) "$(UV)" ||) { \
-	$(call announce,$(1),pip); \
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r $(1); }
+	$(if $(UV),printf "$(call say,No se pudo con uv.,uv did not work.) ";) $(call announce,$(1),pip); \
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --no-user --require-hashes -r $(1); }
 endef
 
 # The stamps record which lock files venv/ has; the installer runs again only when one has changed.

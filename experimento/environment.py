@@ -92,8 +92,17 @@ def _create_venv() -> None:
     if not OLDEST <= sys.version_info[:2] <= NEWEST:
         _refuse_python()
     print(_("Se crea venv/ y se instalan los paquetes; puede tardar un par de minutos…"), file=sys.stderr)
-    if not (_run(sys.executable, "-m", "venv", "--clear", "venv") and _install()):
-        shutil.rmtree(VENV, ignore_errors=True)  # a partial venv would be mistaken for a complete one
+    is_complete = False
+    earlier_handler = signal.getsignal(signal.SIGINT)
+    if earlier_handler is signal.SIG_DFL:  # Ctrl-C would end the process without the clean-up below
+        signal.signal(signal.SIGINT, lambda number, _frame: sys.exit(128 + number))
+    try:
+        is_complete = _run(sys.executable, "-m", "venv", "--clear", "venv") and _install()
+    finally:
+        if not is_complete:
+            shutil.rmtree(VENV, ignore_errors=True)  # a partial venv would be mistaken for a complete one
+        signal.signal(signal.SIGINT, earlier_handler)
+    if not is_complete:
         _abort(_("No se pudo crear venv/; la causa está en las líneas de arriba."))
     _run(str(PYTHON), "-m", __name__)
     (VENV / ".requirements").touch()  # so that make does not install again
@@ -103,7 +112,7 @@ def _install() -> bool:
     """Install the locked requirements like the Makefile: with uv, or with pip if that fails."""
     if _run(str(PYTHON), "tools/install_with_uv.py", "requirements.txt"):
         return True
-    lock = ("--quiet", "--require-hashes", "-r", "requirements.txt")
+    lock = ("--quiet", "--no-user", "--require-hashes", "-r", "requirements.txt")
     return _run(str(PYTHON), "-m", "pip", "install", "--disable-pip-version-check", "--no-compile", *lock)
 
 

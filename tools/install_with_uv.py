@@ -1,6 +1,6 @@
 """`venv/bin/python tools/install_with_uv.py LOCK_FILE [UV]`: install a lock file into this Python's environment.
 
-uv is several times faster than pip. If the command UV does not exist, pip first installs the locked uv. On any failure
+uv is several times faster than pip. If it is not on the path, pip first installs the locked version. On any failure
 the exit code is 1, and the caller uses pip. Nothing is installed yet, so this uses only the standard library.
 """
 
@@ -8,10 +8,12 @@ import ast
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import sysconfig
 import tempfile
+from importlib.util import find_spec
 from pathlib import Path
 
 DEVELOPMENT_LOCK = Path(__file__).resolve().parent.parent / "requirements-dev.txt"
@@ -36,21 +38,25 @@ UV_DEFAULTS = {
 }
 
 
-def install_lock_file(lock_file: str, uv_command: str = "uv") -> None:
+def install_lock_file(lock_file: str, uv: str = "uv") -> None:
     """Raises OSError or CalledProcessError."""
-    uv = shutil.which(uv_command) or install_locked_uv()
+    if uv == "uv":
+        uv = shutil.which("uv") or install_locked_uv()
     pip_settings = read_pip_settings()
     command = [uv, "pip", "install", "--quiet", "--python", sys.executable, "--require-hashes", "-r", lock_file]
     if pip_settings.get("no-index", "").lower() in ("1", "y", "yes", "t", "true", "on"):
         command.append("--no-index")
     environment = {**UV_DEFAULTS, **translate_pip_settings(pip_settings), **os.environ}
-    subprocess.run(command, env=environment, check=True)
+    # uv's errors can quote an index's password. pip runs next, and reports whatever is really wrong.
+    has_pip = find_spec("pip") is not None
+    subprocess.run(command, env=environment, capture_output=has_pip, check=True)
 
 
 def install_locked_uv() -> str:
     """Install uv with the version and hashes of the development lock, and return its path."""
     (requirement,) = re.findall(r"^uv==.*\n(?: +--hash.*\n)+", DEVELOPMENT_LOCK.read_text("utf-8"), re.MULTILINE)
-    options = ["--require-hashes", "--only-binary=:all:", "--no-input", "--retries=0", f"--timeout={TIMEOUT}"]
+    options = ["--require-hashes", "--only-binary=:all:", "--no-user", "--no-input"]
+    options += ["--retries=0", f"--timeout={TIMEOUT}"]
     with tempfile.TemporaryDirectory() as directory:
         requirements_file = Path(directory, "uv.txt")
         requirements_file.write_text(requirement, "utf-8")
@@ -81,6 +87,8 @@ def translate_pip_settings(pip_settings: dict[str, str]) -> dict[str, str]:
 
 
 if __name__ == "__main__":
+    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)  # no traceback on Ctrl-C
     try:
         install_lock_file(*sys.argv[1:])
     except (OSError, subprocess.CalledProcessError):

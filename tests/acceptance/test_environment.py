@@ -94,6 +94,15 @@ def test_an_environment_that_could_not_be_made_is_not_left_half_done(project: Pa
     assert not (project / "venv").exists()
 
 
+def test_ctrl_c_during_the_installation_leaves_no_partial_environment(project):
+    interrupt = "import os, signal; os.kill(os.getppid(), signal.SIGINT); signal.pause()"
+    (project / "tools" / "install_with_uv.py").write_text(interrupt)
+    done = bare(project, "-m", "experimento", "up")
+    assert done.returncode == 130
+    assert "Traceback" not in done.stderr
+    assert not (project / "venv").exists()
+
+
 def test_an_older_python_can_read_what_tells_it_so() -> None:
     first = ("experimento/environment.py", "test_monitor.py", "experimento/__main__.py", "comun/i18n/language.py")
     for name in (*first, *(f"comun/{module}" for module in FIRST_SHARED_MODULES)):

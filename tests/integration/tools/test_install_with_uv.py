@@ -1,7 +1,6 @@
 """The installer with the real pip and uv, on a local index that is the only source of its packages."""
 
 import hashlib
-import os
 import shutil
 import subprocess
 import venv
@@ -50,7 +49,7 @@ def project(tmp_path):
 
 def install(project, pip_conf, uv=UV, **variables):
     (project / "pip.conf").write_text(pip_conf.format(index=(project / "index").as_uri(), closed=CLOSED_INDEX))
-    environment = {"PATH": os.defpath, "HOME": str(project), "PIP_CONFIG_FILE": "pip.conf", **variables}
+    environment = {"PATH": str(project), "HOME": str(project), "PIP_CONFIG_FILE": "pip.conf", **variables}
     command = [project / "venv" / "bin" / "python", "tools/install_with_uv.py", "requirements.txt", uv]
     return subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)
 
@@ -61,7 +60,7 @@ def list_installers(project):
 
 
 def test_pip_installs_the_locked_uv_and_uv_installs_the_rest(project):
-    result = install(project, "[global]\nindex-url = {index}", uv="missing-uv")
+    result = install(project, "[global]\nindex-url = {index}", uv="uv", PIP_USER="1")
     assert result.returncode == 0, result.stderr
     assert list_installers(project) == {"uv": "pip", "parcel": "uv"}
 
@@ -90,7 +89,13 @@ def test_a_wheel_with_another_hash_is_not_installed(project, package):
     (wheel,) = project.glob(f"index/{package}/*.whl")
     with zipfile.ZipFile(wheel, "a") as archive:
         archive.writestr("added.py", "")
-    result = install(project, "[global]\nindex-url = {index}", uv="missing-uv")
+    result = install(project, "[global]\nindex-url = {index}", uv="uv")
     assert result.returncode == 1
     assert package not in list_installers(project)
     assert "Traceback" not in result.stderr
+
+
+def test_the_password_of_a_mistyped_index_is_not_shown(project):
+    result = install(project, "[global]\nindex-url = http://ana:hunter2@127.0.0.1:1x/simple")
+    assert result.returncode == 1
+    assert "hunter2" not in result.stdout + result.stderr
