@@ -241,7 +241,7 @@ def test_the_suites_own_messages_stay_readable():
         *("""token=["a" '""", "token=[[]", "://a:b/", "://a:/@", "sk-", "key='", "a password: a ", "'token': ['A "),
     ],
 )
-@pytest.mark.timeout(30)
+@pytest.mark.timeout(120)
 def test_a_repetitive_text_takes_linear_time(mask, unit):
-    """In quadratic time, this length would take many minutes."""
-    assert mask("token=x@" + unit * (150_000 // len(unit))).startswith("token=***")
+    """In quadratic time, this length would take hours."""
+    assert mask("token=x@" + unit * (300_000 // len(unit))).startswith("token=***")
