@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from celery_accounting.event import _StrEnum
 
-VERSION = 1
+VERSION = 2
+_READABLE_VERSIONS = (1, 2)  # version 1 has no observed rows
 SUFFIX = ".effects.jsonl"
 _ENCODER = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 
@@ -97,6 +98,27 @@ class Action(_StrEnum):
     UNSURE = "unsure"  # the agent cannot tell
 
 
+class Obstacle(_StrEnum):
+    """Why the agent could not observe what a statement did to a table."""
+
+    DATABASE = "database"  # the agent cannot read this database, or not through this driver
+    REFUSED = "refused"  # the database refused the read, for example for lack of permission
+    SIZE = "size"  # there were too many rows to read
+    OTHER_WRITERS = "other_writers"  # another connection was active, and its changes could not be told apart
+    STATEMENT = "statement"  # the statement may do more than the rows show, such as `ALTER TABLE` or `NOTIFY`
+
+
+class RowChange(NamedTuple):
+    """A row as it was read before and after a statement. Each column's name maps to the digests of its value."""
+
+    table: str
+    row: str  # digest of its table and primary key, equal in all requests of a proof
+    before: Mapping[str, Sequence[str]] | None  # all its columns; None if the statement added the row
+    after: Mapping[str, Sequence[str]] | None  # the columns that changed; None if the statement removed the row
+    steps: Mapping[str, str] = {}  # for each number that changed, the digest of the difference
+    keys: Sequence[str] = ()  # the columns that may hold a generated key
+
+
 class Effect(NamedTuple):
     """One change. Digests are salted with the proof's lease, and are empty outside a proof."""
 
@@ -110,6 +132,8 @@ class Effect(NamedTuple):
     values: Mapping[str, Sequence[str]] = {}
     rows: int = 1  # how many items it changed
     content: Sequence[str] = ()  # digests of the words of a mail or an HTTP call
+    changes: Sequence[RowChange] | None = None  # the rows that an SQL statement wrote; None outside a proof
+    unread: Mapping[str, Obstacle] = {}  # the tables that `changes` does not cover; `*` stands for unknown ones
 
     @property
     def where(self) -> str:
@@ -147,7 +171,7 @@ def parse(line: bytes) -> Operation:
     """Parse a record. Raises ValueError if it is damaged or has another version."""
     try:
         version, process, number, time, has_ended, effects, task, name, run, uncommitted = json.loads(line)
-        if version != VERSION:
+        if version not in _READABLE_VERSIONS:
             raise ValueError(version)
         return Operation(
             process=str(process),
@@ -173,14 +197,34 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
     values: Mapping[str, Sequence[str]],
     rows: int,
     content: Sequence[str] = (),
+    changes: Sequence[Sequence[Any]] | None = None,
+    unread: Mapping[str, str] | None = None,
 ) -> Effect:
+    row_changes = None if changes is None else tuple(_parse_row_change(RowChange(*change)) for change in changes)
     return Effect(
         kind=EffectKind(kind),
         target=str(target),
         stack=tuple(map(str, stack)),
         action=Action(action),
         item=str(item),
-        values={field: tuple(map(str, digests)) for field, digests in values.items()},
+        values=_parse_values(values),
         rows=int(rows),
         content=tuple(map(str, content)),
+        changes=row_changes,
+        unread={table: Obstacle(obstacle) for table, obstacle in (unread or {}).items()},
     )
+
+
+def _parse_row_change(stored: RowChange) -> RowChange:
+    return RowChange(
+        table=str(stored.table),
+        row=str(stored.row),
+        before=None if stored.before is None else _parse_values(stored.before),
+        after=None if stored.after is None else _parse_values(stored.after),
+        steps={column: str(step) for column, step in stored.steps.items()},
+        keys=tuple(map(str, stored.keys)),
+    )
+
+
+def _parse_values(values: Mapping[str, Sequence[str]]) -> dict[str, tuple[str, ...]]:
+    return {field: tuple(map(str, digests)) for field, digests in values.items()}
