@@ -18,6 +18,7 @@ Glossary:
 - private: done by logging, telemetry or Celery for its own purposes, and so not an effect.
 - run: one execution of a task.
 - site: an effect's kind and call stack, plus its table or published task. It is equal across requests.
+- stamp: a value that differs in every run, such as the present time or the process's id.
 - target: the readable name of what an effect changes, without values: `orders` or `INCR visits:*`.
 - unseen: a driver, a socket or a child process was used, but the agent cannot tell what that changed.
 - unsure: the call was observed, but whether it succeeded, or what a repeat would do, is unknown.

@@ -1,7 +1,7 @@
 """Compare values without recording them. Equal values get equal digests, however a library spells them.
 
 The present time, which is any time since the request began, differs in every run and is ignored.
-Any other time has two digests, one absolute and one relative to now. So `now + 30 days` is equal in
+Any other time has an absolute digest, and others relative to now. So `now + 30 days` is equal in
 two runs, and `expires + 30 days` is not.
 """
 
@@ -10,41 +10,37 @@ from __future__ import annotations
 import json
 import os
 import re
-import time
-from collections.abc import Iterable, Iterator, Mapping
-from datetime import datetime, timezone
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from datetime import datetime
 from decimal import Decimal
-from enum import Enum
+from enum import Enum, auto
 from hashlib import blake2b
-from typing import Any, NamedTuple
+from typing import Any
+
+from celery_accounting.effects.stamps import (
+    MAX_PARSED,
+    NOW,
+    ROUNDINGS,
+    Time,
+    equals_pid,
+    find_times,
+    is_run_stamp,
+    replace_times,
+)
 
 NULL = "null"  # takes the place of the digest of a missing value
 MAX_WORDS = 512  # the most words that are recorded for one message
-RECENT = 3_600  # seconds before now that count as now, if the lease does not say when the request began
-_CLOCK_MARGIN = 5  # seconds by which the present extends at both ends
-_EPOCH_RANGE = 400 * 86_400  # seconds around now in which a number is taken for a time
-_MAX_PARSED = 262_144  # characters; a longer text is compared as it is
 _WORD_DIGEST_LENGTH = 8
+
+_GUESS = "?"  # begins a digest that holds only if a doubtful number is a stamp
+_STAMP_GUESS = "?stamp"  # the whole value may be the present time, or the process's id
+_UNREADABLE = "!"  # begins the random digest of a value that cannot be read
+_UNKNOWN_TEXT = "\0unknown"  # begins the canonical text of such a value
 
 # ASCII's separator characters, which join the parts of a value.
 _PART_SEPARATOR = "\x1f"
 _ITEM_SEPARATOR = "\x1e"
 _KEY_SEPARATOR = "\x1d"
-
-_TIME = re.compile(
-    r"""
-    # ISO 8601
-    (?P<year>\d{4}) - (?P<month>\d\d) - (?P<day>\d\d) [T ] (?P<hour>\d\d) : (?P<minute>\d\d)
-    (?: : (?P<second>\d\d) (?: [.,] (?P<fraction>\d{1,9}) )? )?
-    (?P<zone> Z | [+-]\d\d (?: :?\d\d )? )?
-    # seconds, milliseconds, microseconds or nanoseconds since the epoch
-    | (?<![\w.]) [12]\d{9} (?:\d{3}){0,3} (?:\.\d+)? (?!\w)
-    """,
-    re.VERBOSE,
-)
-_SECONDS_DIGITS = 10  # the length of an epoch time in seconds
-_MILLISECONDS_DIGITS = 13
-_NOW = "\0now"  # replaces a time that is ignored
 
 _DECIMAL = re.compile(r"-?(?:0|[1-9]\d*)\.\d+")
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -53,25 +49,19 @@ _DRIVER_PACKAGES = ("psycopg", "sqlalchemy", "asyncpg")
 _PRINTABLE_PACKAGES = ("datetime", "uuid", "ipaddress", "pathlib", "fractions", "time", "numpy", "pendulum")
 _SCALAR_TYPES = (str, int, float, Decimal, type(None))
 
-_MAX_STAMP = 100  # characters of a time of day, or of a process's name
-_TIME_OF_DAY = re.compile(r"\d\d:\d\d(?::\d\d(?:\.\d+)?)?")
-_TIME_CONVERTERS = (time.gmtime, time.localtime)
-_PROCESS = re.compile(r"(?P<host>[\w.@-]*[a-z][\w.-]*:)?(?P<pid>\d{1,9})")
-_MIN_PID = 1_000  # PIDs in a container are low, and could equal a count or an id by chance
-
 _WORD = re.compile(r"[^\s\x1d\x1e\"'<>=&?{}\[\]();]+")  # between spaces, or signs of JSON, HTML and URLs
 _MISSING = re.compile(r"(?<![^\W_])(?:None|null|undefined|NaN|nan)(?![^\W_])")  # with no letter or digit beside it
 _AMOUNT = re.compile(r"\W?\d[\d.,]*\W?")  # `17`, `$1,200.50`, `15%`
 _LABEL = re.compile(r"[^\W\d][^\W\dA-Z]+(?:[A-Z][a-z]+)?")  # `Order` or `orderId`, but no code such as `QXZHT`
-_CLOCK = re.compile(r"\d\d?:\d\d|^[ap]\.?m\b", re.IGNORECASE)  # `9:30` or `p.m.`, which `_TIME` does not read
+_CLOCK = re.compile(r"\d\d?:\d\d|^[ap]\.?m\b", re.IGNORECASE)  # `9:30` or `p.m.`, which `find_times` does not read
 
 
-class _TimeForms(NamedTuple):
-    """A text with its times written in three ways."""
+class Likeness(Enum):
+    """How two values compare."""
 
-    absolute: str  # as epoch time
-    relative: str  # as minutes from now
-    timeless: str  # each replaced with `_NOW`
+    EQUAL = auto()
+    DIFFERENT = auto()
+    UNKNOWN = auto()  # one cannot be read, or they are equal only if their numbers are stamps
 
 
 class Digests:
@@ -80,7 +70,7 @@ class Digests:
     def __init__(self, lease: bytes) -> None:
         """`lease` has the salt and, on a second line, the epoch seconds at which the current request began."""
         salt, _newline, began = lease.partition(b"\n")
-        self._since = int(began) - _CLOCK_MARGIN if began.isdigit() else None
+        self._began = int(began) if began.isdigit() else None
         self._hash = blake2b(blake2b(salt).digest(), digest_size=8) if salt else None
 
     def __bool__(self) -> bool:
@@ -96,30 +86,40 @@ class Digests:
         """Digest values, ignoring the present time in them."""
         if not self._hash:
             return ""
-        texts = [_rewrite_times(_normalise(part), self._since).absolute for part in parts]
+        texts = [self._remove_present(normalise(part)) for part in parts]
         return self._digest(_PART_SEPARATOR.join(texts))
 
     def identify_content(self, *parts: object) -> str:
         """Digest values, ignoring every time in them."""
         if not self._hash:
             return ""
-        texts = [_rewrite_times(_normalise(part), self._since).timeless for part in parts]
+        texts = [self._remove_times(normalise(part)) for part in parts]
         return self._digest(_PART_SEPARATOR.join(texts))
 
     def identify_column(self, table: object, column: object) -> str:
         """Digest a column, and append its name for the reports: it is code, not data."""
         return f"{self.identify(table, column)} {column}"
 
-    def describe(self, value: object) -> tuple[str, ...]:
-        """Return a value's digests: two if it holds a time, and none if it differs in every run."""
+    def describe(self, value: object, name: str = "", *, utc_offset: int = 0) -> tuple[str, ...]:
+        """Return a value's digests for `compare_values`, the exact one first; none if it differs in every run.
+
+        `name` is its column, field or key. `utc_offset` is the zone of its database session, in seconds.
+        """
         if value is None:
             return (NULL,)
-        absolute, relative, _timeless = _rewrite_times(_normalise(value), self._since)
-        if absolute == _NOW or _is_run_stamp(absolute):
+        try:
+            text = normalise(value)
+        except (ValueError, RecursionError):  # such as a huge integer, or a list that contains itself
+            text = make_unknown()
+        if _UNKNOWN_TEXT in text:
+            return (_UNREADABLE + self._digest(text),)
+        if times := find_times(text, self._began, name, utc_offset):
+            return self._describe_times(text, times)
+        if is_run_stamp(text, name):
             return ()
-        if absolute == relative:
-            return (self._digest(absolute),)
-        return (self._digest(absolute), self._digest(relative))
+        if equals_pid(text):
+            return (self._digest(text), _STAMP_GUESS)
+        return (self._digest(text),)
 
     def describe_fields(
         self, scope: object, fields: Iterable[tuple[object, object]], *, are_columns: bool = False
@@ -133,7 +133,8 @@ class Digests:
         identify_field = self.identify_column if are_columns else self.identify
         digests_by_field: dict[str, list[str]] = {}
         for name, value in fields:
-            if digests := self.describe(value):
+            full_name = str(name) if are_columns else f"{_to_exact_text(scope)} {_to_exact_text(name)}"
+            if digests := self.describe(value, full_name):
                 field = identify_field(scope, name)
                 digests_by_field.setdefault(field, []).extend(digests)
         return {field: tuple(dict.fromkeys(digests)) for field, digests in digests_by_field.items()}
@@ -149,8 +150,8 @@ class Digests:
         phrases: dict[str, None] = {}  # an ordered set
         nulls: list[str] = []
         for part in parts:
-            text = _normalise(part)[: _MAX_PARSED - 1]
-            timeless_text = _rewrite_times(text, self._since).timeless
+            text = normalise(part)[: MAX_PARSED - 1]
+            timeless_text = self._remove_times(text)
             for word, phrase in _pair_words_with_phrases(timeless_text):
                 if len(phrases) >= MAX_WORDS:
                     break
@@ -160,12 +161,60 @@ class Digests:
         digests = [self._digest(phrase)[:_WORD_DIGEST_LENGTH] for phrase in phrases]
         return (*digests, *nulls)[:MAX_WORDS]
 
+    def _describe_times(self, text: str, times: list[Time]) -> tuple[str, ...]:
+        exact = replace_times(text, times, [time.spell_exactly() for time in times])
+        if exact == NOW:
+            return ()
+        digests = [self._digest(exact)]
+        for rounding in ROUNDINGS:
+            spellings = [time.spell_distance(rounding) if time.is_certain else time.absolute for time in times]
+            digests.append(self._digest(replace_times(text, times, spellings)))
+            if not all(time.is_certain for time in times):
+                guess = replace_times(text, times, [time.spell_distance(rounding) for time in times])
+                digests.append(_STAMP_GUESS if guess == NOW else _GUESS + self._digest(guess))
+        return tuple(dict.fromkeys(digests))
+
+    def _remove_present(self, text: str) -> str:
+        times = find_times(text, self._began)
+        return replace_times(text, times, [NOW if time.is_present else time.absolute for time in times])
+
+    def _remove_times(self, text: str) -> str:
+        """Remove doubtful times too, since a stamp in a message or in a task's arguments often has no name."""
+        times = find_times(text, self._began)
+        return replace_times(text, times, [NOW] * len(times))
+
     def _digest(self, text: str) -> str:
         if not self._hash:
             return ""
         state = self._hash.copy()
         state.update(text.encode("utf-8", "surrogatepass"))
         return state.hexdigest()
+
+
+def compare_values(digests: Collection[str], other: Collection[str]) -> Likeness:
+    """Compare two results of `Digests.describe`."""
+    if not digests and not other:
+        return Likeness.EQUAL
+    if any(digest in other for digest in select_certain(digests)):
+        return Likeness.EQUAL
+    if is_unreadable(digests) or is_unreadable(other):
+        return Likeness.UNKNOWN
+    return Likeness.DIFFERENT if list_readings(digests).isdisjoint(list_readings(other)) else Likeness.UNKNOWN
+
+
+def select_certain(digests: Iterable[str]) -> list[str]:
+    """Return those of a value's digests that prove another value equal if it has one of them."""
+    return [digest for digest in digests if not digest.startswith((_GUESS, _UNREADABLE))]
+
+
+def list_readings(digests: Collection[str]) -> set[str]:
+    """Return the digests that a value may have. Two readable values differ if they share none."""
+    return {digest.removeprefix(_GUESS) for digest in digests or (_STAMP_GUESS,)}
+
+
+def is_unreadable(digests: Iterable[str]) -> bool:
+    """Return whether these are the digests of a value that could not be read."""
+    return any(digest.startswith(_UNREADABLE) for digest in digests)
 
 
 def _pair_words_with_phrases(text: str) -> Iterator[tuple[str, str]]:
@@ -185,31 +234,12 @@ def _pair_words_with_phrases(text: str) -> Iterator[tuple[str, str]]:
             label = word
 
 
-def _is_run_stamp(text: str) -> bool:
-    """Return whether a text is the present time of day, or this process's PID, such as `web1:4312`."""
-    if len(text) >= _MAX_STAMP:
-        return False
-    if _TIME_OF_DAY.fullmatch(text):
-        return text.startswith(_list_present_minutes())
-    process = _PROCESS.fullmatch(text)
-    if not process or int(process["pid"]) != os.getpid():
-        return False
-    return bool(process["host"]) or os.getpid() > _MIN_PID
-
-
-def _list_present_minutes() -> tuple[str, ...]:
-    """Return `HH:MM` for now and for a moment ago, in UTC and in local time."""
-    now = time.time()
-    moments = (now, now - _CLOCK_MARGIN)
-    return tuple(time.strftime("%H:%M", convert(moment)) for convert in _TIME_CONVERTERS for moment in moments)
-
-
 def make_unknown() -> str:
     """Return a value that equals no other, in place of one that cannot be read."""
-    return f"\0{os.urandom(8).hex()}"
+    return _UNKNOWN_TEXT + os.urandom(8).hex()
 
 
-def _normalise(value: Any) -> str:  # noqa: PLR0911 - one per type
+def normalise(value: Any) -> str:  # noqa: PLR0911 - one per type
     """Return a value's canonical text, which survives a round trip through a database or JSON.
 
     For example, `1`, `True`, `1.0` and `Decimal("1.00")` all give "1".
@@ -220,7 +250,7 @@ def _normalise(value: Any) -> str:  # noqa: PLR0911 - one per type
     if type(value) is int:
         return str(value)
     if isinstance(value, Enum):
-        return _normalise(value.value)
+        return normalise(value.value)
     if isinstance(value, str):
         return _normalise_text(str.__str__(value))
     if isinstance(value, int):
@@ -235,12 +265,12 @@ def _normalise(value: Any) -> str:  # noqa: PLR0911 - one per type
     if isinstance(value, datetime):
         return value.isoformat()
     if isinstance(value, Mapping):
-        entries = sorted(f"{_normalise(key)}{_KEY_SEPARATOR}{_normalise(item)}" for key, item in value.items())
+        entries = sorted(f"{normalise(key)}{_KEY_SEPARATOR}{normalise(item)}" for key, item in value.items())
         return "{" + _ITEM_SEPARATOR.join(entries) + "}"
     if isinstance(value, (list, tuple)):
-        return "[" + _ITEM_SEPARATOR.join(map(_normalise, value)) + "]"
+        return "[" + _ITEM_SEPARATOR.join(map(normalise, value)) + "]"
     if isinstance(value, (set, frozenset)):
-        return _normalise(sorted(map(_normalise, value)))
+        return normalise(sorted(map(normalise, value)))
     return _normalise_object(value)
 
 
@@ -250,12 +280,12 @@ def _normalise_object(value: Any) -> str:
     if package.startswith(_DRIVER_PACKAGES):
         for attribute in ("adapted", "obj", "addr"):  # where adapters such as `Json` keep their value
             if hasattr(value, attribute):
-                return _normalise(getattr(value, attribute))
+                return normalise(getattr(value, attribute))
     elif package not in _PRINTABLE_PACKAGES:
         # The application's `__str__` might run a query, so read only the attributes.
         attributes = getattr(value, "__dict__", None)
         is_plain = attributes and all(isinstance(item, _SCALAR_TYPES) for item in attributes.values())
-        return _normalise(attributes) if is_plain else make_unknown()
+        return normalise(attributes) if is_plain else make_unknown()
     text = str(value)
     hides_content = " at 0x" in text or "..." in text
     return make_unknown() if hides_content else _normalise_text(text)
@@ -265,14 +295,14 @@ def _to_exact_text(value: object) -> str:
     """Return text or bytes character for character, and the canonical text of any other value."""
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value).decode("utf-8", "surrogateescape")
-    return value if isinstance(value, str) else _normalise(value)
+    return value if isinstance(value, str) else normalise(value)
 
 
 def _normalise_text(text: str) -> str:
     """Rewrite JSON canonically, and drop a UUID's hyphens and a decimal number's trailing zeros."""
-    if text[:1] in ("{", "[") and len(text) < _MAX_PARSED:
+    if text[:1] in ("{", "[") and len(text) < MAX_PARSED:
         try:
-            return _normalise(json.loads(text))
+            return normalise(json.loads(text))
         except (ValueError, RecursionError):
             return text
     if len(text) == _UUID_LENGTH and _UUID.fullmatch(text):
@@ -280,76 +310,3 @@ def _normalise_text(text: str) -> str:
     if "." in text and _DECIMAL.fullmatch(text):
         return text.rstrip("0").rstrip(".")
     return text
-
-
-def _rewrite_times(text: str, since: float | None) -> _TimeForms:
-    """Rewrite each time in a text. The present begins at `since`, in epoch seconds."""
-    is_searched = _SECONDS_DIGITS <= len(text) < _MAX_PARSED
-    matches = list(_TIME.finditer(text)) if is_searched else None
-    if not matches:
-        return _TimeForms(text, text, text)
-    now = time.time()
-    if since is None:
-        since = now - RECENT
-    pieces = []
-    end = 0
-    for match in matches:
-        pieces.append(_repeat_in_all_forms(text[end : match.start()]))
-        pieces.append(_rewrite_time(match, now, since))
-        end = match.end()
-    pieces.append(_repeat_in_all_forms(text[end:]))
-    absolute, relative, timeless = zip(*pieces)
-    return _TimeForms("".join(absolute), "".join(relative), "".join(timeless))
-
-
-def _rewrite_time(match: re.Match[str], now: float, since: float) -> _TimeForms:
-    """Return the forms of one match of `_TIME`. A match that is not a real time stays as it is."""
-    text = match[0]
-    is_iso = match["year"] is not None
-    try:
-        moments = _parse_iso(match) if is_iso else [_parse_epoch(text, now)]
-    except (ValueError, OverflowError, OSError):
-        return _repeat_in_all_forms(text)
-    if any(since <= moment <= now + _CLOCK_MARGIN for moment in moments):
-        return _repeat_in_all_forms(_NOW)
-    absolute = f"\0{moments[0]:.6f}" if is_iso else text
-    minutes_from_now = round((moments[0] - now) / 60)
-    return _TimeForms(absolute, relative=f"\0{minutes_from_now:+}", timeless=_NOW)
-
-
-def _repeat_in_all_forms(text: str) -> _TimeForms:
-    return _TimeForms(text, text, text)
-
-
-def _parse_epoch(number: str, now: float) -> float:
-    """Return a number as epoch seconds. Raises ValueError if it is too far from now to be a time."""
-    digits = len(number.partition(".")[0])
-    units_per_second: int = 10 ** (digits - _SECONDS_DIGITS)
-    seconds = float(number) / units_per_second
-    max_distance = _EPOCH_RANGE if digits <= _MILLISECONDS_DIGITS else RECENT  # longer numbers are usually ids
-    if abs(seconds - now) > max_distance:
-        raise ValueError("not a time")
-    return seconds
-
-
-def _parse_iso(match: re.Match[str]) -> list[float]:
-    """Return the epoch seconds that a time may mean. Without a zone it is either UTC or local."""
-    year, month, day, hour, minute = map(int, match.group("year", "month", "day", "hour", "minute"))
-    second = int(match["second"] or 0)
-    fraction = float(f"0.{match['fraction'] or 0}")
-    as_utc = datetime(year, month, day, hour, minute, second, tzinfo=timezone.utc)
-    if match["zone"]:
-        return [as_utc.timestamp() - _parse_offset(match["zone"]) + fraction]
-    as_local = as_utc.replace(tzinfo=None)
-    return [as_utc.timestamp() + fraction, as_local.timestamp() + fraction]
-
-
-def _parse_offset(zone: str) -> int:
-    """Return the seconds by which a zone such as `Z`, `-05` or `+05:30` is ahead of UTC."""
-    if zone == "Z":
-        return 0
-    digits = zone[1:].replace(":", "")
-    hours = int(digits[:2])
-    minutes = int(digits[2:] or 0)
-    seconds = hours * 3_600 + minutes * 60
-    return -seconds if zone.startswith("-") else seconds

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
+from celery_accounting.effects.digests import select_certain
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from experimento.proof.recording import OwnedEffect, Recording, Site
 
@@ -162,7 +163,7 @@ class ChangeCounter:
 
 def are_equal(value: Iterable[str], other: Iterable[str]) -> bool:
     """Return whether two values share a digest."""
-    return not set(value).isdisjoint(other)
+    return not set(select_certain(value)).isdisjoint(other)
 
 
 def _find_written_back_fields(recording: Recording) -> set[_SiteField]:

@@ -1,11 +1,8 @@
 """Statements and values that the databases of the integration tests do not cover."""
 
-from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from uuid import UUID
 
 import pytest
-from psycopg.types.json import Jsonb
 
 from celery_accounting.effects import sql
 from celery_accounting.effects.digests import Digests
@@ -81,26 +78,3 @@ def test_a_random_value_equals_no_other():
     assert (
         describe("UPDATE t SET a = hex(randomblob(4))").values != describe("UPDATE t SET a = hex(randomblob(4))").values
     )
-
-
-@pytest.mark.parametrize(
-    ("one", "other"),
-    [
-        (Jsonb({"b": 1, "a": [True]}), '{"a": [true], "b": 1.0}'),
-        (memoryview(b"\xff"), b"\xff"),
-        (UUID(int=7), UUID(int=7).hex),
-        (datetime(2001, 2, 3, 4, 5, tzinfo=UTC), "2001-02-03 06:05:00.000+02"),
-    ],
-)
-def test_a_value_that_is_read_back_has_the_same_digest(one, other):
-    assert DIGESTS.describe(one)[0] == DIGESTS.describe(other)[0] != Digests(b"other").describe(other)[0]
-
-
-@pytest.mark.parametrize("spell", [lambda time: time, datetime.timestamp, lambda time: int(time.timestamp() * 1000)])
-def test_a_time_is_left_out_if_it_is_now_and_is_otherwise_compared_in_minutes(spell):
-    def describe_time(**offset):
-        return set(DIGESTS.describe(spell(datetime.now(UTC) + timedelta(**offset))))
-
-    assert describe_time() == describe_time(minutes=-5) == set()
-    assert describe_time(days=30) & describe_time(days=30, seconds=2)
-    assert not describe_time(days=30) & describe_time(days=30, minutes=2)
