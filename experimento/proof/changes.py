@@ -7,16 +7,19 @@ equal if they share one. A value that the database computes has none.
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
-from enum import Enum, auto
+from enum import IntEnum, auto
+from typing import NamedTuple
 
-from celery_accounting.effects.digests import select_certain
+from celery_accounting.effects.digests import Likeness, compare_values, is_unreadable, list_readings, select_certain
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from experimento.proof.recording import OwnedEffect, Recording, Site
 
 _SiteField = tuple[Site, str]  # a site, and the name of a field that it writes
+_Item = tuple[EffectKind, str, str]  # the kind, the table if it is a row, and `Effect.item`
+_ItemField = tuple[_Item, str]
 
 
-class _Change(Enum):
+class _Change(IntEnum):
     NO = auto()
     MAYBE = auto()
     YES = auto()
@@ -39,6 +42,105 @@ class Tally:
         return self.count - len(self.items)
 
 
+class _Written(NamedTuple):
+    """A value, and the position of its write among the request's."""
+
+    position: int
+    value: Sequence[str]
+
+
+class _ValueSet:
+    """Values with which another is compared in constant time."""
+
+    def __init__(self) -> None:
+        self._certain: set[str] = set()
+        self._readings: set[str] = set()
+        self.has_unknown = False  # the database computed one, or the agent could not read it
+
+    def add(self, value: Sequence[str]) -> None:
+        self._certain.update(select_certain(value))
+        self._readings |= list_readings(value)
+        self.has_unknown |= not value or is_unreadable(value)
+
+    def has(self, value: Sequence[str]) -> bool:
+        return not self._certain.isdisjoint(value)
+
+    def may_have(self, value: Sequence[str]) -> bool:
+        return self.has_unknown or not self._readings.isdisjoint(list_readings(value))
+
+
+class _History:
+    """An index of the writes that precede the one being judged."""
+
+    def __init__(self, written_back: Collection[_SiteField], final_writers: Collection[_SiteField]) -> None:
+        self._written_back = written_back
+        self._final_writers = final_writers
+        self._by_item: dict[_ItemField, _ValueSet] = defaultdict(_ValueSet)
+        self._by_site: dict[str, dict[Site, _ValueSet]] = defaultdict(lambda: defaultdict(_ValueSet))
+        self._added: dict[_SiteField, _ValueSet] = defaultdict(_ValueSet)
+        self._update_positions: dict[tuple[str, str], int] = {}  # by field and digest, which is "" if computed
+        self.length = 0
+        self.sites: set[Site] = set()
+        self.adding_sites: set[Site] = set()
+        self.actions: dict[_Item, set[Action]] = defaultdict(set)
+        self.latest: dict[_ItemField, _Written] = {}
+        self.from_final_writers: dict[_ItemField, _ValueSet] = defaultdict(_ValueSet)
+
+    def add(self, write: OwnedEffect) -> None:
+        site = write.site
+        item = _identify_item(write.effect)
+        is_addition = write.effect.action is Action.ADD
+        self.sites.add(site)
+        self.actions[item].add(write.effect.action)
+        if is_addition:
+            self.adding_sites.add(site)
+        for name, value in write.effect.values.items():
+            self.latest[item, name] = _Written(self.length, value)
+            self._by_item[item, name].add(value)
+            self._by_site[name][site].add(value)
+            if is_addition:
+                self._added[site, name].add(value)
+            if (site, name) in self._final_writers:
+                self.from_final_writers[item, name].add(value)
+            if _is_update(write, name, self._written_back):
+                for digest in select_certain(value) or [""]:
+                    self._update_positions[name, digest] = self.length
+        self.length += 1
+
+    def list_sources(self, write: OwnedEffect, name: str) -> list[_ValueSet]:
+        """Return the earlier values of a field that a write may only be repeating.
+
+        Saving a whole row also rewrites values that another site stored, perhaps with a different WHERE clause.
+        """
+        site = write.site
+        from_other_sites = [values for other, values in self._by_site[name].items() if other != site]
+        return [self._by_item[_identify_item(write.effect), name], self._added[site, name], *from_other_sites]
+
+    def may_have_updated(self, name: str, value: Sequence[str], *, after: int) -> bool:
+        """Return whether an update `after` a position gave a field this value, or one that the database computed."""
+        return any(self._update_positions.get((name, digest), after) > after for digest in ("", *value))
+
+
+class _LastWrites:
+    """An index of how a request left each item and field."""
+
+    def __init__(self, writes: Sequence[OwnedEffect]) -> None:
+        self.actions: dict[_Item, Action] = {}
+        self.values: dict[_ItemField, Sequence[str]] = {}
+        self._by_site: dict[str, dict[Site, _Written]] = defaultdict(dict)
+        for position, write in enumerate(writes):
+            item = _identify_item(write.effect)
+            self.actions[item] = write.effect.action
+            for name, value in write.effect.values.items():
+                self.values[item, name] = value
+                self._by_site[name][write.site] = _Written(position, value)
+
+    def find_replacement(self, site: Site, name: str, *, after: int) -> Sequence[str]:
+        """Return the last value that another site gave a field `after` a position; empty if none did."""
+        later = [last for other, last in self._by_site[name].items() if other != site and last.position > after]
+        return max(later).value if later else ()
+
+
 class ChangeCounter:
     """Tallies a request's effects, knowing how the `baselines`, the requests without a crash, write their data."""
 
@@ -55,12 +157,15 @@ class ChangeCounter:
         """Return the tally of each site. Caches, temporary files and locks are left out."""
         writes = [write for write in recording.effects if self._is_lasting(write)]
         tallies: dict[Site, Tally] = {}
-        for index, write in enumerate(writes):
+        history = _History(self._written_back_fields, self._final_writers)
+        last_writes = _LastWrites(writes)
+        for write in writes:
             tally = tallies.setdefault(write.site, Tally(write.effect))
             tally.count += 1
             tally.rows += write.effect.rows
             tally.items.add(write.effect.item)
-            change = self._judge_write(write, earlier=writes[:index], later=writes[index + 1 :])
+            change = self._judge_write(write, history, last_writes)
+            history.add(write)
             if change is not _Change.NO:
                 tally.changes += 1
             if change is _Change.MAYBE:
@@ -73,96 +178,68 @@ class ChangeCounter:
         return {
             write.site
             for name, write in last_writes.items()
-            if name in self._final_values and not are_equal(self._final_values[name], write.effect.values[name])
+            if name in self._final_values
+            and compare_values(self._final_values[name], write.effect.values[name]) is Likeness.DIFFERENT
         }
 
     def _is_lasting(self, write: OwnedEffect) -> bool:
         action = write.effect.action
         return action is not Action.CACHE and (write.site, action) not in self._temporary_sites
 
-    def _judge_write(self, write: OwnedEffect, earlier: Sequence[OwnedEffect], later: Sequence[OwnedEffect]) -> _Change:
-        """Return whether an effect changed something, given the request's `earlier` and `later` effects."""
+    def _judge_write(self, write: OwnedEffect, history: _History, last_writes: _LastWrites) -> _Change:
+        """Return whether an effect changed something."""
         effect = write.effect
         if effect.action not in (Action.SET, Action.REMOVE) or not effect.item:
             return _Change.YES
-        item_history = _select_same_item(earlier, effect)
+        item = _identify_item(effect)
         if effect.action is Action.REMOVE:
-            was_removed = any(other.action is Action.REMOVE for other in item_history)
-            return _Change.NO if was_removed else _Change.YES
+            return _Change.NO if Action.REMOVE in history.actions[item] else _Change.YES
         # An INSERT has no condition by which to recognise its row, so any from this site may have made the item.
-        item_history += [
-            other.effect for other in earlier if other.effect.action is Action.ADD and other.site == write.site
-        ]
-        if not item_history:
+        if not history.actions[item] and write.site not in history.adding_sites:
             return _Change.YES
-        return self._judge_overwrite(write, item_history, earlier, later)
-
-    def _judge_overwrite(
-        self,
-        write: OwnedEffect,
-        item_history: Sequence[Effect],
-        earlier: Sequence[OwnedEffect],
-        later: Sequence[OwnedEffect],
-    ) -> _Change:
-        """Return whether a write left new values in an item. `item_history` has the earlier writes to that item."""
-        remaining = [write.effect, *_select_same_item(later, write.effect)]
-        if remaining[-1].action is Action.REMOVE:  # such as a lock with a random token
+        if last_writes.actions[item] is Action.REMOVE:  # such as a lock with a random token
             return _Change.NO
-        # Saving a whole row also rewrites values that another site stored, perhaps with a different WHERE clause.
-        sources = [*item_history, *_select_other_sites(earlier, write.site)]
-        final_values = _collect_last_values(remaining)
+        changes = [self._judge_field(write, name, history, last_writes) for name in effect.values]
+        return max(changes, default=_Change.NO)
 
-        changed_fields = set()
-        for name, value in write.effect.values.items():
-            was_written = any(are_equal(value, source.values.get(name, ())) for source in sources)
-            if was_written:
-                is_changed = are_equal(value, final_values[name]) and self._is_reversal(write, name, earlier)
-            else:
-                ends_as_usual = are_equal(final_values[name], self._item_values.get(name, ()))
-                is_changed = not ends_as_usual and (write.site, name) not in self._written_back_fields
-            if is_changed:
-                changed_fields.add(name)
-        if not changed_fields:
+    def _judge_field(self, write: OwnedEffect, name: str, history: _History, last_writes: _LastWrites) -> _Change:
+        """Return whether a write left a new value in a field of an item that the request had already written."""
+        value = write.effect.values[name]
+        final_value = last_writes.values[_identify_item(write.effect), name]
+        sources = history.list_sources(write, name)
+        if any(source.has(value) for source in sources):
+            is_changed = are_equal(value, final_value) and self._is_reversal(write, name, history)
+            is_doubtful = any(source.has_unknown for source in sources)
+        else:
+            ends_as_usual = are_equal(final_value, self._item_values.get(name, ()))
+            is_changed = not ends_as_usual and (write.site, name) not in self._written_back_fields
+            is_doubtful = is_unreadable(value) or any(source.may_have(value) for source in sources)
+        if not is_changed:
             return _Change.NO
-        doubtful_fields = self._find_doubtful_fields(sources, _select_other_sites(later, write.site))
-        return _Change.MAYBE if changed_fields <= doubtful_fields else _Change.YES
+        # A later write under another condition may restore the usual final value, as happens to a fencing token.
+        replacement = last_writes.find_replacement(write.site, name, after=history.length)
+        is_replaced = are_equal(replacement, self._final_values.get(name, ()))
+        return _Change.MAYBE if is_doubtful or is_replaced else _Change.YES
 
-    def _find_doubtful_fields(self, earlier: Sequence[Effect], later: Sequence[Effect]) -> set[str]:
-        """Return the fields in which a value that looks new may be no change.
-
-        The database may have computed that same value for an `earlier` write. Or a `later` write under another
-        condition may replace it with the usual final value, as happens to a fencing token.
-        """
-        computed = {name for effect in earlier for name, value in effect.values.items() if not value}
-        last_values = _collect_last_values(later)
-        replaced = {name for name, value in last_values.items() if are_equal(value, self._final_values.get(name, ()))}
-        return computed | replaced
-
-    def _is_reversal(self, write: OwnedEffect, name: str, earlier: Sequence[OwnedEffect]) -> bool:
+    def _is_reversal(self, write: OwnedEffect, name: str, history: _History) -> bool:
         """Return whether a repeated write puts an outdated value back in a field, such as "paid" after "shipped"."""
-        is_repeat = any(other.site == write.site for other in earlier)
-        field_writes = [other for other in earlier if name in other.effect.values]
-        positions = [index for index, other in enumerate(field_writes) if _is_same_item(other.effect, write.effect)]
-        if not is_repeat or not positions:
+        item_field = (_identify_item(write.effect), name)
+        previous = history.latest.get(item_field)
+        if previous is None or write.site not in history.sites:
             return False
         value = write.effect.values[name]
-        previous, *since_previous = field_writes[positions[-1] :]
         is_usual_final_value = are_equal(value, self._item_values.get(name, ()))
-        if is_usual_final_value and previous.effect.values[name]:
+        if is_usual_final_value and previous.value:
             return False
-
         # An update under another condition may have changed the same row, and this write may only repeat its value.
-        updates = [other for other in since_previous if _is_update(other, name, self._written_back_fields)]
-        if not all(update.effect.values[name] for update in updates):
-            return False  # the database computed a value, which may be this one
+        if are_equal(value, previous.value) or history.may_have_updated(name, value, after=previous.position):
+            return False
         # The right value may differ in every request, so it is recognised by the site that usually writes it last.
-        item_writes = [field_writes[index] for index in positions]
-        final_writes = [other for other in item_writes if (other.site, name) in self._final_writers]
-        return not any(are_equal(value, other.effect.values[name]) for other in (previous, *updates, *final_writes))
+        return not history.from_final_writers[item_field].has(value)
 
 
 def are_equal(value: Iterable[str], other: Iterable[str]) -> bool:
-    """Return whether two values share a digest."""
+    """Return whether two values are certainly equal. One that the database computes equals no other."""
     return not set(select_certain(value)).isdisjoint(other)
 
 
@@ -232,7 +309,7 @@ def _select_constants(samples: Iterable[tuple[str, Sequence[str]]]) -> dict[str,
     """Given pairs of a field and a value, return the fields that occur several times, always with the same value."""
     values_by_field = defaultdict(list)
     for name, value in samples:
-        values_by_field[name].append(set(value))
+        values_by_field[name].append(set(select_certain(value)))
     constants = {}
     for name, values in values_by_field.items():
         shared_digests = set.intersection(*values)
@@ -252,15 +329,6 @@ def _is_update(write: OwnedEffect, name: str, written_back: Collection[_SiteFiel
     return not is_insert and (write.site, name) not in written_back
 
 
-def _select_other_sites(writes: Iterable[OwnedEffect], site: Site) -> list[Effect]:
-    return [write.effect for write in writes if write.site != site]
-
-
-def _select_same_item(writes: Iterable[OwnedEffect], effect: Effect) -> list[Effect]:
-    return [write.effect for write in writes if _is_same_item(write.effect, effect)]
-
-
-def _is_same_item(effect: Effect, other: Effect) -> bool:
-    if effect.kind is not other.kind or effect.item != other.item:
-        return False
-    return effect.kind is not EffectKind.SQL or effect.target == other.target  # the same condition, in the same table
+def _identify_item(effect: Effect) -> _Item:
+    table = effect.target if effect.kind is EffectKind.SQL else ""
+    return effect.kind, table, effect.item

@@ -3,9 +3,10 @@
 `usual` has the site's effects in each request without a crash, and `crashed` its effects in the crashed request.
 """
 
+from collections import defaultdict
 from collections.abc import Sequence
 
-from celery_accounting.effects.digests import MAX_WORDS, NULL
+from celery_accounting.effects.digests import MAX_WORDS, NULL, select_certain
 from celery_accounting.effects.record import Effect
 
 _COMPARED_WORDS = MAX_WORDS * 3 // 4  # a few more words may push the last ones out of the record
@@ -52,11 +53,10 @@ def _has_other_word_count(usual: Sequence[Sequence[Effect]], crashed: Sequence[E
 
 def list_changed_fields(usual: Sequence[Sequence[Effect]], crashed: Sequence[Effect]) -> list[str]:
     """Return the fields that lack the value that they get in every request, or that are null only after the crash."""
-    names = dict.fromkeys(name for effect in crashed for name in effect.values)
+    usual_fields = [_collect_digests(effects) for effects in usual]
     changed = []
-    for name in names:
-        usual_digests = [_collect_digests(effects, name) for effects in usual]
-        crashed_digests = _collect_digests(crashed, name)
+    for name, crashed_digests in _collect_digests(crashed).items():
+        usual_digests = [fields.get(name, set()) for fields in usual_fields]
         is_newly_null = crashed_digests == {NULL} and NULL not in set.union(*usual_digests)
         constant = set.intersection(*usual_digests)
         lacks_constant = bool(constant) and constant.isdisjoint(crashed_digests)
@@ -77,5 +77,10 @@ def _collect_lengths(messages: Sequence[Effect]) -> set[int]:
     return {len(message.content) for message in messages}
 
 
-def _collect_digests(effects: Sequence[Effect], name: str) -> set[str]:
-    return {digest for effect in effects for digest in effect.values.get(name, ())}
+def _collect_digests(effects: Sequence[Effect]) -> dict[str, set[str]]:
+    """Return the digests of all the values of each field."""
+    fields = defaultdict[str, set[str]](set)
+    for effect in effects:
+        for name, value in effect.values.items():
+            fields[name].update(select_certain(value))
+    return fields

@@ -4,6 +4,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import cache
 from typing import NamedTuple
 
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
@@ -78,6 +79,7 @@ class EffectJudge:
         ignored_tasks = app.ignore if app else ()
         recordings = [self._drop_unrecorded_tasks(baseline.recording) for baseline in baselines]
         self._reference = Reference(recordings, ignored_tasks)
+        self._is_stable = cache(self._reference.is_stable)
         self._web_sites = {site for baseline in baselines for site in baseline.web_sites}
         self._usual_runs = _count_runs(self._baseline.probe, self._baseline.probe.own_tasks)
 
@@ -103,7 +105,7 @@ class EffectJudge:
 
     def is_web_effect(self, effect: Effect) -> bool:
         """Return whether the web server has this effect equally often in every request."""
-        return effect.site in self._web_sites and self._reference.is_stable(WEB, effect.site)
+        return effect.site in self._web_sites and self._is_stable(WEB, effect.site)
 
     def list_task_gaps(self, run: Delivery) -> list[NextEffect]:
         """Return the effects to crash a task before. Skip its first, and Celery's own publications for a canvas."""
@@ -140,7 +142,7 @@ class EffectJudge:
         completed = [
             operation
             for operation in _pair_starts_with_ends(records)
-            if self._reference.is_stable(owner, operation.end.effects[0].site)
+            if self._is_stable(owner, operation.end.effects[0].site)
         ]
         sites = [operation.start.effects[0].site for operation in completed]
         gaps = []
@@ -168,7 +170,7 @@ class EffectJudge:
         """Return whether a paused web request recorded every effect before a gap. A late agent misses early ones."""
         ends = [operation for operation in self._baseline.web_operations if operation.has_ended]
         usual_sites = [operation.effects[0].site for operation in ends if operation.effects]
-        stable_sites = [site for site in usual_sites if self._reference.is_stable(WEB, site)]
+        stable_sites = [site for site in usual_sites if self._is_stable(WEB, site)]
         recorded_sites = {effect.site for effect in _list_effects(_select_outside_tasks(probe))}
         return recorded_sites.issuperset(stable_sites[: gap.number - 1])
 
@@ -207,10 +209,13 @@ class EffectJudge:
     def wait_for_relay(self, probe: Probe, crash: Crash) -> None:
         """Wait until another process has produced the missing effects, or until the deadline."""
 
-        def has_all_effects() -> bool:
+        @cache  # most polls read nothing new
+        def has_all_effects(_records: int) -> bool:
             return not has_missing(self.compare(probe, crash, with_relayed=True))
 
-        probe.wait(has_all_effects, self._deadline, is_relay=True)
+        probe.wait(
+            lambda: has_all_effects(len(probe.operations) + len(probe.new_events)), self._deadline, is_relay=True
+        )
 
     def wait_for_web_effect(self, probe: Probe, seconds: float) -> bool:
         """Wait for one more of the web server's usual effects, and return whether it came."""
@@ -334,7 +339,8 @@ def _select_run_operations(probe: Probe, run: Delivery) -> list[Operation]:
     operations = [operation for operation in probe.operations if operation.task == run.task]
     # No earlier attempt is missing here, since each has at least published its retry.
     run_ids = list(dict.fromkeys(operation.run for operation in operations))
-    return [operation for operation in operations if run_ids.index(operation.run) + 1 == run.attempt]
+    attempt_ids = run_ids[run.attempt - 1 : run.attempt]
+    return [operation for operation in operations if operation.run in attempt_ids]
 
 
 def _pair_starts_with_ends(records: Sequence[Operation]) -> Iterator[_CompletedOperation]:
