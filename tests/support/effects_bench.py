@@ -114,8 +114,8 @@ class Bench:
     def calls(self):
         return self._http.calls
 
-    def start_worker(self, *options, python=sys.executable, **variables):
-        argv = [python, "-m", "celery", "-A", "tests.support.effects_app", "worker", "--without-mingle", *options]
+    def start_worker(self, *options, app="tests.support.effects_app", python=sys.executable, **variables):
+        argv = [python, "-m", "celery", "-A", app, "worker", "--without-mingle", *options]
         return self.start(argv, **variables)
 
     def start(self, argv, **variables):

@@ -1,0 +1,98 @@
+"""The proof's verdict on a task that runs twice, against dumps of its database. See docs/testing.md."""
+
+import os
+import re
+from collections import Counter
+from contextlib import ExitStack
+from functools import cache
+
+import pytest
+
+from tests.support.mariadb import mariadb
+from tests.support.postgres import postgres
+from tests.support.repeats.cases import STACKS, Stack, Variant, list_single_steps, make_case
+from tests.support.repeats.trial import open_shop
+
+
+@pytest.fixture
+def try_cases(tmp_path):
+    """Return a function that tries cases, stack by stack. It starts only the servers that they need."""
+
+    @cache
+    def start_server(server):
+        return servers.enter_context(server())
+
+    def create_database(stack):
+        if stack.database == "sqlite":
+            return f"sqlite:///{tmp_path}/{stack}.sqlite3"
+        if stack.database == "mariadb":
+            return start_server(mariadb).create_database()
+        return start_server(postgres).create_database().replace("postgresql", f"postgresql+{stack.driver}")
+
+    def try_all(cases):
+        trials = []
+        for stack in dict.fromkeys(case.stack for case in cases):
+            with open_shop(tmp_path / str(stack), stack, create_database(stack)) as shop:
+                trials += [print_unless_right(shop.try_case(case)) for case in cases if case.stack == stack]
+        return trials
+
+    with ExitStack() as servers:
+        yield try_all
+
+
+def print_unless_right(trial):
+    if trial.verdict != trial.truth:
+        print(f"\n{'WRONG' if trial.is_wrong else 'UNDECIDED'}: {trial}")  # noqa: T201
+    return trial
+
+
+def check_trials(trials):
+    totals = Counter(f"{trial.case.variant}: {trial.truth}, called {trial.verdict}" for trial in trials)
+    print("", *(f"{count:6} {result}" for result, count in sorted(totals.items())), sep="\n")  # noqa: T201
+    wrong = [f"{trial.case.name} on {trial.case.stack}" for trial in trials if trial.is_wrong]
+    are_decided = [trial.is_decided for trial in trials if trial.case.variant is not Variant.COLLEAGUE]
+
+    assert trials
+    assert wrong == []
+    assert sum(are_decided) >= 0.95 * len(are_decided)
+
+
+def select_steps(pattern):
+    return [case for stack in STACKS for case in list_single_steps(stack) if re.search(pattern, case.name)]
+
+
+def select_stacks(cases):
+    return [case for case in cases if re.search(os.environ.get("STACKS", ""), str(case.stack))]
+
+
+def test_generated_repeats_on_django_and_sqlite_are_judged_as_their_dumps_are(try_cases):
+    cases = [case for case in map(make_case, range(180)) if case.stack == Stack("django", "pysqlite")]
+    trials = try_cases(cases)
+
+    assert {trial.truth for trial in trials} == {"safe", "harmful"}
+    check_trials(trials)
+
+
+@pytest.mark.elsewhere
+def test_generated_repeats_on_every_stack_are_judged_as_their_dumps_are(try_cases):
+    samples = select_steps("sample_")
+    trials = try_cases([*samples, *map(make_case, range(200, 290))])
+
+    check_trials(trials)
+    assert all(trial.is_decided for trial in trials if trial.case in samples)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(0)  # each run has its own
+def test_a_range_of_seeds_has_no_wrong_verdict_and_is_nearly_all_decided(try_cases):
+    seeds = []
+    for span in os.environ.get("SEEDS", "0-1999").split(","):
+        first, _dash, last = span.partition("-")
+        seeds += range(int(first), int(last or first) + 1)
+    check_trials(try_cases(select_stacks(map(make_case, seeds))))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(0)
+def test_single_steps_have_no_wrong_verdict_and_are_nearly_all_decided(try_cases):
+    check_trials(try_cases(select_stacks(select_steps(os.environ.get("STEPS", "")))))
