@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from itertools import dropwhile, takewhile
 from types import FrameType
 from typing import Any
 
@@ -40,8 +41,7 @@ _REPLIES_WITH_COUNT = frozenset(
 )
 _SCRIPTS = ("EVAL", "EVALSHA", "FCALL")
 _ZADD_OPTIONS = ("NX", "XX", "GT", "LT", "CH", "INCR")
-_MAX_ZADD_OPTIONS = 4  # the most options that one ZADD can combine
-_MAX_OPTION_LENGTH = 3  # the options that change a reply's meaning, such as NX and GET, are this short
+_SET_COMPARISONS = ("IFEQ", "IFNE")  # a value follows these options
 _TTL = "\0ttl"  # stands for a key's expiry, as if it were a field
 # After one of these errors, no command has run.
 _ABORT_ERRORS = frozenset(("WatchError", "ExecAbortError", "NoScriptError", "DataError", "AuthenticationError"))
@@ -107,7 +107,7 @@ def _has_changed(name: str, command: Sequence[Any], reply: Any) -> bool:
     """Return whether a write changed anything, as far as its reply shows."""
     if isinstance(reply, Exception):
         return name in _SCRIPTS  # a script keeps what it wrote before the error
-    options = _read_options(command)
+    options = _read_options(name, command[2:])
     if name == "SET" and "GET" in options:
         key_existed = reply is not None  # the reply is the previous value
         if "NX" in options:
@@ -121,10 +121,14 @@ def _has_changed(name: str, command: Sequence[Any], reply: Any) -> bool:
     return True
 
 
-def _read_options(command: Sequence[Any]) -> set[str]:
-    """Return the short words after a command's name and key, in upper case."""
-    words = [word for word in command[2:] if isinstance(word, (str, bytes))]
-    return {_decode(word).upper() for word in words if len(word) <= _MAX_OPTION_LENGTH}
+def _read_options(name: str, operands: Sequence[Any]) -> set[str]:
+    """Return the options of a `SET` or a `ZADD`, in upper case. Only its position tells an option from a value."""
+    if name == "SET":  # value option ...
+        words = [_decode(word).upper() for word in operands[1:]]
+        return {word for previous, word in zip(["", *words], words) if previous not in _SET_COMPARISONS}
+    if name == "ZADD":  # option ... score member ...
+        return {_decode(word).upper() for word in takewhile(_is_zadd_option, operands)}
+    return set()
 
 
 def _describe_write(caller: Caller, name: str, arguments: Sequence[Any]) -> Effect:
@@ -133,7 +137,7 @@ def _describe_write(caller: Caller, name: str, arguments: Sequence[Any]) -> Effe
     if lock_method := _find_lock_method():
         action = Action.REMOVE if lock_method == "do_release" else Action.SET
         operands = ()  # a lock's token is random, so it is not compared
-    elif name == "ZADD" and "INCR" in map(_decode, operands[:_MAX_ZADD_OPTIONS]):
+    elif name == "ZADD" and "INCR" in _read_options(name, operands):
         action = Action.ADD
     else:
         action = _ACTIONS.get(name, Action.UNSURE)
@@ -178,7 +182,7 @@ def _split_operands(name: str, operands: Sequence[Any]) -> tuple[Sequence[Any], 
         other_keys = operands[1::2]
         return other_keys, list(zip(("", *other_keys), operands[::2]))
     if name == "ZADD":  # option ... score member ...
-        pairs = [word for word in operands if not _is_zadd_option(word)]
+        pairs = list(dropwhile(_is_zadd_option, operands))
         return pairs[1::2], list(zip(pairs[1::2], pairs[::2]))
     if name in ("HSET", "HMSET", "HSETNX", "SETBIT", "SETRANGE", "LSET", "JSON.SET"):  # field value ...
         return operands[::2], list(zip(operands[::2], operands[1::2]))
@@ -190,7 +194,7 @@ def _split_operands(name: str, operands: Sequence[Any]) -> tuple[Sequence[Any], 
 
 
 def _is_zadd_option(word: Any) -> bool:
-    return isinstance(word, (str, bytes)) and _decode(word) in _ZADD_OPTIONS
+    return isinstance(word, (str, bytes)) and _decode(word).upper() in _ZADD_OPTIONS
 
 
 def _find_lock_method() -> str:

@@ -141,6 +141,9 @@ def test_a_messages_constant_words_are_kept_until_its_amount_changes(bench, stat
         ("store.set('a', 1)", "redis set, redis set"),
         ("store.set('a', store.get('a') or b'', ex=60); store.set('a', store.get('a') + b'x')", "redis set, " * 3 + "redis set"),  # noqa: E501
         ("store.set('a', os.urandom(4), nx=True)", "redis set"),
+        ("store.set('a', 'get', nx=True); store.set('b', 'get', xx=True)", "redis set"),  # a value, not an option
+        ("store.zadd('a', {'INCR': 1, 'nx': 2})", "redis set, redis set"),
+        ("store.execute_command('zadd', 'a', 'incr', 1, 'b', as_score=True)", "redis add, redis add"),
         ("store.sadd('a', 1)", "redis set"),
         ("store.hset('a', mapping={'b': 1, 'c': 2})", "redis set, redis set"),
         ("store.zadd('a', {'b': 1})", "redis set, redis set"),
