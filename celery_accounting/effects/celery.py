@@ -15,6 +15,8 @@ from celery_accounting.effects.runs import RUNS, Run, current_run
 from celery_accounting.effects.transactions import find_uncommitted
 from celery_accounting.effects.web import watch_constructor
 
+_HEADERS_INDEX = 8  # the position of `headers` among the arguments of `Producer.publish` after the body
+
 
 def watch_application(module: Any) -> None:
     watch_constructor(module.Celery)
@@ -89,10 +91,10 @@ def _record_pending_effects(run: Run) -> None:
         guard(callback)
 
 
-def _describe_publication(_producer: Any, body: Any = None, *_args: Any, **options: Any) -> Intent | None:
+def _describe_publication(_producer: Any, body: Any = None, *args: Any, **options: Any) -> Intent | None:
     """Describe a call of kombu's `Producer.publish`."""
-    headers = options.get("headers") or {}
-    is_protocol_2 = "task" in headers
+    headers = args[_HEADERS_INDEX] if len(args) > _HEADERS_INDEX else options.get("headers")
+    is_protocol_2 = "task" in (headers or ())
     message = headers if is_protocol_2 else body
     is_task = isinstance(message, Mapping) and "task" in message and "id" in message
     if not is_task:

@@ -4,12 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import wraps
-from inspect import iscoroutinefunction
+from inspect import CO_VARARGS, CO_VARKEYWORDS, iscoroutinefunction
+from itertools import islice
+from types import CodeType, FunctionType
 from typing import Any, TypeVar
 
 from celery_accounting.effects.recorder import RECORDER, Intent, guard, in_watched_call
 
 _Result = TypeVar("_Result")
+
+_FORWARDER = """
+def bind(_accounting_wrapper, _accounting_original):
+    {define} call({parameters}):
+        return {wait} _accounting_wrapper(_accounting_original, {arguments})
+    return call
+"""
 
 _watched_classes: dict[tuple[type, type], type] = {}
 
@@ -84,21 +93,60 @@ def call_watched(intent: Intent | None, function: Callable[..., _Result], /, *ar
 
 
 def wrap(owner: Any, name: str, wrapper: Callable[..., Any]) -> None:
-    """Make `owner.name(*args)` call `wrapper(original, *args)`, unless it does so already."""
+    """Make `owner.name(*args)` call `wrapper(original, *args)`, unless it does so already.
+
+    For a Python function, `wrapper` receives by position every argument that can be passed so, defaults included.
+    """
     original = getattr(owner, name)
     if getattr(original, "_celery_accounting", None) is wrapper:
         return
-
-    def call(*args: Any, **kwargs: Any) -> Any:
-        return wrapper(original, *args, **kwargs)
-
-    async def call_async(*args: Any, **kwargs: Any) -> Any:
-        return await wrapper(original, *args, **kwargs)
-
-    replacement: Any = call_async if iscoroutinefunction(original) else call
-    replacement = wraps(original)(replacement)
+    replacement: Any = wraps(original)(_make_forwarder(original, wrapper))
     replacement._celery_accounting = wrapper
     setattr(owner, name, replacement)
+
+
+def _make_forwarder(original: Any, wrapper: Callable[..., Any]) -> Any:
+    """Return a function that has the parameters of `original`, and passes them to `wrapper`.
+
+    `functools.wraps` is not enough: SQLAlchemy, for example, reads a constructor's code to see which options it takes.
+    """
+    is_python = type(original) is FunctionType
+    is_async = iscoroutinefunction(original)
+    parameters = arguments = ["*args", "**kwargs"]
+    if is_python:
+        parameters, arguments = _list_parameters(original.__code__)
+    source = _FORWARDER.format(
+        define="async def" if is_async else "def",
+        wait="await" if is_async else "",
+        parameters=", ".join(parameters),
+        arguments=", ".join(arguments),
+    )
+    namespace: dict[str, Any] = {}
+    # With this module's globals, `origin` recognises the function's frames as the agent's.
+    exec(compile(source, "<celery_accounting>", "exec"), globals(), namespace)  # noqa: S102 - only parameters' names
+    forwarder = namespace["bind"](wrapper, original)
+    if is_python:
+        forwarder.__defaults__ = original.__defaults__
+        forwarder.__kwdefaults__ = original.__kwdefaults__
+    return forwarder
+
+
+def _list_parameters(code: CodeType) -> tuple[list[str], list[str]]:
+    """Return a function's parameters as its `def` has them, and as the arguments of a call that passes them on."""
+    names = iter(code.co_varnames)
+    positional = list(islice(names, code.co_argcount))
+    keyword_only = list(islice(names, code.co_kwonlyargcount))
+    other_positional = [f"*{next(names)}"] if code.co_flags & CO_VARARGS else []
+    other_keywords = [f"**{next(names)}"] if code.co_flags & CO_VARKEYWORDS else []
+
+    parameters = positional + other_positional
+    if code.co_posonlyargcount:
+        parameters.insert(code.co_posonlyargcount, "/")
+    if keyword_only and not other_positional:
+        parameters.append("*")
+    parameters += keyword_only + other_keywords
+    keywords = [f"{name}={name}" for name in keyword_only]
+    return parameters, positional + other_positional + keywords + other_keywords
 
 
 def make_watched_class(factory: Any, watcher: Any) -> Any:
@@ -113,5 +161,6 @@ def make_watched_class(factory: Any, watcher: Any) -> Any:
     if key not in _watched_classes:
         is_c_class = issubclass(watcher, factory)
         bases = (watcher,) if is_c_class else (factory, watcher)
-        _watched_classes[key] = type(factory.__name__, bases, {"__module__": factory.__module__})
+        namespace = {name: getattr(factory, name) for name in ("__module__", "__qualname__", "__doc__")}
+        _watched_classes[key] = type(factory.__name__, bases, namespace)
     return _watched_classes[key]

@@ -27,7 +27,8 @@ def _inherit_run(thread: Any) -> None:
 def _submit(submit: Callable[..., Any], executor: Any, /, *args: Any, **kwargs: Any) -> Any:
     """Submit a function to a thread pool, so that its effects belong to the current run."""
     run = current_run.get()
-    if not args or not run:
+    pickles_work = any(cls.__name__ == "InterpreterPoolExecutor" for cls in type(executor).__mro__)
+    if not args or not run or pickles_work:
         return submit(executor, *args, **kwargs)
     function, *function_args = args
 
