@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from celery_accounting.effects import files
+from celery_accounting.effects import files, sessions
 from celery_accounting.effects.origin import add_package, get_package
 from celery_accounting.effects.patching import watch_before, watch_call, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
@@ -62,6 +62,7 @@ def _start_run(task: Any, task_id: str) -> None:
     RUNS.is_worker = True
     RUNS.running[run] = None
     current_run.set(run)
+    sessions.forget_sessions()
     RECORDER.note_blind_spots(run)
     files.watch_held_files(run)
 
@@ -117,7 +118,8 @@ def _describe_publication(_producer: Any, body: Any = None, *args: Any, **option
             return []
         return mark_unsure([effect])
 
-    return Intent(effect, conclude, find_uncommitted())
+    uncommitted = find_uncommitted() or guard(sessions.find_unflushed)
+    return Intent(effect, conclude, uncommitted)
 
 
 def _describe_other_message() -> Intent | None:

@@ -6,11 +6,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from celery_accounting.effects import connections
 from celery_accounting.effects.origin import add_callback, add_package
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import Intent, describe_unseen, guard, locate_call
-from celery_accounting.effects.transactions import Connection, is_watched
+from celery_accounting.effects.transactions import is_watched
 
 
 def watch_settings(module: Any) -> None:
@@ -29,12 +30,24 @@ def watch_cursors(module: Any) -> None:
 def watch_connections(module: Any) -> None:
     wrap(module.BaseDatabaseWrapper, "_commit", _commit)
     watch_before(module.BaseDatabaseWrapper, "on_commit", _note_callback)
-    for name in ("_rollback", "close", "connect"):
-        watch_before(module.BaseDatabaseWrapper, name, _discard_writes)
+    watch_before(module.BaseDatabaseWrapper, "_rollback", _discard_writes)
+    watch_before(module.BaseDatabaseWrapper, "close", _forget_connection)
+    wrap(module.BaseDatabaseWrapper, "connect", _connect)
 
 
 def _discard_writes(database: Any) -> None:
-    _get_connection(database).transaction.clear()
+    connections.discard_writes(database.connection)
+
+
+def _forget_connection(database: Any) -> None:
+    connections.forget(database.connection)
+
+
+def _connect(connect: Callable[..., Any], database: Any, /, *args: Any, **kwargs: Any) -> Any:
+    guard(_forget_connection, database)
+    result = connect(database, *args, **kwargs)
+    guard(connections.note_opened, database.connection)
+    return result
 
 
 def _note_callback(_database: Any, func: object, *_args: Any, **_kwargs: Any) -> None:
@@ -52,14 +65,6 @@ def _add_packages(settings: Any) -> None:
         add_package(getattr(settings, name, ""))
 
 
-def _get_connection(database: Any) -> Connection:
-    """Return the recorder's state for a Django connection, creating it on first use."""
-    if "_accounting_connection" not in vars(database):
-        database._accounting_connection = Connection()
-    connection: Connection = database._accounting_connection
-    return connection
-
-
 def _execute(execute: Callable[..., Any], cursor: Any, sql: Any, parameters: Any, *others: Any, is_many: bool) -> Any:
     """Run and record a statement of a Django cursor, unless another watcher records it."""
     if is_watched(cursor.db.connection):
@@ -70,14 +75,17 @@ def _execute(execute: Callable[..., Any], cursor: Any, sql: Any, parameters: Any
 
     is_composed = hasattr(sql, "as_string")  # it was built with `psycopg.sql`
     text = guard(sql.as_string, cursor.cursor) if is_composed else sql
-    connection = _get_connection(cursor.db)
-    return connection.execute(send, cursor.cursor, text, parameters, is_many=is_many, autocommits=cursor.db.autocommit)
+    raw_connection = cursor.db.connection
+    connection = connections.track(raw_connection)
+    autocommits = bool(guard(connections.begin_statement, raw_connection, text, is_orm_autocommit=cursor.db.autocommit))
+    return connection.execute(send, cursor.cursor, text, parameters, is_many=is_many, autocommits=autocommits)
 
 
 def _commit(commit: Callable[..., Any], database: Any) -> Any:
     if is_watched(database.connection):
         return commit(database)
-    return _get_connection(database).commit(partial(commit, database), database.connection)
+    guard(connections.check_missed_end, database.connection)
+    return connections.track(database.connection).commit(partial(commit, database), database.connection)
 
 
 def _check_attribute(cursor: Any, name: str) -> Intent | None:

@@ -10,12 +10,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from celery_accounting.effects import connections
 from celery_accounting.effects.drivers import add_connection, describe_copy, describe_use
 from celery_accounting.effects.patching import make_watched_class, watch_before, wrap
 from celery_accounting.effects.recorder import guard
 
 _driver = sys.modules["psycopg2._psycopg"]
 _Cursor = type("cursor", (_driver.cursor,), {})
+_BLOCKS_IGNORE_AUTOCOMMIT = not _driver.__version__.startswith(("2.7", "2.8"))
 
 
 def watch(module: Any) -> None:
@@ -23,10 +25,25 @@ def watch(module: Any) -> None:
         watch_before(_Cursor, method, partial(describe_use, "psycopg2"))
     for method in ("callproc", "copy_from", "copy_expert"):
         watch_before(_Cursor, method, partial(describe_copy, "psycopg2"))
+    connections.watch_cursor_class(_Cursor)
+    connections.watch_class(_Connection)
+    for method in ("reset", "set_isolation_level"):
+        wrap(_Connection, method, connections.roll_back)
     wrap(module, "_connect", _connect)  # `connect` calls it, even if the application has imported that already
 
 
 class _Connection(_driver.connection):  # type: ignore[misc,name-defined]
+    _accounting_is_in_block = False  # `with connection:` is holding a transaction open, even in autocommit mode
+
+    def __enter__(self) -> Any:
+        connection = super().__enter__()
+        self._accounting_is_in_block = _BLOCKS_IGNORE_AUTOCOMMIT
+        return connection
+
+    def __exit__(self, *error: object) -> Any:
+        self._accounting_is_in_block = False
+        return super().__exit__(*error)  # it calls `commit` or `rollback`
+
     def cursor(self, name: Any = None, cursor_factory: Any = None, *args: Any, **kwargs: Any) -> Any:
         factory = _add_watcher(cursor_factory or self.cursor_factory or _driver.cursor, _Cursor)
         return super().cursor(name, factory, *args, **kwargs)

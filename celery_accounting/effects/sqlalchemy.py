@@ -5,19 +5,18 @@ The dialects' methods are wrapped, because SQLAlchemy has no event after a commi
 
 from __future__ import annotations
 
-import weakref
 from collections.abc import Callable
 from functools import partial
+from inspect import isfunction
 from typing import Any
 
+from celery_accounting.effects import connections
 from celery_accounting.effects.origin import find_calling_module
 from celery_accounting.effects.patching import watch_before, wrap
-from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_accounting.effects.recorder import RECORDER, Intent, describe_unseen, guard, locate_call
-from celery_accounting.effects.transactions import Connection, is_watched, register_open_transaction
+from celery_accounting.effects.record import EffectKind
+from celery_accounting.effects.recorder import Intent, describe_unseen, guard, locate_call
+from celery_accounting.effects.transactions import is_watched
 
-# By the `id` of a driver's connection, until its transaction ends: that connection, and its writes.
-_connections: dict[int, tuple[Any, Connection]] = {}
 _watched_dialects: set[type] = set()
 
 
@@ -33,10 +32,13 @@ def watch_dialects(module: Any) -> None:
 
 def watch_pool(module: Any) -> None:
     watch_before(module._ConnectionFairy, "cursor", _check_cursor)
+    wrap(module._ConnectionRecord, "get_connection", _check_out)
 
 
-def watch_sessions(module: Any) -> None:
-    watch_before(module.Session, "_save_impl", _note_pending)
+def _check_out(get_connection: Callable[..., Any], record: Any) -> Any:
+    raw_connection = get_connection(record)
+    guard(connections.note_opened, raw_connection)
+    return raw_connection
 
 
 def _watch_dialect(dialect: type) -> None:
@@ -44,7 +46,8 @@ def _watch_dialect(dialect: type) -> None:
     for base in set(dialect.__mro__) - _watched_dialects:
         _watched_dialects.add(base)
         for name in _WRAPPERS.keys() & vars(base).keys():
-            wrap(base, name, _WRAPPERS[name])
+            if isfunction(vars(base)[name]):
+                wrap(base, name, _WRAPPERS[name])
 
 
 def _unwrap(connection: Any) -> Any:
@@ -56,27 +59,21 @@ def _unwrap(connection: Any) -> Any:
     return connection.connection  # SQLAlchemy 1.4
 
 
-def _execute(  # noqa: PLR0917 - it mirrors the signature of `do_execute`
-    execute: Callable[..., Any],
-    dialect: Any,
-    cursor: Any,
-    statement: Any,
-    parameters: Any,
-    context: Any = None,
-    *,
-    is_many: bool = False,
-) -> Any:
-    def send(values: Any) -> Any:
-        return execute(dialect, cursor, statement, values, context)
+def _execute(execute: Callable[..., Any], /, *args: Any, is_many: bool = False, **kwargs: Any) -> Any:
+    """Run `do_execute` or `do_executemany`. A third party's dialect may take more arguments."""
+    dialect, cursor, statement, parameters, *others = args
 
+    def send(values: Any) -> Any:
+        return execute(dialect, cursor, statement, values, *others, **kwargs)
+
+    context = others[0] if others else kwargs.get("context")
     return _run_statement(send, cursor, statement, parameters, context, is_many=is_many)
 
 
-def _execute_plain(execute: Callable[..., Any], dialect: Any, cursor: Any, statement: Any, context: Any = None) -> Any:
-    def send(_values: Any) -> Any:
-        return execute(dialect, cursor, statement, context)
-
-    return _run_statement(send, cursor, statement, parameters=(), context=context)
+def _execute_plain(execute: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    _dialect, cursor, statement, *others = args
+    context = others[0] if others else kwargs.get("context")
+    return _run_statement(lambda _values: execute(*args, **kwargs), cursor, statement, parameters=(), context=context)
 
 
 def _run_statement(
@@ -87,47 +84,56 @@ def _run_statement(
     raw_connection = _unwrap(proxy)
     if is_watched(raw_connection):
         return send(parameters)
-    _raw, connection = _connections.setdefault(id(raw_connection), (raw_connection, Connection()))
-    autocommits = bool(guard(_is_autocommit, raw_connection, context))
+    connection = connections.track(raw_connection)
+    autocommits = bool(guard(_begin_statement, raw_connection, statement, context))
     return connection.execute(send, cursor, statement, parameters, is_many=is_many, autocommits=autocommits)
 
 
-def _is_autocommit(raw_connection: Any, context: Any) -> bool:
-    """Return whether each statement commits by itself. Ask the driver, or else SQLAlchemy's options."""
-    if type(raw_connection).__module__ == "sqlite3":
-        return raw_connection.isolation_level is None
-    autocommit = getattr(raw_connection, "autocommit", None)
-    if isinstance(autocommit, bool):
-        return autocommit
-    if hasattr(raw_connection, "get_autocommit"):  # MySQL's drivers
-        return bool(raw_connection.get_autocommit())
+def _begin_statement(raw_connection: Any, statement: Any, context: Any) -> bool:
+    is_autocommit = context is not None and _has_autocommit_option(context)
+    return connections.begin_statement(raw_connection, statement, is_orm_autocommit=is_autocommit)
+
+
+def _has_autocommit_option(context: Any) -> bool:
     dialect_level = getattr(context.dialect, "isolation_level", None)
     engine_level = getattr(context.dialect, "_on_connect_isolation_level", dialect_level)
     level = context.execution_options.get("isolation_level", engine_level)
     return bool(level == "AUTOCOMMIT")
 
 
-def _pop_connection(proxy: Any) -> tuple[Any, Connection]:
-    """Remove and return an entry of `_connections`; an empty one if no statement has run."""
-    return _connections.pop(id(_unwrap(proxy)), (None, Connection()))
+def _commit(commit: Callable[..., Any], dialect: Any, proxy: Any, /, *args: Any, **kwargs: Any) -> Any:
+    raw_connection = _unwrap(proxy)
+    guard(connections.check_missed_end, raw_connection)
+    return _run_commit(partial(commit, dialect, proxy, *args, **kwargs), raw_connection)
 
 
-def _commit(commit: Callable[..., Any], dialect: Any, dbapi_connection: Any) -> Any:
-    raw_connection, connection = _pop_connection(dbapi_connection)
-    return connection.commit(partial(commit, dialect, dbapi_connection), raw_connection)
-
-
-def _discard_writes(end: Callable[..., Any], dialect: Any, dbapi_connection: Any) -> Any:
-    """Forget a connection's uncommitted writes, then let `end` roll it back or close it."""
-    _raw, connection = _pop_connection(dbapi_connection)
-    connection.transaction.clear()
-    return end(dialect, dbapi_connection)
-
-
-def _commit_prepared(commit: Callable[..., Any], dialect: Any, connection: Any, *args: Any, **kwargs: Any) -> Any:
+def _commit_prepared(commit: Callable[..., Any], dialect: Any, connection: Any, /, *args: Any, **kwargs: Any) -> Any:
     """Run and record the second phase of a two-phase commit."""
-    raw_connection, watched_connection = _pop_connection(connection.connection)
-    return watched_connection.commit(partial(commit, dialect, connection, *args, **kwargs), raw_connection)
+    return _run_commit(partial(commit, dialect, connection, *args, **kwargs), _unwrap(connection.connection))
+
+
+def _run_commit(commit: Callable[[], Any], raw_connection: Any) -> Any:
+    if is_watched(raw_connection):
+        return commit()
+    return connections.track(raw_connection).commit(commit, raw_connection)
+
+
+def _roll_back(roll_back: Callable[..., Any], dialect: Any, proxy: Any, /, *args: Any, **kwargs: Any) -> Any:
+    guard(connections.discard_writes, _unwrap(proxy))
+    return roll_back(dialect, proxy, *args, **kwargs)
+
+
+def _roll_back_prepared(end: Callable[..., Any], dialect: Any, connection: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Roll back a two-phase transaction. Once prepared, it looks to the driver as if it had ended already."""
+    raw_connection = _unwrap(connection.connection)
+    if not is_watched(raw_connection):
+        connections.track(raw_connection).transaction.clear()
+    return end(dialect, connection, *args, **kwargs)
+
+
+def _close(close: Callable[..., Any], dialect: Any, proxy: Any, /, *args: Any, **kwargs: Any) -> Any:
+    guard(connections.forget, _unwrap(proxy))
+    return close(dialect, proxy, *args, **kwargs)
 
 
 _WRAPPERS: dict[str, Callable[..., Any]] = {
@@ -136,9 +142,10 @@ _WRAPPERS: dict[str, Callable[..., Any]] = {
     "do_execute_no_params": _execute_plain,
     "do_commit": _commit,
     "do_commit_twophase": _commit_prepared,
-    "do_rollback": _discard_writes,
-    "do_close": _discard_writes,
-    "do_terminate": _discard_writes,
+    "do_rollback": _roll_back,
+    "do_rollback_twophase": _roll_back_prepared,
+    "do_close": _close,
+    "do_terminate": _close,
 }
 
 
@@ -150,21 +157,3 @@ def _check_cursor(proxy: Any, *_args: Any, **_kwargs: Any) -> Intent | None:
         return None
     driver = type(raw_connection).__module__.partition(".")[0]
     return describe_unseen(EffectKind.DRIVER, driver, locate_call())
-
-
-def _note_pending(session: Any, state: Any) -> None:
-    """Count the first object added to a session as an uncommitted write, although no statement has run yet."""
-    if session._new:
-        return
-    caller = RECORDER.find_caller()
-    if not caller:
-        return
-    table = str(getattr(state.mapper.local_table, "name", "*")).lower()
-    effect = caller.make_effect(EffectKind.SQL, table, Action.ADD)
-    state_reference = weakref.ref(state)
-
-    def find_write() -> Effect | None:
-        is_pending = getattr(state_reference(), "pending", False)
-        return effect if is_pending else None
-
-    register_open_transaction(find_write)

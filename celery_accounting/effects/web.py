@@ -8,10 +8,12 @@ from typing import Any
 from celery_accounting.effects.origin import add_package, find_calling_module, scheduling_origin
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.recorder import locate_call
+from celery_accounting.effects.sessions import forget_sessions
 
 
 def watch_flask(module: Any) -> None:
     watch_constructor(module.Flask)
+    watch_before(module.Flask, "wsgi_app", forget_sessions)
 
 
 def watch_fastapi(module: Any) -> None:
@@ -29,11 +31,13 @@ def _note_origin(task: Any, /, *_args: Any, **_kwargs: Any) -> None:
 
 async def _run_background_task(run: Callable[..., Any], task: Any) -> Any:
     """Run a Starlette background task, which keeps the line that scheduled it as its origin."""
-    token = scheduling_origin.set(getattr(task, "_accounting_origin", None))
+    outer_origin = scheduling_origin.get()
+    scheduling_origin.set(getattr(task, "_accounting_origin", None))
     try:
         return await run(task)
     finally:
-        scheduling_origin.reset(token)
+        # `reset` would fail for an abandoned coroutine, which is closed in another context.
+        scheduling_origin.set(outer_origin)
 
 
 def watch_constructor(application_class: type) -> None:
