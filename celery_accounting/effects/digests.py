@@ -69,6 +69,7 @@ class Digests:
 
     def __init__(self, lease: bytes) -> None:
         """`lease` has the salt and, on a second line, the epoch seconds at which the current request began."""
+        self.lease = lease
         salt, _newline, began = lease.partition(b"\n")
         self._began = int(began) if began.isdigit() else None
         self._hash = blake2b(blake2b(salt).digest(), digest_size=8) if salt else None

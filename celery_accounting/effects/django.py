@@ -11,7 +11,7 @@ from celery_accounting.effects.origin import add_callback, add_package
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import Intent, describe_unseen, guard, locate_call
-from celery_accounting.effects.transactions import is_watched
+from celery_accounting.effects.transactions import Backend, is_watched
 
 
 def watch_settings(module: Any) -> None:
@@ -78,7 +78,14 @@ def _execute(execute: Callable[..., Any], cursor: Any, sql: Any, parameters: Any
     raw_connection = cursor.db.connection
     connection = connections.track(raw_connection)
     autocommits = bool(guard(connections.begin_statement, raw_connection, text, is_orm_autocommit=cursor.db.autocommit))
-    return connection.execute(send, cursor.cursor, text, parameters, is_many=is_many, autocommits=autocommits)
+    backend = Backend(cursor.db.vendor, raw_connection, partial(_connect_again, cursor.db))
+    return connection.execute(
+        send, cursor.cursor, text, parameters, is_many=is_many, autocommits=autocommits, backend=backend
+    )
+
+
+def _connect_again(database: Any) -> Any:
+    return database.get_new_connection(database.get_connection_params())
 
 
 def _commit(commit: Callable[..., Any], database: Any) -> Any:

@@ -15,6 +15,7 @@ from celery_accounting.event import _StrEnum
 VERSION = 2
 _READABLE_VERSIONS = (1, 2)  # version 1 has no observed rows
 SUFFIX = ".effects.jsonl"
+OWN_VALUE = "own"  # the step of a column that is computed from its own value, whatever the difference
 _ENCODER = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 
 

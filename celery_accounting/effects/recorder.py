@@ -342,7 +342,7 @@ def guard(function: Callable[..., _Result], /, *args: Any, **kwargs: Any) -> _Re
     try:
         return function(*args, **kwargs)
     except Exception as exc:
-        if _comes_from_signal(exc):
+        if comes_from_signal(exc):
             raise
         with suppress(Exception):
             failure = make_unseen(EffectKind.DRIVER, f"{AGENT} ({type(exc).__name__})")
@@ -351,7 +351,7 @@ def guard(function: Callable[..., _Result], /, *args: Any, **kwargs: Any) -> _Re
         return None
 
 
-def _comes_from_signal(error: Exception) -> bool:
+def comes_from_signal(error: Exception) -> bool:
     """Return whether a signal handler raised an error, as for a soft time limit. The application must get it."""
     if type(error).__name__ == "SoftTimeLimitExceeded":
         return True

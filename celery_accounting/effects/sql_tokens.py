@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from decimal import Decimal
+from typing import Any, NamedTuple
 
 _TOKEN = re.compile(
     r"""
@@ -32,6 +33,7 @@ class Token(NamedTuple):
     kind: str  # the name of a group of `_TOKEN`
     text: str  # a word or a name in lower case, without quotes; for a parameter, its position
     depth: int  # how many parentheses enclose it
+    source: str  # as it was written, after a space if it did not touch the previous token
     key: int | str = 0  # a parameter's index or name
 
     @property
@@ -44,6 +46,10 @@ class Token(NamedTuple):
         """Whether it can name a table, a column or a function."""
         return self.kind in ("word", "name")
 
+    @property
+    def is_value(self) -> bool:
+        return self.kind in ("parameter", "number", "text")
+
 
 Tokens = Sequence[Token]
 
@@ -54,23 +60,26 @@ def tokenize(sql: str) -> Iterator[Token]:
     uses_percent = any(match.lastgroup == "parameter" and match[0].startswith("%") for match in matches)
     depth = 0
     parameter_count = 0
+    space = ""
     for match in matches:
         kind = match.lastgroup
         text = match[0]
+        source = space + text
+        space = "" if kind else " "
         if kind == "parameter" and uses_percent and not text.startswith("%"):
             kind = "sign"  # such as PostgreSQL's operator `?`
 
         if kind == "parameter":
-            yield Token(kind, str(parameter_count), depth, _read_parameter_key(text, parameter_count))
+            yield Token(kind, str(parameter_count), depth, source, _read_parameter_key(text, parameter_count))
             parameter_count += 1
         elif kind == "text":
-            yield Token(kind, text, depth)
+            yield Token(kind, text, depth, source)
         elif kind == "name":
-            yield Token(kind, text[1:-1].lower(), depth)
+            yield Token(kind, text[1:-1].lower(), depth, source)
         elif kind:
             if text in (")", "]"):
                 depth -= 1
-            yield Token(kind, text.lower(), depth)
+            yield Token(kind, text.lower(), depth, source)
             if text in ("(", "["):
                 depth += 1
 
@@ -86,6 +95,42 @@ def _read_parameter_key(placeholder: str, position: int) -> int | str:
     if name.isdecimal():
         return int(name) - 1
     return name or position
+
+
+def read_value(token: Token, parameters: Any) -> object:
+    """Return the value of a parameter or a literal, and the text of any other token."""
+    if token.kind == "parameter":
+        return _read_parameter(token, parameters)
+    if token.kind == "text":
+        opening_quote = token.text.find("'")
+        return token.text[opening_quote + 1 : -1].replace("''", "'")
+    if token.kind == "number":
+        return Decimal(token.text)
+    return token.text
+
+
+def _read_parameter(token: Token, parameters: Any) -> object:
+    """Look up a placeholder's value in a mapping or a sequence of parameters."""
+    key = token.key
+    try:
+        if hasattr(parameters, "keys"):
+            name = key if isinstance(key, str) else str(key + 1)  # `:1` has the index 0
+            return parameters[name]
+        index = key if isinstance(key, int) else int(token.text)  # a name counts by its position
+        return parameters[index]
+    except (LookupError, TypeError):
+        return token.source  # it is really an operator or a variable, such as PostgreSQL's `?`
+
+
+def simplify_expression(tokens: Tokens) -> Tokens:
+    """Drop parentheses, table names and simple casts: `("t"."n" + %s::integer)` gives `n + %s`."""
+    kept = []
+    for index, token in enumerate(tokens):
+        is_qualifier = get_word(tokens, index + 1) == "." and token.text not in ("excluded", "new")
+        is_cast = token.kind == "cast" or (index > 0 and tokens[index - 1].kind == "cast")
+        if not is_qualifier and not is_cast and token.word not in ("(", ")", "."):
+            kept.append(token)
+    return kept
 
 
 def split_tokens(tokens: Tokens, separator: str = ",") -> list[list[Token]]:

@@ -15,7 +15,7 @@ from celery_accounting.effects.origin import find_calling_module
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import Intent, describe_unseen, guard, locate_call
-from celery_accounting.effects.transactions import is_watched
+from celery_accounting.effects.transactions import Backend, is_watched
 
 _watched_dialects: set[type] = set()
 
@@ -86,7 +86,16 @@ def _run_statement(
         return send(parameters)
     connection = connections.track(raw_connection)
     autocommits = bool(guard(_begin_statement, raw_connection, statement, context))
-    return connection.execute(send, cursor, statement, parameters, is_many=is_many, autocommits=autocommits)
+    vendor = getattr(getattr(context, "dialect", None), "name", "")
+    backend = Backend(vendor, raw_connection, partial(_connect_again, context))
+    return connection.execute(
+        send, cursor, statement, parameters, is_many=is_many, autocommits=autocommits, backend=backend
+    )
+
+
+def _connect_again(context: Any) -> Any:
+    """Open a connection outside the engine's pool, which may have none to spare."""
+    return context.root_connection.engine.pool._invoke_creator(None)
 
 
 def _begin_statement(raw_connection: Any, statement: Any, context: Any) -> bool:

@@ -19,15 +19,14 @@ from celery_accounting.effects.origin import carried_origin
 from celery_accounting.effects.patching import call_watched, make_watched_class, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Intent, guard, locate_call, mark_unsure
+from celery_accounting.effects.rows.sqlite import SqliteReader
 from celery_accounting.effects.sql import PLAIN_READ, Statement, Verb
 from celery_accounting.effects.transactions import (
-    UNKNOWN_ROWS,
     Savepoint,
     Transaction,
-    Write,
     open_writes,
-    prepare_statement,
 )
+from celery_accounting.effects.writes import UNKNOWN_ROWS, Write, prepare_statement
 
 _LEGACY = -1  # `sqlite3.LEGACY_TRANSACTION_CONTROL`, the only mode before Python 3.12
 _FACTORY_INDEX = 5  # the position of `factory` among the arguments of `connect`
@@ -248,47 +247,40 @@ def _run_write(cursor: _Cursor, send: Callable[[], Any], write: Write, *, is_scr
             _buffer_rows(cursor)
         return result
 
+    def count_rows() -> int:
+        """Return how many rows the statement changed, without those of its triggers if SQLite tells them apart."""
+        changed_rows: int = connection.total_changes - changes_before
+        if not changed_rows:  # a statement such as `DROP TABLE` has an effect without rows
+            return 0 if write.statement.first_word else UNKNOWN_ROWS
+        if is_script or not write.statement.counts_rows:
+            return UNKNOWN_ROWS
+        return len(cursor._accounting_rows) if cursor._accounting_rows else cursor.rowcount
+
     def conclude(_result: Any, error: BaseException | None) -> list[Effect]:
         changed_rows = connection.total_changes - changes_before
         if error is not None:  # `executemany` and a script keep what they did before an error
             return mark_unsure(write.describe(changed_rows))
-        return _describe_success(cursor, write, changed_rows, is_script=is_script)
+        direct_rows = count_rows()
+        return write.describe(changed_rows if changed_rows and direct_rows <= 0 else direct_rows)
 
     has_implicit_begin = _is_legacy_mode(connection) and connection.isolation_level is not None
     begins_transaction = has_implicit_begin and write.statement.counts_rows and not is_script
-    if not connection.in_transaction and not begins_transaction:
-        intent = guard(write.make_intent, conclude)
-        return call_watched(intent, send_and_fetch)
+    autocommits = not connection.in_transaction and not begins_transaction
+    reads_past = not autocommits and not is_script and not connection._accounting_transaction.has_write_lock
+    run = partial(write.run, send_and_fetch, partial(SqliteReader, connection, reads_past=reads_past), count_rows)
+    if autocommits:
+        return call_watched(guard(write.make_intent, conclude), run)
 
     def keep_effects(error: BaseException | None = None) -> None:
         connection._accounting_transaction.add(conclude(None, error))
 
     try:
-        result = send_and_fetch()
+        result = run()
     except BaseException as exc:
         guard(keep_effects, exc)
         raise
     guard(keep_effects)
     return result
-
-
-def _describe_success(cursor: _Cursor, write: Write, changed_rows: int, *, is_script: bool) -> list[Effect]:
-    """Return the effects of a write that succeeded. `changed_rows` includes the rows of its triggers."""
-    statement = write.statement
-    if not changed_rows and not statement.first_word:
-        changed_rows = UNKNOWN_ROWS  # a statement such as `DROP TABLE` has an effect without rows
-    if is_script:
-        return mark_unsure(write.describe(changed_rows))
-    if not statement.counts_rows:
-        return write.describe(changed_rows)
-
-    direct_rows = len(cursor._accounting_rows) if cursor._accounting_rows else cursor.rowcount
-    rows = direct_rows if direct_rows > 0 else changed_rows
-    effects = write.describe(rows)
-    has_triggers = changed_rows > direct_rows
-    if has_triggers and statement.action is Action.SET:  # a trigger may add something at each repeat
-        return mark_unsure(effects)
-    return effects
 
 
 def _commit(connection: Any, commit: Callable[[], Any], *, is_ignored_in_autocommit: bool = False) -> Any:
@@ -315,6 +307,8 @@ def _commit(connection: Any, commit: Callable[[], Any], *, is_ignored_in_autocom
 def _note_statement_end(connection: Any) -> None:
     """Mark all changes so far as seen, and forget the transaction if it has ended."""
     with suppress(ProgrammingError):  # the connection is closed
+        if connection.total_changes != connection._accounting_changes:
+            connection._accounting_transaction.has_write_lock = True
         connection._accounting_changes = connection.total_changes
         if not connection.in_transaction:
             connection._accounting_transaction.clear()

@@ -2,28 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, NamedTuple
 
-from celery_accounting.effects import sql
 from celery_accounting.effects.patching import call_watched
-from celery_accounting.effects.record import Effect, EffectKind
+from celery_accounting.effects.record import Effect, Obstacle
 from celery_accounting.effects.recorder import (
-    RECORDER,
-    Caller,
-    Conclude,
     Intent,
-    describe_unseen,
     guard,
     in_watched_call,
-    locate_call,
     mark_unsure,
 )
+from celery_accounting.effects.rows.mysql import MysqlReader
+from celery_accounting.effects.rows.postgres import PostgresReader
+from celery_accounting.effects.rows.reader import Reader, UnreadableError
 from celery_accounting.effects.sql import PLAIN_READ, Statement, Verb
-from celery_accounting.effects.sql_effects import describe_write
+from celery_accounting.effects.writes import UNKNOWN_ROWS, prepare_statement
 
-UNKNOWN_ROWS = -1  # DB-API's `rowcount` when the driver cannot tell
 _FAILED_TRANSACTION = 3  # libpq's PQTRANS_INERROR: a commit then rolls back
 
 open_writes: ContextVar[tuple[Callable[[], Effect | None], ...]] = ContextVar("open_writes", default=())
@@ -55,6 +52,7 @@ class Transaction:
     def __init__(self) -> None:
         self.writes: list[Effect] = []
         self.savepoints: list[Savepoint] = []
+        self.has_write_lock = False  # in SQLite
         self.is_explicit = False  # it began with a `BEGIN` statement
 
     def add(self, effects: Sequence[Effect]) -> None:
@@ -78,12 +76,14 @@ class Transaction:
         self.writes.clear()  # `open_writes` still refers to this list
         self.writes = []
         self.savepoints = []
+        self.has_write_lock = False
         self.is_explicit = False
 
     def apply_control(self, statement: Statement) -> None:
         """Apply a successful `BEGIN`, `COMMIT`, `ROLLBACK`, `SAVEPOINT` or `RELEASE`."""
         if statement.verb is Verb.BEGIN:
             self.is_explicit = True
+            self.has_write_lock = statement.name in ("immediate", "exclusive")
         elif statement.verb in (Verb.ROLLBACK, Verb.COMMIT):
             self.clear()
         elif statement.verb is Verb.SAVEPOINT:
@@ -117,69 +117,12 @@ class Transaction:
         return Intent(writes[0], conclude)
 
 
-class Write:
-    """One execution of a statement that writes."""
+class Backend(NamedTuple):
+    """What the reading of rows needs to know about a connection."""
 
-    def __init__(self, statement: Statement, parameters: Any, caller: Caller, *, is_many: bool) -> None:
-        self.statement = statement
-        self.parameters = parameters  # what the driver must receive
-        self._caller = caller
-        self._parameter_sets: list[Any] = []
-        if not is_many:
-            self._parameter_sets.append(parameters)
-        elif isinstance(parameters, Iterator):  # it can be read only once
-            self.parameters = self._copy_while_read(parameters)
-        elif isinstance(parameters, Iterable):
-            self._parameter_sets.extend(parameters)
-
-    def make_intent(self, conclude: Conclude) -> Intent:
-        """Describe the write as an operation by itself, for a connection in autocommit mode."""
-        (preview,) = describe_write(self.statement, parameter_sets=(), caller=self._caller)
-        return Intent(preview, conclude)
-
-    def describe(self, rows: int) -> list[Effect]:
-        """Return the write's effects, given how many rows it changed, or `UNKNOWN_ROWS`."""
-        if not rows:
-            return []
-        effects = describe_write(self.statement, self._parameter_sets, self._caller)
-        if rows < 0:
-            may_have_changed_nothing = self.statement.may_skip and self.statement.counts_rows
-            return mark_unsure(effects) if may_have_changed_nothing else effects
-        rows_per_effect = rows // len(effects)
-        if rows_per_effect <= 1:
-            return effects
-        return [effect._replace(rows=rows_per_effect) for effect in effects]
-
-    def _copy_while_read(self, parameter_sets: Iterator[Any]) -> Iterator[Any]:
-        """Yield each set of parameters, and keep a copy, since a generator may reuse its list or dict."""
-        for parameters in parameter_sets:
-            snapshot = parameters.copy() if isinstance(parameters, (list, dict)) else parameters
-            self._parameter_sets.append(snapshot)
-            yield parameters
-
-
-def prepare_statement(
-    text: object, parameters: Any, *, is_many: bool, can_queries_write: bool = True
-) -> tuple[Statement, Write | None]:
-    """Return a parsed statement, and its `Write` if it has an effect.
-
-    A SELECT may write through a user-defined function, except in SQLite. With `can_queries_write`,
-    such a call is recorded as an unseen effect.
-    """
-    if isinstance(text, bytes):
-        text = text.decode(errors="replace")
-    statement = sql.parse(str(text))
-    if statement.first_word == "select" and not can_queries_write:
-        return PLAIN_READ, None
-    if statement.function and can_queries_write:
-        target = f"SQL {statement.function}()"
-        RECORDER.record(describe_unseen(EffectKind.DRIVER, target, locate_call()))
-    if statement.verb is not Verb.WRITE:
-        return statement, None
-    caller = RECORDER.find_caller()
-    if not caller:
-        return statement, None
-    return statement, Write(statement, parameters, caller, is_many=is_many)
+    vendor: str  # as Django and SQLAlchemy name it
+    raw_connection: Any
+    connect: Callable[[], Any]  # opens another connection with the same settings
 
 
 class Connection:
@@ -197,6 +140,7 @@ class Connection:
         *,
         is_many: bool,
         autocommits: bool,
+        backend: Backend,
     ) -> Any:
         """Run a statement with `send(parameters)`. Record a write now if it autocommits, or keep it for the commit."""
         prepared = guard(prepare_statement, text, parameters, is_many=is_many)
@@ -216,10 +160,17 @@ class Connection:
                 return mark_unsure(write.describe(UNKNOWN_ROWS))
             return []
 
-        if autocommits and not self.transaction.is_explicit:
+        is_committed = autocommits and not self.transaction.is_explicit
+
+        def run() -> Any:
+            is_first_write = not is_committed and not self.transaction.writes
+            make_reader = partial(_make_reader, backend, cursor, is_first_write=is_first_write)
+            return write.run(partial(send, write.parameters), make_reader, partial(_count_rows, statement, cursor))
+
+        if is_committed:
             intent = guard(write.make_intent, conclude)
-            return call_watched(intent, send, write.parameters)
-        result = call_watched(None, send, write.parameters)
+            return call_watched(intent, run)
+        result = call_watched(None, run)
         guard(lambda: self.transaction.add(conclude(result, error=None)))
         return result
 
@@ -247,6 +198,21 @@ def is_watched(raw_connection: Any) -> bool:
     async_connection = getattr(raw_connection, "_connection", None)
     innermost = getattr(async_connection, "_connection", None) or raw_connection
     return in_watched_call.get() or hasattr(innermost, "_accounting_transaction")
+
+
+def _make_reader(backend: Backend, cursor: Any, *, is_first_write: bool) -> Reader:
+    """Return the reader of a database's rows. Raises UnreadableError if there is none."""
+    if backend.vendor == "postgresql":
+        if getattr(cursor, "name", None) or getattr(cursor, "server_side", False):  # it runs only as it is fetched
+            raise UnreadableError(Obstacle.STATEMENT)
+        return PostgresReader(backend.raw_connection)
+    if backend.vendor in ("mysql", "mariadb"):
+        return MysqlReader(backend.raw_connection, backend.connect)
+    if type(backend.raw_connection).__module__ == "sqlite3":  # it was opened before the recording began
+        from celery_accounting.effects.rows.sqlite import SqliteReader  # noqa: PLC0415 - Python may lack sqlite3
+
+        return SqliteReader(backend.raw_connection, reads_past=is_first_write)
+    raise UnreadableError(Obstacle.DATABASE)
 
 
 def _count_rows(statement: Statement, cursor: Any) -> int:

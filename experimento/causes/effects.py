@@ -70,6 +70,7 @@ HALF_DONE = Cause(
     evidence={
         "effect_missing": N_("Falta el efecto de `{where}` ({kind} `{target}`): {n} de {expected}."),
         "effect_repeated": N_("El efecto de `{where}` ({kind} `{target}`) ocurrió {n} veces; sin caída, {expected}."),
+        "effect_left": N_("Esa repetición dejó otros datos en `{changed}`."),
         "effect_unseen": N_("No se sabe qué hizo `{where}` ({kind} `{target}`) en un cuerpo repetido o interrumpido."),
         "effect_unexpected": N_("El efecto de `{where}` ({kind} `{target}`) solo ocurre después de una caída."),
         "effect_altered": N_("El efecto de `{where}` ({kind} `{target}`) tiene otro contenido que sin caída."),

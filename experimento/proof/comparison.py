@@ -1,16 +1,20 @@
 """Compare the effects of a crashed request with those of the baselines: the requests without a crash.
 
 Effects are matched by their task and their site: kind, table and the application's call stack. Each site is then
-judged by how often it changed something.
+judged by how often it changed something. For SQL, `rows` judges what a repeat left in the database.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import replace
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from experimento.proof.changes import ChangeCounter, Tally, are_equal
 from experimento.proof.content import has_other_words, list_changed_fields
 from experimento.proof.points import Deviation, EffectDifference
 from experimento.proof.recording import RELAY, WEB, Recording, Site
+from experimento.proof.row_values import RowFinding
+from experimento.proof.rows import RowComparison
 
 
 class Reference:
@@ -75,12 +79,19 @@ class _Comparison:
     def list_differences(self) -> list[EffectDifference]:
         # The first two steps explain some effects of new sites, so they come before the third.
         differences = list(self._list_missing())
+        rows = self._compare_rows()
+        differences += self._describe_rows(rows.list_repeats())
+        if not differences:
+            differences += self._describe_rows(filter(self._is_after_usual_statement, rows.list_missing()))
         differences += self._list_repeated()
         differences += self._list_unexpected()
         # After a loss, other effects naturally have another content. After a repeat, so do the stored values.
         has_loss = any(difference.deviation is Deviation.MISSING for difference in differences)
         if self._disrupted and not has_loss:
-            differences += self._list_altered(compares_fields=not differences and not self._interrupted)
+            compares_fields = not differences and not self._interrupted
+            differences += self._list_altered(compares_fields=compares_fields)
+            if compares_fields and len(self._reference.recordings) > 1:
+                differences += self._describe_rows(filter(self._is_after_usual_statement, rows.list_altered()))
         differences += self._list_unseen()
         return list(dict.fromkeys(differences))
 
@@ -89,6 +100,57 @@ class _Comparison:
         if site.owner != WEB:
             return True
         return WEB in self._disrupted and self._reference.get_lowest_count(site) > 0
+
+    def _compare_rows(self) -> RowComparison:
+        """Compare the observed rows. A new site counts as repeated, unless it has made up for a missing effect."""
+        usual_counts = {site: 0 for site in self._new_tallies if site.owner != RELAY}
+        for site in self._usual_sites:
+            usual_counts[site] = max(usual.count for usual in self._reference.list_tallies(site))
+        repeated_sites = {
+            site: usual_counts[site]
+            for site, tally in self._tallies.items()
+            if site in usual_counts and tally.count > usual_counts[site]
+        }
+        baselines = self._reference.recordings
+        return RowComparison(baselines, self._recording, repeated_sites, with_web=WEB in self._disrupted)
+
+    def _is_after_usual_statement(self, finding: RowFinding) -> bool:
+        """Return whether a finding's statement ran as often as usual in a disrupted request, but did less."""
+        site = finding.site
+        if not self._disrupted or site not in self._tallies or site not in self._usual_sites:
+            return False
+        return 0 < self._reference.get_lowest_count(site) <= self._tallies[site].count
+
+    def _describe_rows(self, findings: Iterable[RowFinding]) -> Iterator[EffectDifference]:
+        """Yield one difference for each statement, or one for each table if only its triggers or functions differ."""
+        findings_by_site = defaultdict(list)
+        for finding in dict.fromkeys(findings):
+            findings_by_site[finding.site].append(finding)
+        for site, site_findings in findings_by_site.items():
+            worst = [finding for finding in site_findings if finding.deviation.is_harm] or site_findings
+            tables = dict.fromkeys(finding.table for finding in worst)
+            own_table = self._tallies[site].effect.target
+            if own_table in tables:
+                yield self._merge_row_findings(own_table, worst)
+                continue
+            for table in tables:
+                yield self._merge_row_findings(table, [finding for finding in worst if finding.table == table])
+
+    def _merge_row_findings(self, table: str, findings: Sequence[RowFinding]) -> EffectDifference:
+        """Return one difference in a table for the findings of one site."""
+        own_findings = [finding for finding in findings if finding.table == table]
+        deviation, site, _table, _column, doubt, counts = own_findings[0]
+        tally = self._tallies[site]
+        effect = tally.effect._replace(target=table)
+        if deviation is Deviation.ALTERED:
+            columns = ", ".join(finding.column for finding in own_findings)
+            return self._describe(deviation, site, effect._replace(target=f"{table} ({columns})"))
+        usual_count = 0
+        if site not in self._new_tallies:
+            usual_count = max(usual.count for usual in self._reference.list_tallies(site))
+        difference = self._describe(deviation, site, effect, *(counts or (tally.count, usual_count)))
+        changed = tuple(dict.fromkeys(f"{finding.table}.{finding.column}".rstrip(".") for finding in findings))
+        return replace(difference, changed=changed if deviation is Deviation.REPEATED else (), doubt=doubt)
 
     def _list_missing(self) -> Iterator[EffectDifference]:
         """Yield the effects that happened less often than in any baseline, unless something made up for them."""
@@ -158,7 +220,7 @@ class _Comparison:
         sites_with_wrong_value = self._reference.counter.find_stale_sites(self._recording)
         for site in self._usual_sites:
             tally = self._tallies.get(site)
-            if tally is None or not tally.effect.kind.is_seen:
+            if tally is None or not _is_judged_by_calls(tally.effect):
                 continue
             usual_tallies = self._reference.list_tallies(site)
             expected = max(usual.count for usual in usual_tallies)
@@ -210,7 +272,7 @@ class _Comparison:
         """Yield the unexplained changes of new sites. An addition to a target that is always written is a repeat."""
         for site, tally in self._new_tallies.items():
             effect = tally.effect
-            if tally.changes <= 0 or site.owner == RELAY or not effect.kind.is_seen:
+            if tally.changes <= 0 or site.owner == RELAY or not _is_judged_by_calls(effect):
                 continue
             same_target = [other for other, usual in self._reference.effects.items() if _is_same_target(usual, effect)]
             expected = sum(map(self._reference.get_lowest_count, same_target))
@@ -268,6 +330,11 @@ class _Comparison:
         return EffectDifference(
             deviation, site.owner, effect.kind, effect.target, effect.where, count, expected, caller
         )
+
+
+def _is_judged_by_calls(effect: Effect) -> bool:
+    """Return whether an effect is known only from its call. That includes the SQL of an agent that reads no rows."""
+    return effect.kind.is_seen and effect.changes is None
 
 
 def _count_surplus(tally: Tally, usual_tallies: Sequence[Tally]) -> int:

@@ -192,6 +192,8 @@ def _describe_differences(differences: Sequence[EffectDifference]) -> Iterator[F
             n=difference.count,
             expected=difference.expected,
         )
+        if difference.changed not in ((), (difference.target,)):
+            yield Fact.of("effect_left", changed=", ".join(difference.changed))
 
 
 def _collect_facts(crash: Crash, aftermath: Aftermath) -> CrashFacts:

@@ -41,6 +41,18 @@ class Deviation(StrEnum):
         return self in (Deviation.MISSING, Deviation.REPEATED)
 
 
+class Doubt(StrEnum):
+    """Why the rows do not decide a repeated write. The first five are the agent's `Obstacle`."""
+
+    DATABASE = "database"
+    REFUSED = "refused"
+    SIZE = "size"
+    OTHER_WRITERS = "other_writers"
+    STATEMENT = "statement"
+    VALUE = "value"  # a value cannot be read, or may be a time or a generated key
+    OVERWRITTEN = "overwritten"  # a later write replaced the repeat's value, and may have used it
+
+
 @dataclass(frozen=True, slots=True)
 class EffectDifference:
     """One effect that a crash changed, or may have changed."""
@@ -53,6 +65,8 @@ class EffectDifference:
     count: int = 0  # how often it happened
     expected: int = 0  # how often it happens without a crash
     caller: str = ""  # the calling line, if `where` is in a helper that has several callers
+    changed: tuple[str, ...] = ()  # where a repeated statement left other data: `orders.points`, or `audit` for rows
+    doubt: Doubt | None = None  # why its rows are undecided
 
     @property
     def is_uncountable(self) -> bool:

@@ -516,9 +516,15 @@ class Probe:
 
 def _mask_if_ignored(effect: Effect, ignored: Collection[str]) -> Effect:
     """Turn an ignored effect into a write to a cache, which is not compared but may still guard another effect."""
-    if effect.kind.value in ignored or f"{effect.kind} {effect.target}" in ignored:
+    names = (effect.kind.value, f"{effect.kind} {effect.target}")
+    if any(name in ignored for name in names):
         return effect._replace(action=Action.CACHE, values={})
-    return effect
+    if effect.changes is None:
+        return effect
+    # A trigger or a function may write to an ignored table.
+    changes = [change for change in effect.changes if f"{effect.kind} {change.table}" not in ignored]
+    unread = {table: why for table, why in effect.unread.items() if f"{effect.kind} {table}" not in ignored}
+    return effect._replace(changes=changes, unread=unread)
 
 
 def _judge_by_effects(effects: int | None, *, is_doubted: bool) -> Ending:

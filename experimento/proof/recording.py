@@ -39,8 +39,7 @@ class Recording(NamedTuple):
         for owner, effect in self.effects:
             if owner == RELAY or not effect.kind.is_seen or effect.action is Action.CACHE:
                 continue
-            sets_only_timestamps = effect.kind is EffectKind.SQL and effect.action is Action.SET and not effect.values
-            if not sets_only_timestamps:
+            if not _sets_only_timestamps(effect):
                 return True
         return False
 
@@ -63,3 +62,12 @@ class Recording(NamedTuple):
     def count_sites(self) -> Counter[Site]:
         """Count the effects of each site, without the writes to a cache."""
         return Counter(owned.site for owned in self.effects if owned.effect.action is not Action.CACHE)
+
+
+def _sets_only_timestamps(effect: Effect) -> bool:
+    """Return whether an effect is an SQL update that left no new value but the present time."""
+    if effect.kind is not EffectKind.SQL or effect.action is not Action.SET or effect.unread:
+        return False
+    if effect.changes is None:
+        return not effect.values
+    return all(row.before and row.after is not None and not any(row.after.values()) for row in effect.changes)

@@ -13,6 +13,7 @@ from experimento.proof.points import (
     CrashPoint,
     CrashRow,
     Deviation,
+    Doubt,
     EffectDifference,
     NextEffect,
     RequestEffect,
@@ -30,6 +31,15 @@ _EFFECTS = {
     EffectKind.DRIVER: N_("controlador {target}"),
     EffectKind.CONNECTION: N_("conexión con {target}"),
     EffectKind.PROCESS: N_("proceso hijo {target}"),
+}
+_DOUBTS = {
+    Doubt.DATABASE: N_("sus filas no se pueden leer con esta base de datos o conexión"),
+    Doubt.REFUSED: N_("la base de datos rechazó la lectura de sus filas"),
+    Doubt.SIZE: N_("demasiadas filas para leerlas"),
+    Doubt.OTHER_WRITERS: N_("el cambio puede venir de otra conexión"),
+    Doubt.STATEMENT: N_("las filas no muestran todo lo que hizo"),
+    Doubt.VALUE: N_("cambió un valor que puede ser una hora o una clave generada"),
+    Doubt.OVERWRITTEN: N_("una escritura posterior pudo usar el valor de la repetición"),
 }
 OUTCOME_TITLES = {
     CrashOutcome.LOST: N_("perdida"),
@@ -97,6 +107,9 @@ def list_main_differences(row: CrashRow) -> list[str]:
 def format_difference(difference: EffectDifference) -> str:
     """Return what happened to an effect and its source line, such as "mail sent twice, shop/tasks.py:41"."""
     effect = _name_effect(difference.kind, difference.target)
+    if difference.doubt:
+        reason = _(_DOUBTS[difference.doubt])
+        effect = f"{effect} ({reason})"
     if difference.deviation is Deviation.UNSEEN:
         text = _("no se ve: {effect}", effect=effect)
     elif difference.deviation is Deviation.UNEXPECTED:

@@ -7,7 +7,8 @@ from contextlib import closing
 import psycopg
 import pytest
 
-from tests.support.effects_bench import is_harmless, open_bench, summarise
+from celery_accounting.effects.digests import Likeness, compare_values
+from tests.support.effects_bench import open_bench, summarise
 from tests.support.packaging import UV, run
 from tests.support.postgres import postgres
 
@@ -92,6 +93,15 @@ def bench(tmp_path_factory):
         yield bench
 
 
+def changes_data(effect):
+    """Return whether a statement's rows show more than a newer time."""
+    assert not effect.unread
+    if any(row.before is None or row.after is None for row in effect.changes):
+        return True
+    pairs = [(row.before[column], value) for row in effect.changes for column, value in row.after.items()]
+    return any(compare_values(*pair) is not Likeness.EQUAL for pair in pairs)
+
+
 class Database:
     def __init__(self, bench, library, server):
         self.bench, self.server = bench, server
@@ -148,11 +158,11 @@ def django(request, bench):
         ("INSERT INTO item (name, n) VALUES ('a', 1) ON CONFLICT (name) DO UPDATE SET n = item.n + 1",
          "sql add, sql add"),
         ("INSERT INTO item (name, n) VALUES ('a', 1) ON CONFLICT (name) DO UPDATE SET n = 2",
-         "sql unsure, sql unsure"),
+         "sql set, sql set"),
         ("UPDATE item SET n = 7 WHERE name = 'old'", "sql set, sql set"),
         ("UPDATE item SET n = 7 WHERE n = 1", "sql set"),
         ("UPDATE item SET n = n + 1", "sql add, sql add"),
-        ("UPDATE item SET n = 7 WHERE id IN (SELECT id FROM item WHERE n = 1 LIMIT 1)", "sql add"),
+        ("UPDATE item SET n = 7 WHERE id IN (SELECT id FROM item WHERE n = 1 LIMIT 1)", "sql set"),
         ("DELETE FROM item WHERE name = 'old'", "sql remove"),
     ],
 )  # fmt: skip
@@ -164,8 +174,8 @@ def test_a_statement_that_runs_twice_is_recorded_as_the_rows_changed(database, s
     between, second = read_rows(), database.run(f"with atomic(): sql({statement!r})")
     assert summarise(first + second) == expected
     assert {effect.target for effect in first} <= {"item"}
-    assert bool(first) == (before != between)
-    assert (read_rows() == between) == all(is_harmless(one, first) and one.item == first[0].item for one in second)
+    assert bool(first) == any(map(changes_data, first)) == (before != between)
+    assert (read_rows() != between) == any(map(changes_data, second))
 
 
 def test_a_transaction_is_one_operation_with_the_writes_that_were_not_rolled_back(database):
@@ -239,14 +249,16 @@ def test_a_failed_statement_keeps_no_lock_while_its_exception_lives(django):
     assert summarise(django.run(body)) == "sql add"
 
 
-def test_a_query_that_calls_the_applications_own_function_is_unseen(django):
+def test_a_query_that_calls_a_function_with_more_effects_than_rows_is_unseen(django):
+    if django.server == "postgres":
+        django.query("CREATE FUNCTION reserve_stock(int) RETURNS void LANGUAGE sql AS 'NOTIFY stock'")
     body = """
     from django.db.models import Count, Window, functions as f
     from django.db.models.functions import Greatest
     list(items.annotate(r=Window(f.RowNumber()), d=f.TruncDay("at"), u=f.Upper("name"), c=Count("n")).filter(n__in=[1]))
     items.update(n=Greatest(F("n"), 5))
     if ALIAS == "postgres":
-        with contextlib.suppress(Exception): sql("SELECT reserve_stock(id) FROM item")
+        sql("SELECT reserve_stock(id) FROM item")
     """
     bounded, *unseen = django.run(body)
     assert bounded.action == "set"
@@ -278,7 +290,7 @@ def test_a_repeated_save_is_harmless_if_it_changes_no_more_than_the_time(django,
     first, second = django.run(body), django.run(body)
     assert first
     assert second
-    assert all(is_harmless(effect, first) for effect in second) != changes_again
+    assert any(map(changes_data, second)) == changes_again
 
 
 def test_a_commit_of_a_failed_postgres_transaction_is_no_effect(bench):
@@ -300,9 +312,9 @@ def test_a_commit_of_a_failed_postgres_transaction_is_no_effect(bench):
         ("db.execute('UPDATE item SET n = 2'); db.isolation_level = None", "sql set", {"old": 2}),
         ("db.execute('UPDATE item SET n = 2'); db.executescript('SELECT 1;')", "sql set", {"old": 2}),
         ("db.executescript('CREATE TABLE IF NOT EXISTS item (a); PRAGMA foreign_keys = ON')", "", {"old": 1}),
-        ("db.executescript('UPDATE item SET n = 2; SELECT 1')", "sql unsure", {"old": 2}),
-        ("with db: db.execute(\"REPLACE INTO item (name, n) VALUES ('old', 3)\")", "sql unsure", {"old": 3}),
-        ("with db: db.executemany('UPDATE item SET n = ?', ([n] for n in (4, 5)))", "sql set, sql set", {"old": 5}),
+        ("db.executescript('UPDATE item SET n = 2; SELECT 1')", "sql set", {"old": 2}),
+        ("with db: db.execute(\"REPLACE INTO item (name, n) VALUES ('old', 3)\")", "sql set", {"old": 3}),
+        ("with db: db.executemany('UPDATE item SET n = ?', ([n] for n in (4, 5)))", "sql set", {"old": 5}),
         ("with db: sqlite3.Cursor(db).execute('UPDATE item SET n = 2')", "sql unsure", {"old": 2}),
         ("with db: assert list(db.execute('UPDATE item SET n = 6 RETURNING n')) == [(6,)]", "sql set", {"old": 6}),
         ("with sqlite3.connect(':memory:') as one: one.execute('CREATE TABLE t AS SELECT 1')", "", {"old": 1}),

@@ -14,8 +14,7 @@ DIGESTS = Digests(b"salt")
 
 
 def describe(text, parameters=()):
-    (effect,) = describe_write(sql.parse(text), [parameters], Caller(Origin(), DIGESTS))
-    return effect
+    return describe_write(sql.parse(text), [parameters], Caller(Origin(), DIGESTS))
 
 
 @pytest.mark.parametrize(
@@ -24,33 +23,33 @@ def describe(text, parameters=()):
         ("SELECT * FROM t WHERE a = 'DELETE FROM t; --' FOR UPDATE", None),
         ("/* UPDATE t */ WITH c AS (SELECT replace(a, 'b', 'c') FROM t) SELECT * FROM c", None),
         ("SELECT pg_advisory_xact_lock(1), set_config('TimeZone', 'UTC', false)", None),
-        ("SELECT charge(1)", "* unsure"),
-        ("SELECT * FROM billing.charge(1)", "* unsure"),
-        ("SELECT a INTO copy FROM t", "* unsure"),
-        ("CALL charge(1)", "* unsure"),
-        ("DO $$ BEGIN DELETE FROM t; END $$", "* unsure"),
-        ("UPDATE", "* unsure"),
-        ("WITH gone AS (DELETE FROM t RETURNING *) SELECT * FROM gone", "t unsure"),
-        ("MERGE INTO t USING s ON t.a = s.a WHEN MATCHED THEN DELETE", "t unsure"),
-        ("INSERT OR REPLACE INTO t VALUES (1)", "t unsure"),
+        ("SELECT charge(1)", "* set"),
+        ("SELECT * FROM billing.charge(1)", "* set"),
+        ("SELECT a INTO copy FROM t", "* set"),
+        ("CALL charge(1)", "* set"),
+        ("DO $$ BEGIN DELETE FROM t; END $$", "* set"),
+        ("UPDATE", "* set"),
+        ("WITH gone AS (DELETE FROM t RETURNING *) SELECT * FROM gone", "t set"),
+        ("MERGE INTO t USING s ON t.a = s.a WHEN MATCHED THEN DELETE", "t set"),
+        ("INSERT OR REPLACE INTO t VALUES (1)", "t set"),
         ("INSERT IGNORE INTO `shop`.`t` (`a`) VALUES (1)", "t add"),
         ("INSERT INTO t (k, a) VALUES (1, 2) ON DUPLICATE KEY UPDATE a = VALUES(a)", "t set"),
-        ("INSERT INTO t (k, a) VALUES (1, 2) ON DUPLICATE KEY UPDATE a = a + VALUES(a)", "t add"),
+        ("INSERT INTO t (k, a) VALUES (1, 2) ON DUPLICATE KEY UPDATE a = a + 1", "t add"),
         ("UPDATE t SET month = 1 + month", "t add"),
-        ("UPDATE t SET a = NOT a", "t add"),
-        ("UPDATE t SET a = CASE WHEN a = 1 THEN 2 ELSE 1 END", "t add"),
-        ("UPDATE t SET a = (SELECT max(a) + 1 FROM t)", "t add"),
-        ("UPDATE t SET a = (SELECT count(*) FROM s)", "t unsure"),
-        ("UPDATE t SET a = next_number()", "t unsure"),
-        ("UPDATE t SET a = now() AT TIME ZONE 'UTC' + INTERVAL '1' DAY, b = '1'::double precision", "t set"),
-        ("UPDATE t SET a = 1 ORDER BY id LIMIT 1", "t add"),
-        ("DELETE FROM t WHERE id = (SELECT min(id) FROM t)", "t add"),
+        ('UPDATE "t" SET "a" = ("t"."a" - 2.5::numeric)', "t add"),
+        ("UPDATE t SET a = a + 0", "t set"),
+        ("UPDATE t SET a = b + 1", "t set"),
+        ("UPDATE t SET a = 1 - a", "t set"),
+        ("UPDATE t SET total = price * quantity", "t set"),
+        ("UPDATE t SET a = (SELECT max(a) + 1 FROM t)", "t set"),
+        ("UPDATE t SET a = 1 ORDER BY id LIMIT 1", "t set"),
+        ("DELETE FROM t WHERE id = (SELECT min(id) FROM t)", "t remove"),
         ("TRUNCATE TABLE t", "t remove"),
     ],
 )
-def test_a_statement_has_its_table_and_action(text, expected):
-    statement = sql.parse(text)
-    assert (f"{statement.name} {statement.action}" if statement.verb is sql.Verb.WRITE else None) == expected
+def test_a_statement_has_its_table_and_adds_only_if_that_is_certain(text, expected):
+    effect = describe(text)
+    assert (f"{effect.target} {effect.action}" if sql.parse(text).verb is sql.Verb.WRITE else None) == expected
 
 
 @pytest.mark.parametrize(
@@ -62,9 +61,8 @@ def test_a_statement_has_its_table_and_action(text, expected):
         ("UPDATE t SET b = $2, a = $3 WHERE id = $1", (1, "-2.500", b"x'y")),
     ],
 )
-def test_values_and_rows_are_equal_however_they_are_written(text, parameters):
+def test_a_condition_is_equal_however_it_is_written(text, parameters):
     effect = describe(text, parameters)
-    assert effect.values == describe("INSERT INTO t (a, b) VALUES (?, ?)", ("x'y", -2.5)).values
     assert effect.item == describe("UPDATE t SET a = 0 WHERE id = ?", [1]).item
     assert effect.item != describe("UPDATE t SET a = 0 WHERE id = ?", [2]).item
 
@@ -74,7 +72,18 @@ def test_an_operator_is_not_taken_for_a_parameter():
     assert one.item != other.item
 
 
-def test_a_random_value_equals_no_other():
-    assert (
-        describe("UPDATE t SET a = hex(randomblob(4))").values != describe("UPDATE t SET a = hex(randomblob(4))").values
-    )
+@pytest.mark.parametrize(
+    ("condition", "is_repeatable"),
+    [
+        ("lower(a) = 'for limit' AND b IN (SELECT b FROM s) AND c @> ARRAY[1]", True),
+        ("id = (SELECT id FROM t LIMIT 1)", False),
+        ("id IN (SELECT id FROM t FOR UPDATE SKIP LOCKED)", False),
+        ("pg_try_advisory_lock(id)", False),
+        ("random() < 0.5", False),
+        ("reserve(id)", False),
+        ("id = @last", False),
+    ],
+)
+def test_a_condition_is_read_again_only_if_that_changes_nothing(condition, is_repeatable):
+    statement = sql.parse("DELETE FROM t WHERE " + condition)  # noqa: S608
+    assert sql.is_repeatable(statement.condition) == is_repeatable
