@@ -236,7 +236,7 @@ class Probe:
             waited = time.monotonic() - began
             silence = min(waited, self.silence)
             if seconds is None:
-                limit = self._choose_silence_limit()
+                limit = self._choose_silence_limit(silence)
                 has_timed_out = silence > limit
             else:
                 limit = seconds
@@ -251,10 +251,12 @@ class Probe:
         """Follow the journals for a fixed time."""
         self.wait(lambda: False, seconds, is_relay=is_relay)
 
-    def _choose_silence_limit(self) -> float:
+    def _choose_silence_limit(self, silence: float) -> float:
         """Return `[require] deadline`, extended to `[app] longest` while a worker has one of the request's tasks."""
         tables = self._system.tables
-        if tables.app and self.list_open_tasks():
+        # Listing the open tasks inspects processes, which costs too much for every poll.
+        is_limit_needed = silence > min(tables.require.deadline, _LONG_WAIT)
+        if is_limit_needed and tables.app and self.list_open_tasks():
             return max(tables.require.deadline, tables.app.longest)
         return tables.require.deadline
 
