@@ -13,10 +13,11 @@ import sqlalchemy
 from sqlalchemy.exc import OperationalError
 
 from tests.support.repeats.dump import COLLEAGUE, dump_rows
-from tests.support.repeats.schema import Base, Counter, Coupon, Customer
+from tests.support.repeats.schema import RETIRED, Base, Counter, Coupon, Customer, match_live_rows
 
 REGULAR_CUSTOMER = "regular@example.com"
 BALANCE = int(time.time()) - 5 * 86_400  # an amount of money that looks like last week's epoch time
+_RETIRED_PRODUCTS = 20_000
 _COUPONS = 30  # enough for every run of a case
 _COLLEAGUE_PAUSE = 0.003  # seconds between two of its writes
 _COLLEAGUE_WRITES = (
@@ -54,6 +55,8 @@ class ShopDatabase:
             Base.metadata.create_all(connection)
             for routine in routines[kind]:
                 connection.exec_driver_sql(routine)
+            retired = ", ".join(f"('{RETIRED}{number}')" for number in range(_RETIRED_PRODUCTS))
+            connection.exec_driver_sql(f"INSERT INTO product (sku) VALUES {retired}")  # noqa: S608
 
     def close(self):
         self._engine.dispose()
@@ -64,11 +67,12 @@ class ShopDatabase:
         counters = [{"name": "sales", "value": 0}, {"name": "stock", "value": 500}]
         with self._engine.connect() as connection:
             for table in reversed(Base.metadata.sorted_tables):
-                connection.execute(table.delete())
+                connection.execute(table.delete().where(match_live_rows(table)))
             self._restart_keys(connection)
             connection.execute(sqlalchemy.insert(Customer).values(email=REGULAR_CUSTOMER, balance=BALANCE))
             connection.execute(sqlalchemy.insert(Counter).values(counters))
             connection.execute(sqlalchemy.insert(Coupon).values(coupons))
+            connection.exec_driver_sql("INSERT INTO product VALUES ('pen', 900), ('ink', 700)")
 
     def _restart_keys(self, connection):
         run = connection.exec_driver_sql

@@ -5,11 +5,11 @@ import re
 from collections import Counter
 from datetime import UTC, datetime
 
-from tests.support.repeats.schema import Base
+from tests.support.repeats.schema import Base, match_live_rows
 
 COLLEAGUE = "colleague"  # each of its rows has this word, or refers to a row that has it
-_GENERATED_KEY = "id"
-_EPOCH_UNITS = {"seen": 1, "synced_ms": 1000}  # per second, by the name of a column or a JSON key
+_GENERATED_KEYS = ("id", "public_id")
+_EPOCH_UNITS = {"seen": 1, "expires": 1, "synced_ms": 1000}  # per second, by the name of a column or a JSON key
 _TIME = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d(:\d\d)?)?")
 
 
@@ -18,15 +18,16 @@ def dump_rows(connection, present: float) -> Counter[str]:
     texts = Counter()
     contents = {}
     for table in Base.metadata.sorted_tables:
-        for row in connection.execute(table.select()).mappings():
-            content = {name: _normalise(name, value, present) for name, value in row.items()}
-            key = content.pop(_GENERATED_KEY, None)
+        for row in connection.execute(table.select().where(match_live_rows(table))).mappings():
+            content = {
+                name: _normalise(name, value, present) for name, value in row.items() if name not in _GENERATED_KEYS
+            }
             for reference in table.foreign_keys:
                 name = reference.parent.name
-                if content[name] is not None:
+                if reference.column.name in _GENERATED_KEYS and content[name] is not None:
                     # Only the colleague can have added the parent since its table was read.
                     content[name] = contents.get((reference.column.table, content[name]), COLLEAGUE)
-            contents[table, key] = _identify(table, content)
+            contents[table, row.get("id")] = _identify(table, content)
             text = f"{table.name} {json.dumps(content, sort_keys=True, default=str)}"
             if COLLEAGUE not in text:
                 texts[text] += 1
@@ -35,7 +36,7 @@ def dump_rows(connection, present: float) -> Counter[str]:
 
 def _identify(table, content):
     """Return a row's unique values, or the whole row if it has none."""
-    return [content[column.name] for column in table.columns if column.unique] or content
+    return [value for name, value in content.items() if table.columns[name].unique] or content
 
 
 def _normalise(name, value, present):

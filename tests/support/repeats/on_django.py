@@ -38,9 +38,10 @@ _configure(urlsplit(os.environ["DATABASE_URL"]))
 
 @contextmanager
 def connect(*, has_colleague=False, **_options):
-    connection.ensure_connection()
     # Beside another writer, SQLite may refuse a deferred transaction that reads before it writes.
-    connection.transaction_mode = "IMMEDIATE" if has_colleague else None
+    if connection.vendor == "sqlite":
+        connection.settings_dict["OPTIONS"]["transaction_mode"] = "IMMEDIATE" if has_colleague else None
+        connection.close()
     yield
 
 
@@ -90,6 +91,8 @@ class Order(models.Model):
     updated_at = models.DateTimeField(auto_now=True)
     seen = models.FloatField(null=True)
     synced_ms = models.BigIntegerField(null=True)
+    invoice = models.ForeignKey("Invoice", models.SET_NULL, null=True)
+    products = models.ManyToManyField("Product")
 
 
 class Line(models.Model):
@@ -122,6 +125,27 @@ class Event(models.Model):
     kind = models.TextField()
     payload = models.JSONField(default=dict)
     created_at = models.DateTimeField(auto_now_add=True)
+
+
+class Attachment(models.Model):
+    Meta = _make_meta("attachment")
+    event = models.ForeignKey(Event, models.CASCADE)
+    public_id = models.UUIDField(default=uuid.uuid4)
+    name = models.TextField()
+
+
+class Plan(models.Model):
+    Meta = _make_meta("UserPlan")
+    key = models.TextField()
+    order = models.IntegerField(default=0)
+    seats = models.IntegerField(db_default=0)
+    terms = models.TextField()
+
+
+class Product(models.Model):
+    Meta = _make_meta("product")
+    sku = models.TextField(primary_key=True)
+    stock = models.IntegerField()
 
 
 class Tag(models.Model):

@@ -1,5 +1,6 @@
 """The shop's tables. `routines.toml` adds their triggers and functions."""
 
+import secrets
 import uuid
 from datetime import UTC, datetime
 
@@ -9,11 +10,14 @@ from sqlalchemy import (
     BigInteger,
     Boolean,
     Column,
+    Computed,
     Date,
     DateTime,
     Double,
+    Enum,
     ForeignKey,
     Integer,
+    Interval,
     LargeBinary,
     Numeric,
     String,
@@ -26,6 +30,7 @@ from sqlalchemy import (
 from sqlalchemy.dialects import mysql, postgresql
 from sqlalchemy.orm import DeclarativeBase, relationship
 
+RETIRED = "z"  # how the SKU of a retired product begins
 NAME = String(80)
 TIME = DateTime(timezone=True).with_variant(mysql.DATETIME(fsp=6), "mysql")
 DATA = JSON().with_variant(postgresql.JSONB(), "postgresql")
@@ -79,6 +84,7 @@ class Order(Numbered):
     updated_at = Column(TIME, onupdate=now)
     seen = Column(Double)  # epoch seconds
     synced_ms = Column(BigInteger)  # epoch milliseconds
+    invoice_id = Column(ForeignKey("invoice.id", ondelete="SET NULL"))
     customer = relationship(Customer)
     lines = relationship("Line", cascade="all, delete-orphan", order_by="Line.id")
 
@@ -196,6 +202,69 @@ class Audit(Numbered):
     code = Column(NAME)
     message = Column(NAME)
     created_at = Column(TIME, server_default=func.now())
+
+
+class Attachment(Numbered):
+    """It refers to a UUID, and has a second generated key."""
+
+    __tablename__ = "attachment"
+    event_id = Column(ForeignKey("event.id", ondelete="CASCADE"))
+    public_id = Column(UUID, unique=True, default=uuid.uuid4)
+    name = Column(NAME)
+
+
+class Refund(Base):
+    __tablename__ = "refund"
+    id = Column(NAME, primary_key=True, default=lambda: f"re_{secrets.token_urlsafe(12)}")
+    code = Column(NAME)
+    amount = _make_number()
+
+
+class Plan(Numbered):
+    """Its names need quotes, and its columns have rarer types."""
+
+    __tablename__ = "UserPlan"
+    key = Column(NAME, unique=True)
+    order = _make_number()
+    seats = _make_number()
+    cost = Column("monthlyCost", Integer, Computed("seats * 9", persisted=True))
+    level = Column(Enum("free", "pro", name="plan_level"))
+    trial = Column(Interval)
+    features = Column(JSON().with_variant(postgresql.ARRAY(Text), "postgresql"))
+    settings = Column(JSON)  # PostgreSQL cannot compare this type
+    terms = Column(Text().with_variant(mysql.LONGTEXT(), "mysql"))
+
+
+class Product(Base):
+    """A large table. No step changes its retired products, so they are neither dumped nor reset."""
+
+    __tablename__ = "product"
+    sku = Column(NAME, primary_key=True)
+    stock = _make_number()
+
+
+class OrderProduct(Numbered):
+    __tablename__ = "orders_products"
+    __table_args__ = (UniqueConstraint("order_id", "product_id"),)
+    order_id = Column(ForeignKey("orders.id"))
+    product_id = Column(ForeignKey("product.sku"))
+
+
+class Reservation(Numbered):
+    __tablename__ = "reservation"  # a trigger takes a pen from the stock; on PostgreSQL, during the commit
+    code = Column(NAME)
+
+
+class Visit(Base):
+    __tablename__ = "visit"
+    __table_args__ = ({"postgresql_partition_by": "LIST (region)"},)
+    code = Column(NAME, primary_key=True)
+    region = Column(NAME, primary_key=True)
+    hits = _make_number()
+
+
+def match_live_rows(table):
+    return Product.sku < RETIRED if table is Product.__table__ else sqlalchemy.true()
 
 
 # It has no key.

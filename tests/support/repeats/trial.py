@@ -177,11 +177,11 @@ class _Proof:
 
 
 @contextmanager
-def open_shop(folder, stack, url):
+def open_shop(folder, stack, url, **variables):
     """Run the application on the empty database at an SQLAlchemy URL."""
-    folder.mkdir()
+    folder.mkdir(exist_ok=True)
     port = free_port()
-    variables = {"LIBRARY": stack.library, "DATABASE_URL": url, "PORT": str(port)}
+    variables |= {"LIBRARY": stack.library, "DATABASE_URL": url, "PORT": str(port)}
     with closing(ShopDatabase(stack.database, url)) as database, open_bench(folder) as bench:
         bench.start_worker("--pool=solo", "--without-gossip", app=_APP, **variables)
         server = bench.start([sys.executable, "-m", _APP], **variables)

@@ -15,35 +15,34 @@ from tests.support.repeats.trial import open_shop
 
 
 @pytest.fixture
-def try_cases(tmp_path):
+def try_cases(tmp_path_factory):
     """Return a function that tries cases, stack by stack. It starts only the servers that they need."""
 
     @cache
     def start_server(server):
         return servers.enter_context(server())
 
-    def create_database(stack):
+    def create_database(stack, folder):
         if stack.database == "sqlite":
-            return f"sqlite:///{tmp_path}/{stack}.sqlite3"
+            return f"sqlite:///{folder}/shop.sqlite3"
         if stack.database == "mariadb":
             return start_server(mariadb).create_database()
         return start_server(postgres).create_database().replace("postgresql", f"postgresql+{stack.driver}")
 
-    def try_all(cases):
+    def try_all(cases, *, is_recorded=True):
         trials = []
         for stack in dict.fromkeys(case.stack for case in cases):
-            with open_shop(tmp_path / str(stack), stack, create_database(stack)) as shop:
-                trials += [print_unless_right(shop.try_case(case)) for case in cases if case.stack == stack]
+            folder = tmp_path_factory.mktemp(f"{stack}-")
+            url = create_database(stack, folder)
+            with open_shop(folder, stack, url, CELERY_ACCOUNTING_EFFECTS="1" if is_recorded else "0") as shop:
+                for trial in (shop.try_case(case) for case in cases if case.stack == stack):
+                    trials.append(trial)
+                    if is_recorded and trial.verdict != trial.truth:
+                        print(f"\n{'WRONG' if trial.is_wrong else 'UNDECIDED'}: {trial}")  # noqa: T201
         return trials
 
     with ExitStack() as servers:
         yield try_all
-
-
-def print_unless_right(trial):
-    if trial.verdict != trial.truth:
-        print(f"\n{'WRONG' if trial.is_wrong else 'UNDECIDED'}: {trial}")  # noqa: T201
-    return trial
 
 
 def check_trials(trials):
@@ -59,6 +58,14 @@ def check_trials(trials):
 
 def select_steps(pattern):
     return [case for stack in STACKS for case in list_single_steps(stack) if re.search(pattern, case.name)]
+
+
+def select_seeds(default):
+    seeds = []
+    for span in os.environ.get("SEEDS", default).split(","):
+        first, _dash, last = span.partition("-")
+        seeds += range(int(first), int(last or first) + 1)
+    return select_stacks(map(make_case, seeds))
 
 
 def select_stacks(cases):
@@ -85,14 +92,22 @@ def test_generated_repeats_on_every_stack_are_judged_as_their_dumps_are(try_case
 @pytest.mark.slow
 @pytest.mark.timeout(0)  # each run has its own
 def test_a_range_of_seeds_has_no_wrong_verdict_and_is_nearly_all_decided(try_cases):
-    seeds = []
-    for span in os.environ.get("SEEDS", "0-1999").split(","):
-        first, _dash, last = span.partition("-")
-        seeds += range(int(first), int(last or first) + 1)
-    check_trials(try_cases(select_stacks(map(make_case, seeds))))
+    check_trials(try_cases(select_seeds("0-1999")))
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(0)
 def test_single_steps_have_no_wrong_verdict_and_are_nearly_all_decided(try_cases):
     check_trials(try_cases(select_stacks(select_steps(os.environ.get("STEPS", "")))))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(0)
+def test_a_body_leaves_the_same_data_without_the_recorder_and_the_colleague(try_cases):
+    cases = [case for case in select_seeds("0-499") if case.variant is not Variant.CUT]
+    recorded = try_cases(cases)
+    alone = try_cases([case._replace(variant=Variant.REPEAT) for case in cases], is_recorded=False)
+
+    for trial, expected in zip(recorded, alone, strict=True):
+        assert trial.once == expected.once, str(trial)
+        assert trial.twice == expected.twice, str(trial)
