@@ -108,7 +108,7 @@ def begin_statement(handle: Any, text: object, *, is_orm_autocommit: bool) -> bo
 
 def _drop(key: int) -> None:
     if connection := _connections.pop(key, None):
-        connection.transaction.clear()
+        connection.close()
 
 
 def _unwrap(handle: Any) -> Any:

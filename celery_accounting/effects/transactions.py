@@ -15,7 +15,7 @@ from celery_accounting.effects.recorder import (
     in_watched_call,
     mark_unsure,
 )
-from celery_accounting.effects.rows.mysql import MysqlReader
+from celery_accounting.effects.rows.mysql import MysqlReader, SecondConnection
 from celery_accounting.effects.rows.postgres import PostgresReader
 from celery_accounting.effects.rows.reader import Reader, UnreadableError
 from celery_accounting.effects.sql import PLAIN_READ, Statement, Verb
@@ -130,6 +130,12 @@ class Connection:
 
     def __init__(self) -> None:
         self.transaction = Transaction()
+        self._second_connection = SecondConnection()
+
+    def close(self) -> None:
+        """Forget the uncommitted writes, and close the connection that read their rows, if there is one."""
+        self.transaction.clear()
+        call_watched(None, self._second_connection.close)
 
     def execute(
         self,
@@ -164,7 +170,7 @@ class Connection:
 
         def run() -> Any:
             is_first_write = not is_committed and not self.transaction.writes
-            make_reader = partial(_make_reader, backend, cursor, is_first_write=is_first_write)
+            make_reader = partial(self._make_reader, backend, cursor, is_first_write=is_first_write)
             return write.run(partial(send, write.parameters), make_reader, partial(_count_rows, statement, cursor))
 
         if is_committed:
@@ -182,6 +188,20 @@ class Connection:
         finally:
             self.transaction.clear()
 
+    def _make_reader(self, backend: Backend, cursor: Any, *, is_first_write: bool) -> Reader:
+        """Return the reader of a database's rows. Raises UnreadableError if there is none."""
+        if backend.vendor == "postgresql":
+            if getattr(cursor, "name", None) or getattr(cursor, "server_side", False):  # it runs only as it is fetched
+                raise UnreadableError(Obstacle.STATEMENT)
+            return PostgresReader(backend.raw_connection)
+        if backend.vendor in ("mysql", "mariadb"):
+            return MysqlReader(backend.raw_connection, self._second_connection, backend.connect)
+        if type(backend.raw_connection).__module__ == "sqlite3":  # it was opened before the recording began
+            from celery_accounting.effects.rows.sqlite import SqliteReader  # noqa: PLC0415 - Python may lack sqlite3
+
+            return SqliteReader(backend.raw_connection, reads_past=is_first_write)
+        raise UnreadableError(Obstacle.DATABASE)
+
     def _describe_commit(self, raw_connection: Any) -> Intent | None:
         """Describe a commit; None if it has nothing to write, or cannot succeed."""
         if not self.transaction.writes or getattr(raw_connection, "closed", False):
@@ -198,21 +218,6 @@ def is_watched(raw_connection: Any) -> bool:
     async_connection = getattr(raw_connection, "_connection", None)
     innermost = getattr(async_connection, "_connection", None) or raw_connection
     return in_watched_call.get() or hasattr(innermost, "_accounting_transaction")
-
-
-def _make_reader(backend: Backend, cursor: Any, *, is_first_write: bool) -> Reader:
-    """Return the reader of a database's rows. Raises UnreadableError if there is none."""
-    if backend.vendor == "postgresql":
-        if getattr(cursor, "name", None) or getattr(cursor, "server_side", False):  # it runs only as it is fetched
-            raise UnreadableError(Obstacle.STATEMENT)
-        return PostgresReader(backend.raw_connection)
-    if backend.vendor in ("mysql", "mariadb"):
-        return MysqlReader(backend.raw_connection, backend.connect)
-    if type(backend.raw_connection).__module__ == "sqlite3":  # it was opened before the recording began
-        from celery_accounting.effects.rows.sqlite import SqliteReader  # noqa: PLC0415 - Python may lack sqlite3
-
-        return SqliteReader(backend.raw_connection, reads_past=is_first_write)
-    raise UnreadableError(Obstacle.DATABASE)
 
 
 def _count_rows(statement: Statement, cursor: Any) -> int:

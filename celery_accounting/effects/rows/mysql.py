@@ -33,6 +33,10 @@ from celery_accounting.effects.rows.reader import (
 _IDLE_POLLS = 100
 _POLL = 0.01  # seconds
 
+_SETTINGS = (
+    "SET autocommit = 1, lock_wait_timeout = 1",
+    "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED, READ ONLY",
+)
 _SESSION = """SELECT DATABASE(), CONCAT(@@hostname, ':', @@port), TIMESTAMPDIFF(SECOND, UTC_TIMESTAMP(), NOW()),
     @@event_scheduler = 'ON' AND VERSION() NOT LIKE '%MariaDB%'"""
 _APPLICATION = "SELECT db, command FROM information_schema.processlist WHERE id = %s"
@@ -49,13 +53,39 @@ _UNIQUE_KEYS = """SELECT index_name, IF(sub_part IS NULL, column_name, NULL) FRO
     WHERE table_schema = DATABASE() AND table_name = %s AND NOT non_unique ORDER BY seq_in_index"""
 
 
+class SecondConnection:
+    """The connection that reads beside one of the application's. It is opened on first use."""
+
+    def __init__(self) -> None:
+        self._connection: Any = None
+
+    def run(self, query: Query, connect: Callable[[], Any]) -> Sequence[Any]:
+        """Return a query's rows. After an error, the next query gets a new connection."""
+        try:
+            if not self._connection:
+                self._connection = connect()
+                for setting in _SETTINGS:
+                    run_on_cursor(self._connection.cursor(), Query(setting))
+            return run_on_cursor(self._connection.cursor(), query)
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        if self._connection:
+            with suppress(Exception):  # it may be broken
+                self._connection.close()
+        self._connection = None
+
+
 class MysqlReader(Reader):
     """Reads beside the application's `connection`. `connect` opens another with the same settings."""
 
-    def __init__(self, connection: Any, connect: Callable[[], Any]) -> None:
+    def __init__(self, connection: Any, second: SecondConnection, connect: Callable[[], Any]) -> None:
         self._application = getattr(connection, "driver_connection", connection)
+        self._is_async = self._application is not connection
+        self._second = second
         self._connect = connect
-        self._connection: Any = None
         self._own_threads = 1  # the server's running threads that write nothing
         self._sent_queries = 0
         self._has_window = False
@@ -63,8 +93,6 @@ class MysqlReader(Reader):
 
     @contextmanager
     def read_before(self) -> Iterator[None]:
-        self.fetch("SET autocommit = 1, lock_wait_timeout = 1")
-        self.fetch("SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED, READ ONLY")
         ((self.database, server, self.utc_offset, scheduler_threads),) = self.fetch(_SESSION)
         self._own_threads += scheduler_threads
         self.catalog_key = (server, self.database)
@@ -118,15 +146,12 @@ class MysqlReader(Reader):
         return super().decode(table, tuple(map(_format_time_of_day, row)))
 
     def close(self) -> None:
-        if self._connection:
-            with suppress(Exception):  # it may be broken
-                self._connection.close()
+        if self._is_async:  # later, its event loop may be gone
+            self._second.close()
 
     def _run(self, query: Query) -> Sequence[Any]:
-        if not self._connection:
-            self._connection = self._connect()
         self._sent_queries += 1
-        return run_on_cursor(self._connection.cursor(), query)
+        return self._second.run(query, self._connect)
 
     def _count_other_statements(self) -> int | None:
         """Return how many statements the server has received, apart from this reader's; None if one is running."""

@@ -136,7 +136,7 @@ class Reader(ABC):
         return None
 
     def close(self) -> None:  # noqa: B027 - only some readers open a connection
-        """Close any connection of the reader's own."""
+        """Release what the reader needed only for this statement."""
 
     def fetch(self, text: str, parameters: Any = None) -> Sequence[Any]:
         """Return the rows of a query."""
