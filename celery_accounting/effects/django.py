@@ -23,7 +23,7 @@ def watch_settings(module: Any) -> None:
 def watch_cursors(module: Any) -> None:
     wrap(module.CursorWrapper, "_execute", partial(_execute, is_many=False))
     wrap(module.CursorWrapper, "_executemany", partial(_execute, is_many=True))
-    watch_before(module.CursorWrapper, "callproc", _describe_unseen_use)
+    wrap(module.CursorWrapper, "callproc", _call_procedure)
     watch_before(module.CursorWrapper, "__getattr__", _check_attribute)
 
 
@@ -75,10 +75,34 @@ def _execute(execute: Callable[..., Any], cursor: Any, sql: Any, parameters: Any
 
     is_composed = hasattr(sql, "as_string")  # it was built with `psycopg.sql`
     text = guard(sql.as_string, cursor.cursor) if is_composed else sql
+    return _run_statement(send, cursor, text, parameters, is_many=is_many)
+
+
+def _call_procedure(call: Callable[..., Any], cursor: Any, name: Any, parameters: Any = None, *others: Any) -> Any:
+    """Run `cursor.callproc`, and record it as a `CALL`."""
+
+    def send(values: Any) -> Any:
+        return call(cursor, name, values, *others)
+
+    if is_watched(cursor.db.connection):
+        return send(parameters)
+    statement_count = 2 if parameters else 1  # MySQL's drivers first put the parameters in variables
+    return _run_statement(send, cursor, f"CALL {name}()", parameters, statement_count=statement_count)
+
+
+def _run_statement(
+    send: Callable[[Any], Any],
+    cursor: Any,
+    text: Any,
+    parameters: Any,
+    *,
+    is_many: bool = False,
+    statement_count: int = 1,
+) -> Any:
     raw_connection = cursor.db.connection
     connection = connections.track(raw_connection)
     autocommits = bool(guard(connections.begin_statement, raw_connection, text, is_orm_autocommit=cursor.db.autocommit))
-    backend = Backend(cursor.db.vendor, raw_connection, partial(_connect_again, cursor.db))
+    backend = Backend(cursor.db.vendor, raw_connection, partial(_connect_again, cursor.db), statement_count)
     return connection.execute(
         send, cursor.cursor, text, parameters, is_many=is_many, autocommits=autocommits, backend=backend
     )
@@ -97,12 +121,7 @@ def _commit(commit: Callable[..., Any], database: Any) -> Any:
 
 def _check_attribute(cursor: Any, name: str) -> Intent | None:
     """Report `cursor.executescript` as unseen, because Django passes it straight to the driver."""
-    return _describe_unseen_use(cursor) if name == "executescript" else None
-
-
-def _describe_unseen_use(cursor: Any, *_args: Any, **_kwargs: Any) -> Intent | None:
-    """Report a use of a cursor's driver as unseen, unless another watcher records it."""
-    if is_watched(cursor.db.connection):
+    if name != "executescript" or is_watched(cursor.db.connection):
         return None
     driver = cursor.db.Database.__name__.partition(".")[0]
     return describe_unseen(EffectKind.DRIVER, driver, locate_call())

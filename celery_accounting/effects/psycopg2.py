@@ -21,9 +21,9 @@ _BLOCKS_IGNORE_AUTOCOMMIT = not _driver.__version__.startswith(("2.7", "2.8"))
 
 
 def watch(module: Any) -> None:
-    for method in ("execute", "executemany"):
+    for method in ("execute", "executemany", "callproc"):
         watch_before(_Cursor, method, partial(describe_use, "psycopg2"))
-    for method in ("callproc", "copy_from", "copy_expert"):
+    for method in ("copy_from", "copy_expert"):
         watch_before(_Cursor, method, partial(describe_copy, "psycopg2"))
     connections.watch_cursor_class(_Cursor)
     connections.watch_class(_Connection)

@@ -52,7 +52,7 @@ _PURE = _split_words("""
     hex md5 any all row values select where on using over filter numeric decimal varchar char unnest generate_series
     json_each jsonb_each jsonb_array_elements json_array_elements lateral join version database schema current_schema
     current_database current_setting set_config convert_tz lastval currval last_insert_id to_regtype to_regclass
-    hashtext get_lock release_lock sleep txid_current""")
+    hashtext get_lock release_lock sleep txid_current row_count found_rows""")
 # What else may precede a parenthesis in a query: keywords, types, and the databases' own functions.
 _BUILT_IN = _split_words("""
     from by having union intersect except limit offset within partition group order rollup cube sets grouping some only
@@ -65,10 +65,11 @@ _BUILT_IN = _split_words("""
     tsrange tstzrange numrange int4range int8range quarter dayofweek dayofmonth weekday yearweek datediff timestampdiff
     curdate field row_number dense_rank percent_rank cume_dist first_value last_value nth_value group_concat concat_ws
     split_part char_length octet_length width_bucket starts_with any_value find_in_set unix_timestamp from_unixtime
-    word_similarity strict_word_similarity obj_description col_description format_type""")
+    word_similarity strict_word_similarity obj_description col_description format_type make_date make_time
+    make_timestamp make_timestamptz make_set generate_subscripts quote_ident quote_literal quote_nullable""")
 _BUILT_IN_PREFIXES = tuple(
     """pg_ st_ json array_ regexp_ to_ ts_ date_ time_ string_ str_ bool_ bit_ var_ stddev_ covar_ regr_ percentile_
-    make_ generate_ current_ row_to_ plainto_ phraseto_ websearch_ has_ quote_""".split()  # noqa: SIM905 - a long list
+    current_ row_to_ plainto_ phraseto_ websearch_ has_""".split()  # noqa: SIM905 - a long list
 )
 # A query that has one of these words may lock, wait, or select other rows the second time.
 _UNREPEATABLE = RANDOM_FUNCTIONS | _split_words("""

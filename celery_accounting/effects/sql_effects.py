@@ -64,10 +64,11 @@ def _identify_rows(statement: Statement, parameter_sets: Sequence[Any], digests:
 
     A condition that may choose other rows each time, such as one with `LIMIT`, equals no other.
     """
-    if statement.inserts or not statement.relation:
+    if statement.inserts:
         values = [token for token in statement.tokens if token.is_value]
         return digests.identify_content(statement.name, _read_values(values, parameter_sets))
-    if has_word(statement.condition, "select") or not is_repeatable(statement.condition):
+    is_plain = statement.relation and not has_word(statement.condition, "select")
+    if not is_plain or not is_repeatable(statement.condition):
         return digests.identify(make_unknown())
     condition = simplify_expression(statement.condition)
     return digests.identify_condition(statement.name, _read_values(condition, parameter_sets))

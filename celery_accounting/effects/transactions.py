@@ -123,6 +123,7 @@ class Backend(NamedTuple):
     vendor: str  # as Django and SQLAlchemy name it
     raw_connection: Any
     connect: Callable[[], Any]  # opens another connection with the same settings
+    statement_count: int = 1  # how many statements the driver sends for the call
 
 
 class Connection:
@@ -195,7 +196,9 @@ class Connection:
                 raise UnreadableError(Obstacle.STATEMENT)
             return PostgresReader(backend.raw_connection)
         if backend.vendor in ("mysql", "mariadb"):
-            return MysqlReader(backend.raw_connection, self._second_connection, backend.connect)
+            reader = MysqlReader(backend.raw_connection, self._second_connection, backend.connect)
+            reader.statement_count = backend.statement_count
+            return reader
         if type(backend.raw_connection).__module__ == "sqlite3":  # it was opened before the recording began
             from celery_accounting.effects.rows.sqlite import SqliteReader  # noqa: PLC0415 - Python may lack sqlite3
 

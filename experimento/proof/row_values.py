@@ -114,6 +114,8 @@ class ValueComparison:
             usual_site = habits[-1].last_site
             if not usual_site or column in row.keys or column in row.contested:
                 continue
+            if writes[-1].execution.number <= self._repeated_sites.get(usual_site, 0) and usual_site == writer.site:
+                continue  # it was written before the crash, so the baselines agree only by chance
             is_overtaken = usual_site.owner != writer.site.owner and any(write.site == usual_site for write in writes)
             if is_overtaken:  # two tasks may write in either order
                 continue

@@ -132,8 +132,6 @@ class MysqlReader(Reader):
         self._earlier_statements = self._count_other_statements()
 
     def select_own(self, table: Table, differences: list[Difference], direct: Sequence[Difference]) -> list[Difference]:
-        if not differences:
-            return []
         earlier = self._earlier_statements
         if earlier is None or self._count_other_statements() != earlier + self.statement_count:
             raise UnreadableError(Obstacle.OTHER_WRITERS)

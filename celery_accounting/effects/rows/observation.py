@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from decimal import Decimal
 from typing import Any, NamedTuple
 
@@ -85,7 +85,7 @@ class Observation:
         if self._reader.reads_past:
             self._read_before()
         if not self._statement.inserts:  # drivers send many inserts as one
-            self._reader.statement_count = len(self._parameter_sets)
+            self._reader.statement_count += len(self._parameter_sets) - 1
         changes: list[RowChange] = []
         for table, differences in self._read_after(row_count):
             if len(differences) > MAX_CHANGES:
@@ -158,24 +158,28 @@ class Observation:
 
     def _read_after(self, row_count: int) -> list[tuple[Table, list[Difference]]]:
         """Return each table that was read, with the differences that the statement made in it."""
-        reader = self._reader
-        with reader.read_after():
+        results = {}
+        with self._reader.read_after():
             self._keep_written_tables()
-            compared = []
+            direct: list[Difference] = []
+            if self._direct:
+                table = self._direct.table
+                is_read_whole = any(snapshot.table == table for snapshot in self._snapshots)
+                with suppress(UnreadableError) if is_read_whole else self._note_obstacle(table.name):
+                    direct = self._select_direct(self._direct, row_count)
+                    results[table.reference] = (table, direct)
             for snapshot in self._snapshots:
                 with self._note_obstacle(snapshot.table.name):
-                    differences = [row for row in self._read_again(snapshot) if row.before != row.after]
-                    compared.append((snapshot.table, differences))
-            results = []
-            direct: list[Difference] = []
-            if self._direct and all(table != self._direct.table for table, _differences in compared):
-                with self._note_obstacle(self._direct_name):
-                    direct = self._select_direct(self._direct, row_count)
-                    results.append((self._direct.table, direct))
-            for table, differences in compared:
-                with self._note_obstacle(table.name):
-                    results.append((table, reader.select_own(table, differences, direct)))
-        return results
+                    results[snapshot.table.reference] = (snapshot.table, self._select_own(snapshot, direct))
+        return list(results.values())
+
+    def _select_own(self, snapshot: _Snapshot, direct: Sequence[Difference]) -> list[Difference]:
+        """Return the statement's differences in a snapshot, without those of other connections."""
+        differences = [row for row in self._read_again(snapshot) if row.before != row.after]
+        direct_keys = {row.key for row in direct} if snapshot.table.name == self._direct_name else set()
+        if all(row.key in direct_keys for row in differences):
+            return differences
+        return self._reader.select_own(snapshot.table, differences, direct)
 
     def _keep_written_tables(self) -> None:
         """If the database names the tables that were written, forget the others, and report any that was not read."""

@@ -259,7 +259,10 @@ class PostgresReader(Reader):
         undo = self._undo
         self._undo = ()
         for statement in undo:
-            self.fetch(statement)
+            if hasattr(self._driver, "pgconn"):  # psycopg would drop all prepared statements if it saw a rollback
+                self._driver.pgconn.exec_(statement.encode())
+            else:
+                self.fetch(statement)
 
     def _is_in_transaction(self) -> bool:
         """Raises UnreadableError if the driver does not say, or if the connection is busy or has failed."""
@@ -273,7 +276,7 @@ class PostgresReader(Reader):
 
     @contextmanager
     def _keep_prepared_statements(self) -> Iterator[None]:
-        """Keep psycopg from preparing the reads, and from dropping all prepared statements at their rollback."""
+        """Keep psycopg from preparing the reads, which could evict the application's prepared statements."""
         threshold = getattr(self._driver, "prepare_threshold", None)
         if threshold is None:
             yield

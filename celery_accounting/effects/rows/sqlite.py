@@ -22,6 +22,7 @@ from celery_accounting.effects.rows.reader import (
     Difference,
     Query,
     Reader,
+    Rows,
     Table,
     TableName,
     UnreadableError,
@@ -31,6 +32,7 @@ from celery_accounting.effects.rows.reader import (
 from celery_accounting.effects.sql_tokens import find_word, get_word, tokenize
 
 _BUSY_TIMEOUT = 0.2  # seconds that the second connection waits, perhaps for the application's own lock
+_ROWS_PER_QUERY = 1_000  # without WAL, a commit waits until a read has ended
 _ROWID = "_rowid_"
 _HIDDEN_COLUMN = 1  # in `PRAGMA table_xinfo`, a virtual table's own column
 
@@ -105,9 +107,24 @@ class SqliteReader(Reader):
         self._data_versions = self._read_pragma("data_version")
 
     def select_own(self, table: Table, differences: list[Difference], direct: Sequence[Difference]) -> list[Difference]:
-        if differences and self._read_pragma("data_version") != self._data_versions:
+        if self._read_pragma("data_version") != self._data_versions:
             raise UnreadableError(Obstacle.OTHER_WRITERS)
         return differences
+
+    def read_table(self, table: Table) -> Rows:
+        return self.read_rows(table, self._select_ranges(table))
+
+    def _select_ranges(self, table: Table) -> Iterator[Query]:
+        """Yield a table's rows as short ranges of its rowid, if it has one."""
+        serial = self.quote(table.serial)
+        rest = f"{table.reference} WHERE 1"
+        while table.serial:
+            ends = self.fetch(f"SELECT +{serial} FROM {rest} ORDER BY {serial} LIMIT 1 OFFSET {_ROWS_PER_QUERY}")
+            if not ends:
+                break
+            yield Query(f"{rest} AND {serial} < {ends[0][0]}")
+            rest = f"{table.reference} WHERE {serial} >= {ends[0][0]}"
+        yield Query(rest)
 
     def _run(self, query: Query) -> Sequence[Any]:
         """Run a query without the application's cursor class, row factory and text factory."""

@@ -1,0 +1,271 @@
+"""Reading rows: its limits, the writes of other connections, and what the application must not notice."""
+# ruff: noqa: S608
+
+import json
+from contextlib import ExitStack
+from functools import cache
+
+import pytest
+import sqlalchemy
+
+from celery_accounting.effects.rows.reader import MAX_ROWS
+from experimento.proof.comparison import Reference
+from experimento.proof.recording import OwnedEffect, Recording
+from tests.support.effects_bench import open_bench
+from tests.support.mariadb import mariadb
+from tests.support.postgres import postgres
+from tests.support.waiting import wait_until
+
+SETUP = """
+import contextlib, threading, time, sqlalchemy
+engine = sqlalchemy.create_engine({url!r}, poolclass=sqlalchemy.NullPool)
+ID = {order}
+def sql(text):
+    with engine.begin() as connection: connection.execute(sqlalchemy.text(text), {{"id": ID}})
+"""
+SERIALS = {"sqlite": "INTEGER", "postgres": "SERIAL", "mariadb": "INTEGER AUTO_INCREMENT"}
+MARIADB = pytest.param("mariadb", marks=pytest.mark.elsewhere)
+
+
+def on(*servers):
+    return pytest.mark.parametrize("database", servers, indirect=True)
+
+
+everywhere = on("sqlite", "postgres", MARIADB)
+
+
+@pytest.fixture(scope="module")
+def bench(tmp_path_factory):
+    with open_bench(tmp_path_factory.mktemp("rows")) as bench:
+        bench.start_worker("-P", "solo")
+        yield bench
+
+
+@pytest.fixture(scope="module")
+def start_server():
+    with ExitStack() as servers:
+        yield cache(lambda server: servers.enter_context(server()))
+
+
+class Database:
+    def __init__(self, bench, server, url):
+        self.bench = bench
+        self.server = server
+        self.url = url
+        self.engine = sqlalchemy.create_engine(url, isolation_level="AUTOCOMMIT", poolclass=sqlalchemy.NullPool)
+        for table in ("orders", "audit"):
+            self.query(f"CREATE TABLE {table} (id {SERIALS[server]} PRIMARY KEY, n INTEGER DEFAULT 0, state TEXT)")
+        self.query("INSERT INTO orders (state) VALUES ('new'), ('new'), ('new')")
+
+    def query(self, text):
+        with self.engine.connect() as connection:
+            result = connection.execute(sqlalchemy.text(text))
+            return result.all() if result.returns_rows else None
+
+    def fill(self, table):
+        side = int(MAX_ROWS**0.5) + 1
+        numbers = f"WITH RECURSIVE s (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < {side})"
+        self.query(f"INSERT INTO {table} (n) {numbers} SELECT a.n FROM s a, s b")
+
+    def add_trigger(self, body):
+        action = f"BEGIN {body}; END"
+        if self.server == "postgres":
+            function = f"$$ BEGIN {body}; RETURN NEW; END $$ LANGUAGE plpgsql SECURITY DEFINER"
+            self.query(f"CREATE FUNCTION react() RETURNS trigger AS {function}")
+            action = "EXECUTE FUNCTION react()"
+        self.query(f"CREATE TRIGGER react AFTER UPDATE ON orders FOR EACH ROW {action}")
+
+    def start(self, body, order=1):
+        return self.bench.send(self.bench.write(body, SETUP.format(url=self.url, order=order)))
+
+    def run(self, body, order=1):
+        """Return a task's result and its effects."""
+        return self.bench.finish(self.start(body, order))
+
+    def record(self, body, order):
+        """Return a task's effects. Each run has a module of its own, so only the lines of the body are kept."""
+        effects = self.run(body, order)[1]
+        lines = [next(line for line in reversed(effect.stack) if line.startswith("case")) for effect in effects]
+        return [
+            OwnedEffect("task", effect._replace(stack=(line.partition(":")[2],)))
+            for effect, line in zip(effects, lines, strict=True)
+        ]
+
+    def judge_repeat(self, body, between="SELECT 1"):
+        """Run a body once for two orders and twice for a third. Another connection runs `between` those two runs."""
+        baselines = [Recording(self.record(body, order)) for order in (1, 2)]
+        effects = self.record(body, 3)
+        self.query(between)
+        effects += self.record(body, 3)
+        differences = Reference(baselines).compare(Recording(effects), disrupted=["task"])
+        return [f"{item.deviation} {item.doubt or ' '.join(item.changed)}" for item in differences]
+
+
+@pytest.fixture
+def database(request, bench, start_server, tmp_path):
+    if request.param == "sqlite":
+        url = f"sqlite:///{tmp_path}/shop.sqlite3"
+    elif request.param == "postgres":
+        url = start_server(postgres).create_database().replace("postgresql", "postgresql+psycopg")
+    else:
+        url = start_server(mariadb).create_database()
+    return Database(bench, request.param, url)
+
+
+PAY = "sql(\"UPDATE orders SET state = 'paid' WHERE id = :id\")"
+
+
+@everywhere
+def test_plain_writes_and_a_triggers_inserts_are_decided_in_tables_of_any_size(database):
+    database.fill("orders")
+    database.fill("audit")
+    assert database.judge_repeat(PAY) == []
+    assert database.judge_repeat("sql('UPDATE orders SET n = 2 * n + 1 WHERE id = :id')") == ["repeated orders.n"]
+    database.add_trigger("INSERT INTO audit (n) VALUES (NEW.id)")
+    assert database.judge_repeat(PAY) == ["repeated audit"]
+
+
+@everywhere
+def test_a_triggers_update_of_a_table_over_the_limit_is_undecided(database):
+    database.fill("audit")
+    database.add_trigger("UPDATE audit SET n = n + 1 WHERE id = 1")
+    assert database.judge_repeat(PAY) == ["unseen size"]
+
+
+@on("postgres")
+def test_without_permission_to_read_only_an_insert_or_an_increment_is_decided(database):
+    database.query("CREATE ROLE clerk LOGIN")
+    database.query("GRANT INSERT, UPDATE, DELETE, SELECT (id, n) ON orders, audit TO clerk")
+    database.query("GRANT USAGE ON audit_id_seq TO clerk")
+    database.url = str(database.engine.url.set(username="clerk"))
+    insert = "sql('INSERT INTO audit (n) VALUES (:id)')"
+    increment = "sql('UPDATE orders SET n = n + 1 WHERE id = :id')"
+
+    assert database.judge_repeat(PAY) == ["unseen refused"]
+    assert database.judge_repeat(insert) == ["repeated audit"]
+    assert database.judge_repeat(increment) == ["repeated orders"]
+    assert database.query("SELECT n, state FROM orders ORDER BY id") == [(1, "paid"), (1, "paid"), (2, "paid")]
+    assert database.judge_repeat(f"sql('DELETE FROM audit WHERE n = :id')\n{insert}") == ["unseen refused"] * 2
+    assert database.judge_repeat(f"sql('UPDATE orders SET n = 0')\n{increment}") == ["unseen refused"] * 2
+
+
+@on("sqlite")
+@pytest.mark.parametrize(
+    ("body", "between", "differences"),
+    [
+        (PAY, "UPDATE orders SET n = 9", []),
+        # The second sweep finds a row that someone else has added.
+        (
+            "sql('INSERT OR IGNORE INTO audit (id) VALUES (:id)')\nsql('UPDATE audit SET n = 1 WHERE n = 0')",
+            "INSERT INTO audit (n) VALUES (0)",
+            [],
+        ),
+        # The second count includes someone else's rows.
+        (
+            f"{PAY}\nsql(\"UPDATE orders SET n = (SELECT count(*) FROM orders WHERE state = 'paid') WHERE id = 1\")",
+            "INSERT INTO orders (state) VALUES ('paid'), ('paid')",
+            ["unseen other_writers"],
+        ),
+        ("sql('UPDATE orders SET n = n + 1 WHERE id = 1')", "UPDATE orders SET n = n + 7", ["repeated orders.n"]),
+    ],
+)
+def test_what_another_connection_writes_between_two_runs_is_not_blamed_on_them(database, body, between, differences):
+    assert database.judge_repeat(body, between) == differences
+
+
+@on("postgres")
+@pytest.mark.parametrize("isolation", ["READ COMMITTED", "AUTOCOMMIT"])
+def test_a_row_that_another_connection_adds_during_a_statement_is_left_out(database, isolation):
+    database.add_trigger("PERFORM pg_advisory_xact_lock(7); INSERT INTO audit (state) VALUES ('own')")
+    with database.engine.connect() as colleague:
+        colleague.exec_driver_sql("SELECT pg_advisory_lock(7)")
+        sent = database.start(f"engine.update_execution_options(isolation_level={isolation!r})\n{PAY}")
+        wait_until(lambda: database.query("SELECT 1 FROM pg_locks WHERE NOT granted"), 30)
+        colleague.exec_driver_sql("INSERT INTO audit (n) VALUES (1)")
+    (effect,) = database.bench.finish(sent)[1]
+
+    assert [(row.table, row.after["state"] != ("null",)) for row in effect.changes] == [
+        ("orders", True),
+        ("audit", True),
+    ]
+
+
+@on("postgres")
+def test_the_reads_leave_no_lock_and_no_setting_in_the_applications_transaction(database):
+    database.add_trigger("IF NEW.n > 5 THEN UPDATE audit SET n = 0; END IF")
+    body = """
+    with engine.begin() as connection:
+        connection.exec_driver_sql("PREPARE own AS SELECT 7")
+        for _turn in range(6):
+            connection.exec_driver_sql("UPDATE orders SET n = 1")
+        locks = "SELECT count(*) FROM pg_locks WHERE relation = 'audit'::regclass"
+        return [connection.exec_driver_sql(text).scalar() for text in (locks, "SHOW lock_timeout", "EXECUTE own")]
+    """
+    result, effects = database.run(body)
+    assert result == [0, "0", 7]
+    assert [len(effect.changes) for effect in effects if effect.target == "orders"] == [3] * 6
+
+
+@on("postgres")
+def test_a_table_that_another_connection_has_locked_does_not_stop_the_application(database):
+    database.add_trigger("IF NEW.n > 5 THEN UPDATE audit SET n = 0; END IF")
+    with database.engine.connect() as colleague:
+        colleague.exec_driver_sql("BEGIN; LOCK TABLE audit")
+        (effect,) = database.run(PAY)[1]
+    assert ([row.table for row in effect.changes], effect.unread) == (["orders"], {})
+
+
+@on(MARIADB)
+def test_the_reads_leave_the_session_of_mysql_alone(database):
+    body = """
+    with engine.begin() as connection:
+        connection.exec_driver_sql("INSERT INTO audit (n) VALUES (1), (2)")
+        counters = connection.exec_driver_sql("SELECT ROW_COUNT(), LAST_INSERT_ID()").one()
+        sql("UPDATE orders SET n = 5")  # the transaction has no snapshot yet, so it will see this
+        return [*counters, connection.exec_driver_sql("SELECT max(n) FROM orders").scalar()]
+    """
+    result, effects = database.run(body)
+    assert result == [2, 1, 5]
+    assert [len(effect.changes) for effect in effects] == [3, 2]
+
+
+@on("sqlite")
+@pytest.mark.parametrize("journal", ["DELETE", "WAL"])
+def test_the_first_write_of_a_transaction_still_waits_for_a_busy_sqlite(database, journal):
+    database.query(f"PRAGMA journal_mode = {journal}")
+    body = """
+    import sqlite3
+    other, own = (sqlite3.connect(engine.url.database, 30, isolation_level=None, check_same_thread=False) for _ in "ab")
+    other.execute("BEGIN IMMEDIATE")
+    def release(text):
+        if text.startswith("UPDATE"): threading.Timer(0.05, other.rollback).start()
+    own.set_trace_callback(release)
+    own.execute("BEGIN")
+    own.execute("UPDATE orders SET n = 4 WHERE id = 1")
+    own.commit()
+    """
+    (effect,) = database.run(body)[1]
+    assert [list(row.after) for row in effect.changes] == [["n"]]
+
+
+@on("sqlite")
+def test_nothing_is_read_outside_a_proof_and_no_value_is_recorded_during_one(database):
+    body = """
+    statements = []
+    with engine.begin() as connection:
+        connection.connection.set_trace_callback(statements.append)
+        connection.exec_driver_sql("UPDATE orders SET state = 'Wolfeschlegel'")
+    return [text.split()[0] for text in statements]
+    """
+    during, effects = database.run(body)
+    lease = database.bench.lease.read_text()
+    database.bench.lease.unlink()
+    try:
+        outside, _effects = database.run(body)
+    finally:
+        database.bench.lease.write_text(lease)
+
+    assert outside == ["BEGIN", "UPDATE", "COMMIT"]
+    assert [word for word in during if word not in ("SELECT", "PRAGMA", "--")] == outside
+    assert len(effects[0].changes) == 3
+    assert "wolfeschlegel" not in json.dumps(effects).lower()
