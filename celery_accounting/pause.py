@@ -12,6 +12,7 @@ through files in the journal's folder:
 - That process writes `pause-STEP.status`, and waits until the claim is removed.
 - `pause.lease` is touched by the suite. A few seconds after the last touch, pauses end and requests are ignored.
   Its content is for `celery_accounting.effects.digests`.
+- `pause.named` has a hash of each effect that the experiment file names, for `celery_accounting.effects.targets`.
 
 The steps follow `celery.worker.strategy` and `celery.app.trace.trace_task`.
 """
@@ -36,6 +37,7 @@ PUBLISHED = "published"  # it has published a task, from its body or as the next
 STORED = "stored"  # its result is stored, and the pool has not reported that to the worker
 
 LEASE = "pause.lease"
+NAMED_EFFECTS = "pause.named"
 LEASE_SECONDS = 5.0
 _POLL = 0.02  # seconds
 

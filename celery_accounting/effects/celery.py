@@ -96,7 +96,7 @@ def _describe_publication(_producer: Any, body: Any = None, *args: Any, **option
     """Describe a call of kombu's `Producer.publish`."""
     headers = args[_HEADERS_INDEX] if len(args) > _HEADERS_INDEX else options.get("headers")
     is_protocol_2 = "task" in (headers or ())
-    message = headers if is_protocol_2 else body
+    message: Any = headers if is_protocol_2 else body
     is_task = isinstance(message, Mapping) and "task" in message and "id" in message
     if not is_task:
         return _describe_other_message()

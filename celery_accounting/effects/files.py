@@ -19,7 +19,7 @@ from celery_accounting.effects.origin import find_calling_frame
 from celery_accounting.effects.record import SUFFIX, Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Caller, Intent, locate_call
 from celery_accounting.effects.runs import RUNS, Run
-from celery_accounting.effects.targets import generalise_path
+from celery_accounting.effects.targets import name_file
 
 _WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _NOT_FILES = ("/proc/", "/sys/", "/dev/fd/", "/dev/std")
@@ -213,7 +213,7 @@ def _make_intent(effects: list[Effect], will_succeed: Callable[[], bool]) -> Int
 
 
 def _make_effect(caller: Caller, path: str, action: Action) -> Effect:
-    target = generalise_path(path, caller.origin.files)
+    target = name_file(path, caller.origin.files, RECORDER.folder)
     return caller.make_effect(EffectKind.FILE, target, action, caller.digests.identify(path))
 
 

@@ -24,7 +24,7 @@ from celery_accounting.effects.recorder import (
     was_never_sent,
 )
 from celery_accounting.effects.runs import current_run
-from celery_accounting.effects.targets import generalise_url
+from celery_accounting.effects.targets import name_request
 
 _READS = frozenset(("GET", "HEAD", "OPTIONS", "TRACE", "CONNECT", "PROPFIND", "REPORT", "SEARCH", "QUERY"))
 _ACTIONS = {"POST": Action.ADD, "PATCH": Action.ADD, "PUT": Action.SET, "DELETE": Action.REMOVE}
@@ -49,7 +49,7 @@ class _Call:
         self._host = host
         self._path = path
         masked_method = method if method.isalpha() else "*"
-        self._target = f"{masked_method} {generalise_url(host, path, caller.origin.files)}"
+        self._target = name_request(masked_method, host, path, caller.origin.files, RECORDER.folder)
         self._idempotency_key = ""
         self._content_type = ""
         self._body = bytearray()

@@ -21,7 +21,7 @@ from celery_accounting.effects.recorder import (
     locate_call,
     make_unseen,
 )
-from celery_accounting.effects.targets import mask
+from celery_accounting.effects.targets import generalise_program
 
 _PROGRAM = re.compile(r"[\w.+-]{1,40}")
 
@@ -84,7 +84,7 @@ def _name_program(command: Any) -> str:
     words = os.fsdecode(command).split() if is_text else []
     starts_with_program = words and "=" not in words[0]  # unlike `TOKEN=secret program`
     name = os.path.basename(words[0]) if starts_with_program else "sh"
-    return mask(name) if _PROGRAM.fullmatch(name) else "*"
+    return generalise_program(name, locate_call().files) if _PROGRAM.fullmatch(name) else "*"
 
 
 def describe_start(command: Any = None, *_others: Any) -> Intent | None:

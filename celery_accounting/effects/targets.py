@@ -2,15 +2,21 @@
 
 No pattern tells a user's name from the name of a route. So a part is kept only if it is made of plain words that the
 calling code contains, and is otherwise replaced with `*`.
+
+A subdomain, a URL's first name and a file's extension often come from settings or from a library instead. They are
+also kept if they are common words, or if the experiment file names the target with them.
 """
 
 from __future__ import annotations
 
 import os
 import re
+import sys
 from functools import lru_cache
+from hashlib import blake2b
 from pathlib import Path
 
+from celery_accounting.pause import NAMED_EFFECTS
 from celery_accounting.secret_patterns import find_anchor, find_secrets, find_tokens, replace_spans
 from celery_accounting.settings import list_own_secrets
 
@@ -31,14 +37,90 @@ _EXTENSION = re.compile(r"\.(?:[a-z]{1,4}|mp[34]|jsonl|sqlite3?)$")
 # The part after one of these is always masked, as in `/users/ana`.
 _BEFORE_A_VALUE = re.compile(r"(?i)u|home|(?:user|username|account|customer|member|profile|token|secret|key|session)s?")
 _COMMON_WORDS = frozenset(("tmp", "var", "data", "media", "static", "uploads", "cache"))
+_COMMON_EXTENSIONS = frozenset(
+    """avi avif avro bak bin bmp cfg conf css csv dat db doc docx done dump eml epub flac gif gz heic htm html ico ics
+    ini jpeg jpg js json jsonl lock log md mkv mov mp3 mp4 npy npz ods odt ogg out part pdf pem pid pkl png ppt pptx py
+    rtf sh sock sql sqlite sqlite3 svg tar tex tgz tif tiff tmp toml tsv txt wav webm webp xls xlsx xml xz yaml yml zip
+    zst""".split()  # noqa: SIM905 - a long list
+)
+_COMMON_URL_WORDS = frozenset(  # their plurals count too
+    """account alert analytics api app audit auth batch billing bucket callback capture charge chat checkout co com
+    contact customer document email embedding event file graphql hook image intent internal invoice item job log login
+    mail message metric notification notify oauth order pay payment payout product push query refund report rest rpc s3
+    sandbox search send service session shipment sms staging status storage subscription task test token track
+    transaction transfer upload user webhook www""".split()  # noqa: SIM905 - a long list
+)
+_IP_ADDRESS = re.compile(r"[\d.]+(?::\d+)?|.*:.*:.*")
+
+
+def name_request(method: str, host: str, path: str, files: tuple[str, ...], folder: Path) -> str:
+    """Return a method and a URL without its login, its query and its ids.
+
+    `files` hold the calling code, and `folder` is the journal's.
+    """
+    path = re.split(r"[?#;]", path, maxsplit=1)[0]
+    host = host.rpartition("@")[2]
+    target = f"{method} {_generalise_url(host, path, files)}"
+    fuller_target = f"{method} {_generalise_url(host, path, files, is_named=True)}"
+    if target != fuller_target and _is_named(f"http {fuller_target}", folder):
+        return fuller_target
+    return target
+
+
+def name_file(path: str, files: tuple[str, ...], folder: Path) -> str:
+    """Return a file's masked path. `files` hold the calling code, and `folder` is the journal's."""
+    target = generalise_path(path, files)
+    fuller_target = generalise_path(path, files, is_named=True)
+    if target != fuller_target and _is_named(f"file {fuller_target}", folder):
+        return fuller_target
+    return target
+
+
+def hash_effect_name(name: str) -> str:
+    """Return the line of `pause.named` for an effect such as `file *.pdf`."""
+    return blake2b(name.encode(errors="replace"), digest_size=16).hexdigest()
+
+
+def _is_named(name: str, folder: Path) -> bool:
+    """Return whether the experiment file of the proof in progress ignores or accepts an effect."""
+    try:
+        return hash_effect_name(name).encode() in (folder / NAMED_EFFECTS).read_bytes()
+    except OSError:
+        return False
 
 
 @lru_cache(maxsize=1_024)
-def generalise_url(host: str, path: str, files: tuple[str, ...]) -> str:
-    """Return a URL without its login, its query and its ids. `files` hold the calling code."""
-    path = re.split(r"[?#;]", path, maxsplit=1)[0]
-    host_without_login = host.rpartition("@")[2]
-    return mask(host_without_login + _generalise(path, files, _find_route(path)))
+def _generalise_url(host: str, path: str, files: tuple[str, ...], *, is_named: bool = False) -> str:
+    route = _find_route(path)
+    if is_named:
+        return mask(host + _generalise(path, files, route))
+    common_route = route if _is_common_in_urls(route) else ""
+    return mask(_generalise_host(host, files) + _generalise(path, files, common_route))
+
+
+def _generalise_host(host: str, files: tuple[str, ...]) -> str:
+    """Return a host without the subdomains that may be values: `*.example.com` for `garcia.example.com`."""
+    if _IP_ADDRESS.fullmatch(host):
+        return host
+    labels = host.split(".")
+    domain_length = 1 if labels[-1].startswith("localhost") else 2
+    for index, label in enumerate(labels[:-domain_length]):
+        if not _is_common_in_urls(label):
+            labels[index] = _generalise_part(label, files, route="")
+    return ".".join(labels)
+
+
+def _is_common_in_urls(name: str) -> bool:
+    words = re.split("[_-]", name)
+    return all(word in _COMMON_URL_WORDS or word.removesuffix("s") in _COMMON_URL_WORDS for word in words)
+
+
+def generalise_program(name: str, files: tuple[str, ...]) -> str:
+    """Return the name of a program that is on `PATH`. Any other may be a generated script, named after a value."""
+    is_installed = any(os.path.exists(os.path.join(folder, name)) for folder in os.get_exec_path())
+    if is_installed or name == os.path.basename(sys.executable):
+        return mask(name)
+    return generalise_path(name, files)
 
 
 @lru_cache(maxsize=1_024)
@@ -48,12 +130,14 @@ def generalise_key(key: str, files: tuple[str, ...]) -> str:
 
 
 @lru_cache(maxsize=1_024)
-def generalise_path(path: str, files: tuple[str, ...]) -> str:
-    """Return the end of an absolute path, without its ids."""
+def generalise_path(path: str, files: tuple[str, ...], *, is_named: bool = False) -> str:
+    """Return the end of an absolute path, without its ids. With `is_named`, any extension is kept."""
     path = path.removeprefix(os.getcwd() + os.sep).replace(os.sep, "/")
     match = _EXTENSION.search(path)
     extension = match[0] if match else ""
     masked_path = _generalise(path.removesuffix(extension), files)
+    if extension and not is_named and extension[1:] not in _COMMON_EXTENSIONS:
+        extension = "." + _generalise_part(extension[1:], files, route="")
     parts = masked_path.split("/")[-_MAX_PATH_PARTS:]
     while len(parts) > 1 and parts[0] == "*":
         del parts[0]

@@ -5,18 +5,20 @@ import os
 import secrets
 import threading
 import time
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
 from celery_accounting import pause
 from celery_accounting.effects.record import SUFFIX as EFFECTS_SUFFIX
+from celery_accounting.effects.targets import hash_effect_name
 from celery_accounting.publisher_record import SUFFIX as PUBLISHER_SUFFIX
 from celery_accounting.worker_record import SUFFIX
 from comun import files
 from experimento.journal.containers import find_record_files
+from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import Worker
 from experimento.proof.points import NextEffect
 
@@ -101,17 +103,7 @@ class PauseControl:
         self._remove("pause-*")
 
     def _write(self, path: Path, text: str) -> None:
-        """Write a file atomically, in such a way that the folder's agent can read it and rename it."""
-        draft = path.with_name(f"pause-{path.name}.draft")
-        draft.unlink(missing_ok=True)
-        with files.open_bytes(draft, "xb") as file:
-            file.write(text.encode())
-            # The worker may be another user. It reads the file, and in a sticky folder renames only its own.
-            os.fchmod(file.fileno(), _READABLE)
-            with suppress(OSError):  # only root can give a file away
-                agent_uid = self._folders[path.parent].stat().st_uid
-                os.fchown(file.fileno(), agent_uid, -1)
-        draft.replace(path)
+        _write_for_agent(path, text, self._folders[path.parent])
 
     def _renew_lease(self) -> None:
         while not self._is_over.wait(_RENEWAL):
@@ -123,6 +115,36 @@ class PauseControl:
         for folder in self._folders:
             for path in folder.glob(pattern):
                 path.unlink(missing_ok=True)
+
+
+@contextmanager
+def publish_named_effects(journals: Sequence[Path], names: Sequence[str]) -> Iterator[None]:
+    """Tell the agents which effects the experiment file names, so that they mask no part of those targets."""
+    folders = _find_agent_folders(journals, read_workers(journals))
+    text = "\n".join(map(hash_effect_name, names))
+    try:
+        for folder, agent_file in folders.items():
+            with suppress(OSError):  # `PauseControl` reports a folder that it needs and cannot write to
+                _write_for_agent(folder / pause.NAMED_EFFECTS, text, agent_file)
+        yield
+    finally:
+        for folder in folders:
+            with suppress(OSError):
+                (folder / pause.NAMED_EFFECTS).unlink()
+
+
+def _write_for_agent(path: Path, text: str, agent_file: Path) -> None:
+    """Write a file atomically, in such a way that the owner of `agent_file` can read it and rename it."""
+    draft = path.with_name(f"pause-{path.name}.draft")
+    draft.unlink(missing_ok=True)
+    with files.open_bytes(draft, "xb") as file:
+        file.write(text.encode())
+        # The worker may be another user. It reads the file, and in a sticky folder renames only its own.
+        os.fchmod(file.fileno(), _READABLE)
+        with suppress(OSError):  # only root can give a file away
+            agent_uid = agent_file.stat().st_uid
+            os.fchown(file.fileno(), agent_uid, -1)
+    draft.replace(path)
 
 
 def _find_agent_folders(journals: Sequence[Path], workers: Iterable[Worker]) -> dict[Path, Path]:

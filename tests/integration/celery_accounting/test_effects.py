@@ -2,6 +2,7 @@
 
 import pytest
 
+from experimento.proof.pauses import publish_named_effects
 from tests.support.effects_bench import is_harmless, open_bench, summarise
 
 SETUP = """
@@ -330,3 +331,34 @@ def test_no_value_is_written(bench):
     words = ("alice", "bob", "carol", "dave", "erin", "frank", "grace", "heidi", "ivan", "judy", "plainword")
     assert [word for word in words if word in path.read_text()] == []
     assert path.stat().st_mode & 0o777 == 0o600
+
+
+VALUES_IN_TARGETS = """
+surname, short = "aicrag"[::-1], "ziur"[::-1]
+requests.post(f"{URL}/api/v1/{surname}/orders"), requests.post(f"{URL}/api/v1/{short}/orders")
+through_proxy = http.client.HTTPConnection(*HTTP)
+through_proxy.request("POST", f"http://{surname}.example.test/" + "segrahc"[::-1]), through_proxy.getresponse()
+open(f"report.{short}", "w").close(), open("report." + "fdp"[::-1], "w").close()
+with ignored: subprocess.run([f"./{surname}.sh"])
+"""
+
+
+def test_a_route_a_subdomain_an_extension_or_a_program_may_be_a_value(bench):
+    host = bench.constants["URL"].removeprefix("http://")
+    assert [effect.target for effect in bench.run(VALUES_IN_TARGETS, SETUP)] == [
+        f"POST {host}/api/v1/*/orders",
+        f"POST {host}/api/v1/*/orders",
+        "POST *.example.test/charges",
+        "report.*",
+        "report.pdf",
+        "*.sh",
+    ]
+
+
+def test_only_a_target_that_the_experiment_file_names_is_kept_whole(bench):
+    host = bench.constants["URL"].removeprefix("http://")
+    names = [f"http POST {host}/api/v1/garcia/orders", "http POST garcia.example.test/charges", "file report.ruiz"]
+    bench.run("pass")  # the worker is up
+    with publish_named_effects([bench.journal], names):
+        recorded = [f"{effect.kind} {effect.target}" for effect in bench.run(VALUES_IN_TARGETS, SETUP)]
+    assert recorded[:4] == [names[0], f"http POST {host}/api/v1/*/orders", *names[1:]]
