@@ -3,13 +3,13 @@
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from typing import IO, NamedTuple
 
-from celery_accounting.settings import PAUSES_VARIABLE
+from celery_accounting.settings import EFFECTS_VARIABLE, PAUSES_VARIABLE
 from comun.config.durations import spoken
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import _
@@ -19,7 +19,8 @@ from experimento.journal.workers import Worker
 from experimento.processes.find import describe_shared_container, find_instances, require_instance
 from experimento.processes.instance import BROKER, Instance, is_broker_up, list_workers
 from experimento.processes.restart_plan import Restart, plan_restart
-from experimento.processes.services import is_serving
+from experimento.processes.services import RELAY_PROCESS, is_serving
+from experimento.processes.start_output import StartOutput, find_logs
 from experimento.processes.waiting import READY, wait_until
 from experimento.supervision import redis_settings, rollback
 from experimento.system.commands import quote_last_line, read_output
@@ -27,6 +28,7 @@ from experimento.system.reading import System
 
 _START_MARGIN = 5  # times the slowest start, since a proof keeps the machine busy
 _LATE_ACKNOWLEDGEMENT = 2.5  # seconds; older green pools send one up to 2 s late, and not at all when they stop
+_SURVIVAL = 5.0  # seconds for which a service must stay up to count as started: a relay gives no sign of being ready
 _SETTINGS = (  # of a worker or its tasks' defaults, on which a crash's outcome depends
     *("broker_url", "broker_options", "visibility_timeout", "confirm_publish", "result_backend_url"),
     *("pool", "prefetch_multiplier", "acks_late", "reject_on_worker_lost", "time_limit", "soft_time_limit"),
@@ -35,6 +37,18 @@ _SETTINGS = (  # of a worker or its tasks' defaults, on which a crash's outcome 
 
 class RedisChanged(SuiteError):
     """Raised when Redis came back without loading its append-only file, so that a loss would prove nothing."""
+
+
+class RecorderBreaksStart(SuiteError):
+    """Raised when a process did not start with the recorder of effects, and is running again without it."""
+
+
+class _StartFailed(SuiteError):
+    """Raised when the processes in `names` did not start."""
+
+    def __init__(self, message: str, names: Sequence[str]) -> None:
+        super().__init__(message)
+        self.names = names
 
 
 class _Launch(NamedTuple):
@@ -59,6 +73,12 @@ class Restarter:
         self._old_workers: set[str] = set()  # the keys that were recorded before an instance went down
         self._pausable_workers: set[str] = set()  # the keys of the workers that got the pause variable here
         self._pausable_services: set[str] = set()  # the names of the other processes that got it
+        self._service_launches: dict[str, _Launch] = {}  # the latest of each of those
+        self._logs: dict[str, list[Path]] = {}  # of each `[[process]]`, when it was first ended
+        self._tried_with_pauses: set[str] = (
+            set()
+        )  # the names of the processes that got the pause variable or were killed
+        self._first_outputs: dict[str, StartOutput] = {}  # of each first start with the recorder, until it has worked
         self._undo_steps: dict[str, list[rollback.Step]] = {}  # by the name of their record
         self._containers: list[Restart] = []  # that ran at first
         self.changed_settings: set[str] = set()  # those in which a restarted worker differed
@@ -85,6 +105,8 @@ class Restarter:
             self._warn(restart.warning)
         if not (self._down or self._starting):
             self._old_workers = {worker.key for worker in read_workers(self._system.journals)}
+        if instance.process.name not in self._logs:
+            self._logs[instance.process.name] = find_logs(instance)
         self._slowest_start = max(self._slowest_start, instance.measure_start())
         self._keep_undo_record(restart)
         self._down[instance.key] = restart
@@ -108,6 +130,8 @@ class Restarter:
 
     def kill(self, instance: Instance) -> None:
         """Kill an instance. Raises SuiteError."""
+        self._forget_first_starts()  # whatever fails from now on may be a result of this crash
+        self._tried_with_pauses.add(instance.process.name)
         with self.ending(instance):
             instance.kill()
 
@@ -135,16 +159,38 @@ class Restarter:
         self.start_broker()
         if not self._down:
             return
-        self._start(list(self._down.values()), can_pause=can_pause)
+        try:
+            self._start(list(self._down.values()), can_pause=can_pause)
+        except _StartFailed as exc:
+            if can_pause:
+                self._retry_without_recorder(exc.names)
+            raise
         if can_pause:  # if the suite is killed, these records turn the pauses off
             for instance in self._list_pausable():
                 self._keep_undo_record(self.plan(instance))
+
+    def check_first_starts(self) -> None:
+        """Raise SuiteError if a service has ended since it got the recorder. A relay may fail after it seemed ready."""
+        for launch in self._list_ended_services():
+            name = launch.restart.instance.process.name
+            if name in self._first_outputs:
+                self._abandon([launch])
+                self._retry_without_recorder([name])
+                raise SuiteError(_describe_failure(launch))
+        self._forget_first_starts()
 
     def restore(self) -> None:
         """Start whatever is down, and restart without pauses whatever got them here. Raises SuiteError."""
         with suppress(SuiteError):  # the other instances are still to be restored
             self._wait_until_ready(can_pause=True)
         try:
+            self.check_first_starts()
+        finally:
+            self._restart_without_pauses()
+
+    def _restart_without_pauses(self) -> None:
+        try:
+            self._abandon(self._list_ended_services())
             for restart in self._containers:
                 if not find_instances(self._system, restart.instance.process.name):
                     self._down.setdefault(restart.instance.key, restart)
@@ -156,6 +202,32 @@ class Restarter:
         self._pausable_services.clear()
         for name in self._undo_steps:  # a worker that ended by itself has left its record
             rollback.forget(self._history, name)
+
+    def _list_ended_services(self) -> list[_Launch]:
+        """Return the launches of the services that got the pause variable here, and then ended by themselves."""
+        down_names = {restart.instance.process.name for restart in self._down.values()}
+        names = sorted(self._pausable_services - down_names)
+        return [self._service_launches[name] for name in names if not find_instances(self._system, name)]
+
+    def _retry_without_recorder(self, names: Sequence[str]) -> None:
+        """If these processes failed their first start with the recorder, start whatever is down as it was.
+
+        Raises RecorderBreaksStart if that works, and another SuiteError if it fails too.
+        """
+        errors = {name: self._first_outputs[name].read_error() for name in names if name in self._first_outputs}
+        self._forget_first_starts()
+        if not errors:
+            return
+        services = self._pausable_services & errors.keys()
+        self.start_all(can_pause=False)
+        if services and wait_until(lambda: not all(find_instances(self._system, name) for name in services), _SURVIVAL):
+            return
+        raise RecorderBreaksStart(_describe_recorder_failure(errors))
+
+    def _forget_first_starts(self) -> None:
+        for output in self._first_outputs.values():
+            output.close()
+        self._first_outputs.clear()
 
     def _keep_undo_record(self, restart: Restart) -> None:
         """Store the steps that end an instance and start it again."""
@@ -201,12 +273,29 @@ class Restarter:
         environment = dict(restart.environment)
         if can_pause:
             environment[PAUSES_VARIABLE] = "1"
-        stderr = errors or subprocess.DEVNULL
-        command = start_command(restart.command, self._system.folder, detached=True, env=environment, stderr=stderr)
-        is_service = not restart.instance.workers
-        if can_pause and is_service and PAUSES_VARIABLE not in restart.environment:
-            self._pausable_services.add(restart.instance.process.name)
-        return _Launch(restart, command, errors)
+        name = restart.instance.process.name
+        gains_pauses = can_pause and PAUSES_VARIABLE not in restart.environment
+        streams = {"stderr": errors or subprocess.DEVNULL}
+        if gains_pauses and self._is_new_to_recorder(restart):
+            self._tried_with_pauses.add(name)
+            output = self._first_outputs[name] = StartOutput(self._logs.get(name, ()))
+            if not errors:  # a container's error is in its engine's logs, not in the client's output
+                streams = {"stdout": output.stream, "stderr": output.stream}
+        command = start_command(restart.command, self._system.folder, detached=True, env=environment, **streams)
+        launch = _Launch(restart, command, errors)
+        if gains_pauses and not restart.instance.workers:
+            self._pausable_services.add(name)
+            self._service_launches[name] = launch
+        elif not can_pause:
+            self._pausable_services.discard(name)
+        return launch
+
+    def _is_new_to_recorder(self, restart: Restart) -> bool:
+        """Return whether the pause variable would make an instance record effects for the first time."""
+        instance = restart.instance
+        if instance.process.name in self._tried_with_pauses or restart.environment.get(EFFECTS_VARIABLE) == "0":
+            return False
+        return not any(worker.can_pause for worker in instance.workers)
 
     def _update_undo_record(self, launch: _Launch, *, can_pause: bool) -> None:
         """Make the undo record also end a command that was launched with pauses. Any other launch needs no undo."""
@@ -231,9 +320,10 @@ class Restarter:
             self.changed_settings |= startup.list_changed_settings()
         self._starting = []
         if failure:
+            failed_names = startup.list_failed_names()
             if can_pause:
                 self._abandon(startup.launches)
-            raise SuiteError(failure)
+            raise _StartFailed(failure, failed_names)
         if "appendonly" in startup.restored_redis_settings:
             raise RedisChanged(
                 _("Redis volvió con otro valor de «appendonly», que se ha repuesto: corrija su arranque.")
@@ -272,6 +362,19 @@ class _Startup:
         if failures := self._list_failures():
             return "" if self._is_ready() else _describe_failure(failures[0])
         return "" if is_in_time else _describe_delay(self._instances[0], timeout)
+
+    def list_failed_names(self) -> list[str]:
+        """Return the processes whose command failed, or else those that are not ready."""
+        instances = [launch.restart.instance for launch in self._list_failures()]
+        instances = instances or [instance for instance in self._instances if not self._has_started(instance)]
+        return [instance.process.name for instance in instances]
+
+    def _has_started(self, instance: Instance) -> bool:
+        name = instance.process.name
+        successors = find_instances(self._system, name)
+        if instance.workers:
+            return bool(list_workers(successors))
+        return bool(successors) and (name in (BROKER, RELAY_PROCESS) or is_serving(self._system))
 
     def list_new_workers(self) -> list[Worker]:
         """Return the workers that have replaced the ended ones so far."""
@@ -337,6 +440,21 @@ def _describe_failure(launch: _Launch) -> str:
         return message
     reason = quote_last_line(read_output(launch.errors))
     return message.removesuffix(".") + reason if reason else message
+
+
+def _describe_recorder_failure(errors: Mapping[str, str]) -> str:
+    """Report the processes that start only without the recorder. `errors` has the error of each, by name."""
+    sentences = []
+    for name, error in errors.items():
+        sentences.append(
+            _("«{name}» no arranca con el registro de efectos, y sí sin él: vuelve a estar como antes.", name=name)
+        )
+        if error:
+            sentences.append(_("Su error: {error}.", error=error.removesuffix(".")))
+        else:
+            sentences.append(_("Busque el error en sus registros."))
+    advice = _("Para probar sin efectos, arranque la aplicación con {variable}=0.", variable=EFFECTS_VARIABLE)
+    return " ".join([*sentences, advice])
 
 
 def _describe_delay(instance: Instance, timeout: float) -> str:

@@ -26,6 +26,7 @@ from experimento.processes.services import RELAY_PROCESS, WEB_PROCESS, is_servin
 from experimento.processes.waiting import READY, wait_until
 from experimento.proof import under_load
 from experimento.proof.follower import Follower
+from experimento.proof.pauses import publish_named_effects
 from experimento.proof.results import ProofRequest, ProofResults
 from experimento.proof.table import CrashTable
 from experimento.supervision import fault_history, rollback
@@ -74,14 +75,30 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
             restarter.note_containers()
             line = GrowingLine()
             follower = Follower(system, settings, on_wait=partial(_announce_wait, line))
-            table = CrashTable(follower, restarter, request, results, line)
-            has_table = table.fill() if find_instances(system) else False
+            on_request = partial(_check_after_request, restarter, request)
+            table = CrashTable(follower, restarter, request._replace(on_request=on_request), results, line)
+            with publish_named_effects(system.journals, _list_named_effects(system)):
+                has_table = table.fill() if find_instances(system) else False
         except (SuiteError, OSError) as exc:
             results.add_note_once(Fact.of("proof_aborted", why=str(exc)))  # restoring may have added this note
             return
         if request.is_explicit or not has_table:
             runner = under_load.LoadRunner(system, settings, history_folder, folder)
             _kill_under_load(system, request, runner, results)
+
+
+def _check_after_request(restarter: Restarter, request: ProofRequest) -> None:
+    """Stop before a request is judged, if a service that it may need did not survive its start with the recorder."""
+    restarter.check_first_starts()
+    request.on_request()
+
+
+def _list_named_effects(system: System) -> list[str]:
+    """Return the effects in `[app] ignore_effects` and in the `[[accept]]` tables."""
+    app = system.tables.app
+    ignored = app.ignore_effects if app else ()
+    accepted = [effect for table in system.tables.accept for effect in table.effects]
+    return [*ignored, *accepted]
 
 
 def _announce_wait(line: GrowingLine, tasks: Collection[str], seconds: float) -> None:

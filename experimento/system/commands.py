@@ -141,6 +141,14 @@ def split_commands(source: str) -> list[SimpleCommand]:
     return [*commands[:-1], *(last._replace(separator="") for last in commands[-1:])]
 
 
+def list_output_files(source: str) -> list[str]:
+    """Return the files to which a plain list's last command redirects, unless the shell expands their names."""
+    commands = split_commands(source)
+    redirections = commands[-1].redirections if commands else []
+    names = [_read_literal(word) for operator, word in redirections if operator.endswith(">")]
+    return [name for name in names if name]
+
+
 def find_obstacle(command: str, folder: Path, environment: Mapping[str, str]) -> str:
     """Return why a shell command is certain to fail; "" if it may work. Nothing of it is run."""
     with suppress(OSError, subprocess.SubprocessError):
