@@ -9,7 +9,7 @@ import sys
 from _sqlite3 import Connection, Cursor, ProgrammingError
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any
@@ -154,10 +154,11 @@ class _Cursor(Cursor):
 
     def fetchmany(self, *args: Any, **kwargs: Any) -> list[Any]:
         rows = self._accounting_rows
+        unbuffered_rows = super().fetchmany(*args, **kwargs)  # sqlite3 also checks the size
         if not rows:
-            return super().fetchmany(*args, **kwargs)
+            return unbuffered_rows
         size = args[0] if args else kwargs.get("size", self.arraysize)
-        row_count = min(size, len(rows)) if size > 0 else len(rows)
+        row_count = len(rows) if _fetches_all(size) else min(size, len(rows))
         return [rows.popleft() for _row in range(row_count)]
 
     def fetchall(self) -> list[Any]:
@@ -171,6 +172,14 @@ class _Cursor(Cursor):
     def close(self) -> None:
         self._accounting_rows = None
         super().close()
+
+
+def _fetches_all(size: int) -> bool:
+    """Return whether `fetchmany(size)` has no limit. For 0 or less, that depends on Python's patch version."""
+    if size > 0:
+        return False
+    with closing(Connection(":memory:")) as connection:
+        return bool(connection.execute("SELECT 1").fetchmany(size))
 
 
 def _make_cursor(connection: _Connection) -> Any:

@@ -25,6 +25,20 @@ CASES = {
         engine = sqlalchemy.create_engine("sqlite://", isolation_level="AUTOCOMMIT", label_length=9, paramstyle="named")
         show(engine.connect().scalar(sqlalchemy.text("SELECT :a"), {"a": 1}), engine.dialect.label_length)
     """,
+    "streams and returned rows": """
+        import os, sqlite3
+        db = sqlite3.connect(f"{os.getpid()}.db")
+        db.execute("CREATE TABLE t (n)")
+        class Stream:
+            rows = iter([(1,), (2,), (3,)])
+            def __iter__(self): yield from self.rows
+        show(db.executemany("INSERT INTO t VALUES (?)", Stream()).rowcount)
+        for size in (0, -1, 2, 9, "1", 9.0):
+            cursor = db.execute("UPDATE t SET n = n + 1 RETURNING n")
+            try: show(cursor.fetchmany(size))
+            except (TypeError, ValueError) as error: show(error)
+            show(cursor.fetchall())
+    """,
     "keywords and wrong calls": """
         from django.conf import settings
         settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
