@@ -159,7 +159,7 @@ class Digests:
                 phrases[phrase] = None
                 if _MISSING.search(word):
                     nulls.append(f"{NULL}{len(nulls)}")
-        digests = [self._digest(phrase)[:_WORD_DIGEST_LENGTH] for phrase in phrases]
+        digests = [shorten_to_word(self._digest(phrase)) for phrase in phrases]
         return (*digests, *nulls)[:MAX_WORDS]
 
     def _describe_times(self, text: str, times: list[Time]) -> tuple[str, ...]:
@@ -216,6 +216,11 @@ def list_readings(digests: Collection[str]) -> set[str]:
 def is_unreadable(digests: Iterable[str]) -> bool:
     """Return whether these are the digests of a value that could not be read."""
     return any(digest.startswith(_UNREADABLE) for digest in digests)
+
+
+def shorten_to_word(digest: str) -> str:
+    """Return the digest that a value has when it is a word of a message."""
+    return digest[:_WORD_DIGEST_LENGTH]
 
 
 def _pair_words_with_phrases(text: str) -> Iterator[tuple[str, str]]:

@@ -5,7 +5,8 @@
 1. `follower` sends requests without a crash. A `probe` follows each one in the journals.
 2. `planning` chooses the crash `points`, from the table of `steps` and the kinds of fault in `causes.trials`.
 3. The `crasher` of each kind, in `kinds/`, pauses a request at a point and injects its fault.
-4. `effects`, `comparison` and `rows` find what differs, and `outcome` and `explanation` judge the request.
+4. `actors` and `sharing` select the request's own effects, by the `patterns` of its usual work.
+5. `effects`, `comparison` and `rows` find what differs, and `outcome` and `explanation` judge the request.
 
 If the workers cannot be paused, `under_load` kills them during a load instead.
 
@@ -19,12 +20,15 @@ Glossary (`celery_accounting.effects` defines effect, operation, item and unseen
 - gap: the moment just before an effect, at which a crash leaves the work half done.
 - hold: the time for which Redis keeps a dead worker's message out of its queue (the visibility timeout).
 - instance: one running copy of a `[[process]]` table of the experiment file.
+- job: one run of a request's task, or a foreign task with its descendants, or a process.
 - owner: who caused an effect: a task (by name), the web server or a relay.
+- piece: one row's change, or a whole effect that has no rows. To advance a row is to change it in the usual way.
 - process id: the string that names an OS process in the journals. `CrashPoint.process` names a table instead.
 - relay: a process or periodic task that finishes a request's work later, for example from an outbox table.
 - service: an instance that runs the agent but is neither a worker nor beat, such as the web server.
 - sibling: a task that the request publishes directly, but that does not carry the request's id.
 - site: an effect's owner, kind and call stack, plus its table or published task. It is equal across requests.
+- sweeper: a relay that does the work which a request's task left undone.
 - trial: a kind of fault, such as killing the worker.
 - witness: a source that the user declares, such as an SQL query, which shows whether a request did its work.
 """

@@ -1,16 +1,18 @@
 """The interface through which the proof injects one kind of fault."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from experimento.causes.catalogue import Diagnosis
 from experimento.processes.restarter import Restarter
+from experimento.proof.effects import has_missing
 from experimento.proof.explanation import blame_later_failure
 from experimento.proof.follower import Follower
 from experimento.proof.pauses import PauseControl
 from experimento.proof.points import CrashPoint, CrashRow
+from experimento.proof.probe import Probe
 from experimento.proof.steps import CrashStep
 
 
@@ -67,12 +69,23 @@ class Crasher(ABC):
     def crash(self, point: CrashPoint) -> CrashRow:
         """Send a request, crash it at a point, restart what died, and return what became of the request."""
 
-    def _check_later_requests(self, row: CrashRow) -> CrashRow:
-        """After a crash between two effects, send another request, and mark the row if that request fails."""
+    def _check_later_requests(self, row: CrashRow, probe: Probe, judge_again: Callable[[], CrashRow]) -> CrashRow:
+        """Send another request after a crash between two effects, or after one that left work which it may take over.
+
+        If it does take that work over, the crash is judged again. If it fails, the row is marked.
+        """
         judge = self._follower.judge
-        if not (judge and row.was_made and row.point.step is CrashStep.EFFECT):
+        if not (judge and row.was_made):
             return row
+        has_left_work = has_missing(row.effects)
+        is_between_effects = row.point.step is CrashStep.EFFECT
+        if not (is_between_effects or (has_left_work and judge.may_share_work)):
+            return row
+        self._follower.wait_for_late_effects(probe)
         why = self._follower.check_next_request()
+        probe.read()
+        if row.effects and not row.is_void and judge.list_taken_over(probe):
+            row = replace(judge_again(), seconds=row.seconds, sent_at=row.sent_at)
         if why and not judge.has_early_publication:
             return blame_later_failure(row, why)
         return row

@@ -5,19 +5,24 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
 from celery_accounting.event import Kind
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
+from experimento.journal.worker_records import read_beats
+from experimento.proof.actors import Actors, WebHabits
 from experimento.proof.comparison import Reference
 from experimento.proof.outcome import Crash
-from experimento.proof.points import Deviation, EffectDifference, NextEffect, RequestEffect
+from experimento.proof.patterns import Patterns
+from experimento.proof.points import Deviation, Doubt, EffectDifference, NextEffect, RequestEffect
 from experimento.proof.probe import Probe
-from experimento.proof.recording import RELAY, WEB, OwnedEffect, Recording
+from experimento.proof.recording import WEB, OwnedEffect, Recording
+from experimento.proof.sharing import Act, Attribution, Share
 from experimento.system.reading import System
 
 _QUIET = 0.3  # seconds without an event after which no further task is expected
+_T = TypeVar("_T")
 
 
 class Baseline(NamedTuple):
@@ -25,24 +30,42 @@ class Baseline(NamedTuple):
 
     probe: Probe
     web_processes: Collection[str]  # the web server's process ids
+    foreign_sites: Collection[str] = ()  # the sites that the web server also has while the proof sends nothing
 
     @property
     def web_operations(self) -> list[Operation]:
-        return [operation for operation in self.probe.operations if self._is_from_web(operation)]
+        return [self.probe.operations[position] for position in self._locate_web_operations()]
+
+    @property
+    def early_sites(self) -> list[str]:
+        """The sites of the web server's effects before its response, in order and without writes to a cache."""
+        early = self.probe.operations[: self.probe.operations_before_response]
+        effects = _list_effects(
+            operation for operation in early if operation.has_ended and self._is_from_web(operation)
+        )
+        return [effect.site for effect in effects if effect.action is not Action.CACHE]
+
+    @property
+    def late_sites(self) -> set[str]:
+        """The sites of the web server's effects after its response."""
+        positions = self._locate_web_operations()
+        late = [self.probe.operations[index] for index in positions if index >= self.probe.operations_before_response]
+        return {effect.site for effect in _list_effects(late)}
 
     @property
     def web_sites(self) -> set[str]:
         return {effect.site for effect in _list_effects(self.web_operations)}
 
     @property
-    def has_late_effects(self) -> bool:
-        """Whether the web server had an effect after its response."""
-        late_operations = self.probe.operations[self.probe.operations_before_response :]
-        return any(map(self._is_from_web, late_operations))
-
-    @property
     def recording(self) -> Recording:
-        return _build_recording(self.probe, self.probe.own_tasks, self.web_sites)
+        tasks = self.probe.own_tasks
+        web_positions = set(self._locate_web_operations())
+        effects = []
+        for position, operation in enumerate(self.probe.operations):
+            owner = WEB if position in web_positions else tasks.get(operation.task)
+            if operation.has_ended and owner is not None:
+                effects += [OwnedEffect(owner, effect) for effect in operation.effects]
+        return Recording(effects, _count_started(self.probe, tasks))
 
     def count_siblings(self) -> Counter[str]:
         """Count, by name, the tasks without the request's id that the web server has published, however late."""
@@ -53,8 +76,30 @@ class Baseline(NamedTuple):
         published = Counter(effect.target for effect in publications if effect.target in first_names)
         return published - names_with_request_id
 
+    def _locate_web_operations(self) -> Iterator[int]:
+        """Yield the positions of the request's web operations.
+
+        Once its first effect comes again after the response, the sites that it has had are another client's.
+        """
+        first_sites = self.early_sites[:1]
+        own_sites: set[str] = set()
+        has_other_request = False
+        for position, operation in enumerate(self.probe.operations):
+            if not self._is_from_web(operation):
+                continue
+            sites = {effect.site for effect in operation.effects}
+            if position >= self.probe.operations_before_response and not sites.isdisjoint(first_sites):
+                has_other_request = True
+            if has_other_request and sites <= own_sites:
+                continue
+            if operation.has_ended:
+                own_sites |= sites
+            yield position
+
     def _is_from_web(self, operation: Operation) -> bool:
-        return not operation.task and operation.process in self.web_processes
+        if operation.task or operation.process not in self.web_processes:
+            return False
+        return not any(effect.site in self.foreign_sites for effect in operation.effects)
 
 
 class _CompletedOperation(NamedTuple):
@@ -82,6 +127,13 @@ class EffectJudge:
         self._is_stable = cache(self._reference.is_stable)
         self._web_sites = {site for baseline in baselines for site in baseline.web_sites}
         self._usual_runs = _count_runs(self._baseline.probe, self._baseline.probe.own_tasks)
+        self._journals = system.journals
+        self._web_habits = _learn_web_habits(baselines)
+        self._patterns = Patterns(recordings)
+        self._later_tasks: set[str] = set()  # the ids of the tasks of the requests that were sent after a crash
+        self._answered_rows: set[str] = set()  # the rows that the compared requests added, if they got a response
+        self.may_share_work = self._patterns.has_anonymous_task  # a request's tasks may do another request's work
+        self.has_sweeper = False  # something in the background was seen to do a request's work
 
     @property
     def effect_count(self) -> int:
@@ -179,14 +231,17 @@ class EffectJudge:
 
         `with_relayed` includes every new task that is named like one of the request's, since a relay may publish it.
         """
-        recording = self.build_recording(probe, with_relayed=with_relayed)
-        disrupted = self._find_disrupted(probe, crash, with_relayed=with_relayed)
+        actors = self._identify_actors(probe, with_relayed=with_relayed)
+        share = self._find_share(probe, actors)
+        recording = self._make_recording(probe, actors, share)
+        disrupted = self._find_disrupted(probe, crash, actors.tasks) | share.taken_over
         differences = self._reference.compare(recording, disrupted=disrupted)
+        differences = [_explain_if_shared(difference, share) for difference in differences]
         return [replace(difference, task=self._name_owner(difference.task)) for difference in differences]
 
-    def _find_disrupted(self, probe: Probe, crash: Crash, *, with_relayed: bool) -> set[str]:
+    def _find_disrupted(self, probe: Probe, crash: Crash, tasks: Collection[str]) -> set[str]:
         """Return the owners of effects whose code ran more often than usual, or was interrupted."""
-        runs = _count_runs(probe, self._select_tasks(probe, with_relayed=with_relayed))
+        runs = _count_runs(probe, tasks)
         if crash.task and crash.point.step.is_in_pool and not crash.has_begun:
             runs[crash.point.task] -= 1  # the journal has its start, but its body never began
         disrupted = set(runs - self._usual_runs)
@@ -198,47 +253,63 @@ class EffectJudge:
 
     def has_repeated_run(self, probe: Probe) -> bool:
         """Return whether a task, perhaps published by a relay, ran more often than without a crash."""
-        runs = _count_runs(probe, self._select_tasks(probe, with_relayed=True))
+        runs = _count_runs(probe, self._identify_actors(probe, with_relayed=True).tasks)
         return bool(runs - self._usual_runs)
 
     def build_recording(self, probe: Probe, *, with_relayed: bool) -> Recording:
         """Return what a request has done so far."""
-        tasks = self._select_tasks(probe, with_relayed=with_relayed)
-        return self._drop_unrecorded_tasks(_build_recording(probe, tasks, self._web_sites))
+        actors = self._identify_actors(probe, with_relayed=with_relayed)
+        return self._make_recording(probe, actors, self._find_share(probe, actors))
+
+    def list_taken_over(self, probe: Probe) -> set[str]:
+        """Return the names of a request's tasks whose work other tasks did, or may have done."""
+        return self._find_share(probe, self._identify_actors(probe, with_relayed=False)).taken_over
+
+    def is_crowded(self, probe: Probe) -> bool:
+        """Return whether the web server served another client during a request, so that their effects are mixed."""
+        return self._identify_actors(probe, with_relayed=False).is_crowded
+
+    def note_later_request(self, probe: Probe) -> None:
+        """Keep the tasks of a request from being taken for those of the crashed request before it."""
+        self._later_tasks.update(probe.own_tasks)
 
     def wait_for_relay(self, probe: Probe, crash: Crash) -> None:
         """Wait until another process has produced the missing effects, or until the deadline."""
 
-        @cache  # most polls read nothing new
-        def has_all_effects(_records: int) -> bool:
+        def has_all_effects() -> bool:
             return not has_missing(self.compare(probe, crash, with_relayed=True))
 
-        probe.wait(
-            lambda: has_all_effects(len(probe.operations) + len(probe.new_events)), self._deadline, is_relay=True
-        )
-
-    def wait_for_web_effect(self, probe: Probe, seconds: float) -> bool:
-        """Wait for one more of the web server's usual effects, and return whether it came."""
-
-        def count_web_effects() -> int:
-            effects = _list_effects(_select_outside_tasks(probe))
-            return len([effect for effect in effects if self.is_web_effect(effect)])
-
-        count_before = count_web_effects()
-        return probe.wait(lambda: count_web_effects() > count_before, seconds)
+        probe.wait(_reuse_until_news(probe, has_all_effects), self._deadline, is_relay=True)
 
     def wait_for_tasks(self, probe: Probe) -> bool:
-        """Wait until the new tasks with the request's names have ended, and return whether they have.
+        """Wait until the unlinked tasks that work for a request have ended, and return whether they have.
 
         The wait ends at the deadline. While one of them is running, it is renewed up to `[app] longest`.
         """
         began = time.monotonic()
-        tasks = _UnlinkedTasks(probe, self._recorded_task_names)
+
+        def list_awaited() -> set[str]:
+            actors = self._identify_actors(probe, with_relayed=True)
+            helpers = actors.list_tasks_of(self._find_share(probe, actors).helpers)
+            return {*actors.tasks, *helpers} - set(probe.own_tasks)
+
+        tasks = _UnlinkedTasks(probe, list_awaited)
         while not probe.wait(tasks.have_ended, self._deadline):
             is_running = any(delivery.state is DeliveryState.RUNNING for delivery in tasks.list_open())
             if not is_running or time.monotonic() - began > self._longest:
                 return False
         return True
+
+    def has_swept(self, probe: Probe) -> bool:
+        """Return whether a periodic task or another process has done to some row what the request's tasks do."""
+        beats = self._list_beats()
+        periodic = {event.task for event in probe.new_events if event.process in beats}
+        return any(
+            effect.site not in self._web_sites and self._patterns.is_progress(effect)
+            for operation in probe.operations
+            if operation.task in periodic or operation.name not in self._usual_runs
+            for effect in operation.effects
+        )
 
     def has_relayed(self, probe: Probe) -> bool:
         """Return whether anything but the web server or a task has published one of the request's tasks."""
@@ -252,12 +323,35 @@ class EffectJudge:
         ]
         return len(first_tasks) > len(published_by_web)
 
-    def _select_tasks(self, probe: Probe, *, with_relayed: bool) -> dict[str, str]:
-        """Return the names, by id, of the tasks whose effects count as the request's."""
-        if not with_relayed:
-            return probe.own_tasks
-        namesakes = {event.task: event.name for event in probe.new_events if event.name in self._recorded_task_names}
-        return namesakes | probe.own_tasks
+    def _identify_actors(self, probe: Probe, *, with_relayed: bool) -> Actors:
+        actors = Actors(probe, self._web_habits, later_tasks=self._later_tasks)
+        if with_relayed:
+            actors.presume_namesakes(self._recorded_task_names, self._list_beats())
+        return actors
+
+    def _list_beats(self) -> set[str]:
+        return {beat.process for beat in read_beats(self._journals)}
+
+    def _find_share(self, probe: Probe, actors: Actors) -> Share:
+        """Return a request's share of what a probe has read, and learn from it how the application shares work."""
+        acts = [
+            Act(actors.identify(position), effect, position >= probe.operations_before_crash)
+            for position, operation in enumerate(probe.operations)
+            if operation.has_ended
+            for effect in operation.effects
+        ]
+        share = Attribution(self._patterns, acts, is_crowded=actors.is_crowded).find_share(self._reference.effects)
+        if probe.id:
+            self._answered_rows |= share.rows
+        self.may_share_work |= share.is_mixed
+        self.has_sweeper |= not share.swept_rows.isdisjoint(self._answered_rows)
+        return share
+
+    def _make_recording(self, probe: Probe, actors: Actors, share: Share) -> Recording:
+        replaced_runs = Counter({name: self._usual_runs[name] for name in share.taken_over})
+        task_counts = _count_started(probe, actors.tasks) | replaced_runs
+        interrupted = [*_list_interrupted(probe, actors), *share.doubts]
+        return self._drop_unrecorded_tasks(Recording(share.effects, task_counts, interrupted))
 
     def _drop_unrecorded_tasks(self, recording: Recording) -> Recording:
         """Remove from a recording's counts the tasks whose workers record no effects."""
@@ -269,14 +363,14 @@ class EffectJudge:
 
 
 class _UnlinkedTasks:
-    """Watches the new tasks with certain names that a probe has not linked to its request.
+    """Watches the new tasks that work for a request, although its probe has not linked them to it.
 
     The probe waits for its own tasks, since it knows which of them a crash has ended.
     """
 
-    def __init__(self, probe: Probe, names: Collection[str]) -> None:
+    def __init__(self, probe: Probe, list_ids: Callable[[], Collection[str]]) -> None:
         self._probe = probe
-        self._names = names
+        self._list_ids = _reuse_until_news(probe, list_ids)
         self._event_count: int | None = None
         self._changed_at = 0.0
 
@@ -285,8 +379,8 @@ class _UnlinkedTasks:
 
     def list_open(self) -> list[Delivery]:
         """Return each task's latest delivery if it has not ended. Also note the time if there are new events."""
-        linked = self._probe.own_tasks
-        events = [event for event in self._probe.new_events if event.name in self._names and event.task not in linked]
+        ids = self._list_ids()
+        events = [event for event in self._probe.new_events if event.task in ids]
         if len(events) != self._event_count:
             self._event_count = len(events)
             self._changed_at = time.monotonic()
@@ -305,33 +399,47 @@ def suggests_relay(operations: Iterable[Operation]) -> bool:
     return any("outbox" in effect.target.lower() for effect in _list_effects(operations))
 
 
-def _build_recording(probe: Probe, tasks: Mapping[str, str], web_sites: Collection[str]) -> Recording:
-    """Select a request's effects among all that a probe has read. `tasks` has the names of its tasks by id."""
-    effects = []
+def _explain_if_shared(difference: EffectDifference, share: Share) -> EffectDifference:
+    """Add the reason to an effect that is in doubt because it may have been another request's."""
+    doubtful = {(owner, effect.target, effect.where) for owner, effect in share.doubts}
+    if difference.deviation is Deviation.UNSEEN and (difference.task, difference.target, difference.where) in doubtful:
+        return replace(difference, doubt=Doubt.SHARED)
+    return difference
+
+
+def _reuse_until_news(probe: Probe, compute: Callable[[], _T]) -> Callable[[], _T]:
+    """Return a function that calls `compute` again only if the probe has read something since. Most polls have not."""
+    compute_once = cache(lambda _records: compute())
+    return lambda: compute_once(len(probe.operations) + len(probe.new_events))
+
+
+def _learn_web_habits(baselines: Sequence[Baseline]) -> WebHabits:
+    counts = Counter[str]()
+    for baseline in baselines:
+        counts |= Counter(baseline.web_sites)  # including the sites that changed nothing
+        counts |= Counter(effect.site for owner, effect in baseline.recording.effects if owner == WEB)
+    early_counts = [Counter(baseline.early_sites) for baseline in baselines]
+    early_sites = [site for site in early_counts[-1] if all(early[site] == counts[site] for early in early_counts)]
+    return WebHabits(counts, early_sites)
+
+
+def _list_interrupted(probe: Probe, actors: Actors) -> list[OwnedEffect]:
+    """Return the first effect of each of the request's operations that began and never ended."""
     unended: dict[tuple[str, int], OwnedEffect] = {}
-    for index, operation in enumerate(probe.operations):
-        owner = _find_owner(operation, tasks, web_sites, is_after_crash=index >= probe.operations_before_crash)
+    for position, operation in enumerate(probe.operations):
         key = (operation.process, operation.number)
+        actor = actors.identify(position)
         if operation.has_ended:
             unended.pop(key, None)
-            if owner is not None:
-                effects += [OwnedEffect(owner, effect) for effect in operation.effects]
-        elif owner is not None and owner != RELAY and not _is_cache(operation):
-            unended[key] = OwnedEffect(owner, operation.effects[0])
+        elif actor.party.is_request and not _is_cache(operation):
+            unended[key] = OwnedEffect(actor.owner, operation.effects[0])
+    return list(unended.values())
+
+
+def _count_started(probe: Probe, tasks: Mapping[str, str]) -> Counter[str]:
+    """Count, by name, those of the tasks that have started."""
     started = {event.task for event in probe.new_events if event.kind == Kind.STARTED}
-    task_counts = Counter(name for task, name in tasks.items() if task in started)
-    return Recording(effects, task_counts, interrupted=list(unended.values()))
-
-
-def _find_owner(
-    operation: Operation, tasks: Mapping[str, str], web_sites: Collection[str], *, is_after_crash: bool
-) -> str | None:
-    """Return a task's name, WEB or RELAY; None if the operation has nothing to do with the request."""
-    if name := tasks.get(operation.task):
-        return name
-    if not operation.task and any(effect.site in web_sites for effect in operation.effects):
-        return WEB
-    return RELAY if is_after_crash else None
+    return Counter(name for task, name in tasks.items() if task in started)
 
 
 def _select_run_operations(probe: Probe, run: Delivery) -> list[Operation]:

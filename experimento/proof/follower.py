@@ -110,6 +110,7 @@ class Follower:
         self._request_count = 0  # how many requests the application has accepted
         self._expects_late_effects = False  # the web server may have effects after its response
         self._lateness = 0.0  # extra seconds to wait for those late effects
+        self._foreign_sites: set[str] = set()  # those that the web server also has while the proof sends nothing
         self._on_request: Callable[[], object] = lambda: None
         self.queues: set[str] = set()
         self.request_seconds = 0.0  # how long the baseline took
@@ -133,13 +134,17 @@ class Follower:
         self._on_request()
         try:
             yield probe
-            if self._expects_late_effects:
-                probe.wait_for_late_effects(self._lateness)
+            self.wait_for_late_effects(probe)
         finally:
             probe.close()
             self._task_names |= probe.names
             if probe.id:
                 self._request_count += 1
+
+    def wait_for_late_effects(self, probe: Probe) -> None:
+        """Wait for the effects that the web server has after its response, if it has any."""
+        if self._expects_late_effects:
+            probe.wait_for_late_effects(self._lateness)
 
     def list_instances(self) -> list[Instance]:
         """Return the instances that may get one of the request's tasks."""
@@ -207,6 +212,7 @@ class Follower:
             row, probe = self._follow_once(start_timeout=READY)
             differences = []
             if self.judge and probe.id:
+                self.judge.note_later_request(probe)
                 differences = self.judge.compare(probe, NO_CRASH)
             if row.outcome is CrashOutcome.ONCE and not has_missing(differences):
                 return ""
@@ -244,7 +250,7 @@ class Follower:
         processes_by_site = defaultdict(list)  # one entry per occurrence
         for operation in operations:
             for effect in operation.effects:
-                if effect.stack and effect.action is not Action.CACHE:
+                if effect.stack and effect.action is not Action.CACHE and effect.site not in self._foreign_sites:
                     first_effects.setdefault(effect.site, effect)
                     processes_by_site[effect.site].append(operation.process)
 
@@ -303,25 +309,36 @@ class Follower:
         """Make these requests the reference for all later ones, and learn how late their effects come."""
         points = self._plan_task_crashes(baselines[-1].probe)
         followed = {point.task for point in points if point.process}
+        # A late effect that a baseline has seen takes no longer than this. What goes on afterwards is not the proof's.
+        longest_delay = time.time() - self._evidence.started
+        delays = self._measure_delays(baselines, longest_delay)
+        self._foreign_sites = {site for site, delay in delays.items() if delay > longest_delay}
+        baselines = [baseline._replace(foreign_sites=self._foreign_sites) for baseline in baselines]
         self.judge = EffectJudge(self.system, baselines, web=self.web, followed=followed)
-        self._expects_late_effects = any(baseline.has_late_effects for baseline in baselines)
-        if self._expects_late_effects:
-            self._lateness = self._measure_lateness(self.judge, baselines)
+        self._expects_late_effects = any(baseline.late_sites for baseline in baselines)
+        self._lateness = max((delay for delay in delays.values() if delay <= longest_delay), default=0.0)
         return self.judge
 
-    def _measure_lateness(self, judge: EffectJudge, baselines: Sequence[Baseline]) -> float:
-        """Wait while the web server still has effects. Return the seconds from the last request to the last effect.
+    def _measure_delays(self, baselines: Sequence[Baseline], longest: float) -> dict[str, float]:
+        """Wait while the web server still has late effects, until each of their sites ends or outlasts `longest`.
 
-        A late effect that seemed to be a request's own may have been the previous request's. If none comes, return 0.
+        Return the seconds from the last request to each site's last effect. A late effect that seemed to be a request's
+        own may have been the previous request's, or another client's.
         """
+        sites = set.union(*(baseline.late_sites for baseline in baselines))
+        if not sites:
+            return {}
         last_sent_at = baselines[-1].probe.sent_at
         # Late effects are as far apart as the requests.
         timeout = last_sent_at - baselines[0].probe.sent_at + _RETRY_INTERVAL
-        lateness = 0.0
+        delays: dict[str, float] = {}
         with closing(Probe(self._evidence, self._journals, self._siblings, self._on_wait)) as idle:
-            while lateness < self.system.tables.require.deadline and judge.wait_for_web_effect(idle, timeout):
-                lateness = time.time() - last_sent_at
-        return lateness
+            while sites and (recurring := _wait_for_sites(idle, sites, timeout)):
+                delay = time.time() - last_sent_at
+                delays |= dict.fromkeys(recurring, delay)
+                if delay > longest:
+                    sites -= recurring
+        return delays
 
     def _suspects_relay(self, probe: Probe, services: Sequence[Instance]) -> bool:
         """Return whether there are signs of a relay that the proof has not waited for yet."""
@@ -368,6 +385,18 @@ class Follower:
         points = plan_crashes(events, workers, has_broker=has_broker, list_gaps=list_gaps)
         self._worker_table_names = {point.process for point in points}
         return points
+
+
+def _wait_for_sites(probe: Probe, sites: set[str], seconds: float) -> set[str]:
+    """Wait for a new effect outside tasks at one of some sites. Return the sites that had one."""
+    start = len(probe.operations)
+
+    def list_new_sites() -> set[str]:
+        operations = [operation for operation in probe.operations[start:] if not operation.task]
+        return sites & {effect.site for operation in operations for effect in operation.effects}
+
+    probe.wait(list_new_sites, seconds)
+    return list_new_sites()
 
 
 def _judge_baseline(probe: Probe) -> CrashRow:

@@ -4,7 +4,7 @@ The account of a request has to guess how far a dead run got. The proof knows th
 """
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
@@ -112,6 +112,7 @@ class Aftermath:
     others: Sequence[Branch] = ()  # the branches that were not crashed
     is_sibling: bool = False  # the crashed task does not carry the request's id, so its ending ignores the witnesses
     differences: Sequence[EffectDifference] | None = None  # None if the agent's recordings were not compared
+    taken_over: Collection[str] = ()  # the names of the tasks whose work other tasks did, or may have done
 
     def list_differences(self, *deviations: Deviation) -> list[EffectDifference]:
         return [difference for difference in self.differences or () if difference.deviation in deviations]
@@ -189,19 +190,28 @@ def judge_other_tasks(crash: Crash, aftermath: Aftermath) -> dict[str, CrashOutc
 
 def judge_crash(crash: Crash, aftermath: Aftermath) -> CrashOutcome:
     """Return what became of the crashed branch, according to the journals and the witnesses."""
-    if _has_failed(crash, aftermath):
-        return CrashOutcome.FAILED
-    is_open = aftermath.ending.fate in (Outcome.UNDER_WAY, Outcome.INCOMPLETE)
-    if is_open and not _lacks_only_crashed_end(crash, aftermath):
-        return CrashOutcome.UNKNOWN
-    if _is_lost(crash, aftermath):
-        return CrashOutcome.LOST
+    if not _was_replaced(crash, aftermath):
+        if _has_failed(crash, aftermath):
+            return CrashOutcome.FAILED
+        is_open = aftermath.ending.fate in (Outcome.UNDER_WAY, Outcome.INCOMPLETE)
+        if is_open and not _lacks_only_crashed_end(crash, aftermath):
+            return CrashOutcome.UNKNOWN
+        if _is_lost(crash, aftermath):
+            return CrashOutcome.LOST
     if (aftermath.effects or 0) > 1:
         return CrashOutcome.EFFECT_TWICE
     repeats_without_crash = not crash.task and aftermath.ending.fate is Outcome.EFFECT_TWICE
     if repeats_without_crash or list_repeated_runs(crash, aftermath.events):
         return CrashOutcome.RAN_TWICE
     return CrashOutcome.HELD if crash.held else CrashOutcome.ONCE
+
+
+def _was_replaced(crash: Crash, aftermath: Aftermath) -> bool:
+    """Return whether the crashed task never ran again, but other tasks left none of its work undone."""
+    if not (crash.point.task in aftermath.taken_over and _is_abandoned(crash, aftermath.events)):
+        return False
+    is_incomplete = aftermath.effects == 0 or aftermath.list_differences(Deviation.MISSING)
+    return not (is_incomplete or _is_result_awaited(crash, aftermath))
 
 
 def _has_failed(crash: Crash, aftermath: Aftermath) -> bool:

@@ -51,6 +51,7 @@ class Doubt(StrEnum):
     STATEMENT = "statement"
     VALUE = "value"  # a value cannot be read, or may be a time or a generated key
     OVERWRITTEN = "overwritten"  # a later write replaced the repeat's value, and may have used it
+    SHARED = "shared"  # a task worked for several requests, and nothing shows which part was this one's
 
 
 @dataclass(frozen=True, slots=True)

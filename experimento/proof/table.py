@@ -2,7 +2,7 @@
 
 import json
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import click
 
@@ -11,11 +11,12 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.text import clean
 from experimento.causes.model import Fact
+from experimento.causes.trials import Trial
 from experimento.output.terminal import GrowingLine, echo
 from experimento.processes.instance import Instance, list_workers
 from experimento.processes.restarter import Restarter
 from experimento.processes.services import find_services, has_pauses_enabled
-from experimento.proof.crasher import CrashContext
+from experimento.proof.crasher import CrashContext, Crasher
 from experimento.proof.estimate import Forecast
 from experimento.proof.follower import CrashPlan, Follower
 from experimento.proof.kinds import load_crasher
@@ -165,7 +166,9 @@ class CrashTable:
         trials = {point.trial for point in points}
         crashers = {trial: load_crasher(trial)(context) for trial in trials}
 
+        sharing_by_row = {}  # what was known about shared work when each row was made, by its position
         for number, point in enumerate(points, start=1):
+            sharing_by_row[len(results.rows)] = self._get_known_sharing()
             crasher = crashers[point.trial]
             if introduction := crasher.introduce(point):
                 echo(introduction)
@@ -180,6 +183,33 @@ class CrashTable:
                 results.notes.append(Fact("application_broken"))
                 return
             forecast.update(remaining, results.rows)
+        outdated = [position for position, sharing in sharing_by_row.items() if sharing != self._get_known_sharing()]
+        if not results.rows[-1].breaks_later_requests:
+            self._repeat_crashes([position for position in outdated if results.rows[position].effects], crashers)
+
+    def _get_known_sharing(self) -> tuple[bool, ...]:
+        judge = self._follower.judge
+        return (judge.may_share_work, judge.has_sweeper) if judge else ()
+
+    def _repeat_crashes(self, positions: Sequence[int], crashers: Mapping[Trial, Crasher]) -> None:
+        """Replace the rows that were judged before the proof knew that later tasks take work over."""
+        if not positions:
+            return
+        echo(
+            _(
+                "Otras tareas terminan el trabajo que deja una caída. "
+                "Repitiendo las caídas que se juzgaron sin esperarlas…"
+            )
+        )
+        rows = self._results.rows
+        for number, position in enumerate(positions, start=1):
+            point = rows[position].point
+            self._progress_line.add(f"[{number}/{len(positions)}] {format_point(point)}:")
+            rows[position] = crashers[point.trial].crash(point)
+            self._progress_line.end(format_outcome(rows[position]))
+            self._request.on_row()
+            if rows[position].breaks_later_requests:
+                return
 
     def _note_trailing_effects(self) -> None:
         """Report the effects outside tasks that were not compared.

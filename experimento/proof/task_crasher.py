@@ -5,6 +5,7 @@ from abc import abstractmethod
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 from celery_accounting import pause
@@ -72,9 +73,6 @@ class TaskCrasher(Crasher):
         """
 
     def crash(self, point: CrashPoint) -> CrashRow:
-        return self._check_later_requests(self._crash_with_retries(point))
-
-    def _crash_with_retries(self, point: CrashPoint) -> CrashRow:
         """Send requests until one is crashed at the point. If none gets there, the row is unknown and says why."""
         if not point.process:
             return CrashRow(point, CrashOutcome.UNKNOWN, why=_("ningún [[process]] del archivo es su trabajador"))
@@ -82,16 +80,19 @@ class TaskCrasher(Crasher):
         for _try in range(_TRIES):
             with self._follower.make_probe() as probe:
                 try:
-                    row = self._crash_request(point, probe)
-                    return replace(row, seconds=time.monotonic() - began, sent_at=probe.sent_at)
+                    crash, due_deliveries = self._crash_request(point, probe)
                 except Missed as exc:
                     why = str(exc)
                     if probe.id:
                         probe.wait(probe.is_at_rest)
+                    continue
+                judge_crash = partial(self._judge_crash, crash, due_deliveries, probe)
+                row = replace(judge_crash(), seconds=time.monotonic() - began, sent_at=probe.sent_at)
+                return self._check_later_requests(row, probe, judge_crash)
         return CrashRow(point, CrashOutcome.UNKNOWN, why=why, seconds=time.monotonic() - began)
 
-    def _crash_request(self, point: CrashPoint, probe: Probe) -> CrashRow:
-        """Send one request, crash it at the point, restart what died, and judge the result. Raises Missed."""
+    def _crash_request(self, point: CrashPoint, probe: Probe) -> tuple[Crash, DueDeliveries]:
+        """Send one request, crash it at the point, and restart what died. Raises Missed."""
         instances = self._follower.list_instances()
         self.check_possible(point, instances)
         try:
@@ -101,10 +102,16 @@ class TaskCrasher(Crasher):
             self._control.clear()
         self._restarter.start_all()
         self._restart_dead_workers(instances)
+        return crash, due_deliveries
 
+    def _judge_crash(self, crash: Crash, due_deliveries: DueDeliveries, probe: Probe) -> CrashRow:
+        """Wait for a crashed request to come to rest, and return its row."""
         aftermath = probe.wait_for_aftermath(crash, due_deliveries)
         aftermath = self._discount_witnesses(crash, probe, aftermath)
         aftermath = self._compare_effects(crash, probe, aftermath)
+        if aftermath.taken_over and self._system.tables.witness:  # they may have been asked before that work was done
+            recounted = self._discount_witnesses(crash, probe, probe.wait_for_aftermath(crash, due_deliveries))
+            aftermath = replace(recounted, differences=aftermath.differences, taken_over=aftermath.taken_over)
         return make_row(crash, aftermath, probe.id, tolerated_hold=self._context.tolerated_hold)
 
     def _pause_task(self, point: CrashPoint, probe: Probe, instances: Sequence[Instance]) -> PausedTask:
@@ -134,6 +141,9 @@ class TaskCrasher(Crasher):
         status = self._wait_for_pause(pause.RESERVED, probe)
         if not probe.wait(lambda: status.task in probe.trace.tasks, CONFIRMATION):
             raise Missed(_("la tarea que se detuvo no consta como de esta petición"))
+        judge = self._follower.judge
+        if judge and judge.may_share_work and judge.is_crowded(probe):
+            raise Missed(_("el servidor web atendió a otro cliente a la vez"))
         return status
 
     def _note_if_unwitnessed(self, point: CrashPoint, probe: Probe) -> None:
@@ -246,11 +256,11 @@ class TaskCrasher(Crasher):
             return aftermath
         differences = judge.compare(probe, crash)
         aftermath = replace(aftermath, differences=differences)
-        if has_missing(differences) and has_ended_well(crash, aftermath):
+        if has_missing(differences) and (judge.has_sweeper or has_ended_well(crash, aftermath)):
             judge.wait_for_relay(probe, crash)
             judge.wait_for_tasks(probe)
-            return replace(aftermath, differences=judge.compare(probe, crash, with_relayed=True))
-        return aftermath
+            differences = judge.compare(probe, crash, with_relayed=True)
+        return replace(aftermath, differences=differences, taken_over=judge.list_taken_over(probe))
 
 
 def _find_worker(instances: Sequence[Instance], process: str) -> tuple[Instance, Worker]:

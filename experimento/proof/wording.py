@@ -39,6 +39,7 @@ _DOUBTS = {
     Doubt.OTHER_WRITERS: N_("el cambio puede venir de otra conexión"),
     Doubt.STATEMENT: N_("las filas no muestran todo lo que hizo"),
     Doubt.VALUE: N_("cambió un valor que puede ser una hora o una clave generada"),
+    Doubt.SHARED: N_("no se sabe para qué petición se hizo"),
     Doubt.OVERWRITTEN: N_("una escritura posterior pudo usar el valor de la repetición"),
 }
 OUTCOME_TITLES = {

@@ -27,7 +27,7 @@ _MAX_MISSES = 2  # requests per point that do not get to the effect
 
 
 class _Unrecorded(Missed):
-    """Raised when the paused process did not record the request from its beginning."""
+    """Raised when the request was not recorded from its beginning, or not apart from another client's."""
 
 
 class WebKiller(Crasher):
@@ -45,10 +45,10 @@ class WebKiller(Crasher):
         return ""
 
     def crash(self, point: CrashPoint) -> CrashRow:
-        if not self._rows:
+        if point not in self._rows:
             rows = self._crash_batch(self._list_batch(point))
             self._rows = {row.point: row for row in rows}
-        return self._rows[point]
+        return self._rows.pop(point)
 
     def _list_batch(self, point: CrashPoint) -> list[CrashPoint]:
         return [other for other in self._context.points if other.trial is point.trial]
@@ -60,7 +60,7 @@ class WebKiller(Crasher):
         Most applications have none, so unless one is known, make all the crashes first and wait only once.
         If a relay does publish in that time, the rows were judged too early: repeat the crashes, and wait after each.
         """
-        if self._follower.has_relay:
+        if self._follower.has_relay or self._judge.has_sweeper:
             return self._crash_each(points, awaits_relay=True)
         with self._follower.make_probe() as observer:
             rows = self._crash_each(points, awaits_relay=False)
@@ -68,7 +68,9 @@ class WebKiller(Crasher):
             if not lacks_effects or rows[-1].breaks_later_requests:
                 return rows
             deadline = self._system.tables.require.deadline
-            has_relayed = observer.wait(lambda: self._judge.has_relayed(observer), deadline, is_relay=True)
+            has_relayed = observer.wait(
+                lambda: self._judge.has_relayed(observer) or self._judge.has_swept(observer), deadline, is_relay=True
+            )
             if not has_relayed:
                 return rows
             if len(rows) > 1:  # let the relay make up for the other crashes too
@@ -81,7 +83,6 @@ class WebKiller(Crasher):
         rows = []
         for point in points:
             row = self._crash_with_retries(point, awaits_relay=awaits_relay)
-            row = self._check_later_requests(row)
             rows.append(row)
             if row.breaks_later_requests:
                 break
@@ -102,8 +103,11 @@ class WebKiller(Crasher):
                     self._judge.wait_for_tasks(probe)
                 else:
                     self._restarter.start_all()
-                    row = self._judge_crash(point, probe, was_answered=was_answered, awaits_relay=awaits_relay)
-                    return replace(row, seconds=time.monotonic() - began, sent_at=probe.sent_at)
+                    judge_crash = partial(
+                        self._judge_crash, point, probe, was_answered=was_answered, awaits_relay=awaits_relay
+                    )
+                    row = replace(judge_crash(), seconds=time.monotonic() - began, sent_at=probe.sent_at)
+                    return self._check_later_requests(row, probe, judge_crash)
             if misses == _MAX_MISSES:
                 break
         return CrashRow(point, CrashOutcome.UNKNOWN, why=why, seconds=time.monotonic() - began)
@@ -123,6 +127,8 @@ class WebKiller(Crasher):
                 if not self._judge.has_recorded_up_to(probe, effect):
                     raise _Unrecorded(_("el servidor web no registró los efectos anteriores a este"))
                 probe.mark_crash()
+                if self._judge.is_crowded(probe):
+                    raise _Unrecorded(_("el servidor web atendió a otro cliente a la vez"))
                 self._restarter.kill(server)
             finally:
                 self._control.clear()

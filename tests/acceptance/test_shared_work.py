@@ -1,0 +1,128 @@
+"""The proof of tasks that share their work, against the mails that an SMTP server received."""
+
+import json
+import shlex
+import socket
+import sqlite3
+import sys
+from collections import Counter
+from contextlib import closing
+from email import message_from_bytes
+
+import pytest
+from aiosmtpd.controller import Controller
+
+from experimento.proof.points import CrashOutcome
+from experimento.proof.wording import format_point
+from tests.support.crashed import CrashedApp
+from tests.support.waiting import free_port, wait_until
+
+APP = "tests.support.mailroom_app"
+SCHEMA = (
+    "CREATE TABLE mails (id INTEGER PRIMARY KEY, ref, recipient, created, state DEFAULT 'waiting', reports DEFAULT 0)"
+)
+
+
+class Mailroom(CrashedApp):
+    def __init__(self, folder):
+        super().__init__(folder)
+        self.mails = Counter()
+        self.web_port = free_port()
+        self.sink = Controller(self, "127.0.0.1", free_port(), server_hostname="sink", ready_timeout=60)
+
+    async def handle_DATA(self, _server, _session, envelope):
+        self.mails[message_from_bytes(envelope.content)["X-Ref"]] += 1
+        return "250 OK"
+
+    def start(self, shape):
+        self._variables = {"SHAPE": shape, "SMTP_PORT": str(self.sink.port)}
+        self._variables["CELERY_LOADER"] = "celery_accounting.loader:Loader"
+        with closing(sqlite3.connect(self.folder / "app.db")) as database:
+            database.execute(SCHEMA)
+        self.start_redis("--appendonly", "yes")
+        python = f"{shlex.quote(sys.executable)} -m"
+        worker = f"celery -A {APP} worker -c 1 --without-mingle --without-gossip"
+        text = (
+            f'name = "mailroom"\n[app]\nbroker = "{self.broker}"\njournals = "journal"\n'
+            f'[put]\nmethod = "POST"\nurl = "http://127.0.0.1:{self.web_port}/mails"\n'
+            '[request]\nid = { json = "/id" }\n[require]\ndeadline = "6s"\n'
+        )
+        for name, module in {"worker": worker, "web": f"flask --app {APP}:web run --port {self.web_port}"}.items():
+            start = f"echo $$ > {name}.pid; exec {python} {module} >>{name}.log 2>&1"
+            text += f'[[process]]\nname = "{name}"\npid_file = "{name}.pid"\nstart = {json.dumps(start)}\n'
+            self.run(start)
+        if "sweep" in shape or "report" in shape:
+            self.run(f"exec {python} celery -A {APP} beat >>beat.log 2>&1")
+        (self.folder / "experiment.toml").write_text(text)
+        wait_until(self._is_ready, 60, step=0.1)
+
+    def _is_ready(self):
+        with socket.socket() as client:
+            return client.connect_ex(("127.0.0.1", self.web_port)) == 0 and self.list_workers()
+
+    def count_mails(self, row):
+        requests = map(str.split, (self.folder / "history.log").read_text().splitlines())
+        return next(self.mails[ref] for time, ref in requests if float(time) >= row.sent_at)
+
+
+@pytest.fixture
+def mailroom(tmp_path):
+    with closing(Mailroom(tmp_path)) as app:
+        app.sink.start()
+        yield app
+        app.sink.stop()
+
+
+def count_reported_mails(row):
+    for effect in row.effects:
+        if effect.kind == "mail":
+            return effect.count
+    return 1
+
+
+def check_proof(mailroom):
+    """Check each decided row against the sink, and return all rows."""
+    done, report = mailroom.prove()
+    assert report, done.stdout + done.stderr
+    for row in report.crashes:
+        if not row.is_undecided:
+            assert count_reported_mails(row) == mailroom.count_mails(row), f"{format_point(row.point)}\n{done.stdout}"
+    return report.crashes
+
+
+@pytest.mark.parametrize(
+    "shape",
+    [
+        pytest.param("identical", marks=pytest.mark.elsewhere),  # only the rows tell the requests apart
+        pytest.param("personal", marks=pytest.mark.slow),
+        pytest.param("late", marks=pytest.mark.slow),  # the crashed task runs again
+        pytest.param("argument", marks=pytest.mark.slow),  # nothing suggests shared work until it happens
+        pytest.param("own sweep", marks=pytest.mark.slow),  # a periodic task sends what a crash has left
+    ],
+)
+@pytest.mark.timeout(400)
+def test_only_the_crash_that_sends_a_mail_twice_is_blamed(mailroom, shape):
+    mailroom.start(shape)
+    rows = check_proof(mailroom)
+
+    (harmed,) = [row for row in rows if row.effects]
+    assert harmed.outcome is CrashOutcome.EFFECT_TWICE
+    assert harmed.point.effect.target == "mails"
+    assert not any(row.is_undecided or row.outcome is CrashOutcome.LOST for row in rows)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+def test_a_periodic_task_with_its_own_work_neither_hides_a_loss_nor_is_blamed(mailroom):
+    mailroom.start("own report")
+    rows = check_proof(mailroom)
+
+    assert {mailroom.count_mails(row) for row in rows} == {0, 1}
+    assert not any(row.is_undecided or row.outcome is CrashOutcome.EFFECT_TWICE for row in rows)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+def test_shared_work_without_rows_is_undecided_rather_than_wrong(mailroom):
+    mailroom.start("redis identical")
+    assert any(row.is_undecided for row in check_proof(mailroom))

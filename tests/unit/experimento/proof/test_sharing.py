@@ -1,0 +1,97 @@
+"""Which pieces of shared work are those of request 7, whose task usually sends a mail and marks its row."""
+
+import pytest
+
+from celery_accounting.effects.digests import Digests
+from celery_accounting.effects.record import Action, Effect, EffectKind, RowChange
+from experimento.proof.actors import Actor, Party
+from experimento.proof.patterns import Patterns
+from experimento.proof.recording import WEB, OwnedEffect, Recording
+from experimento.proof.sharing import Act, Attribution
+
+DIGESTS = Digests(b"salt")
+VIEW = Actor(Party.OWN, WEB, "web")
+TASK = Actor(Party.OWN, "deliver", "own")
+NEXT = Actor(Party.NEXT, "deliver", "next")
+CLIENT = Actor(Party.CLIENT, "deliver", "client")
+NAMESAKE = Actor(Party.BACKGROUND, "deliver", "beat")
+PERIODIC = Actor(Party.BACKGROUND, "sweep", "beat")
+
+
+def describe(**columns):
+    return {name: DIGESTS.describe(value) for name, value in columns.items()}
+
+
+def make_effect(step, *, is_identical):
+    """Return the effect of a step such as `mark 7 8`, which concerns the rows of requests 7 and 8."""
+    verb, *numbers = step.split()
+    recipients = ["ana@example.com" if is_identical else f"user{number}@example.com" for number in numbers]
+    if verb in ("mail", "report", "digest"):
+        text = {"mail": "Welcome", "report": "Report", "digest": "Welcome both"}[verb]
+        words = DIGESTS.describe_words(recipients, text)
+        return Effect(EffectKind.MAIL, "smtp", ("mail",), item=DIGESTS.identify(recipients, text), content=words)
+    changes = []
+    for number, recipient in zip(numbers, recipients, strict=True):
+        row = describe(id=number, recipient=recipient, state="waiting", views=0)
+        updates = {"mark": describe(state="sent"), "view": describe(views=1), "expire": describe(state="expired")}
+        before, after = (None, row) if verb == "add" else (row, updates[verb])
+        changes.append(RowChange("mails", number, before, after))
+    return Effect(EffectKind.SQL, "mails", (verb,), Action.ADD if verb == "add" else Action.SET, changes=changes)
+
+
+def find_share(steps_by_actor, *, is_identical, is_crowded=False):
+    """Return the verbs of the task's effects that are the request's, and those in doubt with a `?`."""
+
+    def list_acts(script):
+        steps = [(actor, step) for actor, text in script.items() for step in text.split(", ")]
+        return [Act(actor, make_effect(step, is_identical=is_identical)) for actor, step in steps]
+
+    usual = [list_acts({VIEW: f"add {number}", TASK: f"mail {number}, mark {number}"}) for number in (1, 2)]
+    baselines = [Recording([OwnedEffect(act.actor.owner, act.effect) for act in acts]) for acts in usual]
+    attribution = Attribution(Patterns(baselines), list_acts({VIEW: "add 7"} | steps_by_actor), is_crowded=is_crowded)
+    share = attribution.find_share(baselines[0].count_sites())
+    assert {change.row for _owner, effect in share.effects for change in effect.changes or ()} == {"7"}
+    verbs = [effect.where for owner, effect in share.effects if owner != WEB]
+    return " ".join(verbs + [f"{effect.where}?" for _owner, effect in share.doubts])
+
+
+@pytest.mark.parametrize("is_identical", [False, True])
+@pytest.mark.parametrize(
+    ("steps", "share"),
+    [
+        ({TASK: "mail 6, mail 7, mark 6 7"}, "mail mark"),  # it also sends what an earlier crash left
+        ({TASK: "mail 7, mail 7, mark 7"}, "mail mail mark"),
+        ({NEXT: "mail 7, mail 8, mark 7 8"}, "mail mark"),  # the next request completes it
+        ({TASK: "mail 7", NEXT: "mail 7, mark 7, mail 8, mark 8"}, "mail mail mark"),  # or repeats it
+        ({TASK: "mail 7", PERIODIC: "mail 7, mark 7"}, "mail mail mark"),
+        ({CLIENT: "mail 7, mail 8, mark 7 8"}, "mail mark"),
+        ({NEXT: "mail 8, mark 8"}, ""),  # another's work makes up for nothing
+        ({CLIENT: "mail 8, mark 8"}, ""),
+        ({NAMESAKE: "mail 6, mark 6"}, ""),
+        ({PERIODIC: "view 6 7, report 0"}, ""),
+        ({TASK: "mail 7, mark 7", PERIODIC: "view 7, report 7", NAMESAKE: "mail 6, mark 6"}, "mail mark"),
+        ({TASK: "mail 7", PERIODIC: "expire 7"}, "mail mark?"),  # the row ends in another way
+        ({PERIODIC: "report 7, mark 7"}, "mark mail?"),  # a sweeper with its own wording
+    ],
+)
+def test_a_request_has_the_work_on_its_own_rows(steps, share, is_identical):
+    assert find_share(steps, is_identical=is_identical) == share
+
+
+@pytest.mark.parametrize(
+    ("steps", "personal_share", "identical_share"),
+    [
+        ({NEXT: "mail 8, mark 7 8"}, "mark", "mark mail?"),
+        ({NEXT: "mail 7, mail 7, mail 8, mark 7 8"}, "mail mail mark", "mark mail?"),
+        ({NEXT: "digest 7 8, mark 7 8"}, "mail mark", "mark mail?"),
+        ({NAMESAKE: "mail 6"}, "", "mail?"),
+        ({TASK: "mail 6, mail 7", NEXT: "mail 6, mail 7, mark 6 7"}, "mail mail mark", "mail mark mail?"),
+    ],
+)
+def test_mails_that_do_not_match_the_rows_are_told_apart_only_by_recipient(steps, personal_share, identical_share):
+    assert find_share(steps, is_identical=False) == personal_share
+    assert find_share(steps, is_identical=True) == identical_share
+
+
+def test_rows_prove_nothing_if_another_client_may_have_added_them():
+    assert find_share({NEXT: "mail 7, mail 8, mark 7 8"}, is_identical=False, is_crowded=True) == "mail? mark?"
