@@ -105,7 +105,9 @@ class Actors:
             is_surplus = is_after_kill or counts[sites[0]] >= self._web.counts[sites[0]]
             if is_surplus and sites[0] in self._web.early_sites[:1]:
                 has_other_request = True
-            if is_surplus and operation.has_ended and position < end and sites[0] in self._web.early_sites:
+            is_extra_early_effect = is_surplus and position < end and sites[0] in self._web.early_sites
+            is_publication = operation.effects[0].kind is EffectKind.PUBLISH
+            if is_extra_early_effect and operation.has_ended and (has_other_request or is_publication):
                 self.is_crowded = True
             self._web_parties[position] = Party.CLIENT if is_surplus and has_other_request else Party.OWN
             if operation.has_ended:

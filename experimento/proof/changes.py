@@ -145,6 +145,7 @@ class ChangeCounter:
     """Tallies a request's effects, knowing how the `baselines`, the requests without a crash, write their data."""
 
     def __init__(self, baselines: Sequence[Recording]) -> None:
+        self._usual_sites = {write.site for baseline in baselines for write in baseline.effects}
         self._temporary_sites = set.intersection(*map(_find_temporary_sites, baselines))
         self._written_back_fields = set.intersection(*map(_find_written_back_fields, baselines))
         self._final_writers: set[_SiteField] = set()
@@ -155,7 +156,7 @@ class ChangeCounter:
 
     def tally(self, recording: Recording) -> dict[Site, Tally]:
         """Return the tally of each site. Caches, temporary files and locks are left out."""
-        writes = [write for write in recording.effects if self._is_lasting(write)]
+        writes = self._select_lasting(recording)
         tallies: dict[Site, Tally] = {}
         history = _History(self._written_back_fields, self._final_writers)
         last_writes = _LastWrites(writes)
@@ -182,9 +183,19 @@ class ChangeCounter:
             and compare_values(self._final_values[name], write.effect.values[name]) is Likeness.DIFFERENT
         }
 
-    def _is_lasting(self, write: OwnedEffect) -> bool:
-        action = write.effect.action
-        return action is not Action.CACHE and (write.site, action) not in self._temporary_sites
+    def _select_lasting(self, recording: Recording) -> list[OwnedEffect]:
+        """Leave out caches and temporary items, and the removal of a lock that a crashed run left behind."""
+        temporary_items = set()
+        writes = []
+        for write in recording.effects:
+            action = write.effect.action
+            item = _identify_item(write.effect)
+            is_clean_up = action is Action.REMOVE and item in temporary_items and write.site not in self._usual_sites
+            if (write.site, action) in self._temporary_sites:
+                temporary_items.add(item)
+            elif action is not Action.CACHE and not is_clean_up:
+                writes.append(write)
+        return writes
 
     def _judge_write(self, write: OwnedEffect, history: _History, last_writes: _LastWrites) -> _Change:
         """Return whether an effect changed something."""

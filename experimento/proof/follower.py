@@ -28,6 +28,7 @@ from experimento.system.application import ApplicationEvidence
 from experimento.system.reading import System
 
 _MAX_BASELINES = 8  # the most requests to send in search of two with the same effects
+_MAX_CROWDED = 3  # if more baselines look like two overlapping requests, that is how the request is
 _MAX_FAILURES = 2  # the application counts as broken after this many baselines fail
 _MIN_REQUESTS = 6  # with fewer, a task may be as frequent as the requests by chance
 _RETRY_INTERVAL = 0.5  # seconds between two requests to a web server that is starting
@@ -51,10 +52,14 @@ class _BaselineSearch:
         self._siblings = siblings
         self._recorded: list[Baseline] = []
         self._usable: list[Baseline] = []
+        self._crowded = 0  # how many requests were skipped because of another client
         self._warm_processes: set[str] | None = None  # the web processes that have served a request; None at first
 
     def add(self, baseline: Baseline) -> None:
         """Add a request. Skip each process's first request: it fills caches, and the agent may load midway."""
+        if self._crowded < _MAX_CROWDED and self._is_crowded(baseline):
+            self._crowded += 1
+            return
         self._recorded.append(baseline)
         if self._learn_missed_siblings():
             self._usable = []  # they lack those siblings
@@ -77,6 +82,12 @@ class _BaselineSearch:
         if self.has_matching_pair:
             return self._usable[-2:]
         return self._usable or self._recorded[-1:]
+
+    def _is_crowded(self, baseline: Baseline) -> bool:
+        """Return whether another client's request seems to overlap this one: it begins twice, and has extra tasks."""
+        sites = baseline.early_sites
+        begins_twice = bool(sites) and sites.count(sites[0]) > 1
+        return begins_twice and bool(baseline.count_siblings() - self._siblings.expected)
 
     def _learn_missed_siblings(self) -> bool:
         """Expect the siblings that the web server published in both last requests, and return whether any is new.

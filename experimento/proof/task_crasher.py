@@ -142,7 +142,7 @@ class TaskCrasher(Crasher):
         if not probe.wait(lambda: status.task in probe.trace.tasks, CONFIRMATION):
             raise Missed(_("la tarea que se detuvo no consta como de esta petición"))
         judge = self._follower.judge
-        if judge and judge.may_share_work and judge.is_crowded(probe):
+        if judge and judge.is_crowded(probe):
             raise Missed(_("el servidor web atendió a otro cliente a la vez"))
         return status
 

@@ -1,0 +1,41 @@
+"""Telling the web server's work for the request from its work for another client."""
+
+from collections import Counter
+from types import SimpleNamespace
+
+import pytest
+
+from celery_accounting.effects.record import Effect, EffectKind, Operation
+from experimento.proof.actors import Actors, WebHabits
+
+EFFECTS = {
+    "insert": Effect(EffectKind.SQL, "orders", ("views.py:1",)),
+    "publish": Effect(EffectKind.PUBLISH, "ship", ("views.py:2",)),
+    "visit": Effect(EffectKind.SQL, "visits", ("views.py:9",)),
+}
+SITES = [EFFECTS["insert"].site, EFFECTS["publish"].site]
+
+
+@pytest.mark.parametrize(
+    ("early", "was_killed", "late", "parties", "is_crowded"),
+    [
+        ("insert publish", False, "insert publish visit", "own own client client background", False),
+        ("insert", True, "insert publish", "own client client", False),  # it does not make up for the publication
+        ("insert", True, "publish", "own own", False),  # the restarted server finishes the request
+        ("insert insert publish", False, "publish", "own client own client", True),
+    ],
+)
+def test_another_request_begins_with_the_usual_first_effect(early, was_killed, late, parties, is_crowded):
+    names = f"{early} {late}".split()
+    probe = SimpleNamespace(
+        id="" if was_killed else "request",
+        new_events=[],
+        own_tasks={},
+        operations=[Operation("web", number, 0, True, [EFFECTS[name]]) for number, name in enumerate(names)],
+        operations_before_response=len(early.split()),
+        operations_before_crash=len(early.split()),
+    )
+    actors = Actors(probe, WebHabits(Counter(SITES), SITES))
+
+    assert [actors.identify(position).party.name.lower() for position in range(len(names))] == parties.split()
+    assert actors.is_crowded is is_crowded
