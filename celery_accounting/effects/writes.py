@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from typing import Any
 
 from celery_accounting.effects import sql
@@ -40,7 +40,7 @@ class Write:
         self._may_write = True
         if not is_many:
             self._parameter_sets.append(parameters)
-        elif isinstance(parameters, Iterator):  # it can be read only once
+        elif _may_be_stream(parameters):
             self.parameters = self._copy_while_read(parameters)
         elif isinstance(parameters, Iterable):
             self._parameter_sets.extend(parameters)
@@ -106,12 +106,19 @@ class Write:
 
         return guard(read_or_note_obstacle)
 
-    def _copy_while_read(self, parameter_sets: Iterator[Any]) -> Iterator[Any]:
+    def _copy_while_read(self, parameter_sets: Iterable[Any]) -> Iterator[Any]:
         """Yield each set of parameters, and keep a copy, since a generator may reuse its list or dict."""
         for parameters in parameter_sets:
             snapshot = parameters.copy() if isinstance(parameters, (list, dict)) else parameters
             self._parameter_sets.append(snapshot)
             yield parameters
+
+
+def _may_be_stream(parameter_sets: object) -> bool:
+    """Return whether reading an iterable may use it up."""
+    if isinstance(parameter_sets, Iterator):
+        return True
+    return isinstance(parameter_sets, Iterable) and not isinstance(parameter_sets, Sized)
 
 
 def prepare_statement(
