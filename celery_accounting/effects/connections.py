@@ -16,8 +16,9 @@ from typing import Any
 
 from celery_accounting.effects import drivers, sql
 from celery_accounting.effects.patching import call_watched, wrap
-from celery_accounting.effects.record import EffectKind
+from celery_accounting.effects.record import EffectKind, Obstacle
 from celery_accounting.effects.recorder import RECORDER, describe_unseen, guard, in_watched_call, locate_call
+from celery_accounting.effects.rows.reader import UnreadableError
 from celery_accounting.effects.sql import Statement, Verb
 from celery_accounting.effects.transactions import Connection, is_watched
 
@@ -59,6 +60,21 @@ def note_opened(handle: Any) -> None:
         track(handle)
 
 
+def require_unshared(handle: Any) -> Any:
+    """Return a MySQL connection that the application's settings opened for the agent, if nobody else will use it.
+
+    A `creator` may return the connection in use, or one of its own pool. Raises UnreadableError then.
+    """
+    raw_connection = _unwrap(handle)
+    is_proxy = hasattr(type(raw_connection), "__getattr__") or "pool" in type(handle).__module__
+    is_in_use = id(raw_connection) in _connections
+    if is_proxy and not is_in_use:
+        handle.close()  # this gives it back to its pool
+    if is_proxy or is_in_use:
+        raise UnreadableError(Obstacle.DATABASE)
+    return handle
+
+
 def forget(handle: Any) -> None:
     """Drop the state of a connection that is about to be closed."""
     discard_writes(handle)
@@ -71,7 +87,8 @@ def discard_writes(handle: Any) -> None:
     if not connection:
         return
     check_missed_end(handle)
-    can_commit_unnoticed = not isinstance(handle, tuple(_watched_classes)) and _is_in_transaction(handle) is None
+    has_watcher = any(isinstance(layer, tuple(_watched_classes)) for layer in (handle, _unwrap(handle)))
+    can_commit_unnoticed = not has_watcher and _is_in_transaction(handle) is None
     if connection.transaction.writes and can_commit_unnoticed:
         _report_unseen(handle)
     connection.transaction.clear()

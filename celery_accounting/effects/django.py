@@ -109,7 +109,8 @@ def _run_statement(
 
 
 def _connect_again(database: Any) -> Any:
-    return database.get_new_connection(database.get_connection_params())
+    raw_connection = database.get_new_connection(database.get_connection_params())
+    return connections.require_unshared(raw_connection)
 
 
 def _commit(commit: Callable[..., Any], database: Any) -> Any:

@@ -95,7 +95,8 @@ def _run_statement(
 
 def _connect_again(context: Any) -> Any:
     """Open a connection outside the engine's pool, which may have none to spare."""
-    return context.root_connection.engine.pool._invoke_creator(None)
+    raw_connection = context.root_connection.engine.pool._invoke_creator(None)
+    return connections.require_unshared(raw_connection)
 
 
 def _begin_statement(raw_connection: Any, statement: Any, context: Any) -> bool:

@@ -167,3 +167,20 @@ def test_a_commit_under_an_asyncio_engine_is_recorded(bench, servers):
     asyncio.run(write())
     """
     assert (list_kinds(bench.run_web(body, database.setup)), database.read()) == (["sql", "sql"], [1, 1])
+
+
+@pytest.mark.parametrize("creator", ["lambda: own.dbapi_connection", "pool.connect"])
+def test_the_agent_does_not_read_through_a_connection_that_the_application_shares(bench, servers, creator):
+    database = Database(servers, "mysql+pymysql")
+    body = f"""
+    import sqlalchemy
+    pool = sqlalchemy.create_engine(DATABASE).pool
+    own = pool.connect()
+    engine = sqlalchemy.create_engine(DATABASE, creator={creator})
+    for _turn in range(3):
+        with engine.connect() as connection:
+            connection.exec_driver_sql("INSERT INTO item VALUES (1)"), connection.commit()
+            connection.exec_driver_sql("INSERT INTO item VALUES (2)"), connection.rollback()
+    assert pool.checkedout() <= 2
+    """  # noqa: S608
+    assert (list_kinds(bench.run_web(body, database.setup)), database.read()) == (["sql"] * 3, [1] * 3)
