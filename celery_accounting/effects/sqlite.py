@@ -145,7 +145,7 @@ class _Cursor(Cursor):
 
     def executescript(self, *args: Any) -> Any:
         connection: Any = self.connection
-        if _is_legacy_mode(connection) and connection._accounting_transaction.writes:
+        if _is_legacy_mode(connection) and connection.in_transaction:
             _Connection.commit(connection)  # sqlite3 would commit before the script, unrecorded
         return _execute(self, super().executescript, args, is_many=False, is_script=True)
 
@@ -275,8 +275,9 @@ def _run_write(cursor: _Cursor, send: Callable[[], Any], write: Write, *, is_scr
     has_implicit_begin = _is_legacy_mode(connection) and connection.isolation_level is not None
     begins_transaction = has_implicit_begin and write.statement.counts_rows and not is_script
     autocommits = not connection.in_transaction and not begins_transaction
-    reads_past = not autocommits and not is_script and not connection._accounting_transaction.has_write_lock
-    run = partial(write.run, send_and_fetch, partial(SqliteReader, connection, reads_past=reads_past), count_rows)
+    transaction = None if autocommits else connection._accounting_transaction
+    make_reader = partial(SqliteReader, connection, write.statement.name, transaction)
+    run = partial(write.run, send_and_fetch, make_reader, count_rows)
     if autocommits:
         return call_watched(guard(write.make_intent, conclude), run)
 
@@ -316,8 +317,6 @@ def _commit(connection: Any, commit: Callable[[], Any], *, is_ignored_in_autocom
 def _note_statement_end(connection: Any) -> None:
     """Mark all changes so far as seen, and forget the transaction if it has ended."""
     with suppress(ProgrammingError):  # the connection is closed
-        if connection.total_changes != connection._accounting_changes:
-            connection._accounting_transaction.has_write_lock = True
         connection._accounting_changes = connection.total_changes
         if not connection.in_transaction:
             connection._accounting_transaction.clear()

@@ -170,8 +170,7 @@ class Connection:
         is_committed = autocommits and not self.transaction.is_explicit
 
         def run() -> Any:
-            is_first_write = not is_committed and not self.transaction.writes
-            make_reader = partial(self._make_reader, backend, cursor, is_first_write=is_first_write)
+            make_reader = partial(self._make_reader, backend, cursor, statement.name, is_committed=is_committed)
             return write.run(partial(send, write.parameters), make_reader, partial(_count_rows, statement, cursor))
 
         if is_committed:
@@ -189,7 +188,7 @@ class Connection:
         finally:
             self.transaction.clear()
 
-    def _make_reader(self, backend: Backend, cursor: Any, *, is_first_write: bool) -> Reader:
+    def _make_reader(self, backend: Backend, cursor: Any, table: str, *, is_committed: bool) -> Reader:
         """Return the reader of a database's rows. Raises UnreadableError if there is none."""
         if backend.vendor == "postgresql":
             if getattr(cursor, "name", None) or getattr(cursor, "server_side", False):  # it runs only as it is fetched
@@ -202,7 +201,8 @@ class Connection:
         if type(backend.raw_connection).__module__ == "sqlite3":  # it was opened before the recording began
             from celery_accounting.effects.rows.sqlite import SqliteReader  # noqa: PLC0415 - Python may lack sqlite3
 
-            return SqliteReader(backend.raw_connection, reads_past=is_first_write)
+            transaction = None if is_committed else self.transaction
+            return SqliteReader(backend.raw_connection, table, transaction)
         raise UnreadableError(Obstacle.DATABASE)
 
     def _describe_commit(self, raw_connection: Any) -> Intent | None:

@@ -75,9 +75,7 @@ class Restarter:
         self._pausable_services: set[str] = set()  # the names of the other processes that got it
         self._service_launches: dict[str, _Launch] = {}  # the latest of each of those
         self._logs: dict[str, list[Path]] = {}  # of each `[[process]]`, when it was first ended
-        self._tried_with_pauses: set[str] = (
-            set()
-        )  # the names of the processes that got the pause variable or were killed
+        self._tried_with_pauses: set[str] = set()  # the processes that got the pause variable, or were killed
         self._first_outputs: dict[str, StartOutput] = {}  # of each first start with the recorder, until it has worked
         self._undo_steps: dict[str, list[rollback.Step]] = {}  # by the name of their record
         self._containers: list[Restart] = []  # that ran at first

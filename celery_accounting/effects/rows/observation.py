@@ -66,7 +66,7 @@ class Observation:
 
     def __init__(self, statement: Statement, parameter_sets: Sequence[Any], reader: Reader, memory: RequestMemory):
         self.unread: dict[str, Obstacle] = {}
-        self.may_write = True  # false if it only calls functions that write no table
+        self.may_write = True  # false if it can write no lasting table
         self._statement = statement
         self._parameter_sets = parameter_sets
         self._reader = reader
@@ -103,13 +103,13 @@ class Observation:
             if reach.goes_beyond_rows:
                 self.unread["*"] = Obstacle.STATEMENT
             names = sorted({*reach.changed, *reach.appended})
-            self.may_write = bool(names or self._direct)
             if names or reach.has_reactions:
                 reader.open_window()
             for name in names:
                 with self._note_obstacle(name):
                     lasting_tables = [table for table in catalog.tables[name] if not table.is_temporary]
                     self._snapshots += [self._take_snapshot(table, reach) for table in lasting_tables]
+        self.may_write = bool(self._direct or self._snapshots or self.unread)
 
     def _plan_reads(self, catalog: Catalog) -> Reach:
         """Read the direct rows if they can be selected, and return what else must be read."""

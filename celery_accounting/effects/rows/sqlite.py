@@ -13,7 +13,7 @@ from _sqlite3 import Connection, Cursor, Error
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from celery_accounting.effects.record import Obstacle
 from celery_accounting.effects.rows.reader import (
@@ -37,13 +37,19 @@ _ROWID = "_rowid_"
 _HIDDEN_COLUMN = 1  # in `PRAGMA table_xinfo`, a virtual table's own column
 
 
+class LockHolder(Protocol):
+    has_write_lock: bool
+
+
 class SqliteReader(Reader):
-    """Reads through the application's connection. `reads_past` is for the first write of a transaction."""
+    """Reads around a write to `table`. `transaction` is None if the write commits by itself."""
 
     placeholder = "?"
 
-    def __init__(self, connection: Any, *, reads_past: bool) -> None:
-        self.reads_past = reads_past
+    def __init__(self, connection: Any, table: str, transaction: LockHolder | None) -> None:
+        self.reads_past = transaction is not None and not transaction.has_write_lock
+        self._table = table
+        self._transaction = transaction
         self._application = connection
         self._connection = connection  # the one that reads rows now
         self._files: dict[str, str] = {}  # by schema; empty for a temporary one
@@ -53,8 +59,14 @@ class SqliteReader(Reader):
     def read_before(self) -> Iterator[None]:
         self._files = {schema: path for _number, schema, path in self.fetch("PRAGMA database_list")}
         self.database = Path(self._files["main"]).name
+        if self._is_temporary_write():
+            self._files = {"temp": ""}
+        elif self._transaction and not self._transaction.has_write_lock:
+            if self._files.keys() - {"main", "temp"}:  # the write has locked only one of the attached databases
+                raise UnreadableError(Obstacle.DATABASE)
+            self._transaction.has_write_lock = True
         self.catalog_key = (*self._files.items(), *self._read_pragma("schema_version"))
-        if not self.reads_past:
+        if not self.reads_past or "main" not in self._files:
             yield
             return
         try:
@@ -142,14 +154,22 @@ class SqliteReader(Reader):
         # `+` changes no value, and keeps sqlite3 from calling the application's converters.
         return [f"+{column}" for column in super()._list_expressions(table)]
 
+    def _is_temporary_write(self) -> bool:
+        """Return whether the table is temporary. Raises UnreadableError if its triggers may write lasting ones."""
+        if "temp" not in self._files:
+            return False
+        objects = self.fetch("SELECT +type FROM sqlite_temp_master WHERE lower(tbl_name) = ?", (self._table,))
+        is_temporary = ("table",) in objects or ("view",) in objects
+        if is_temporary and ("trigger",) in objects:
+            raise UnreadableError(Obstacle.STATEMENT)
+        return is_temporary
+
     def _open_second_connection(self) -> None:
-        uris = {schema: f"{Path(path).as_uri()}?mode=ro" for schema, path in self._files.items() if path}
         try:
-            self._connection = Connection(uris.pop("main"), timeout=_BUSY_TIMEOUT, uri=True)
-        except Error:
+            uri = Path(self._files["main"]).as_uri()
+            self._connection = Connection(f"{uri}?mode=ro", timeout=_BUSY_TIMEOUT, uri=True)
+        except (Error, ValueError):  # a database in memory has no path
             raise UnreadableError(Obstacle.REFUSED) from None
-        for schema, uri in uris.items():
-            self.fetch(f"ATTACH ? AS {self.quote(schema)}", (uri,))
 
     @contextmanager
     def _use_application(self) -> Iterator[None]:

@@ -231,16 +231,19 @@ def test_the_reads_leave_the_session_of_mysql_alone(database):
 
 @on("sqlite")
 @pytest.mark.parametrize("journal", ["DELETE", "WAL"])
-def test_the_first_write_of_a_transaction_still_waits_for_a_busy_sqlite(database, journal):
+@pytest.mark.parametrize("earlier", ["SELECT 1", "INSERT INTO staging VALUES (1)"])
+def test_the_first_write_of_a_transaction_still_waits_for_a_busy_sqlite(database, journal, earlier):
     database.query(f"PRAGMA journal_mode = {journal}")
-    body = """
+    body = f"""
     import sqlite3
     other, own = (sqlite3.connect(engine.url.database, 30, isolation_level=None, check_same_thread=False) for _ in "ab")
     other.execute("BEGIN IMMEDIATE")
     def release(text):
         if text.startswith("UPDATE"): threading.Timer(0.05, other.rollback).start()
     own.set_trace_callback(release)
+    own.execute("CREATE TEMP TABLE staging (n)")
     own.execute("BEGIN")
+    own.execute({earlier!r})
     own.execute("UPDATE orders SET n = 4 WHERE id = 1")
     own.commit()
     """
