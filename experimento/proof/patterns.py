@@ -130,9 +130,12 @@ class Pattern:
         return self.has_result_of(piece) or not piece.steps.isdisjoint(self.example.steps)
 
     def overlaps(self, piece: Piece) -> bool:
-        """Return whether a piece changes one of this pattern's columns. Only two updates can fail to."""
-        are_updates = piece.change and piece.action is self.example.action is Action.SET
-        return not are_updates or not _list_columns(piece).isdisjoint(_list_columns(self.example))
+        """Return whether a piece on the same target could replace this pattern. An update must share a column."""
+        if not (piece.change and piece.action is Action.SET):
+            return True
+        if self.example.action is Action.SET:
+            return not _list_columns(piece).isdisjoint(_list_columns(self.example))
+        return self.example.action is not Action.ADD
 
     def has_usual_size(self, piece: Piece) -> bool:
         """Return False if a piece may cover several requests, as a longer message or a larger increment does."""

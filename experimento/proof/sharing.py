@@ -68,6 +68,10 @@ class _Entry:
     claim: _Claim
 
     @property
+    def is_kept(self) -> bool:
+        return self.claim in (_Claim.OWN, _Claim.SUBSTITUTE)
+
+    @property
     def is_task_work(self) -> bool:
         return self.pattern is not None and self.pattern.site.owner != WEB
 
@@ -261,7 +265,7 @@ class Attribution:
 
     def _list_doubts(self) -> list[Pattern]:
         """Return the patterns of which the request may have more pieces than are known to be its own."""
-        counts = Counter(entry.pattern for entry in self._entries if entry.claim is _Claim.OWN)
+        counts = Counter(entry.pattern for entry in self._entries if entry.is_kept)
         # A sweeper with its own code may skip a usual step, or word a mail in another way.
         sweeps = [entry for job in self._jobs if job.is_sweeping for entry in job.other_code]
         candidates = [(pattern, entry) for entry in sweeps for pattern in self._patterns.list_on_target(entry.piece)]
@@ -319,7 +323,7 @@ def _has_changed_hands(entry: _Entry) -> bool:
 
 def _join_pieces(entries: Iterable[_Entry]) -> list[OwnedEffect]:
     """Return the effects that have pieces of the request, each with only those pieces."""
-    kept = (entry for entry in entries if entry.claim in (_Claim.OWN, _Claim.SUBSTITUTE))
+    kept = (entry for entry in entries if entry.is_kept)
     effects = []
     for _statement, group in groupby(kept, key=_identify_statement):
         parts = list(group)
