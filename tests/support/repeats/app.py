@@ -9,6 +9,7 @@ import time
 import traceback
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from pathlib import Path
 from xmlrpc.server import SimpleXMLRPCServer
 
 from celery import Celery
@@ -91,6 +92,7 @@ def place_order(request_json):
 
 
 if __name__ == "__main__":
-    with SimpleXMLRPCServer(("127.0.0.1", int(os.environ["PORT"])), logRequests=False) as server:
+    with SimpleXMLRPCServer(("127.0.0.1", 0), logRequests=False) as server:
         server.register_function(place_order)
+        Path(os.environ["PORT_FILE"]).write_text(str(server.server_address[1]))
         server.serve_forever()

@@ -1,7 +1,6 @@
 """Run a case under the real agent, and return the proof's verdict with the database's truth."""
 
 import json
-import socket
 import sys
 import textwrap
 import time
@@ -19,7 +18,7 @@ from experimento.proof.recording import WEB, OwnedEffect, Recording
 from tests.support.effects_bench import open_bench
 from tests.support.repeats.cases import Case, Variant
 from tests.support.repeats.database import ShopDatabase
-from tests.support.waiting import free_port, wait_until
+from tests.support.waiting import wait_until
 
 _APP = "tests.support.repeats.app"
 _TASK = "fulfil"
@@ -180,17 +179,13 @@ class _Proof:
 def open_shop(folder, stack, url, **variables):
     """Run the application on the empty database at an SQLAlchemy URL."""
     folder.mkdir(exist_ok=True)
-    port = free_port()
-    variables |= {"LIBRARY": stack.library, "DATABASE_URL": url, "PORT": str(port)}
+    port_file = folder / "port"
+    port_file.touch()
+    variables |= {"LIBRARY": stack.library, "DATABASE_URL": url, "PORT_FILE": str(port_file)}
     with closing(ShopDatabase(stack.database, url)) as database, open_bench(folder) as bench:
         bench.start_worker("--pool=solo", "--without-gossip", app=_APP, **variables)
         server = bench.start([sys.executable, "-m", _APP], **variables)
-        wait_until(lambda: _is_listening(port) or server.poll() is not None, 60)
+        wait_until(lambda: port_file.read_text() or server.poll() is not None, 60)
         assert server.poll() is None, (folder / "output").read_text()
-        with ServerProxy(f"http://127.0.0.1:{port}") as web:
+        with ServerProxy(f"http://127.0.0.1:{port_file.read_text()}") as web:
             yield Shop(bench, database, web)
-
-
-def _is_listening(port):
-    with socket.socket() as client:
-        return client.connect_ex(("127.0.0.1", port)) == 0
