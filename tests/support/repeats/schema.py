@@ -154,7 +154,7 @@ class Coupon(Numbered):
 class Invoice(Numbered):
     __tablename__ = "invoice"
     __table_args__ = ({"sqlite_autoincrement": True},)
-    code = Column(NAME)
+    code = Column(NAME, index=True)  # without it, the colleague's DELETE locks every row on MariaDB
     kind = Column(NAME)
     number = _make_number()
     charges = relationship("Charge", cascade="all, delete-orphan", passive_deletes=True)

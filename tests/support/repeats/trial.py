@@ -6,7 +6,7 @@ import textwrap
 import time
 import uuid
 from collections import Counter
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext, suppress
 from itertools import pairwise
 from typing import NamedTuple
 from xmlrpc.client import ServerProxy
@@ -22,6 +22,7 @@ from tests.support.waiting import wait_until
 
 _APP = "tests.support.repeats.app"
 _TASK = "fulfil"
+_DEADLOCK_RETRIES = 5
 
 
 class Trial(NamedTuple):
@@ -80,10 +81,10 @@ class Shop:
         self.web = web
 
     def try_case(self, case: Case) -> Trial:
-        try:
-            return self._try_once(case)
-        except Deadlock:
-            return self._try_once(case)
+        for _attempt in range(_DEADLOCK_RETRIES):
+            with suppress(Deadlock):
+                return self._try_once(case)
+        return self._try_once(case)
 
     def _try_once(self, case):
         present = time.time()
