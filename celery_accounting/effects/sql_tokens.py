@@ -30,6 +30,8 @@ _TOKEN = re.compile(
 
 
 class Token(NamedTuple):
+    """A word, a value or a sign of a statement."""
+
     kind: str  # the name of a group of `_TOKEN`
     text: str  # a word or a name in lower case, without quotes; for a parameter, its position
     depth: int  # how many parentheses enclose it

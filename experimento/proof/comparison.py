@@ -80,6 +80,9 @@ class _Comparison:
         # The first two steps explain some effects of new sites, so they come before the third.
         differences = list(self._list_missing())
         rows = self._compare_rows()
+        short_sites = [site for site in self._usual_sites if self._count_shortfall(site)]
+        if differences and rows.can_do_without(short_sites):
+            differences = []
         differences += self._describe_rows(rows.list_repeats())
         if not differences:
             differences += self._describe_rows(filter(self._is_after_usual_statement, rows.list_missing()))

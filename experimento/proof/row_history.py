@@ -42,12 +42,25 @@ class RowHistory:
     id: str  # `RowChange.row`
     initial: Mapping[str, Value]  # as the request first saw it, or as it inserted it
     values: dict[str, Value]  # as the request left it
-    added_by: Site | None = None
-    removed_by: Site | None = None
+    addition: Execution | None = None
+    removal: Execution | None = None
     keys: Collection[str] = ()
     sites: set[Site] = field(default_factory=set)  # those that wrote it, even with the same values
     writes: dict[str, list[CellWrite]] = field(default_factory=lambda: defaultdict(list))  # by column
     contested: set[str] = field(default_factory=set)  # the columns that someone else changed meanwhile
+
+    @property
+    def added_by(self) -> Site | None:
+        return self.addition.site if self.addition else None
+
+    @property
+    def removed_by(self) -> Site | None:
+        return self.removal.site if self.removal else None
+
+    def is_restored(self, column: str) -> bool:
+        """Return whether a column was changed, and ended with its first value."""
+        writes = self.writes[column]
+        return len(writes) > 1 and compare_values(self.initial.get(column, ()), writes[-1].value) is Likeness.EQUAL
 
     def write(self, column: str, write: CellWrite) -> None:
         """Give a column a value. An equal value, such as a newer `updated_at`, is no write."""
@@ -64,20 +77,20 @@ class RequestRows:
         self._histories: dict[RowHistory, None] = {}  # an ordered set
         self._stored: dict[str, RowHistory] = {}  # the rows that exist, by id
         self._rejoined: set[RowHistory] = set()
-        executions = Counter[Site]()
+        self.executions = Counter[Site]()
         conditions = set()
         for write in effects:
             effect = write.effect
             if effect.changes is None or effect.action is Action.CACHE or write.owner == RELAY:
                 continue
             site = write.site
-            executions[site] += 1
+            self.executions[site] += 1
             changes = [change for change in effect.changes if (site, change.table) not in unread]
             if (site, effect.item) in conditions:
                 changes = [change for change in changes if not self._is_newcomer(change, effect.target)]
             conditions.add((site, effect.item))
-            self._apply_statement(Execution(site, executions[site]), changes)
-        for describe in (_describe_fully, _describe_without_references, _get_site, _get_owner):
+            self._apply_statement(Execution(site, self.executions[site]), changes)
+        for describe in (describe_new_row, _describe_without_references, _get_site, _get_owner):
             self._join_replaced_rows(describe)
 
     @property
@@ -104,14 +117,14 @@ class RequestRows:
 
     def _apply_change(self, execution: Execution, change: RowChange) -> RowHistory:
         if change.before is None:
-            row = RowHistory(change.table, change.row, change.after or {}, {}, execution.site, keys=change.keys)
+            row = RowHistory(change.table, change.row, change.after or {}, {}, execution, keys=change.keys)
         else:
             row = self._stored.get(change.row) or RowHistory(change.table, change.row, change.before, {})
             _note_stored_values(row, change.before)
         row.sites.add(execution.site)
         self._histories[row] = None
         if change.after is None:
-            row.removed_by = execution.site
+            row.removal = execution
             self._stored.pop(change.row, None)
             return row
         self._stored[change.row] = row
@@ -140,7 +153,7 @@ class RequestRows:
                 continue
             for write in writes:
                 old.write(column, write)
-        old.removed_by = None
+        old.removal = None
         old.sites |= new.sites
         old.contested |= new.contested
         del self._histories[new]
@@ -163,7 +176,8 @@ def _note_stored_values(row: RowHistory, stored: Mapping[str, Value]) -> None:
         row.values[column] = value
 
 
-def _describe_fully(row: RowHistory) -> Hashable:
+def describe_new_row(row: RowHistory) -> Hashable:
+    """Return a value that is equal for two rows that one site inserted with the same data."""
     return _describe_content(row, row.initial)
 
 

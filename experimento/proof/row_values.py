@@ -5,6 +5,7 @@ reference: a cell should end with the value of its last write that was not a rep
 say how many writes are usual, and settle a cell that ends the same in every request.
 """
 
+import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -16,6 +17,7 @@ from experimento.proof.points import Deviation, Doubt
 from experimento.proof.recording import Site
 from experimento.proof.row_history import CellWrite, RequestRows, RowHistory, Value, is_reference
 
+_LAST_WRITE = re.compile(r"updat|modif|chang|touch|seen|last|actualiz|ultim")  # a column such as `updated_at`
 _PRESENT = "now"  # stands for the digests that the present time lacks
 
 
@@ -64,10 +66,15 @@ class UsualValues:
     """How the baselines write each column."""
 
     def __init__(self, baselines: Sequence[RequestRows]) -> None:
+        self._executions = [baseline.executions for baseline in baselines]
         self._habits = [_collect_habits(baseline.histories) for baseline in baselines]
         self.writers = list(self._habits[-1])
         self.constant_writers = set(filter(self._is_constant, self.writers))
         self.old_rows = {row.id for baseline in baselines for row in baseline.histories if not row.added_by}
+
+    def is_steady(self, site: Site) -> bool:
+        """Return whether a site runs equally often in every baseline, unlike a loop over a growing table."""
+        return len({executions[site] for executions in self._executions}) == 1
 
     def list_habits(self, writer: _Writer) -> list[_Habit]:
         return [habits.get(writer) or _Habit(restores=False) for habits in self._habits]
@@ -127,6 +134,13 @@ class ValueComparison:
             if is_counter and writer not in self._habits:  # it added 0 this time
                 yield RowFinding(Deviation.ALTERED, *writer)
 
+    def are_restored_as_usual(self) -> bool:
+        """Return whether every cell that usually returns to its first value has done so."""
+        return all(
+            habit.restores or not any(usual.restores for usual in self._usual.list_habits(writer))
+            for writer, habit in self._habits.items()
+        )
+
     def _replay(self, row: RowHistory, column: str) -> _Replay:
         """Go through a cell's writes, and separate the repeats from the first writes."""
         expected = row.initial.get(column, ())
@@ -168,7 +182,7 @@ class ValueComparison:
         most_writes = max(habit.most_writes for habit in habits)
         if first_count and most_writes:
             return first_count >= most_writes or (is_seen and not any(habit.revisits for habit in habits))
-        if write.execution.number <= self._repeated_sites[write.site]:
+        if write.execution.number <= self._repeated_sites[write.site] or not self._usual.is_steady(write.site):
             return False
         if not most_writes:
             return True
@@ -179,8 +193,11 @@ class ValueComparison:
 
     def _judge_cell(self, row: RowHistory, column: str, replay: _Replay) -> Deviation | Doubt | None:
         """Return the harm that a repeat did to a cell, or the doubt about it; None if it did none."""
-        if not replay.repeat or self._is_only_stamped(row, column, replay, replay.repeat):
+        if not replay.repeat:
             return None
+        if self._is_only_stamped(row, column, replay, replay.repeat):
+            may_be_state = NULL in replay.expected and not _LAST_WRITE.search(column)  # such as `cancelled_at`
+            return Deviation.UNEXPECTED if may_be_state and not self._ends_as_usual(row, column) else None
         final = row.writes[column][-1].value
         is_key_renewed = (replay.expected, final) in self._rows.renewed_keys and is_reference(column)
         likeness = compare_values(replay.expected, final)
@@ -191,13 +208,20 @@ class ValueComparison:
             return None
         if ends_as_usual is False and column not in row.contested and likeness is not Likeness.UNKNOWN:
             return Deviation.REPEATED
-        if likeness is Likeness.EQUAL:
+        return self._judge_unsettled(row, column, replay, replay.repeat)
+
+    def _judge_unsettled(self, row: RowHistory, column: str, replay: _Replay, repeat: CellWrite) -> Deviation | Doubt:
+        """Judge a cell that a repeat changed, if the baselines do not say how it should end."""
+        habits = self._usual.list_habits(_Writer(repeat.site, row.table, column))
+        if len({habit.most_writes for habit in habits} - {0}) > 1:  # so the first run may have made this write
+            return Deviation.UNSEEN
+        if compare_values(replay.expected, row.writes[column][-1].value) is Likeness.EQUAL:
             is_carried_on = all(self._is_relative(write, row, column) for write in replay.later_writes)
             return Deviation.REPEATED if is_carried_on else Doubt.OVERWRITTEN
-        return self._judge_other_value(row, column, replay, replay.repeat)
+        return self._judge_other_value(row, column, replay, repeat)
 
     def _judge_other_value(self, row: RowHistory, column: str, replay: _Replay, repeat: CellWrite) -> Deviation | Doubt:
-        """Judge a cell that ends with another value than one run left, if the baselines do not settle it."""
+        """Judge a cell that ends with another value than one run left."""
         final = row.writes[column][-1].value
         habits = self._usual.list_habits(_Writer(repeat.site, row.table, column))
         if not self._repeated_sites[repeat.site] and row.sites == {repeat.site}:
@@ -237,7 +261,7 @@ class ValueComparison:
             writer = _Writer(site, row.table, column)
             habits = self._usual.list_habits(writer)
             is_restored = all(habit.restores for habit in habits)
-            if is_restored and _is_restored(row, column):
+            if is_restored and row.is_restored(column):
                 return True
             if writer in self._usual.constant_writers:
                 return _is_usual_value(final, habits[-1], self._habits[writer])
@@ -269,18 +293,12 @@ def _collect_habits(rows: Iterable[RowHistory]) -> dict[_Writer, _Habit]:
             habit = habits[_Writer(site, row.table, column)]
             habit.most_writes = max(habit.most_writes, len(writes))
             habit.revisits |= len({tuple(write.value) for write in writes}) < len(writes)
-            habit.restores &= _is_restored(row, column)
+            habit.restores &= row.is_restored(column)
             habit.steps.update(write.step for write in writes if write.step)
             habit.final_values.append(last.value)
             habit.final_digests.update(_list_digests(last.value))
             habit.last_site = last.site
     return dict(habits)
-
-
-def _is_restored(row: RowHistory, column: str) -> bool:
-    """Return whether a cell was changed, and ended with its first value."""
-    writes = row.writes[column]
-    return len(writes) > 1 and compare_values(row.initial.get(column, ()), writes[-1].value) is Likeness.EQUAL
 
 
 def _is_usual_value(value: Value, usual: _Habit, actual: _Habit) -> bool:

@@ -4,12 +4,12 @@ Where the agent could not read a table, only a plain insert or an increment is c
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from celery_accounting.effects.record import Action, Effect, Obstacle
 from experimento.proof.points import Deviation, Doubt
 from experimento.proof.recording import RELAY, WEB, OwnedEffect, Recording, Site
-from experimento.proof.row_history import RequestRows
+from experimento.proof.row_history import Execution, RequestRows, RowHistory, describe_new_row
 from experimento.proof.row_values import RowFinding, UsualValues, ValueComparison
 
 
@@ -42,7 +42,10 @@ class RowComparison:
         self._unread = _find_unread([recording, *baselines])
         usual_rows = [RequestRows(baseline.effects, self._unread) for baseline in baselines]
         rows = RequestRows(recording.effects, self._unread)
-        self._values = ValueComparison(UsualValues(usual_rows), rows, repeated_sites)
+        self._rows = rows
+        self._usual_rows = usual_rows
+        self._usual = UsualValues(usual_rows)
+        self._values = ValueComparison(self._usual, rows, repeated_sites)
         self._usual_counts = [_count_rows(baseline, with_web=with_web) for baseline in usual_rows]
         self._counts = _count_rows(rows, with_web=with_web)
 
@@ -67,6 +70,20 @@ class RowComparison:
         """Yield the columns that end unlike in every baseline."""
         return self._values.list_altered()
 
+    def can_do_without(self, sites: Collection[Site]) -> bool:
+        """Return whether the data ends the same if these usual sites are skipped, as with `n + 1` and then `n - 1`."""
+        if any(site in sites for site, _table in self._unread) or not self._values.are_restored_as_usual():
+            return False
+        for site in sites:
+            rows = [row for baseline in self._usual_rows for row in baseline.histories if site in row.sites]
+            if not rows or any(_leaves_trace(site, row) for row in rows):
+                return False
+        return True
+
+    def _is_extra(self, execution: Execution | None, site: Site) -> bool:
+        """Return whether an execution is a site's, and comes after its usual ones."""
+        return execution is not None and execution.site == site and execution.number > self._repeated_sites[site]
+
     def _list_extra_additions(self, table: str) -> Iterator[RowFinding]:
         added = self._counts[table].added
         usual = [counts[table].added for counts in self._usual_counts]
@@ -74,7 +91,13 @@ class RowComparison:
         if added.total() <= usual_total:
             return
         for site in self._select_grown_sites(added, usual):
-            if self._repeated_sites[site]:
+            rows = _list_added_rows(self._rows, site, table)
+            if not any(self._is_extra(row.addition, site) for row in rows):
+                continue  # the first run added more than the baselines did
+            usual_copies = max(_count_copies(_list_added_rows(baseline, site, table)) for baseline in self._usual_rows)
+            if not self._usual.is_steady(site) and _count_copies(rows) <= usual_copies:
+                yield RowFinding(Deviation.UNSEEN, site, table)
+            elif self._repeated_sites[site]:
                 yield RowFinding(Deviation.REPEATED, site, table)
             elif usual_total:
                 yield RowFinding(Deviation.REPEATED, site, table, counts=(added.total(), usual_total))
@@ -90,7 +113,10 @@ class RowComparison:
             return
         is_steady = len({counts.old_rows_removed for counts in usual}) == 1
         for site in self._select_grown_sites(actual.removed, [counts.removed for counts in usual]):
-            if lacks_own_rows or (is_steady and self._repeated_sites[site]):
+            rows = [row for row in self._rows.histories if row.table == table and self._is_extra(row.removal, site)]
+            if not rows:
+                continue
+            if any(row.addition for row in rows) or (is_steady and self._repeated_sites[site]):
                 yield RowFinding(Deviation.REPEATED, site, table)
             else:  # it may be a clean-up that only some requests have
                 yield RowFinding(Deviation.UNEXPECTED, site, table)
@@ -172,6 +198,24 @@ def _count_rows(rows: RequestRows, *, with_web: bool) -> dict[str, _TableCounts]
         elif adder:
             table.added[adder] += 1
     return counts
+
+
+def _list_added_rows(rows: RequestRows, site: Site, table: str) -> list[RowHistory]:
+    return [row for row in rows.histories if row.added_by == site and row.table == table and not row.removal]
+
+
+def _count_copies(rows: Sequence[RowHistory]) -> int:
+    return len(rows) - len(set(map(describe_new_row, rows)))
+
+
+def _leaves_trace(site: Site, row: RowHistory) -> bool:
+    """Return whether a site's writes matter to how a row ends."""
+    if site in (row.added_by, row.removed_by):
+        return True
+    columns = [column for column, writes in row.writes.items() if any(write.site == site for write in writes)]
+    if not columns:  # in an older row, the value may be there only because of the proof's earlier requests
+        return not row.addition
+    return not all(map(row.is_restored, columns))
 
 
 def _may_undo(other: Effect, addition: Effect) -> bool:

@@ -29,7 +29,9 @@ from celery_accounting.effects.sql_tokens import get_word
 
 MAX_CHANGES = 10_000  # the most rows of one table that are recorded for one statement
 MAX_SCANNED_ROWS = 500_000  # rows of whole tables, after which a run reads no more of them
-_RANDOM_KEY = re.compile(r"[0-9a-f]{32}")  # a normalised UUID
+_UUID = re.compile(r"[0-9a-f]{32}")  # as `normalise` writes it
+_TOKEN = re.compile(r"[0-9A-Za-z]{16}")  # the random part of a key such as a ULID
+_KEY_NAME = re.compile(r"(?:.*_)?(?:id|pk|uid|uuid|key)")
 
 
 class RequestMemory:
@@ -304,12 +306,14 @@ def _list_events(statement: Statement, table: Table) -> list[str]:
 
 
 def _list_generated_keys(table: Table, values: Mapping[str, object]) -> list[str]:
-    """Return a row's serial, its primary key if that is one column, and each unique column that holds a UUID."""
+    """Return a row's serial, its unique UUIDs, and its primary key unless that is data, like an invoice's number."""
     unique_columns = [key[0].lower() for key in table.unique_keys if len(key) == 1]
-    columns = {column for column in unique_columns if _RANDOM_KEY.fullmatch(normalise(values.get(column)))}
+    columns = {column for column in unique_columns if _UUID.fullmatch(normalise(values.get(column)))}
     columns.add(table.serial.lower())
     if len(table.key) == 1:
-        columns.add(table.key[0].lower())
+        primary = table.key[0].lower()
+        if _KEY_NAME.fullmatch(primary) or _TOKEN.search(normalise(values.get(primary))):
+            columns.add(primary)
     return [column for column in values if column in columns]
 
 
