@@ -85,6 +85,10 @@ SENTENCES = {
         "Las caídas entre dos efectos, y las del servidor web: algún trabajador no registra sus efectos. Hace falta "
         "celery_accounting 1.7 o posterior, sin `CELERY_ACCOUNTING_EFFECTS=0`."
     ),
+    "no_rows": N_(
+        "Las filas que deja cada escritura: se han supuesto a partir del SQL. Para leerlas hace falta "
+        "celery_accounting 1.8 o posterior."
+    ),
     "no_web": N_(
         "Las caídas del servidor web, que no está en el archivo. Añada un `[[process]]` llamado `web`, con su `start`."
     ),

@@ -140,6 +140,12 @@ class EffectJudge:
         """The number of effects of one request."""
         return self._baseline.recording.count_sites().total()
 
+    @property
+    def has_guessed_sql(self) -> bool:
+        """Whether an agent that is too old to read rows recorded some of the request's SQL."""
+        effects = [effect for _owner, effect in self._baseline.recording.effects if effect.kind is EffectKind.SQL]
+        return any(effect.changes is None and effect.item for effect in effects)
+
     def list_effects(self) -> list[RequestEffect]:
         """Return the distinct effects of one request in order, without its writes to a cache."""
         effects = []

@@ -139,6 +139,8 @@ class CrashTable:
             return
         results.effects = judge.effect_count
         results.request_effects = judge.list_effects()
+        if judge.has_guessed_sql:
+            results.unexamined.append(Fact("no_rows"))
         if reason := self._explain_uncrashed_web(plan):
             results.unexamined.append(reason)
         if self._follower.has_relay:
