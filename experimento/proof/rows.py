@@ -64,11 +64,15 @@ class RowComparison:
             do_baselines_agree = all(counts[table].added == usual.added for counts in self._usual_counts)
             if do_baselines_agree and added.total() < usual.added.total():
                 for site in usual.added - added:
-                    yield RowFinding(Deviation.MISSING, site, table, counts=(added[site], usual.added[site]))
+                    if self._is_fully_read(site, table):
+                        yield RowFinding(Deviation.MISSING, site, table, counts=(added[site], usual.added[site]))
 
     def list_altered(self) -> Iterator[RowFinding]:
         """Yield the columns that end unlike in every baseline."""
-        return self._values.list_altered()
+        return (finding for finding in self._values.list_altered() if self._is_fully_read(finding.site, finding.table))
+
+    def _is_fully_read(self, site: Site, table: str) -> bool:
+        return all(unread_site != site and unread_table != table for unread_site, unread_table in self._unread)
 
     def can_do_without(self, sites: Collection[Site]) -> bool:
         """Return whether the data ends the same if these usual sites are skipped, as with `n + 1` and then `n - 1`."""

@@ -1,15 +1,14 @@
-"""Read rows before and after one statement, and turn their differences into digests."""
+"""Read rows before and after one statement, and find the differences that it made."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from decimal import Decimal
 from typing import Any, NamedTuple
 
-from celery_accounting.effects.digests import Digests, normalise
-from celery_accounting.effects.record import OWN_VALUE, Obstacle, RowChange
+from celery_accounting.effects.digests import Digests
+from celery_accounting.effects.record import Obstacle, RowChange
+from celery_accounting.effects.rows.description import RowDescriber
 from celery_accounting.effects.rows.reach import Reach
 from celery_accounting.effects.rows.reader import (
     KEYS_PER_QUERY,
@@ -22,16 +21,12 @@ from celery_accounting.effects.rows.reader import (
     TableName,
     UnreadableError,
 )
-from celery_accounting.effects.rows.selection import GivenValues, select_direct_rows
+from celery_accounting.effects.rows.selection import GivenValues, select_direct_rows, select_linked_rows
 from celery_accounting.effects.sql import Statement
-from celery_accounting.effects.sql_effects import list_self_assigned
 from celery_accounting.effects.sql_tokens import get_word
 
 MAX_CHANGES = 10_000  # the most rows of one table that are recorded for one statement
 MAX_SCANNED_ROWS = 500_000  # rows of whole tables, after which a run reads no more of them
-_UUID = re.compile(r"[0-9a-f]{32}")  # as `normalise` writes it
-_TOKEN = re.compile(r"[0-9A-Za-z]{16}")  # the random part of a key such as a ULID
-_KEY_NAME = re.compile(r"(?:.*_)?(?:id|pk|uid|uuid|key)")
 
 
 class RequestMemory:
@@ -88,12 +83,13 @@ class Observation:
             self._read_before()
         if not self._statement.inserts:  # drivers send many inserts as one
             self._reader.statement_count += len(self._parameter_sets) - 1
+        describer = RowDescriber(self._reader, self._statement, digests, has_reactions=self._has_reactions)
         changes: list[RowChange] = []
         for table, differences in self._read_after(row_count):
             if len(differences) > MAX_CHANGES:
                 self.unread[table.name] = Obstacle.SIZE
             if table.name not in self.unread:
-                changes += self._describe(table, differences, digests)
+                changes += describer.describe(table, differences)
         return changes
 
     def _read_before(self) -> None:
@@ -104,7 +100,7 @@ class Observation:
             self._has_reactions = reach.has_reactions
             if reach.goes_beyond_rows:
                 self.unread["*"] = Obstacle.STATEMENT
-            names = sorted({*reach.changed, *reach.appended})
+            names = reach.tables
             if names or reach.has_reactions:
                 reader.open_window()
             for name in names:
@@ -122,10 +118,10 @@ class Observation:
             self._direct = self._read_direct_rows(name)
         if self._direct:
             reach.add_calls(statement.tokens)
-            reach.add_reactions(statement.name, _list_events(statement, self._direct.table))
+            reach.add_reactions(statement.name, _list_events(statement, self._direct.table), self._direct.table)
             return reach
         reach.add_sql(statement.tokens)
-        is_understood = reach.changed or reach.appended or reach.has_reactions
+        is_understood = reach.tables or reach.has_reactions
         if not is_understood or (statement.relation and not name and statement.name not in catalog.views):
             raise UnreadableError(Obstacle.STATEMENT)
         return reach
@@ -142,17 +138,33 @@ class Observation:
         return _Snapshot(table, rows, sources if self._statement.inserts else ())
 
     def _take_snapshot(self, name: TableName, reach: Reach) -> _Snapshot:
-        """Read a whole table, or only note where its new rows will appear."""
+        """Read the part of a table that reactions may write, or else the whole table."""
         reader = self._reader
         table = self._memory.load_table(reader, name)
-        is_only_appended = table.name not in reach.changed and table.name != self._direct_name
-        if is_only_appended and table.serial and table.serial.lower() not in reach.appended[table.name]:
-            return _Snapshot(table, {}, [reader.select_future_rows(table)])
+        if table.name not in reach.changed and table.name != self._direct_name:
+            with suppress(UnreadableError):
+                return self._read_part(table, reach)
         if self._memory.scanned_rows > MAX_SCANNED_ROWS or reader.is_too_large(table):
             raise UnreadableError(Obstacle.SIZE)
         rows = reader.read_table(table)
         self._memory.scanned_rows += len(rows)
         return _Snapshot(table, rows, sources=None)
+
+    def _read_part(self, table: Table, reach: Reach) -> _Snapshot:
+        """Read a table's linked rows, and note where its new ones will appear. Raises UnreadableError."""
+        reader = self._reader
+        linked_rows: list[Query] = []
+        for link in reach.linked.get(table.name, ()):
+            sources = select_linked_rows(reader, table, link, self._statement, self._parameter_sets)
+            if sources is None or link.source in reach.rewritten:
+                raise UnreadableError(Obstacle.STATEMENT)
+            linked_rows += sources
+        new_rows = []
+        if table.name in reach.appended:
+            if not table.serial or table.serial.lower() in reach.appended[table.name]:
+                raise UnreadableError(Obstacle.STATEMENT)
+            new_rows.append(reader.select_future_rows(table))
+        return _Snapshot(table, reader.read_rows(table, linked_rows), new_rows)
 
     @property
     def _direct_name(self) -> str:
@@ -248,32 +260,6 @@ class Observation:
             raise UnreadableError(Obstacle.OTHER_WRITERS)
         return chosen
 
-    def _describe(self, table: Table, differences: Sequence[Difference], digests: Digests) -> Iterator[RowChange]:
-        """Yield the digests of a table's differences."""
-        reader = self._reader
-        statement = self._statement
-        is_own_table = table.name == statement.name
-        self_assigned = list_self_assigned(statement) if is_own_table else []
-        # Without reactions, only another connection can have changed a column that was not assigned.
-        writable = statement.assignments if is_own_table and not self._has_reactions else {}
-
-        def describe_values(values: Mapping[str, object]) -> dict[str, Sequence[str]]:
-            return {name: digests.describe(value, name, utc_offset=reader.utc_offset) for name, value in values.items()}
-
-        for key, old_row, new_row in differences:
-            row = digests.identify(reader.database, table.reference, *map(str, key))
-            before = {} if old_row is None else reader.decode(table, old_row)
-            after = {} if new_row is None else reader.decode(table, new_row)
-            if old_row is None:
-                yield RowChange(table.name, row, None, describe_values(after), keys=_list_generated_keys(table, after))
-            elif new_row is None:
-                yield RowChange(table.name, row, describe_values(before), None)
-            else:
-                changed = {name: after[name] for name in writable or after if after.get(name) != before.get(name)}
-                steps = _describe_steps(before, changed, digests)
-                steps |= {name: OWN_VALUE for name in self_assigned if name in changed}
-                yield RowChange(table.name, row, describe_values(before), describe_values(changed), steps)
-
     @contextmanager
     def _note_obstacle(self, table: str) -> Iterator[None]:
         """Go on if one table cannot be observed, and keep the reason."""
@@ -303,24 +289,3 @@ def _list_events(statement: Statement, table: Table) -> list[str]:
     if any(column.lower() in statement.assignments for key in table.unique_keys for column in key):
         events.append("rekey")
     return events
-
-
-def _list_generated_keys(table: Table, values: Mapping[str, object]) -> list[str]:
-    """Return a row's serial, its unique UUIDs, and its primary key unless that is data, like an invoice's number."""
-    unique_columns = [key[0].lower() for key in table.unique_keys if len(key) == 1]
-    columns = {column for column in unique_columns if _UUID.fullmatch(normalise(values.get(column)))}
-    columns.add(table.serial.lower())
-    if len(table.key) == 1:
-        primary = table.key[0].lower()
-        if _KEY_NAME.fullmatch(primary) or _TOKEN.search(normalise(values.get(primary))):
-            columns.add(primary)
-    return [column for column in values if column in columns]
-
-
-def _describe_steps(before: Mapping[str, Any], changed: Mapping[str, Any], digests: Digests) -> dict[str, str]:
-    """Return the digest of the difference of each number that changed. Rounding hides the errors of floats."""
-    steps = {}
-    for name, value in changed.items():
-        if {type(value), type(before[name])} <= {int, float, Decimal}:
-            steps[name] = digests.identify(f"{float(value) - float(before[name]):.6g}")
-    return steps

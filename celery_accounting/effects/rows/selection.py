@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from celery_accounting.effects.digests import normalise
+from celery_accounting.effects.rows.reach import Link
 from celery_accounting.effects.rows.reader import KEYS_PER_QUERY, Query, Reader, Table
 from celery_accounting.effects.sql import Statement, is_repeatable
 from celery_accounting.effects.sql_tokens import Tokens, find_word, get_word, read_value, simplify_expression
@@ -23,6 +24,27 @@ def select_direct_rows(
     if changes_key or not is_repeatable(statement.condition):
         return None
     return [_select_matching_rows(statement, parameters) for parameters in parameter_sets]
+
+
+def select_linked_rows(
+    reader: Reader, table: Table, link: Link, statement: Statement, parameter_sets: Sequence[Any]
+) -> list[Query] | None:
+    """Return the sources of the rows that a link ties to a write's direct rows; None if they are not known yet."""
+    is_known = link.column in table.columns and link.source not in statement.assignments and not statement.overwrites
+    if not is_known or not table.key:
+        return None
+    if not statement.inserts:
+        match = f"{table.reference} WHERE {reader.quote(link.column)} IN (SELECT {reader.quote(link.source)} FROM"
+        direct_sources = [_select_matching_rows(statement, parameters) for parameters in parameter_sets]
+        return [Query(f"{match} {text})", parameters) for text, parameters in direct_sources]
+    inserted = [dict(zip(statement.columns, row)) for row in statement.rows]
+    if not inserted or not all(_has_key(row, [link.source]) for row in inserted):
+        return None
+    rows = [{link.column: row[link.source]} for row in inserted]
+    sources: list[Query] = []
+    for parameters in parameter_sets:
+        sources += _select_by_keys(reader, table, rows, [[link.column]], parameters)
+    return sources
 
 
 def _select_matching_rows(statement: Statement, parameters: Any) -> Query:

@@ -132,6 +132,30 @@ def test_a_triggers_update_of_a_table_over_the_limit_is_undecided(database):
     assert database.judge_repeat(PAY) == ["unseen size"]
 
 
+@everywhere
+@pytest.mark.parametrize(("assignment", "differences"), [("n + 1", ["repeated audit.n"]), ("7", [])])
+def test_a_trigger_that_names_its_row_is_decided_in_a_table_of_any_size(database, assignment, differences):
+    database.fill("audit")
+    database.add_trigger(f"UPDATE audit SET n = {assignment} WHERE state IS NULL AND audit.id = NEW.id")
+    assert database.judge_repeat(PAY) == differences
+
+
+@on("sqlite")
+def test_a_trigger_that_touches_the_updated_row_is_decided_in_a_table_of_any_size(database):
+    database.fill("orders")
+    database.add_trigger("UPDATE orders SET n = n + 1 WHERE id = NEW.id")
+    assert database.judge_repeat(PAY) == ["repeated orders.n"]
+
+
+@on("sqlite")
+@pytest.mark.parametrize("condition", ["id = NEW.id OR id = 9", "id = NEW.id * 0 + 9", "id = NEW.n", "NOT id = NEW.id"])
+def test_a_trigger_is_seen_on_a_row_that_the_old_values_do_not_name(database, condition):
+    database.query("INSERT INTO audit (id) VALUES (9)")
+    database.add_trigger(f"UPDATE audit SET n = n + 1 WHERE {condition}")
+    (effect,) = database.run("sql('UPDATE orders SET n = 9 WHERE id = :id')")[1]
+    assert [row.table for row in effect.changes] == ["orders", "audit"]
+
+
 @on("postgres")
 def test_without_permission_to_read_only_an_insert_or_an_increment_is_decided(database):
     database.query("CREATE ROLE clerk LOGIN")

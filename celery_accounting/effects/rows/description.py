@@ -1,0 +1,76 @@
+"""Turn the rows that a statement changed into digests."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from decimal import Decimal
+from typing import Any
+
+from celery_accounting.effects.digests import Digests, normalise
+from celery_accounting.effects.record import OWN_VALUE, RowChange
+from celery_accounting.effects.rows.reader import Difference, Reader, Table
+from celery_accounting.effects.sql import Statement
+from celery_accounting.effects.sql_effects import list_self_assigned
+
+_UUID = re.compile(r"[0-9a-f]{32}")  # as `normalise` writes it
+_TOKEN = re.compile(r"[0-9A-Za-z]{16}")  # the random part of a key such as a ULID
+_KEY_NAME = re.compile(r"(?:.*_)?(?:id|pk|uid|uuid|key)")
+
+
+class RowDescriber:
+    """Describes the differences of one statement."""
+
+    def __init__(self, reader: Reader, statement: Statement, digests: Digests, *, has_reactions: bool) -> None:
+        self._reader = reader
+        self._statement = statement
+        self._digests = digests
+        self._has_reactions = has_reactions
+
+    def describe(self, table: Table, differences: Sequence[Difference]) -> Iterator[RowChange]:
+        """Yield the digests of a table's differences."""
+        reader = self._reader
+        statement = self._statement
+        digests = self._digests
+        is_own_table = table.name == statement.name
+        self_assigned = list_self_assigned(statement) if is_own_table else []
+        # Without reactions, only another connection can have changed a column that was not assigned.
+        writable = statement.assignments if is_own_table and not self._has_reactions else {}
+
+        def describe_values(values: Mapping[str, object]) -> dict[str, Sequence[str]]:
+            return {name: digests.describe(value, name, utc_offset=reader.utc_offset) for name, value in values.items()}
+
+        for key, old_row, new_row in differences:
+            row = digests.identify(reader.database, table.reference, *map(str, key))
+            before = {} if old_row is None else reader.decode(table, old_row)
+            after = {} if new_row is None else reader.decode(table, new_row)
+            if old_row is None:
+                yield RowChange(table.name, row, None, describe_values(after), keys=_list_generated_keys(table, after))
+            elif new_row is None:
+                yield RowChange(table.name, row, describe_values(before), None)
+            else:
+                changed = {name: after[name] for name in writable or after if after.get(name) != before.get(name)}
+                steps = _describe_steps(before, changed, digests)
+                steps |= {name: OWN_VALUE for name in self_assigned if name in changed}
+                yield RowChange(table.name, row, describe_values(before), describe_values(changed), steps)
+
+
+def _list_generated_keys(table: Table, values: Mapping[str, object]) -> list[str]:
+    """Return a row's serial, its unique UUIDs, and its primary key unless that is data, like an invoice's number."""
+    unique_columns = [key[0].lower() for key in table.unique_keys if len(key) == 1]
+    columns = {column for column in unique_columns if _UUID.fullmatch(normalise(values.get(column)))}
+    columns.add(table.serial.lower())
+    if len(table.key) == 1:
+        primary = table.key[0].lower()
+        if _KEY_NAME.fullmatch(primary) or _TOKEN.search(normalise(values.get(primary))):
+            columns.add(primary)
+    return [column for column in values if column in columns]
+
+
+def _describe_steps(before: Mapping[str, Any], changed: Mapping[str, Any], digests: Digests) -> dict[str, str]:
+    """Return the digest of the difference of each number that changed. Rounding hides the errors of floats."""
+    steps = {}
+    for name, value in changed.items():
+        if {type(value), type(before[name])} <= {int, float, Decimal}:
+            steps[name] = digests.identify(f"{float(value) - float(before[name]):.6g}")
+    return steps
