@@ -18,7 +18,7 @@ from tests.support.repeats.schema import RETIRED, Base, Counter, Coupon, Custome
 REGULAR_CUSTOMER = "regular@example.com"
 BALANCE = int(time.time()) - 5 * 86_400  # an amount of money that looks like last week's epoch time
 _RETIRED_PRODUCTS = 20_000
-_COUPONS = 30  # enough for every run of a case
+_COUPONS = 40  # enough for every run of a case
 _COLLEAGUE_PAUSE = 0.003  # seconds between two of its writes
 _COLLEAGUE_WRITES = (
     "INSERT INTO customer (email) VALUES (:name)",

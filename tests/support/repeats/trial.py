@@ -167,7 +167,7 @@ class _Proof:
         return gaps
 
     def compare(self):
-        return Reference(self._baselines).compare(self._build_recording(), disrupted={_TASK})
+        return Reference(self._baselines[1:]).compare(self._build_recording(), disrupted={_TASK})
 
     def _build_recording(self):
         effects = []
