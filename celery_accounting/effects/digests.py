@@ -24,6 +24,7 @@ from celery_accounting.effects.stamps import (
     Time,
     equals_pid,
     find_times,
+    hide_clock_readings,
     is_run_stamp,
     replace_times,
 )
@@ -120,7 +121,8 @@ class Digests:
             return ()
         if equals_pid(text):
             return (self._digest(text), _STAMP_GUESS)
-        return (self._digest(text),)
+        spellings = dict.fromkeys((text, hide_clock_readings(text, self._began)))
+        return tuple(map(self._digest, spellings))
 
     def describe_fields(
         self, scope: object, fields: Iterable[tuple[object, object]], *, are_columns: bool = False

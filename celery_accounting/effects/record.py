@@ -16,6 +16,7 @@ VERSION = 2
 _READABLE_VERSIONS = (1, 2)  # version 1 has no observed rows
 SUFFIX = ".effects.jsonl"
 OWN_VALUE = "own"  # the step of a column that is computed from its own value, whatever the difference
+QUERIED = "queried"  # the step of a column that is computed by a subquery
 _ENCODER = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 
 

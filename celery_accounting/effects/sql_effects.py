@@ -25,16 +25,6 @@ def describe_write(statement: Statement, parameter_sets: Sequence[Any], caller: 
     return caller.make_effect(EffectKind.SQL, target, action, item, columns)
 
 
-def list_self_assigned(statement: Statement) -> list[str]:
-    """Return the columns that a statement computes from their own value, as in `n = n * 2`."""
-    return [
-        column
-        for column, expression in statement.assignments.items()
-        if any(token.is_identifier and token.text == column for token in expression)
-        and not has_word(expression, "select", "excluded", "values", "new")
-    ]
-
-
 def _choose_action(statement: Statement, parameter_sets: Sequence[Any]) -> Action:
     """Return ADD only for a plain insert and for an increment, whose repeats certainly add something."""
     if statement.inserts and not statement.overwrites:

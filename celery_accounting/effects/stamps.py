@@ -44,6 +44,15 @@ _FLOAT_ERROR = re.compile(r"\d\d(?:0000|9999)\d*")  # the decimals of a sum of c
 
 _MAX_STAMP = 100  # characters of a time of day, or of a process's name
 _TIME_OF_DAY = re.compile(r"\d\d:\d\d(?::\d\d(?:\.\d+)?)?")
+_CLOCK_READING = re.compile(  # `9:30:05` outside ISO 8601, or the end of `20270131-093005`
+    r"""
+    (?<![\d:]) (?<!\d{4}-\d\d-\d\d[T ]) (?P<hour>\d\d?) : (?P<minute>\d\d) : (?P<second>\d\d) (?:\.\d+)? (?!\d)
+    | (?<!\d) (?P<date>20\d{6}[-_T]?) (?P<compact>\d{6}) (?!\d)
+    """,
+    re.VERBOSE,
+)
+_ZONE_STEP = 900  # seconds; every zone's offset is a multiple of it
+_HALF_DAY = 43_200  # seconds, after which a 12-hour clock starts again
 _TIME_CONVERTERS = (time.gmtime, time.localtime)
 _PROCESS = re.compile(r"[\w.@-]*[a-z][\w.-]*:(?P<pid>\d{1,9})")
 _PID_LENGTHS = range(4, 10)  # digits; PIDs in a container are lower, and often equal a count or an id
@@ -118,6 +127,22 @@ def replace_times(text: str, times: Sequence[Time], spellings: Sequence[str]) ->
         pieces += [text[end : moment.start], spelling]
         end = moment.end
     return "".join(pieces) + text[end:]
+
+
+def hide_clock_readings(text: str, began: int | None) -> str:
+    """Replace each present time of day in a text with its zone, so that any format of the present is recognised."""
+    if began is None or len(text) >= MAX_PARSED:
+        return text
+    since = began - _CLOCK_MARGIN
+
+    def replace(match: re.Match[str]) -> str:
+        digits = match["compact"] or match["hour"] + match["minute"] + match["second"]
+        seconds = int(digits[:-4]) * 3_600 + int(digits[-4:-2]) * 60 + int(digits[-2:])
+        zone, elapsed = divmod((seconds - since) % _HALF_DAY, _ZONE_STEP)
+        is_present = since + elapsed <= time.time() + _CLOCK_MARGIN
+        return f"{match['date'] or ''}{NOW}{zone}" if is_present else match[0]
+
+    return _CLOCK_READING.sub(replace, text)
 
 
 def is_run_stamp(text: str, name: str) -> bool:

@@ -269,7 +269,9 @@ class EffectJudge:
 
     def list_taken_over(self, probe: Probe) -> set[str]:
         """Return the names of a request's tasks whose work other tasks did, or may have done."""
-        return self._find_share(probe, self._identify_actors(probe, with_relayed=False)).taken_over
+        # A request without a response has no id, so even its own tasks can only be presumed.
+        actors = self._identify_actors(probe, with_relayed=not probe.id)
+        return self._find_share(probe, actors).taken_over
 
     def is_crowded(self, probe: Probe) -> bool:
         """Return whether the web server served another client during a request, so that their effects are mixed."""

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from celery_accounting.effects.digests import NULL, Likeness, compare_values, select_certain
-from celery_accounting.effects.record import OWN_VALUE
+from celery_accounting.effects.record import OWN_VALUE, QUERIED
 from experimento.proof.points import Deviation, Doubt
 from experimento.proof.recording import Site
 from experimento.proof.row_history import CellWrite, RequestRows, RowHistory, Value, is_reference
@@ -229,13 +229,13 @@ class ValueComparison:
         if replay.is_extra and len({len(habit.final_values) for habit in habits}) > 1:
             return Doubt.OTHER_WRITERS
         same_steps = [write for write in row.writes[column] if write.site == repeat.site and write.step == repeat.step]
-        is_same_step = bool(repeat.step) and len(same_steps) > 1 and all(habit.steps for habit in habits)
+        is_same_step = repeat.step not in ("", QUERIED) and len(same_steps) > 1 and all(habit.steps for habit in habits)
         if repeat.step == OWN_VALUE or is_same_step:
             return Deviation.REPEATED
         is_unknown = compare_values(replay.expected, final) is Likeness.UNKNOWN
         if is_unknown or (replay.expected, final) in self._rows.renewed_keys:
             return Doubt.VALUE
-        # A number in a row that all requests write may be a total, computed again with other people's rows.
+        # A value in a row that all requests write may be a total, computed again with other people's rows.
         is_undone = compare_values(row.initial.get(column, ()), final) is Likeness.EQUAL
         may_be_total = bool(repeat.step) and row.id in self._usual.old_rows and not is_undone
         if may_be_total or column in row.contested:
@@ -294,7 +294,7 @@ def _collect_habits(rows: Iterable[RowHistory]) -> dict[_Writer, _Habit]:
             habit.most_writes = max(habit.most_writes, len(writes))
             habit.revisits |= len({tuple(write.value) for write in writes}) < len(writes)
             habit.restores &= row.is_restored(column)
-            habit.steps.update(write.step for write in writes if write.step)
+            habit.steps.update(write.step for write in writes if write.step not in ("", QUERIED))
             habit.final_values.append(last.value)
             habit.final_digests.update(_list_digests(last.value))
             habit.last_site = last.site

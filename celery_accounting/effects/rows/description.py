@@ -8,10 +8,10 @@ from decimal import Decimal
 from typing import Any
 
 from celery_accounting.effects.digests import Digests, normalise
-from celery_accounting.effects.record import OWN_VALUE, RowChange
+from celery_accounting.effects.record import OWN_VALUE, QUERIED, RowChange
 from celery_accounting.effects.rows.reader import Difference, Reader, Table
 from celery_accounting.effects.sql import Statement
-from celery_accounting.effects.sql_effects import list_self_assigned
+from celery_accounting.effects.sql_tokens import Tokens, get_word, has_word, simplify_expression
 
 _UUID = re.compile(r"[0-9a-f]{32}")  # as `normalise` writes it
 _TOKEN = re.compile(r"[0-9A-Za-z]{16}")  # the random part of a key such as a ULID
@@ -32,10 +32,11 @@ class RowDescriber:
         reader = self._reader
         statement = self._statement
         digests = self._digests
-        is_own_table = table.name == statement.name
-        self_assigned = list_self_assigned(statement) if is_own_table else []
+        assignments = statement.assignments if table.name == statement.name else {}
+        named_steps = {name: _name_step(name, expression) for name, expression in assignments.items()}
+        shifted = [name for name, expression in assignments.items() if _is_shift(name, expression)]
         # Without reactions, only another connection can have changed a column that was not assigned.
-        writable = statement.assignments if is_own_table and not self._has_reactions else {}
+        writable = {} if self._has_reactions else assignments
 
         def describe_values(values: Mapping[str, object]) -> dict[str, Sequence[str]]:
             return {name: digests.describe(value, name, utc_offset=reader.utc_offset) for name, value in values.items()}
@@ -51,8 +52,27 @@ class RowDescriber:
             else:
                 changed = {name: after[name] for name in writable or after if after.get(name) != before.get(name)}
                 steps = _describe_steps(before, changed, digests)
-                steps |= {name: OWN_VALUE for name in self_assigned if name in changed}
-                yield RowChange(table.name, row, describe_values(before), describe_values(changed), steps)
+                steps |= {name: step for name, step in named_steps.items() if step and name in changed}
+                values = describe_values(changed)
+                # A time that is moved by a few seconds is a new time, although it is as many minutes from now.
+                values |= {name: values[name][:1] for name in shifted if name in values}
+                yield RowChange(table.name, row, describe_values(before), values, steps)
+
+
+def _name_step(column: str, expression: Tokens) -> str:
+    """Return QUERIED for a subquery, OWN_VALUE for an assignment such as `n = n * 2`, and otherwise ""."""
+    reads_itself = any(token.is_identifier and token.text == column for token in expression)
+    if _is_shift(column, expression):
+        return OWN_VALUE
+    if has_word(expression, "select"):
+        return QUERIED
+    return OWN_VALUE if reads_itself and not has_word(expression, "excluded", "values", "new") else ""
+
+
+def _is_shift(column: str, expression: Tokens) -> bool:
+    """Return whether an assignment adds something to its own column, or subtracts from it."""
+    terms = simplify_expression(expression)
+    return get_word(terms, 1) in ("+", "-") and terms[0].is_identifier and terms[0].text == column
 
 
 def _list_generated_keys(table: Table, values: Mapping[str, object]) -> list[str]:

@@ -47,7 +47,7 @@ _TRIGGERS = """SELECT event_object_table, event_manipulation, action_statement F
     WHERE event_object_schema = DATABASE()"""
 _FOREIGN_KEYS = """SELECT table_name, referenced_table_name, delete_rule, update_rule
     FROM information_schema.referential_constraints WHERE constraint_schema = DATABASE()"""
-_COLUMNS = """SELECT column_name, LOCATE('auto_increment', extra) FROM information_schema.columns
+_COLUMNS = """SELECT column_name, LOCATE('auto_increment', extra), data_type FROM information_schema.columns
     WHERE table_schema = DATABASE() AND table_name = %s ORDER BY ordinal_position"""
 _UNIQUE_KEYS = """SELECT index_name, IF(sub_part IS NULL, column_name, NULL) FROM information_schema.statistics
     WHERE table_schema = DATABASE() AND table_name = %s AND NOT non_unique ORDER BY seq_in_index"""
@@ -122,10 +122,11 @@ class MysqlReader(Reader):
     def load_table(self, name: TableName) -> Table:
         columns = self.fetch(_COLUMNS, (name.name,))
         keys = group_index_columns(self.fetch(_UNIQUE_KEYS, (name.name,)))
-        names = [column for column, _is_serial in columns]
-        serial = next((column for column, is_serial in columns if is_serial), "")
+        names = [column for column, _is_serial, _type in columns]
+        serial = next((column for column, is_serial, _type in columns if is_serial), "")
+        floats = [column for column, _is_serial, data_type in columns if data_type == "float"]
         reference = self.quote(name.schema, name.name)
-        return Table(name.name.lower(), reference, names, keys.get("PRIMARY", ()), list(keys.values()), serial)
+        return Table(name.name.lower(), reference, names, keys.get("PRIMARY", ()), list(keys.values()), serial, floats)
 
     def open_window(self) -> None:
         self._has_window = True
@@ -146,6 +147,11 @@ class MysqlReader(Reader):
     def close(self) -> None:
         if self._is_async:  # later, its event loop may be gone
             self._second.close()
+
+    def _list_expressions(self, table: Table) -> list[str]:
+        # The server prints a FLOAT with six digits, and a sum with all of them.
+        sums = {column: f"{self.quote(column)} + 0e0" for column in table.rounded}
+        return [sums.get(column, self.quote(column)) for column in (*table.key, *table.columns)]
 
     def _run(self, query: Query) -> Sequence[Any]:
         self._sent_queries += 1

@@ -48,6 +48,7 @@ class Table(NamedTuple):
     key: Sequence[str]  # the columns that identify a row; empty if none do
     unique_keys: Sequence[Sequence[str]]  # the primary key too. An expression is an empty name
     serial: str  # empty if it has none
+    rounded: Collection[str] = ()  # the columns whose plain `SELECT` loses digits
 
 
 class Reaction(NamedTuple):

@@ -113,3 +113,15 @@ def test_an_unnamed_stamp_does_not_make_two_messages_differ():
     now = int(time.time())
     assert DIGESTS.identify_content([7, now]) == DIGESTS.identify_content([7, now + 1])
     assert DIGESTS.describe_words(f"sig {now}") == DIGESTS.describe_words(f"sig {now + 1}")
+
+
+@pytest.mark.parametrize("spelling", ["Paid %d/%m/%Y %H:%M:%S", "%c", "%m/%d/%Y %I:%M:%S %p", "%Y%m%d-%H%M%S.pdf"])
+@pytest.mark.parametrize("offset", [0, -5 * 3_600, 5 * 3_600 + 1_800])
+def test_the_present_is_recognised_in_any_format_and_zone(compare_runs, spelling, offset):
+    def spell(seconds):
+        return time.strftime(spelling, time.gmtime(NOW + offset + seconds))
+
+    assert compare_runs("note", spell(0), spell(3)) is EQUAL
+    assert compare_runs("note", spell(0), spell(120)) is DIFFERENT
+    assert compare_runs("note", spell(0), spell(3_600)) is DIFFERENT
+    assert compare_runs("note", spell(0), spell(86_400)) is DIFFERENT

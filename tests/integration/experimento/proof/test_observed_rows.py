@@ -156,6 +156,19 @@ def test_a_trigger_is_seen_on_a_row_that_the_old_values_do_not_name(database, co
     assert [row.table for row in effect.changes] == ["orders", "audit"]
 
 
+@pytest.mark.parametrize(
+    ("database", "column", "amount"),
+    [
+        ("postgres", "TIMESTAMPTZ DEFAULT '2031-01-01'", "interval '2 seconds'"),  # within the same minute
+        pytest.param("mariadb", "FLOAT DEFAULT 1000000", "1", marks=pytest.mark.elsewhere),  # printed with six digits
+    ],
+    indirect=["database"],
+)
+def test_a_small_increment_is_not_lost_in_rounding(database, column, amount):
+    database.query(f"ALTER TABLE orders ADD v {column}")
+    assert database.judge_repeat(f'sql("UPDATE orders SET v = v + {amount} WHERE id = :id")') == ["repeated orders.v"]
+
+
 @on("postgres")
 def test_without_permission_to_read_only_an_insert_or_an_increment_is_decided(database):
     database.query("CREATE ROLE clerk LOGIN")
@@ -188,6 +201,12 @@ def test_without_permission_to_read_only_an_insert_or_an_increment_is_decided(da
         (
             f"{PAY}\nsql(\"UPDATE orders SET n = (SELECT count(*) FROM orders WHERE state = 'paid') WHERE id = 1\")",
             "INSERT INTO orders (state) VALUES ('paid'), ('paid')",
+            ["unseen other_writers"],
+        ),
+        (
+            "sql('INSERT OR IGNORE INTO audit (id) VALUES (:id)')\n"
+            "sql('UPDATE orders SET state = (SELECT count(*) FROM audit) WHERE id = 1')",
+            "INSERT INTO audit (n) VALUES (0)",
             ["unseen other_writers"],
         ),
         ("sql('UPDATE orders SET n = n + 1 WHERE id = 1')", "UPDATE orders SET n = n + 7", ["repeated orders.n"]),
