@@ -1,7 +1,9 @@
 """Let a command clean up after Ctrl-C, or after another signal that would end it."""
 
+import _thread
 import signal
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType, TracebackType
@@ -11,6 +13,7 @@ from comun.errors import SuiteError
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 _ENDING_SIGNALS = _SIGNALS if sys.platform == "win32" else (*_SIGNALS, signal.SIGHUP)
+_RETRY_DELAY = 0.05  # seconds after which an interrupt that Python discarded is raised again
 
 
 class Interrupt:
@@ -44,7 +47,7 @@ def interrupt_on_signals() -> Iterator[None]:
     """Treat SIGTERM and SIGHUP like Ctrl-C, so that an injected fault is undone before the program exits.
 
     The interrupt may land in a library that turns it into its own error, as pydantic does while it serializes. That
-    error is raised as KeyboardInterrupt again.
+    error is raised as KeyboardInterrupt again. So is one that lands in a finalizer, where Python discards it.
     """
     is_interrupted = False
 
@@ -55,6 +58,15 @@ def interrupt_on_signals() -> Iterator[None]:
 
     handled = [number for number in _ENDING_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]  # nohup
     previous = [(number, signal.signal(number, interrupt)) for number in handled]
+    previous_hook = sys.unraisablehook
+
+    def retry_interrupt(unraisable: "sys.UnraisableHookArgs") -> None:
+        if unraisable.exc_type is KeyboardInterrupt and handled:
+            threading.Timer(_RETRY_DELAY, _thread.interrupt_main, handled[:1]).start()
+        else:
+            previous_hook(unraisable)
+
+    sys.unraisablehook = retry_interrupt
     try:
         yield
     except Exception as exc:
@@ -63,5 +75,6 @@ def interrupt_on_signals() -> Iterator[None]:
             raise KeyboardInterrupt from exc
         raise
     finally:
+        sys.unraisablehook = previous_hook
         for number, handler in previous:
             signal.signal(number, handler)

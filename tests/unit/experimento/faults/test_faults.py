@@ -29,6 +29,7 @@ from experimento.judgement.wording import explain_assumption
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
+from tests.support.waiting import wait_until
 
 SECOND = 1_000_000
 START = 1_795_000_000 * SECOND
@@ -323,3 +324,13 @@ def test_a_sandbox_does_not_inherit_the_users_broker_or_store(tmp_path: Path) ->
         broker_url="amqp://somebodys.invalid", store_url="redis://somebodys.invalid/0", store_replicas=1
     )
     assert not [value for value in Sandbox(tmp_path, settings).environment.values() if "somebodys.invalid" in value]
+
+
+def test_a_signal_that_lands_in_a_finalizer_still_interrupts():
+    class Finalized:
+        def __del__(self):
+            signal.raise_signal(signal.SIGTERM)
+
+    with pytest.raises(KeyboardInterrupt), interrupt_on_signals():
+        Finalized()
+        wait_until(lambda: False, 5)
