@@ -505,7 +505,7 @@ def explain_risk(risk: Risk) -> str:
 def format_setting(fact: Fact, sentences: Mapping[str, str]) -> str:
     """Return a fact's sentence, or its code if only a later release knows it. Numbers are durations in seconds."""
     values = {
-        name: clean(value, 300) if isinstance(value, str) else spoken(value) if value >= 60 else f"{figure(value)} s"
+        name: clean(value, 2_000) if isinstance(value, str) else spoken(value) if value >= 60 else f"{figure(value)} s"
         for name, value in fact.values.items()
     }
     return _(sentences[fact.code], **values) if fact.code in sentences else clean(fact.code)
