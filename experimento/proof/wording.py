@@ -34,7 +34,7 @@ _EFFECTS = {
 }
 _DOUBTS = {
     Doubt.DATABASE: N_("sus filas no se pueden leer con esta base de datos o conexión"),
-    Doubt.REFUSED: N_("la base de datos rechazó la lectura de sus filas"),
+    Doubt.REFUSED: N_("la base de datos rechazó la lectura de sus filas; pruebe con GRANT SELECT"),
     Doubt.SIZE: N_("demasiadas filas para leerlas"),
     Doubt.OTHER_WRITERS: N_("el cambio puede venir de otra conexión"),
     Doubt.STATEMENT: N_("las filas no muestran todo lo que hizo"),

@@ -38,9 +38,12 @@ _SETTINGS = (
     "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED, READ ONLY",
 )
 _SESSION = """SELECT DATABASE(), CONCAT(@@hostname, ':', @@port), TIMESTAMPDIFF(SECOND, UTC_TIMESTAMP(), NOW()),
-    @@event_scheduler = 'ON' AND VERSION() NOT LIKE '%MariaDB%'"""
+    @@event_scheduler = 'ON' AND VERSION() NOT LIKE '%MariaDB%', @@max_user_connections"""
 _APPLICATION = "SELECT db, command FROM information_schema.processlist WHERE id = %s"
 _ACTIVITY = "SHOW GLOBAL STATUS WHERE variable_name IN ('Questions', 'Threads_running')"
+_READS_ALL_TABLES = """SELECT 1 FROM information_schema.user_privileges WHERE privilege_type = 'SELECT' UNION
+    SELECT 1 FROM information_schema.schema_privileges WHERE privilege_type = 'SELECT'
+    AND DATABASE() LIKE table_schema"""
 _VIEWS = "SELECT table_name, view_definition FROM information_schema.views WHERE table_schema = DATABASE()"
 _ROUTINES = "SELECT routine_name, routine_definition FROM information_schema.routines WHERE routine_schema = DATABASE()"
 _TRIGGERS = """SELECT event_object_table, event_manipulation, action_statement FROM information_schema.triggers
@@ -83,7 +86,7 @@ class MysqlReader(Reader):
 
     def __init__(self, connection: Any, second: SecondConnection, connect: Callable[[], Any]) -> None:
         self._application = getattr(connection, "driver_connection", connection)
-        self._is_async = self._application is not connection
+        self._keeps_connection = self._application is connection  # with asyncio, its event loop may end first
         self._second = second
         self._connect = connect
         self._own_threads = 1  # the server's running threads that write nothing
@@ -93,7 +96,9 @@ class MysqlReader(Reader):
 
     @contextmanager
     def read_before(self) -> Iterator[None]:
-        ((self.database, server, self.utc_offset, scheduler_threads),) = self.fetch(_SESSION)
+        ((self.database, server, self.utc_offset, scheduler_threads, limit),) = self.fetch(_SESSION)
+        if limit:  # the application may need all the connections that its user is allowed
+            self._keeps_connection = False
         self._own_threads += scheduler_threads
         self.catalog_key = (server, self.database)
         self._wait_for_application()
@@ -107,6 +112,7 @@ class MysqlReader(Reader):
 
     def load_catalog(self) -> Catalog:
         catalog = Catalog()
+        catalog.is_complete = bool(self.fetch(_READS_ALL_TABLES))
         catalog.views = {name.lower(): query for name, query in self.fetch(_VIEWS)}
         for (name,) in self.fetch("SHOW TABLES"):
             if name.lower() not in catalog.views:
@@ -145,7 +151,7 @@ class MysqlReader(Reader):
         return super().decode(table, tuple(map(_format_time_of_day, row)))
 
     def close(self) -> None:
-        if self._is_async:  # later, its event loop may be gone
+        if not self._keeps_connection:
             self._second.close()
 
     def _list_expressions(self, table: Table) -> list[str]:

@@ -100,6 +100,8 @@ class Observation:
             self._has_reactions = reach.has_reactions
             if reach.goes_beyond_rows:
                 self.unread["*"] = Obstacle.STATEMENT
+            if reach.has_unknown_tables and not catalog.is_complete:
+                self.unread["*"] = Obstacle.REFUSED
             names = reach.tables
             if names or reach.has_reactions:
                 reader.open_window()

@@ -53,6 +53,7 @@ class Reach:
         self.linked: dict[str, set[Link]] = {}  # the rows of these links may change
         self.rewritten: set[str] = set()  # the columns of the direct rows that a trigger may assign
         self.has_reactions = False
+        self.has_unknown_tables = False  # it may write a table that the catalog lacks
         self.goes_beyond_rows = False  # it may also do something that no row shows
         self._catalog = catalog
         self._followed_sources: set[tuple[str, bool]] = set()
@@ -65,6 +66,7 @@ class Reach:
         """Add the writes and calls of any number of statements."""
         self.add_calls(tokens, direct)
         if has_word(tokens, "execute"):
+            self.has_unknown_tables = True
             self.changed.update(self._catalog.tables)
         for statement in split_tokens(tokens, ";"):
             self.rewritten.update(_list_assigned_fields(statement))
@@ -104,6 +106,7 @@ class Reach:
         names = [token.text for token in head if token.is_identifier and token.depth == write[0].depth]
         columns = {token.text for token in head if token.depth > write[0].depth}
         link = _find_link(write) if direct and verb in ("update", "delete") else None
+        self.has_unknown_tables |= self._catalog.tables.keys().isdisjoint(names)
         for name in names:
             if direct and link and name == direct.name and _is_same_row(link, direct):
                 self.rewritten.update(token.text for token in write[: find_word(write, "where")])

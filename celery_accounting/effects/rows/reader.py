@@ -64,6 +64,7 @@ class Catalog:
         self.reactions: dict[str, list[Reaction]] = defaultdict(list)  # by table or view
         self.routines: dict[str, list[str]] = defaultdict(list)  # the bodies of functions and procedures
         self.views: dict[str, str] = {}  # the query of each
+        self.is_complete = True  # false if the database hides some tables from this user
 
     def add_table(self, table: TableName) -> None:
         self.tables[table.name.lower()].append(table)

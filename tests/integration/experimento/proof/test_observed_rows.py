@@ -169,6 +169,30 @@ def test_a_small_increment_is_not_lost_in_rounding(database, column, amount):
     assert database.judge_repeat(f'sql("UPDATE orders SET v = v + {amount} WHERE id = :id")') == ["repeated orders.v"]
 
 
+@on(MARIADB)
+def test_a_trigger_that_writes_to_a_hidden_table_is_undecided_until_the_user_may_read_it(database):
+    database.add_trigger("INSERT INTO audit (n) VALUES (1)")
+    database.query("GRANT SELECT, UPDATE ON orders TO clerk IDENTIFIED BY 'secret'")
+    database.url = database.url.replace("root@", "clerk:secret@")
+    assert database.judge_repeat(PAY) == ["unseen refused"]
+    database.query(f"GRANT SELECT ON {database.engine.url.database}.* TO clerk")
+    assert database.judge_repeat(PAY) == ["repeated audit"]
+
+
+@on(MARIADB)
+def test_the_second_connection_does_not_use_up_a_users_limit(database):
+    database.query("GRANT ALL ON orders TO frugal IDENTIFIED BY 'secret' WITH MAX_USER_CONNECTIONS 2")
+    database.url = database.url.replace("root@", "frugal:secret@")
+    body = """
+    from tests.support.waiting import wait_until
+    with engine.begin() as connection:
+        connection.exec_driver_sql("UPDATE orders SET n = 1")
+        wait_until(lambda: len(connection.exec_driver_sql("SHOW PROCESSLIST").all()) == 1, 5)
+    """
+    (effect,) = database.run(body)[1]
+    assert len(effect.changes) == 3
+
+
 @on("postgres")
 def test_without_permission_to_read_only_an_insert_or_an_increment_is_decided(database):
     database.query("CREATE ROLE clerk LOGIN")
