@@ -95,7 +95,7 @@ class _Comparison:
             differences += self._list_altered(compares_fields=compares_fields)
             if compares_fields and len(self._reference.recordings) > 1:
                 differences += self._describe_rows(filter(self._is_after_usual_statement, rows.list_altered()))
-        differences += self._list_unseen()
+        differences += self._list_unseen(rows)
         return list(dict.fromkeys(differences))
 
     def _is_compared(self, site: Site) -> bool:
@@ -309,7 +309,7 @@ class _Comparison:
             if fields or has_other_words(usual, crashed):
                 yield self._describe(Deviation.ALTERED, site, _name_columns(crashed[0], fields))
 
-    def _list_unseen(self) -> list[EffectDifference]:
+    def _list_unseen(self, rows: RowComparison) -> list[EffectDifference]:
         """Return the effects that cannot be judged.
 
         An interrupted effect always counts. If its owner was disrupted, so does an effect of an unseen kind, an effect
@@ -318,7 +318,7 @@ class _Comparison:
         effects = self._reference.effects | {site: tally.effect for site, tally in self._tallies.items()}
         doubtful = {}
         for site, effect in effects.items():
-            varies = site.owner != WEB and self._reference.has_varying_count(site)
+            varies = site.owner != WEB and self._reference.has_varying_count(site) and not rows.is_full_sweep(site)
             if varies or not effect.kind.is_seen:
                 doubtful[site] = effect
         doubtful |= _find_changed_caches(self._recording)

@@ -79,8 +79,25 @@ class RowComparison:
         if any(site in sites for site, _table in self._unread) or not self._values.are_restored_as_usual():
             return False
         for site in sites:
-            rows = [row for baseline in self._usual_rows for row in baseline.histories if site in row.sites]
+            rows = [row for baseline in self._usual_rows for row in _list_touched_rows(baseline, site)]
             if not rows or any(_leaves_trace(site, row) for row in rows):
+                return False
+        return True
+
+    def is_full_sweep(self, site: Site) -> bool:
+        """Return whether a site updated the request's own rows and all those that it updated in the baselines.
+
+        Its count then varies only because its table grows, and the values of its rows decide.
+        """
+        if any(unread_site == site for unread_site, _table in self._unread):
+            return False
+        rows = _list_touched_rows(self._rows, site)
+        if any(site in (row.added_by, row.removed_by) for row in rows):
+            return False
+        for baseline in self._usual_rows:
+            usual = _list_touched_rows(baseline, site)
+            has_own_rows = 0 < _count_new_rows(usual) <= _count_new_rows(rows)
+            if not has_own_rows or not {row.id for row in usual} <= {row.id for row in rows}:
                 return False
         return True
 
@@ -202,6 +219,14 @@ def _count_rows(rows: RequestRows, *, with_web: bool) -> dict[str, _TableCounts]
         elif adder:
             table.added[adder] += 1
     return counts
+
+
+def _list_touched_rows(rows: RequestRows, site: Site) -> list[RowHistory]:
+    return [row for row in rows.histories if site in row.sites]
+
+
+def _count_new_rows(rows: Iterable[RowHistory]) -> int:
+    return len([row for row in rows if row.addition])
 
 
 def _list_added_rows(rows: RequestRows, site: Site, table: str) -> list[RowHistory]:
