@@ -23,7 +23,7 @@ _KINDS = ("gold", "blue", "rush", "bulk")
 _BLOCK_WEIGHTS = {"plain": 8, "transaction": 6, "savepoint": 3, "undone_savepoint": 1, "undone_transaction": 1}
 _OWN_TRANSACTION = re.compile(r"engine\.|\.commit\(|\.rollback\(|executescript|with db:")
 _BODY_LINE = re.compile(r"^( *)\$body$", re.MULTILINE)
-_REQUESTS = 4  # a first one, which the proof skips too, two baselines, and the one that is repeated
+_REQUESTS = 5  # up to four without a crash, and the one that is repeated
 
 
 class Stack(NamedTuple):

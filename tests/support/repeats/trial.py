@@ -109,7 +109,8 @@ class Shop:
         with self.database.run_colleague() if case.variant is Variant.COLLEAGUE else nullcontext():
             proof = _Proof(self, case)
             for request in case.requests[:-1]:
-                proof.record_baseline(request)
+                if not proof.has_matching_baselines():
+                    proof.record_baseline(request)
             proof.place_order(case.requests[-1])
             yield proof
 
@@ -130,6 +131,11 @@ class _Proof:
         self._operations = []
         self._order = {}
         self._task_id = ""
+
+    def has_matching_baselines(self):
+        """Like the real proof, skip the first request, and go on until two have the same effects."""
+        counts = [baseline.count_sites() for baseline in self._baselines[1:]]
+        return len(counts) > 1 and counts[-1] == counts[-2]
 
     def record_baseline(self, request):
         self.place_order(request)
@@ -167,7 +173,7 @@ class _Proof:
         return gaps
 
     def compare(self):
-        return Reference(self._baselines[1:]).compare(self._build_recording(), disrupted={_TASK})
+        return Reference(self._baselines[-2:]).compare(self._build_recording(), disrupted={_TASK})
 
     def _build_recording(self):
         effects = []
