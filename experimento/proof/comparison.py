@@ -126,18 +126,20 @@ class _Comparison:
 
     def _describe_rows(self, findings: Iterable[RowFinding]) -> Iterator[EffectDifference]:
         """Yield one difference for each statement, or one for each table if only its triggers or functions differ."""
-        findings_by_site = defaultdict(list)
-        for finding in dict.fromkeys(findings):
-            findings_by_site[finding.site].append(finding)
-        for site, site_findings in findings_by_site.items():
-            worst = [finding for finding in site_findings if finding.deviation.is_harm] or site_findings
-            tables = dict.fromkeys(finding.table for finding in worst)
+        distinct = dict.fromkeys(findings)
+        harmed = {(finding.site, finding.table) for finding in distinct if finding.deviation.is_harm}
+        groups = defaultdict(list)
+        for finding in distinct:
+            if finding.deviation.is_harm or (finding.site, finding.table) not in harmed:
+                groups[finding.site, finding.deviation].append(finding)
+        for (site, _deviation), group in groups.items():
+            tables = dict.fromkeys(finding.table for finding in group)
             own_table = self._tallies[site].effect.target
-            if own_table in tables:
-                yield self._merge_row_findings(own_table, worst)
+            if own_table in tables and own_table != "*":
+                yield self._merge_row_findings(own_table, group)
                 continue
             for table in tables:
-                yield self._merge_row_findings(table, [finding for finding in worst if finding.table == table])
+                yield self._merge_row_findings(table, [finding for finding in group if finding.table == table])
 
     def _merge_row_findings(self, table: str, findings: Sequence[RowFinding]) -> EffectDifference:
         """Return one difference in a table for the findings of one site."""

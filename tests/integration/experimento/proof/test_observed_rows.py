@@ -130,6 +130,8 @@ def test_a_triggers_update_of_a_table_over_the_limit_is_undecided(database):
     database.fill("audit")
     database.add_trigger("UPDATE audit SET n = n + 1 WHERE id = 1")
     assert database.judge_repeat(PAY) == ["unseen size"]
+    increment = "sql('UPDATE orders SET n = n + 1 WHERE id = :id')"
+    assert database.judge_repeat(increment) == ["repeated orders.n", "unseen size"]
 
 
 @everywhere
