@@ -124,21 +124,18 @@ class Digests:
         spellings = dict.fromkeys((text, hide_clock_readings(text, self._began)))
         return tuple(map(self._digest, spellings))
 
-    def describe_fields(
-        self, scope: object, fields: Iterable[tuple[object, object]], *, are_columns: bool = False
-    ) -> dict[str, tuple[str, ...]]:
-        """Return `Effect.values` for the names and values of a `scope`, such as a table or a key.
+    def describe_fields(self, scope: object, fields: Iterable[tuple[object, object]]) -> dict[str, tuple[str, ...]]:
+        """Return `Effect.values` for the names and values of a `scope`, such as a Redis key.
 
         A field that is given several times has the digests of all its values, each once.
         """
         if not self._hash:
             return {}
-        identify_field = self.identify_column if are_columns else self.identify
         digests_by_field: dict[str, list[str]] = {}
         for name, value in fields:
-            full_name = str(name) if are_columns else f"{_to_exact_text(scope)} {_to_exact_text(name)}"
+            full_name = f"{_to_exact_text(scope)} {_to_exact_text(name)}"
             if digests := self.describe(value, full_name):
-                field = identify_field(scope, name)
+                field = self.identify(scope, name)
                 digests_by_field.setdefault(field, []).extend(digests)
         return {field: tuple(dict.fromkeys(digests)) for field, digests in digests_by_field.items()}
 

@@ -98,7 +98,7 @@ class Action(_StrEnum):
     """What doing an effect again would change."""
 
     ADD = "add"  # something more each time: a mail, an INSERT, a POST, an append, `n = n + 1`
-    SET = "set"  # nothing, if `item` and `values` are the same: an UPDATE, a PUT, a POST with an idempotency key
+    SET = "set"  # nothing, if `item` and `values` are the same, as with a PUT. For SQL, its rows decide
     REMOVE = "remove"  # it deletes `item`
     CACHE = "cache"  # never compared, since a cache may lose any entry. It may still prevent a repeat
     UNSURE = "unsure"  # the agent cannot tell
