@@ -123,6 +123,7 @@ class RowChange(NamedTuple):
     after: Mapping[str, Sequence[str]] | None  # the columns that changed; None if the statement removed the row
     steps: Mapping[str, str] = {}  # for each number that changed, the digest of the difference
     keys: Sequence[str] = ()  # the columns that may hold a generated key
+    references: Sequence[str] = ()  # the columns of its foreign keys
 
 
 class Effect(NamedTuple):
@@ -229,6 +230,7 @@ def _parse_row_change(stored: RowChange) -> RowChange:
         after=None if stored.after is None else _parse_values(stored.after),
         steps={column: str(step) for column, step in stored.steps.items()},
         keys=tuple(map(str, stored.keys)),
+        references=tuple(map(str, stored.references)),
     )
 
 

@@ -80,8 +80,7 @@ class _Comparison:
         # The first two steps explain some effects of new sites, so they come before the third.
         differences = list(self._list_missing())
         rows = self._compare_rows()
-        short_sites = [site for site in self._usual_sites if self._count_shortfall(site)]
-        if differences and rows.can_do_without(short_sites):
+        if differences and self._is_shortfall_harmless(rows):
             differences = []
         differences += self._describe_rows(rows.list_repeats())
         if not differences:
@@ -116,6 +115,14 @@ class _Comparison:
         }
         baselines = self._reference.recordings
         return RowComparison(baselines, self._recording, repeated_sites, with_web=WEB in self._disrupted)
+
+    def _is_shortfall_harmless(self, rows: RowComparison) -> bool:
+        """Return whether the missing effects change no data, or are clean-ups of tasks that ran undisturbed."""
+        sites = [site for site in self._usual_sites if self._count_shortfall(site)]
+        undisturbed = self._recording.tasks.keys() - set(self._disrupted)
+        return rows.can_do_without(
+            [site for site in sites if site.owner not in undisturbed or not rows.is_clean_up(site)]
+        )
 
     def _is_after_usual_statement(self, finding: RowFinding) -> bool:
         """Return whether a finding's statement ran as often as usual in a disrupted request, but did less."""

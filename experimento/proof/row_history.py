@@ -45,6 +45,7 @@ class RowHistory:
     addition: Execution | None = None
     removal: Execution | None = None
     keys: Collection[str] = ()
+    references: Collection[str] = ()
     sites: set[Site] = field(default_factory=set)  # those that wrote it, even with the same values
     writes: dict[str, list[CellWrite]] = field(default_factory=lambda: defaultdict(list))  # by column
     contested: set[str] = field(default_factory=set)  # the columns that someone else changed meanwhile
@@ -56,6 +57,10 @@ class RowHistory:
     @property
     def removed_by(self) -> Site | None:
         return self.removal.site if self.removal else None
+
+    def is_reference(self, column: str) -> bool:
+        """Return whether a column is a foreign key, or is named like one."""
+        return column in self.references or column.endswith(("_id", "_uuid", "_pk")) or column.startswith("id_")
 
     def is_restored(self, column: str) -> bool:
         """Return whether a column was changed, and ended with its first value."""
@@ -74,6 +79,8 @@ class RequestRows:
 
     def __init__(self, effects: Iterable[OwnedEffect], unread: Collection[tuple[Site, str]]) -> None:
         self.renewed_keys: set[tuple[Value, Value]] = set()  # the old and the new key of each replaced row
+        self._tables_by_old_key: dict[Value, set[str]] = defaultdict(set)
+        self._tables_by_new_key: dict[Value, set[str]] = defaultdict(set)
         self._histories: dict[RowHistory, None] = {}  # an ordered set
         self._stored: dict[str, RowHistory] = {}  # the rows that exist, by id
         self._rejoined: set[RowHistory] = set()
@@ -96,6 +103,10 @@ class RequestRows:
     @property
     def histories(self) -> Collection[RowHistory]:
         return self._histories.keys()
+
+    def are_renewed_keys(self, old: Value, new: Value) -> bool:
+        """Return whether one table's replaced rows had and got these keys. Equal rows may be joined in any order."""
+        return not self._tables_by_old_key[old].isdisjoint(self._tables_by_new_key[new])
 
     def _is_newcomer(self, change: RowChange, table: str) -> bool:
         """Return whether a repeated condition matched a row that the request has never seen: someone else's."""
@@ -121,6 +132,7 @@ class RequestRows:
         else:
             row = self._stored.get(change.row) or RowHistory(change.table, change.row, change.before, {})
             _note_stored_values(row, change.before)
+        row.references = change.references or row.references
         row.sites.add(execution.site)
         self._histories[row] = None
         if change.after is None:
@@ -149,6 +161,8 @@ class RequestRows:
         for column, writes in new.writes.items():
             if column in new.keys:
                 self.renewed_keys.add((old.values.get(column, ()), new.values[column]))
+                self._tables_by_old_key[old.values.get(column, ())].add(old.table)
+                self._tables_by_new_key[new.values[column]].add(old.table)
                 old.values[column] = new.values[column]
                 continue
             for write in writes:
@@ -158,11 +172,6 @@ class RequestRows:
         old.contested |= new.contested
         del self._histories[new]
         self._stored[new.id] = old
-
-
-def is_reference(column: str) -> bool:
-    """Return whether a column is named like a foreign key."""
-    return column.endswith(("_id", "_uuid", "_pk")) or column.startswith("id_")
 
 
 def _note_stored_values(row: RowHistory, stored: Mapping[str, Value]) -> None:
@@ -182,7 +191,7 @@ def describe_new_row(row: RowHistory) -> Hashable:
 
 
 def _describe_without_references(row: RowHistory) -> Hashable:
-    return _describe_content(row, [column for column in row.initial if not is_reference(column)])
+    return _describe_content(row, [column for column in row.initial if not row.is_reference(column)])
 
 
 def _describe_content(row: RowHistory, columns: Iterable[str]) -> Hashable:

@@ -15,7 +15,7 @@ from celery_accounting.effects.digests import NULL, Likeness, compare_values, se
 from celery_accounting.effects.record import OWN_VALUE, QUERIED
 from experimento.proof.points import Deviation, Doubt
 from experimento.proof.recording import Site
-from experimento.proof.row_history import CellWrite, RequestRows, RowHistory, Value, is_reference
+from experimento.proof.row_history import CellWrite, RequestRows, RowHistory, Value
 
 _LAST_WRITE = re.compile(r"updat|modif|chang|touch|seen|last|actualiz|ultim")  # a column such as `updated_at`
 _PRESENT = "now"  # stands for the digests that the present time lacks
@@ -51,6 +51,11 @@ class _Habit:
     final_values: list[Value] = field(default_factory=list)  # of each of its cells
     final_digests: Counter[str] = field(default_factory=Counter)
     last_site: Site | None = None  # the last to write one of its cells
+
+    @property
+    def writes_data(self) -> bool:
+        """Whether it left some new value other than a time, which has no digest or several."""
+        return not self.restores and any(len(value) == 1 for value in self.final_values)
 
 
 class _Replay(NamedTuple):
@@ -130,8 +135,8 @@ class ValueComparison:
             if is_new_null or self._ends_as_usual(row, column) is False:
                 yield RowFinding(Deviation.ALTERED, usual_site, row.table, column)
         for writer in self._usual.writers:
-            is_counter = all(OWN_VALUE in habit.steps for habit in self._usual.list_habits(writer))
-            if is_counter and writer not in self._habits:  # it added 0 this time
+            is_untouched = writer not in self._habits and writer.site not in self._repeated_sites
+            if is_untouched and all(habit.writes_data for habit in self._usual.list_habits(writer)):
                 yield RowFinding(Deviation.ALTERED, *writer)
 
     def are_restored_as_usual(self) -> bool:
@@ -199,7 +204,7 @@ class ValueComparison:
             may_be_state = NULL in replay.expected and not _LAST_WRITE.search(column)  # such as `cancelled_at`
             return Deviation.UNEXPECTED if may_be_state and not self._ends_as_usual(row, column) else None
         final = row.writes[column][-1].value
-        is_key_renewed = (replay.expected, final) in self._rows.renewed_keys and is_reference(column)
+        is_key_renewed = row.is_reference(column) and self._rows.are_renewed_keys(replay.expected, final)
         likeness = compare_values(replay.expected, final)
         if is_key_renewed or (likeness is Likeness.EQUAL and not replay.later_writes):
             return None

@@ -84,6 +84,11 @@ class RowComparison:
                 return False
         return True
 
+    def is_clean_up(self, site: Site) -> bool:
+        """Return whether a site only deletes rows that are older than its request, and so may find none."""
+        rows = [row for baseline in self._usual_rows for row in _list_touched_rows(baseline, site)]
+        return bool(rows) and all(row.removed_by == site and not row.addition for row in rows)
+
     def is_full_sweep(self, site: Site) -> bool:
         """Return whether a site updated the request's own rows and all those that it updated in the baselines.
 

@@ -46,7 +46,8 @@ class RowDescriber:
             before = {} if old_row is None else reader.decode(table, old_row)
             after = {} if new_row is None else reader.decode(table, new_row)
             if old_row is None:
-                yield RowChange(table.name, row, None, describe_values(after), keys=_list_generated_keys(table, after))
+                keys = _list_generated_keys(table, after)
+                yield RowChange(table.name, row, None, describe_values(after), keys=keys, references=table.references)
             elif new_row is None:
                 yield RowChange(table.name, row, describe_values(before), None)
             else:
@@ -56,7 +57,7 @@ class RowDescriber:
                 values = describe_values(changed)
                 # A time that is moved by a few seconds is a new time, although it is as many minutes from now.
                 values |= {name: values[name][:1] for name in shifted if name in values}
-                yield RowChange(table.name, row, describe_values(before), values, steps)
+                yield RowChange(table.name, row, describe_values(before), values, steps, references=table.references)
 
 
 def _name_step(column: str, expression: Tokens) -> str:

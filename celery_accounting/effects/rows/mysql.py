@@ -52,6 +52,8 @@ _FOREIGN_KEYS = """SELECT table_name, referenced_table_name, delete_rule, update
     FROM information_schema.referential_constraints WHERE constraint_schema = DATABASE()"""
 _COLUMNS = """SELECT column_name, LOCATE('auto_increment', extra), data_type FROM information_schema.columns
     WHERE table_schema = DATABASE() AND table_name = %s ORDER BY ordinal_position"""
+_REFERENCES = """SELECT column_name FROM information_schema.key_column_usage
+    WHERE table_schema = DATABASE() AND table_name = %s AND referenced_table_name IS NOT NULL"""
 _UNIQUE_KEYS = """SELECT index_name, IF(sub_part IS NULL, column_name, NULL) FROM information_schema.statistics
     WHERE table_schema = DATABASE() AND table_name = %s AND NOT non_unique ORDER BY seq_in_index"""
 
@@ -132,7 +134,17 @@ class MysqlReader(Reader):
         serial = next((column for column, is_serial, _type in columns if is_serial), "")
         floats = [column for column, _is_serial, data_type in columns if data_type == "float"]
         reference = self.quote(name.schema, name.name)
-        return Table(name.name.lower(), reference, names, keys.get("PRIMARY", ()), list(keys.values()), serial, floats)
+        references = self.fetch_names(_REFERENCES, (name.name,))
+        return Table(
+            name.name.lower(),
+            reference,
+            names,
+            keys.get("PRIMARY", ()),
+            list(keys.values()),
+            serial,
+            references,
+            floats,
+        )
 
     def open_window(self) -> None:
         self._has_window = True

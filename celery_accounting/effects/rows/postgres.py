@@ -71,6 +71,8 @@ _UNIQUE_KEYS = """SELECT CASE WHEN indisprimary THEN 'primary' ELSE indexrelid::
     FROM pg_index CROSS JOIN generate_series(0, indnkeyatts - 1) AS place
     LEFT JOIN pg_attribute ON attrelid = indrelid AND attnum = indkey[place]
     WHERE indrelid = {table} AND indisunique ORDER BY place"""
+_REFERENCES = """SELECT attname::text FROM pg_constraint
+    JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY(conkey) WHERE conrelid = {table} AND contype = 'f'"""
 _COUNTS = f"""SELECT lower(root.relname), sum(pg_stat_get_xact_tuples_inserted(c.oid))::bigint,
     sum(pg_stat_get_xact_tuples_updated(c.oid))::bigint, sum(pg_stat_get_xact_tuples_deleted(c.oid))::bigint,
     sum(c.relfilenode::bigint)::bigint
@@ -152,7 +154,10 @@ class PostgresReader(Reader):
         keys = group_index_columns(self.fetch(_UNIQUE_KEYS.format(table=literal)))
         names = [column for column, _is_serial in columns]
         serial = next((column for column, is_serial in columns if is_serial), "")
-        return Table(name.name.lower(), reference, names, keys.get("primary", ()), list(keys.values()), serial)
+        references = self.fetch_names(_REFERENCES.format(table=literal))
+        return Table(
+            name.name.lower(), reference, names, keys.get("primary", ()), list(keys.values()), serial, references
+        )
 
     def open_window(self) -> None:
         self._is_counting = True

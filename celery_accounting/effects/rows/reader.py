@@ -48,6 +48,7 @@ class Table(NamedTuple):
     key: Sequence[str]  # the columns that identify a row; empty if none do
     unique_keys: Sequence[Sequence[str]]  # the primary key too. An expression is an empty name
     serial: str  # empty if it has none
+    references: Sequence[str]  # the columns of its foreign keys, in lower case
     rounded: Collection[str] = ()  # the columns whose plain `SELECT` loses digits
 
 
@@ -148,6 +149,10 @@ class Reader(ABC):
             if comes_from_signal(exc):
                 raise
             raise UnreadableError(Obstacle.REFUSED) from None
+
+    def fetch_names(self, text: str, parameters: Any = None) -> list[str]:
+        """Return the only column of a query, in lower case."""
+        return [name.lower() for (name,) in self.fetch(text, parameters)]
 
     def quote(self, *names: str) -> str:
         """Quote a name, or the parts of a dotted name."""

@@ -113,7 +113,8 @@ class SqliteReader(Reader):
         else:
             serial = _ROWID if self._has_rowid(reference) else ""
         names = [column for column, _position in columns]
-        return Table(name.name.lower(), reference, names, key or [_ROWID], unique_keys, serial)
+        references = self.fetch_names('SELECT "from" FROM pragma_foreign_key_list(?, ?)', location)
+        return Table(name.name.lower(), reference, names, key or [_ROWID], unique_keys, serial, references)
 
     def open_window(self) -> None:
         self._data_versions = self._read_pragma("data_version")

@@ -195,6 +195,35 @@ def test_the_second_connection_does_not_use_up_a_users_limit(database):
     assert len(effect.changes) == 3
 
 
+@everywhere
+def test_a_foreign_key_to_a_replaced_row_is_no_change_whatever_its_name(database):
+    parent = "parent INTEGER, FOREIGN KEY (parent) REFERENCES audit (id)"
+    database.query(f"CREATE TABLE tax (id {SERIALS[database.server]} PRIMARY KEY, n INTEGER, {parent})")
+    body = """
+    sql("DELETE FROM tax WHERE n = :id")
+    sql("DELETE FROM audit WHERE n = :id")
+    sql("INSERT INTO audit (n, state) VALUES (:id, 'a'), (:id, 'b')")
+    sql("INSERT INTO tax (n, parent) SELECT n, id FROM audit WHERE n = :id ORDER BY id % 4 DESC")
+    """
+    assert database.judge_repeat(body, between="INSERT INTO audit (n) VALUES (0)") == []
+
+
+@on("sqlite")
+def test_a_column_that_every_baseline_changes_is_missed_if_a_second_run_leaves_it(database):
+    body = "sql('UPDATE orders SET n = {}, state = CURRENT_TIMESTAMP WHERE id = 1')"
+    *baselines, crashed = (Recording(database.record(body.format(stock), 1)) for stock in (9, 8, 8))
+    (difference,) = Reference(baselines).compare(crashed, disrupted=["task"])
+    assert (difference.deviation, difference.target) == ("altered", "orders (n)")
+
+
+@on("sqlite")
+def test_a_clean_up_that_finds_nothing_is_no_loss_unless_its_task_was_disturbed(database):
+    *baselines, last = (Recording(database.record("sql('DELETE FROM orders WHERE id = :id')", n)) for n in (1, 2, 9))
+    last = last._replace(tasks={"task": 1})
+    assert Reference(baselines).compare(last, disrupted=[]) == []
+    assert [item.deviation for item in Reference(baselines).compare(last, disrupted=["task"])] == ["missing"]
+
+
 @on("postgres")
 def test_without_permission_to_read_only_an_insert_or_an_increment_is_decided(database):
     database.query("CREATE ROLE clerk LOGIN")
