@@ -14,6 +14,7 @@ import pytest
 
 T = TypeVar("T")
 FIRST_PORT, PORTS = 10_000, 1_000  # per xdist worker (up to 20), below the ephemeral range
+_BLOCKED_IN_BROWSERS = 10_080
 PATIENCE = 5  # timeout multiplier for busy machines; it does not slow passing tests
 _asked = count()
 
@@ -40,6 +41,8 @@ def free_port() -> int:
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     while True:
         port = FIRST_PORT + worker % 20 * PORTS + (os.getpid() + next(_asked)) % PORTS
+        if port == _BLOCKED_IN_BROWSERS:
+            continue
         with socket.socket() as probe, suppress(OSError):
             probe.bind(("127.0.0.1", port))
             return port
