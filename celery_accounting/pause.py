@@ -37,6 +37,7 @@ PUBLISHED = "published"  # it has published a task, from its body or as the next
 STORED = "stored"  # its result is stored, and the pool has not reported that to the worker
 
 LEASE = "pause.lease"
+ROWS_PREFIX = "rows-"  # begins the lease of a suite that can read observed rows. Release 1.4 cannot
 NAMED_EFFECTS = "pause.named"
 LEASE_SECONDS = 5.0
 _POLL = 0.02  # seconds

@@ -14,6 +14,7 @@ from celery_accounting.event import _StrEnum
 
 VERSION = 2
 _READABLE_VERSIONS = (1, 2)  # version 1 has no observed rows
+_VERSION_1_FIELDS = 8  # of an effect
 SUFFIX = ".effects.jsonl"
 OWN_VALUE = "own"  # the step of a column that is computed from its own value, whatever the difference
 QUERIED = "queried"  # the step of a column that is computed by a subquery
@@ -170,8 +171,20 @@ class Operation(NamedTuple):
 
 
 def compose(operation: Operation) -> bytes:
-    """Encode a record as one line of JSON, with its newline."""
-    return _ENCODER.encode([VERSION, *operation]).encode() + b"\n"
+    """Encode a record as one line of JSON, with its newline.
+
+    A record without observed rows has version 1, because release 1.4 of the suite silently skips any other.
+    """
+    if any(effect and effect.changes is not None for effect in (*operation.effects, operation.uncommitted)):
+        return _encode_line([VERSION, *operation])
+    effects = [effect[:_VERSION_1_FIELDS] for effect in operation.effects]
+    uncommitted = operation.uncommitted and operation.uncommitted[:_VERSION_1_FIELDS]
+    fields = operation._asdict() | {"effects": effects, "uncommitted": uncommitted}
+    return _encode_line([1, *fields.values()])
+
+
+def _encode_line(fields: Sequence[object]) -> bytes:
+    return _ENCODER.encode(fields).encode() + b"\n"
 
 
 def parse(line: bytes) -> Operation:

@@ -7,7 +7,7 @@ from typing import Any
 
 from celery_accounting.effects import sql
 from celery_accounting.effects.patching import call_watched
-from celery_accounting.effects.record import Effect, EffectKind, Obstacle, RowChange
+from celery_accounting.effects.record import Action, Effect, EffectKind, Obstacle, RowChange
 from celery_accounting.effects.recorder import (
     RECORDER,
     Caller,
@@ -23,6 +23,7 @@ from celery_accounting.effects.rows.reader import Reader, UnreadableError
 from celery_accounting.effects.runs import OUTSIDE_TASKS, current_run
 from celery_accounting.effects.sql import PLAIN_READ, Statement, Verb
 from celery_accounting.effects.sql_effects import describe_write
+from celery_accounting.pause import ROWS_PREFIX
 
 UNKNOWN_ROWS = -1  # DB-API's `rowcount` when the driver cannot tell
 
@@ -51,7 +52,7 @@ class Write:
 
     def run(self, send: Callable[[], Any], make_reader: Callable[[], Reader], count_rows: Callable[[], int]) -> Any:
         """Call `send`. During a proof, read the statement's rows before and after it."""
-        if not self._caller.digests or not self.statement.tokens:
+        if not _are_rows_wanted(self._caller) or not self.statement.tokens:
             return send()
         reader = self._try_reading(make_reader)
         if not reader:
@@ -75,8 +76,10 @@ class Write:
         if is_only_a_read or (rows == 0 and not self._changes):
             return []
         effect = describe_write(statement, self._parameter_sets, self._caller)._replace(rows=max(rows, 1))
-        if self._caller.digests:
+        if _are_rows_wanted(self._caller):
             effect = effect._replace(changes=self._changes, unread=self._unread)
+        elif self._caller.digests and effect.action is Action.SET:  # an older suite would take it for harmless
+            return mark_unsure([effect])
         may_have_changed_nothing = rows < 0 and statement.may_skip and statement.name in self._unread
         return mark_unsure([effect]) if may_have_changed_nothing or not statement.tokens else [effect]
 
@@ -114,6 +117,11 @@ class Write:
             yield parameters
 
 
+def _are_rows_wanted(caller: Caller) -> bool:
+    """Return whether a proof is in progress whose suite can read observed rows."""
+    return caller.digests.lease.startswith(ROWS_PREFIX.encode())
+
+
 def _may_be_stream(parameter_sets: object) -> bool:
     """Return whether reading an iterable may use it up."""
     if isinstance(parameter_sets, Iterator):
@@ -142,7 +150,7 @@ def prepare_statement(
     caller = RECORDER.find_caller()
     if not caller:
         return statement, None
-    if statement.function and not caller.digests:
+    if statement.function and not _are_rows_wanted(caller):
         _record_unseen_function(statement)
         return statement, None
     return statement, Write(statement, parameters, caller, is_many=is_many)

@@ -370,3 +370,20 @@ def test_nothing_is_read_outside_a_proof_and_no_value_is_recorded_during_one(dat
     assert [word for word in during if word not in ("SELECT", "PRAGMA", "--")] == outside
     assert len(effects[0].changes) == 3
     assert "wolfeschlegel" not in json.dumps(effects).lower()
+
+
+@on("sqlite")
+def test_a_suite_that_reads_no_rows_gets_format_1_in_which_an_update_is_unsure(database):
+    bench = database.bench
+    lease = bench.lease.read_text()
+    bench.lease.write_text("0123abcd")
+    try:
+        sent = database.start(f"{PAY}\nsql('INSERT INTO audit (n) VALUES (1)')")
+        effects = bench.finish(sent)[1]
+    finally:
+        bench.lease.write_text(lease)
+    (path,) = bench.journal.glob("*.effects.jsonl")
+    records = [json.loads(line) for line in path.read_text().splitlines() if sent.id in line]
+
+    assert [effect.action for effect in effects] == ["unsure", "add"]
+    assert {(record[0], len(effect)) for record in records for effect in record[5]} == {(1, 8)}
