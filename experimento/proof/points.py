@@ -134,6 +134,8 @@ class CrashRow:
     accepted: tuple[Mapping[str, Any], ...] = ()  # the findings that `[[accept]]` covers, each with its `reason`
     is_void: bool = False  # the web server died without answering, and nothing had happened
     breaks_later_requests: bool = False  # the requests that followed it went wrong without any crash
+    uncrashed_requests: int = 0  # in the row of BASELINE: how many requests were followed without a crash
+    leftovers: tuple[RequestEffect, ...] = ()  # the new files that are all that a request without a response left
 
     @property
     def findings(self) -> list[Finding]:
