@@ -76,7 +76,7 @@ class HttpTransport:
             session.steps or put.token or put.cookies or any(map(_CREDENTIAL.search, put.headers))
         )
         self._template = template or RequestTemplate(put, Path())
-        self._url = None if "{" in put.url else prepare(put.url)
+        self._url = None if "{" in self._template.table.url else prepare(put.url)
         self._connection = Connection(names, omit=self._template.omitted_headers)
 
     @property
