@@ -6,8 +6,6 @@ import shlex
 import subprocess
 import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
-from email.utils import parsedate_to_datetime
 from functools import partial
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -15,6 +13,7 @@ from urllib.parse import unquote, urlsplit
 from comun.config.addresses import encode_wide_login
 from comun.config.parsers import split_urls
 from comun.config.settings import Settings, get_bare_environment
+from comun.http.retry_after import parse_retry_after
 from comun.i18n.language import _
 from comun.reasons import reason
 from comun.shell import running_command
@@ -89,10 +88,7 @@ def read_retry_after(failure: Exception, now: float) -> float:
         return RATE_LIMIT_PAUSE if str(failure) == "HTTP 429" else 0.0
     response = getattr(failure, "response", None)
     text = "" if response is None else response.headers.get("Retry-After", "").strip()
-    with suppress(ValueError, OverflowError):
-        seconds = float(text) if text[:1].isdecimal() else parsedate_to_datetime(text).timestamp() - now
-        return max(0.0, min(seconds, LONGEST_RETRY_AFTER))
-    return 0.0
+    return min(parse_retry_after(text, now) or 0.0, LONGEST_RETRY_AFTER)
 
 
 def _send(send: Callable[[Mapping[str, Any], float], str | None], alert: Mapping[str, Any]) -> None:
