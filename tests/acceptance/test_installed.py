@@ -36,6 +36,7 @@ class Tool:
         (self.wheel,) = folder.glob("dist/*.whl")
         self.env = user_environment(UV_TOOL_DIR=folder / "tools", UV_TOOL_BIN_DIR=folder / "bin")
         self.env["PATH"] = f"{folder / 'bin'}:{self.env['PATH']}"
+        self.env["MONITOR_PORT"] = str(free_port())  # `status` would ask another test's API at the default port
         options = ("--python", sys.executable, "--constraints", locked_versions(folder))
         run(UV, "tool", "install", *options, self.wheel, env=self.env)
         self.prefix = folder / "tools" / "experimento-de-disponibilidad"

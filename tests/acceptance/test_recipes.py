@@ -32,6 +32,7 @@ class Host:
         self.file = folder / "targets.toml"
         self.port = free_port()
         self._env = {"PATH": os.defpath, "PYTHONPATH": str(ROOT), "VAR_DIR": str(folder / "var")}
+        self._env["MONITOR_PORT"] = str(free_port())  # `status` would ask another test's API at the default port
 
     def _adapt(self, command):
         command = re.sub(r"/(etc|var/lib)/(nagios|experimento)", str(self._folder), command)
