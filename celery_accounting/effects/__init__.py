@@ -20,6 +20,7 @@ Glossary:
 - site: an effect's kind and call stack, plus its table or published task. It is equal across requests.
 - stamp: a value that differs in every run, such as the present time or the process's id.
 - target: the readable name of what an effect changes, without values: `orders` or `INCR visits:*`.
+- trail: the lines from a call back to its task or view, also across threads and coroutines.
 - unseen: a driver, a socket or a child process was used, but the agent cannot tell what that changed.
 - unsure: the call was observed, but whether it succeeded, or what a repeat would do, is unknown.
 - watcher: the code that wraps one library to observe its calls.

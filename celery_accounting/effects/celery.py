@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping
+from inspect import unwrap
 from typing import Any
 
 from celery_accounting.effects import files, sessions
-from celery_accounting.effects.origin import add_package, get_package
+from celery_accounting.effects.modules import add_package, get_package
 from celery_accounting.effects.patching import watch_before, watch_call, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Intent, guard, locate_call, mark_unsure, was_never_sent
@@ -58,13 +59,22 @@ def _start_run(task: Any, task_id: str) -> None:
     """Make a new run the current one. An eager task stays part of its caller's run."""
     if task.request.is_eager:
         return
-    run = Run(str(task_id), task.name, get_package(type(task).__module__))
+    run = Run(str(task_id), task.name, get_package(type(task).__module__), _find_own_code(task))
     RUNS.is_worker = True
     RUNS.running[run] = None
     current_run.set(run)
     sessions.forget_sessions()
     RECORDER.note_blind_spots(run)
     files.watch_held_files(run)
+
+
+def _find_own_code(task: Any) -> object:
+    """Return the code of a task's function, inside the decorators that say what they wrap."""
+    try:
+        function = unwrap(task.run)
+    except ValueError:  # it claims to wrap itself
+        return None
+    return getattr(function, "__code__", None)
 
 
 def _end_body(task: Any) -> None:
@@ -108,8 +118,9 @@ def _describe_publication(_producer: Any, body: Any = None, *args: Any, **option
     if isinstance(arguments, (list, tuple)):
         arguments = arguments[:2]  # args and kwargs, without the canvas that follows them
     item = RECORDER.read_digests().identify_content(arguments)
-    stack = () if origin.is_canvas else origin.stack
-    effect = Effect(EffectKind.PUBLISH, str(message["task"]), stack, Action.ADD, item)
+    effect = Effect(EffectKind.PUBLISH, str(message["task"]), (), Action.ADD, item)
+    if not origin.is_canvas:
+        effect = origin.locate(effect)
 
     def conclude(_result: Any, error: BaseException | None) -> list[Effect]:
         if error is None:

@@ -7,7 +7,8 @@ from functools import partial
 from typing import Any
 
 from celery_accounting.effects import connections
-from celery_accounting.effects.origin import add_callback, add_package
+from celery_accounting.effects.modules import add_package
+from celery_accounting.effects.origin import add_callback
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import Intent, describe_unseen, guard, locate_call

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 
 from celery_accounting.effects.files import is_exempt
-from celery_accounting.effects.origin import find_calling_module
+from celery_accounting.effects.origin import NO_ORIGIN, Origin, find_calling_module
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import (
@@ -101,17 +101,17 @@ def _on_connect(driver: str, connection: Any) -> Intent | None:
     origin = locate_call()
     if in_watched_call.get() or origin.is_watched or origin.is_private:
         return None
-    add_connection(driver, connection, origin.stack)
+    add_connection(driver, connection, origin)
     return describe_unseen(EffectKind.DRIVER, driver, origin)
 
 
-def add_connection(driver: str, connection: Any, stack: tuple[str, ...] = ()) -> None:
+def add_connection(driver: str, connection: Any, origin: Origin = NO_ORIGIN) -> None:
     """Report a connection as unseen in every run, until it is closed or collected."""
-    effect = make_unseen(EffectKind.DRIVER, driver, stack)
+    effect = origin.locate(make_unseen(EffectKind.DRIVER, driver))
     try:
         reference = weakref.ref(connection)  # a strong one would keep its transaction open
     except TypeError:  # its end cannot be known, so it counts for ever
-        RECORDER.add_blind_spot((driver, stack), effect)
+        RECORDER.add_blind_spot((driver, origin.stack), effect)
     else:
         RECORDER.add_blind_spot(id(connection), effect, partial(_is_open, reference))
 

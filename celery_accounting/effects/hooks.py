@@ -12,7 +12,7 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any
 
-from celery_accounting.effects import drivers, files, processes, sockets
+from celery_accounting.effects import drivers, files, loaded_files, processes, sockets
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import RECORDER, guard, make_unseen
 
@@ -24,6 +24,10 @@ _CONTEXT_WATCHERS = {
     "celery.worker.worker": "celery.watch_worker",
     "threading": "threads.watch_threads",
     "concurrent.futures.thread": "threads.watch_executor",
+    "asgiref.current_thread_executor": "threads.watch_asgiref_executor",
+    "asgiref.sync": "coroutines.watch_asgiref",
+    "asyncio.base_events": "coroutines.watch_asyncio",
+    "anyio.to_thread": "coroutines.watch_anyio",
     "flask.app": "web.watch_flask",
     "fastapi.applications": "web.watch_fastapi",
     "starlette.background": "web.watch_background_tasks",
@@ -44,7 +48,13 @@ _UNSEEN_WATCHERS = {
 _EFFECT_WATCHERS = {name: watcher for kind in EffectKind for name, watcher in kind.watchers.items()}
 _WATCHERS = _CONTEXT_WATCHERS | _UNSEEN_WATCHERS | _EFFECT_WATCHERS
 
-_AUDITED: dict[str, Callable[..., Any]] = {**files.AUDITED, **processes.AUDITED, **sockets.AUDITED, **drivers.AUDITED}
+_AUDITED: dict[str, Callable[..., Any]] = {
+    **files.AUDITED,
+    **processes.AUDITED,
+    **sockets.AUDITED,
+    **drivers.AUDITED,
+    **loaded_files.AUDITED,
+}
 
 
 class _Finder:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from celery_accounting.effects import celery, drivers, sockets
-from celery_accounting.effects.origin import get_module_name
+from celery_accounting.effects.modules import get_module_name
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import AGENT, RECORDER, describe_unseen, locate_call
 

@@ -9,7 +9,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from celery_accounting.effects.origin import find_calling_frame, get_module_name
+from celery_accounting.effects.modules import get_module_name
+from celery_accounting.effects.origin import find_calling_frame
 from celery_accounting.effects.patching import call_watched, wrap
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import (
@@ -53,7 +54,7 @@ def _start_child(program: str, start: Callable[..., Any], child: Any, /, *args: 
         # This sets `in_watched_call`, so that the audit hook does not report the same child again.
         result = call_watched(None, start, child, *args, **kwargs)
     if origin and not origin.is_private:
-        effect = make_unseen(EffectKind.PROCESS, program, origin.stack)
+        effect = origin.locate(make_unseen(EffectKind.PROCESS, program))
         guard(lambda: RECORDER.add_blind_spot(child.pid, effect, partial(_is_alive, child.pid)))
     return result
 

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from celery_accounting.event import _StrEnum
 
 VERSION = 2
-_READABLE_VERSIONS = (1, 2)  # version 1 has no observed rows
+_READABLE_VERSIONS = (1, 2)  # version 1 has only the first fields of an effect
 _VERSION_1_FIELDS = 8  # of an effect
 SUFFIX = ".effects.jsonl"
 OWN_VALUE = "own"  # the step of a column that is computed from its own value, whatever the difference
@@ -132,7 +132,7 @@ class Effect(NamedTuple):
 
     kind: EffectKind
     target: str
-    stack: tuple[str, ...]  # the application's frames as `file:line`, the innermost first
+    stack: tuple[str, ...]  # `file:line`, the innermost first: the application's frames, or else a library's
     action: Action = Action.ADD
     item: str = ""  # digest of what is changed: a row's condition, a key, a path, a mail's recipients and subject
     # Maps the digest of a field's name to the digests of its value. Two values are equal if they
@@ -142,10 +142,17 @@ class Effect(NamedTuple):
     content: Sequence[str] = ()  # digests of the words of a mail or an HTTP call
     changes: Sequence[RowChange] | None = None  # the rows that an SQL statement wrote; None outside a proof
     unread: Mapping[str, Obstacle] = {}  # the tables that `changes` does not cover; `*` stands for unknown ones
+    own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
+    is_indirect: bool = False  # only libraries were running: `stack` has their lines, or those that awaited them
+
+    @property
+    def is_by_application(self) -> bool:
+        """Whether the application's code was on the stack of the call. If not, it may be a library's own work."""
+        return bool(self.stack) and not self.is_indirect
 
     @property
     def where(self) -> str:
-        """The application's source line that caused it; empty if only libraries were running."""
+        """The source line that caused it; empty if there is none, as when Celery continues a canvas."""
         return self.stack[0] if self.stack else ""
 
     @property
@@ -170,12 +177,13 @@ class Operation(NamedTuple):
     uncommitted: Effect | None = None  # for a publication, the first write of a transaction that is still open
 
 
-def compose(operation: Operation) -> bytes:
+def compose(operation: Operation, *, is_version_2_wanted: bool = False) -> bytes:
     """Encode a record as one line of JSON, with its newline.
 
-    A record without observed rows has version 1, because release 1.4 of the suite silently skips any other.
+    Release 1.4 of the suite silently skips any version but 1, so that is the default without observed rows.
     """
-    if any(effect and effect.changes is not None for effect in (*operation.effects, operation.uncommitted)):
+    has_rows = any(effect and effect.changes is not None for effect in (*operation.effects, operation.uncommitted))
+    if has_rows or is_version_2_wanted:
         return _encode_line([VERSION, *operation])
     effects = [effect[:_VERSION_1_FIELDS] for effect in operation.effects]
     uncommitted = operation.uncommitted and operation.uncommitted[:_VERSION_1_FIELDS]
@@ -219,6 +227,8 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
     content: Sequence[str] = (),
     changes: Sequence[Sequence[Any]] | None = None,
     unread: Mapping[str, str] | None = None,
+    own_line: str = "",
+    is_indirect: object = False,
 ) -> Effect:
     row_changes = None if changes is None else tuple(_parse_row_change(RowChange(*change)) for change in changes)
     return Effect(
@@ -232,6 +242,8 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
         content=tuple(map(str, content)),
         changes=row_changes,
         unread={table: Obstacle(obstacle) for table, obstacle in (unread or {}).items()},
+        own_line=str(own_line),
+        is_indirect=bool(is_indirect),
     )
 
 

@@ -17,10 +17,12 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from celery_accounting import pause
+from celery_accounting.effects import loaded_files
 from celery_accounting.effects.digests import Digests
 from celery_accounting.effects.origin import Origin, find_origin
 from celery_accounting.effects.record import SUFFIX, Action, Effect, EffectKind, Operation, compose
 from celery_accounting.effects.runs import OUTSIDE_TASKS, RUNS, Run, current_run
+from celery_accounting.effects.trail import Trail
 from celery_accounting.process_name import PROCESS_NAME
 from celery_accounting.settings import read_folder
 
@@ -69,7 +71,7 @@ class Caller(NamedTuple):
         cache_method = self.origin.cache_method
         if cache_method and cache_method not in _COMPARED_CACHE_METHODS and kind.is_seen:
             action = Action.CACHE
-        return Effect(kind, target, self.origin.stack, action, item, values or {})
+        return self.origin.locate(Effect(kind, target, (), action, item, values or {}))
 
 
 class OpenOperation:
@@ -109,6 +111,7 @@ class _OpenFile(NamedTuple):
 class _Paths(NamedTuple):
     folder: Path
     effects: str
+    sources: str
     lease: str
     pause_request: str
 
@@ -186,7 +189,7 @@ class Recorder:
     def add_blind_spot(self, key: object, effect: Effect, is_open: Callable[[], bool] = lambda: True) -> None:
         """Record an unseen effect in the running tasks, and in every later run while `is_open()` holds."""
         self._drop_closed_blind_spots()
-        self._blind_spots[key] = _BlindSpot(effect._replace(stack=effect.stack[:1]), is_open)
+        self._blind_spots[key] = _BlindSpot(effect._replace(stack=effect.stack[:1], own_line=""), is_open)
         for run in list(RUNS.running):
             is_recorded_by_caller = run is current_run.get() and not locate_call().is_background
             if not is_recorded_by_caller:
@@ -206,7 +209,11 @@ class Recorder:
         """Append one record to the file."""
         now = time.time_ns() // 1000
         operation = Operation(self.process, number, now, has_ended, effects, run.task, run.name, run.id, uncommitted)
-        line = compose(operation)
+        lease = self.read_digests().lease
+        is_version_2_wanted = lease.startswith(pause.ROWS_PREFIX.encode())
+        if is_version_2_wanted or uncommitted:
+            self._record_sources(operation, lease)
+        line = compose(operation, is_version_2_wanted=is_version_2_wanted)
         path = self._get_paths().effects
         try:
             if not has_ended and number % _SIZE_CHECK_INTERVAL == 1:
@@ -218,6 +225,11 @@ class Recorder:
             # A gap in the journal keeps the proof from trusting an incomplete recording.
             if self.journal and self._stat_lease():
                 self.journal.miss(exc)
+
+    def _record_sources(self, operation: Operation, lease: bytes) -> None:
+        effects = filter(None, (*operation.effects, operation.uncommitted))
+        places = {place for effect in effects for place in (*effect.stack, effect.own_line)}
+        loaded_files.record_places(self._get_paths().sources, places, lease)
 
     def _open(self, path: str) -> int:
         """Return the file's descriptor. Reopen it if the suite removed it or the application closed it."""
@@ -296,6 +308,7 @@ class Recorder:
             self._paths[key] = _Paths(
                 folder=folder,
                 effects=str(folder / f"{host}{SUFFIX}"),
+                sources=str(folder / f"{host}{loaded_files.SUFFIX}"),
                 lease=str(folder / pause.LEASE),
                 pause_request=str(pause.get_path(folder, pause.EFFECT, "request")),
             )
@@ -308,8 +321,15 @@ RECORDER = Recorder()
 def locate_call() -> Origin:
     """Return the origin of the current call."""
     runs = RUNS.find()
-    task_package = runs[0].package if runs else ""
-    return find_origin(task_package)
+    return find_origin(runs[0] if runs else OUTSIDE_TASKS)
+
+
+def trace_call() -> Trail:
+    """Return the trail of the current call, for the thread or the coroutine that will continue it."""
+    origin = guard(locate_call)
+    if not origin or origin.is_private:
+        return Trail()
+    return origin.trail
 
 
 def make_unseen(kind: EffectKind, target: str, stack: tuple[str, ...] = ()) -> Effect:
@@ -368,7 +388,7 @@ def describe_unseen(kind: EffectKind, target: str, origin: Origin) -> Intent | N
     """Return the intent of an unseen effect, or None if the call does not count as one."""
     if origin.is_private or origin.is_background:
         return None
-    effect = make_unseen(kind, target, origin.stack)
+    effect = origin.locate(make_unseen(kind, target))
     run = current_run.get()
     if kind is EffectKind.CONNECTION and run and run.last_effect == effect:
         return None  # consecutive sends from one source line to one peer are one operation

@@ -8,7 +8,7 @@ from itertools import dropwhile, takewhile
 from types import FrameType
 from typing import Any
 
-from celery_accounting.effects.origin import get_module_name
+from celery_accounting.effects.modules import get_module_name
 from celery_accounting.effects.patching import watch_call
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Caller, Intent, in_watched_call, mark_unsure, was_never_sent

@@ -12,10 +12,11 @@ from typing import Any
 class Run:
     """One execution of a task. Everything outside tasks, as in a web process, shares `OUTSIDE_TASKS`."""
 
-    def __init__(self, task: str = "", name: str = "", package: str = "") -> None:
+    def __init__(self, task: str = "", name: str = "", package: str = "", code: object = None) -> None:
         self.task = task  # the task's id
         self.name = name
         self.package = package  # the top package that defines the task
+        self.code = code  # the code object of the task's own function
         self.id = os.urandom(6).hex() if task else ""
         self.read_paths: set[str] = set()  # the files that it has opened for reading
         self.last_effect: object = None  # the first effect of its latest operation

@@ -11,6 +11,7 @@ import weakref
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
+from celery_accounting.effects.origin import Origin
 from celery_accounting.effects.patching import watch_before
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import locate_call
@@ -24,10 +25,10 @@ class _Change(NamedTuple):
 
 
 class _SessionLog(NamedTuple):
-    """The stack of each change that one request or task made in a session. It keeps no object alive."""
+    """The origin of each change that one request or task made in a session. It keeps no object alive."""
 
     session: weakref.ref[Any]
-    stacks_by_state: weakref.WeakKeyDictionary[Any, dict[_Change, tuple[str, ...]]]
+    origins_by_state: weakref.WeakKeyDictionary[Any, dict[_Change, Origin]]
 
 
 _logs: ContextVar[tuple[_SessionLog, ...]] = ContextVar("session_logs", default=())
@@ -53,12 +54,12 @@ def find_unflushed() -> Effect | None:
         session = log.session()
         if session is None:
             continue
-        while log.stacks_by_state:
-            state, stacks = next(iter(log.stacks_by_state.items()))
-            for change, stack in stacks.items():
+        while log.origins_by_state:
+            state, origins = next(iter(log.origins_by_state.items()))
+            for change, origin in origins.items():
                 if _is_unflushed(session, state, change):
-                    return Effect(EffectKind.SQL, _name_table(state.mapper, change), stack, change.action)
-            del log.stacks_by_state[state]  # so that a loop that publishes does not examine it again
+                    return origin.locate(Effect(EffectKind.SQL, _name_table(state.mapper, change), (), change.action))
+            del log.origins_by_state[state]  # so that a loop that publishes does not examine it again
     return None
 
 
@@ -88,8 +89,8 @@ def _note_change(session: Any, state: Any, change: _Change) -> None:
     origin = locate_call()
     if origin.is_private or origin.is_background:
         return
-    stacks = _open_log(session).stacks_by_state.setdefault(state, {})
-    stacks[change] = origin.stack
+    origins = _open_log(session).origins_by_state.setdefault(state, {})
+    origins[change] = origin
 
 
 def _open_log(session: Any) -> _SessionLog:
@@ -97,7 +98,7 @@ def _open_log(session: Any) -> _SessionLog:
     for log in _logs.get():
         if log.session() is session:
             return log
-    logs_in_use = [log for log in _logs.get() if log.session() is not None and log.stacks_by_state]
+    logs_in_use = [log for log in _logs.get() if log.session() is not None and log.origins_by_state]
     new_log = _SessionLog(weakref.ref(session), weakref.WeakKeyDictionary())
     _logs.set((*logs_in_use, new_log))
     return new_log

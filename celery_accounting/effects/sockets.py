@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable
 from typing import Any
 
+from celery_accounting.effects.coroutines import watch_loop
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.processes import describe_start
 from celery_accounting.effects.record import EffectKind
@@ -44,6 +45,7 @@ def watch(module: Any) -> None:
 
 def watch_uvloop(module: Any) -> None:
     """Report uvloop's connections for as long as they are open, because it sends from C code."""
+    watch_loop(module.Loop)
     for method in ("create_connection", "create_unix_connection", "create_datagram_endpoint"):
         wrap(module.Loop, method, _connect_with_uvloop)
     for method in ("subprocess_exec", "subprocess_shell"):
@@ -128,6 +130,6 @@ def _add_transport(transport: Any) -> Intent | None:
     if in_watched_call.get() or origin.is_private or origin.is_watched:
         return None
     peer = _name_peer(transport.get_extra_info("peername"))
-    effect = make_unseen(EffectKind.CONNECTION, peer, origin.stack)
+    effect = origin.locate(make_unseen(EffectKind.CONNECTION, peer))
     RECORDER.add_blind_spot(id(transport), effect, lambda: not transport.is_closing())
     return describe_unseen(effect.kind, effect.target, origin)

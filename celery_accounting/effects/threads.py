@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from celery_accounting.effects.patching import watch_before, wrap
+from celery_accounting.effects.recorder import trace_call
 from celery_accounting.effects.runs import THREAD_RUN, current_run, get_thread_run
+from celery_accounting.effects.trail import call_with_trail
 
 
 def watch_threads(module: Any) -> None:
@@ -17,6 +20,10 @@ def watch_executor(module: Any) -> None:
     wrap(module.ThreadPoolExecutor, "submit", _submit)
 
 
+def watch_asgiref_executor(module: Any) -> None:
+    wrap(module.CurrentThreadExecutor, "submit", _submit)
+
+
 def _inherit_run(thread: Any) -> None:
     """Mark a new thread with the run that is starting it."""
     run = current_run.get() or get_thread_run()
@@ -25,12 +32,15 @@ def _inherit_run(thread: Any) -> None:
 
 
 def _submit(submit: Callable[..., Any], executor: Any, /, *args: Any, **kwargs: Any) -> Any:
-    """Submit a function to a thread pool, so that its effects belong to the current run."""
+    """Submit a function to a thread pool, so that its effects have the current run and the submitting line."""
     run = current_run.get()
     pickles_work = any(cls.__name__ == "InterpreterPoolExecutor" for cls in type(executor).__mro__)
-    if not args or not run or pickles_work:
+    if not args or pickles_work:
         return submit(executor, *args, **kwargs)
     function, *function_args = args
+    function = partial(call_with_trail, trace_call(), function)
+    if not run:
+        return submit(executor, function, *function_args, **kwargs)
 
     def work(*call_args: Any, **call_kwargs: Any) -> Any:
         token = current_run.set(run)

@@ -339,8 +339,9 @@ class _Comparison:
         self, deviation: Deviation, site: Site, effect: Effect, count: int = 0, expected: int = 0
     ) -> EffectDifference:
         caller = self._reference.find_caller(effect)
+        own_line = self._reference.effects.get(site, effect).own_line
         return EffectDifference(
-            deviation, site.owner, effect.kind, effect.target, effect.where, count, expected, caller
+            deviation, site.owner, effect.kind, effect.target, effect.where, count, expected, caller, own_line=own_line
         )
 
 

@@ -68,6 +68,7 @@ class EffectDifference:
     caller: str = ""  # the calling line, if `where` is in a helper that has several callers
     changed: tuple[str, ...] = ()  # where a repeated statement left other data: `orders.points`, or `audit` for rows
     doubt: Doubt | None = None  # why its rows are undecided
+    own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
 
     @property
     def is_uncountable(self) -> bool:
@@ -87,6 +88,7 @@ class NextEffect:
     number: int = 0  # its position among the run's operations that changed something, from 1
     follows_early_publication: bool = False  # it is the commit of a transaction that has published a task
     caller: str = ""  # the calling line, if `where` is in a helper that has several callers
+    own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +101,7 @@ class RequestEffect:
     where: str
     site: str  # `Effect.site`, which identifies the effect across requests
     caller: str = ""  # the calling line, if `where` is in a helper that has several callers
+    own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
 
 
 @dataclass(frozen=True, slots=True)
