@@ -8,7 +8,7 @@ escapes it and shows `backticks` as code. Wrap text that comes from a user or an
 renderer escapes it.
 """
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, StrEnum
 from string import Formatter
@@ -111,11 +111,28 @@ class Paragraph:
 
 
 @dataclass(frozen=True, slots=True)
+class Listing:
+    """Lines of somebody's source code, by their numbers. Only a page shows the caption."""
+
+    caption: str
+    lines: Mapping[int, str]
+    marked: int  # the number of the line that matters
+
+    def format_lines(self) -> list[str]:
+        """Return the cleaned lines with their numbers, as in `> 49 | charge.delay(order_id)`."""
+        digits = len(str(max(self.lines, default=0)))
+        return [
+            f"{'>' if number == self.marked else ' '} {number:{digits}} | {clean(line, 200)}"
+            for number, line in self.lines.items()
+        ]
+
+
+@dataclass(frozen=True, slots=True)
 class Item:
     """A list item with nested items. With a tone, it is a line of a checklist, and its children explain it."""
 
     text: Text
-    children: Sequence["Text | Item"] = ()
+    children: Sequence["Text | Item | Listing"] = ()
     tone: Tone | None = None
 
 
@@ -123,7 +140,7 @@ class Item:
 class Bullets:
     """An unordered list."""
 
-    items: Sequence[Text | Item]
+    items: Sequence[Text | Item | Listing]
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,7 +235,7 @@ class OnPage:
 
 
 Block = (
-    (Heading | Paragraph | Bullets | Steps | Facts | Code | Table | Drawing)
+    (Heading | Paragraph | Bullets | Steps | Facts | Code | Listing | Table | Drawing)
     | (Details | Section | Columns | Answer | OnPage)  # these contain other blocks
 )
 Document = Sequence[Block]

@@ -81,6 +81,8 @@ def _render_block(block: Block, level: int) -> Markup:
             return _wrap("dl", *pairs, class_="figures")
         case blocks.Code(code):
             return _wrap("pre", _wrap("code", code), class_="scroll", tabindex="0")
+        case blocks.Listing():
+            return _render_listing(block)
         case Table(titles):
             label = ", ".join(filter(None, map(to_plain, titles)))
             if not label:  # pairs of a name and a value need no scrolling
@@ -109,13 +111,23 @@ def _render_container(block: Block, level: int) -> Markup:
     return Markup()
 
 
-def _render_list(entries: Sequence[Text | Item]) -> Markup:
-    items = [to_item(entry) for entry in entries]
-    kind = "requirements" if any(item.tone for item in items) else "samples"
-    return _wrap("ul", "\n", *map(_render_item, items), class_=kind) if items else Markup()
+def _render_listing(listing: blocks.Listing) -> Markup:
+    numbered = zip(listing.lines, listing.format_lines(), strict=True)
+    lines = [_wrap("mark", line) if number == listing.marked else line for number, line in numbered]
+    code = _wrap("pre", _wrap("code", Markup("\n").join(lines)), class_="scroll", tabindex="0")
+    caption = _wrap("figcaption", render_text(Untrusted(listing.caption, 300)))
+    return _wrap("figure", caption, code, class_="listing")
 
 
-def _render_item(item: Item) -> Markup:
+def _render_list(entries: Sequence[Text | Item | blocks.Listing]) -> Markup:
+    kind = "requirements" if any(isinstance(entry, Item) and entry.tone for entry in entries) else "samples"
+    return _wrap("ul", "\n", *map(_render_item, entries), class_=kind) if entries else Markup()
+
+
+def _render_item(entry: Text | Item | blocks.Listing) -> Markup:
+    if isinstance(entry, blocks.Listing):
+        return _wrap("li", _render_listing(entry))
+    item = to_item(entry)
     content = _wrap("div", _wrap("p", render_text(item.text)), _render_list(item.children))
     return _wrap("li", _SIGN if item.tone else "", content, data_state=item.tone or "") + "\n"
 

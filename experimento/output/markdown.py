@@ -32,8 +32,9 @@ def _render_block(block: Block, level: int) -> str:
         case blocks.Facts(rows):
             return "\n".join(_render_items([title, ": ", value] for title, value in rows))
         case blocks.Code(code, language):
-            fence = "`" + max(["``", *re.findall("`+", code)], key=len)
-            return f"{fence}{language}\n{code.rstrip()}\n{fence}"
+            return _fence(code, language)
+        case blocks.Listing():
+            return _render_listing(block)
         case Table(titles, rows):
             rule = [_RULES[alignment] for alignment in block.alignments]
             return "\n".join(map(_render_row, (titles, rule, *rows)))
@@ -53,8 +54,21 @@ def _render_container(block: Block, level: int) -> str:
     return ""
 
 
-def _render_items(entries: Iterable[Text | Item], indent: str = "") -> Iterator[str]:
-    for item in map(to_item, entries):
+def _fence(code: str, language: str) -> str:
+    fence = "`" + max(["``", *re.findall("`+", code)], key=len)
+    return f"{fence}{language}\n{code.rstrip()}\n{fence}"
+
+
+def _render_listing(listing: blocks.Listing) -> str:
+    return _fence("\n".join(listing.format_lines()), "text")
+
+
+def _render_items(entries: Iterable[Text | Item | blocks.Listing], indent: str = "") -> Iterator[str]:
+    for entry in entries:
+        if isinstance(entry, blocks.Listing):
+            yield from (indent + line for line in _render_listing(entry).split("\n"))
+            continue
+        item = to_item(entry)
         yield f"{indent}- {_render_text(mark(item.tone, item.text))}"
         yield from _render_items(item.children, indent + "  ")
 

@@ -18,6 +18,7 @@ from experimento.output.document import (
     Block,
     Document,
     Item,
+    Listing,
     Marked,
     Styled,
     Table,
@@ -31,13 +32,14 @@ from experimento.output.document import (
 WIDE = 1_000  # columns when output is not a terminal, so that scripts get untruncated lines
 Paint = Callable[[str, str], str]  # (text, colour name) -> styled text
 _JUSTIFY: dict[str, Literal["left", "right", "center"]] = {"<": "left", ">": "right", "^": "center"}
+_WIDEST_CELL = 80  # columns of a boxed table's cell, beyond which it continues on the next line
 _GAP = "  "  # between the columns of a table
 # A short quotation stays on one line. So does a command at the end of a sentence, so that it can be copied.
 _COMMAND = r"(?:\S*python\S* (?:-m|\S+\.py)|experimento|\S*celery -A|\S*flask --app) .*"
 _WORD = re.compile(rf"( *)((?<=: ){_COMMAND}|(?:`[^`]{{1,40}}`|«[^»]{{1,40}}»|[^ ])+)")
 _RESET = "\x1b[0m"
 _OPEN_COLOUR = re.compile(r"((?:\x1b\[[1-9]\d*m)+)[^\x1b]*$")
-_LINE_START = re.compile(r" *(?:[-✓✕≈!·│] )?")  # continuation lines are indented past it
+_LINE_START = re.compile(r" *(?:[-✓✕≈!·│] |(?:> +)?\d+ \| )?")  # continuation lines are indented past it
 
 
 def plain(text: str, _colour: str) -> str:
@@ -139,9 +141,13 @@ def render_text(text: Text, paint: Paint = plain) -> str:
     return "".join(render_text(part, paint) for part in text)
 
 
-def render_items(entries: Iterable[Text | Item], paint: Paint = plain, indent: str = "") -> Iterator[str]:
+def render_items(entries: Iterable[Text | Item | Listing], paint: Paint = plain, indent: str = "") -> Iterator[str]:
     """Yield a line for each list item. Nested items are indented."""
-    for item in map(to_item, entries):
+    for entry in entries:
+        if isinstance(entry, Listing):
+            yield from (indent + line for line in entry.format_lines())
+            continue
+        item = to_item(entry)
         yield indent + render_text(mark(item.tone, item.text), paint)
         yield from render_items(item.children, paint, indent + "  ")
 
@@ -191,6 +197,8 @@ def _render_block(block: Block, paint: Paint, width: int) -> list[str]:
             lines = render_items(([title, ": ", value] for title, value in rows), paint)
         case blocks.Code(code):
             return code.splitlines()
+        case Listing():
+            lines = block.format_lines()
         case Table():
             return _render_table(block, paint, width)
         case _:
@@ -238,8 +246,12 @@ def _render_table(table: Table, paint: Paint, width: int) -> list[str]:
 
 def _draw_boxed_table(table: Table) -> list[str]:
     screen = make_literal_console(width=WIDE, color_system=None)
+    rich_table = to_rich_table(table)
+    for column in rich_table.columns:
+        column.max_width = _WIDEST_CELL
+        column.overflow = "fold"
     with screen.capture() as capture:
-        screen.print(to_rich_table(table))
+        screen.print(rich_table)
     return capture.get().splitlines()
 
 
