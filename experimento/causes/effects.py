@@ -44,13 +44,28 @@ SEND_IDEMPOTENCY_KEY = Advice(
 UNIQUE_KEY = Advice(
     "unique_key",
     N_(
-        "Dé a la escritura una clave única, como el id del pedido, y use `get_or_create` o "
-        "`INSERT … ON CONFLICT DO NOTHING`. Incremente un contador solo si esa inserción añadió su fila, y en su misma "
-        "transacción. Cambie un estado solo desde el anterior, con `UPDATE … WHERE state = 'new'`. "
-        "En Redis o en un archivo, escriba bajo un nombre fijo en vez de añadir, o anote que el trabajo está hecho y "
-        "omítalo la segunda vez (docs/es/remedies.md)."
+        "Dé a la fila una clave única, como el id del pedido, y use `get_or_create` o `ON CONFLICT DO NOTHING` "
+        "(`INSERT IGNORE` en MySQL). Sume a un contador solo junto con esa inserción, y cambie un estado solo desde el "
+        "anterior (docs/es/remedies.md)."
     ),
-    N_("En una tabla, un índice único más, y una migración que antes debe quitar los duplicados."),
+    N_("Un índice único más, y una migración que antes debe quitar los duplicados."),
+)
+FIXED_NAME = Advice(
+    "fixed_name",
+    N_(
+        "Escriba bajo un nombre fijo, como el id del pedido, para que una segunda ejecución sustituya lo escrito. O "
+        "marque el trabajo como hecho, y omítalo la segunda vez (docs/es/remedies.md)."
+    ),
+    N_("Con una marca, una caída entre la escritura y la marca aún la repite."),
+)
+OUTLAST_LOCK = Advice(
+    "outlast_lock",
+    N_(
+        "La ejecución muerta dejó una clave en Redis. Si es un bloqueo, dele una caducidad y llame a "
+        "`self.retry()` mientras exista, en vez de terminar. Si marca el trabajo como hecho, escríbala al final "
+        "(docs/es/remedies.md)."
+    ),
+    N_("La tarea espera a que caduque el bloqueo, y puede repetir lo que ya hizo."),
 )
 REPAIR_LEFTOVERS = Advice(
     "repair_leftovers",
@@ -65,7 +80,7 @@ HALF_DONE = Cause(
     "half_done",
     N_("la segunda ejecución no termina el trabajo"),
     "faq.html#faq-acks-late-vs-retry",
-    [ONE_TRANSACTION, OUTBOX, CHOOSE_MAIL, SEND_IDEMPOTENCY_KEY, UNIQUE_KEY],
+    [ONE_TRANSACTION, OUTBOX, CHOOSE_MAIL, SEND_IDEMPOTENCY_KEY, UNIQUE_KEY, FIXED_NAME, OUTLAST_LOCK],
     Trial.WORKER_KILL,
     evidence={
         "effect_missing": N_("Falta el efecto de `{where}` ({kind} `{target}`): {n} de {expected}."),
@@ -97,6 +112,8 @@ _OUTSIDE = {EffectKind.MAIL: CHOOSE_MAIL, EffectKind.HTTP: SEND_IDEMPOTENCY_KEY}
 
 def advise_on_repeat(kind: EffectKind) -> Advice:
     """Return the remedy for an effect that a second run repeats."""
+    if kind in (EffectKind.FILE, EffectKind.REDIS):
+        return FIXED_NAME
     return _OUTSIDE.get(kind, UNIQUE_KEY)
 
 

@@ -21,6 +21,10 @@ from experimento.diagnosis import history, render
 from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.inspection import inspect_settings, read_current_workers
 from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_code
+from experimento.diagnosis.ranking import list_places
+from experimento.diagnosis.risk_text import format_task_names
+from experimento.diagnosis.source import read_excerpts
+from experimento.diagnosis.unmatched import SeenEffects, check_effect_names
 from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS, NOTHING, SandboxKind
 from experimento.faults.runner import make_unsupported_error
@@ -103,6 +107,7 @@ def command(
     earlier = history.read_report(before) if before else history.find_earlier_report(out, report)
     folder = records.make_folder(out.resolve(), _("diagnostico"), datetime.now().astimezone(), is_run=False)
     if not prove:
+        report = _add_sources(described, report)
         _save(report, earlier, folder)
         _print(report, earlier, folder)
         return choose_command_exit_code(report)
@@ -114,6 +119,7 @@ def command(
     )
     is_explicit = bool(select_typed_options(ctx, ("rate", "seconds")))
     results = ProofResults()
+    seen_effects = SeenEffects(described)
     began = time.time()
 
     def inspect_again() -> None:
@@ -135,7 +141,9 @@ def command(
             effects=results.effects,
             request_effects=tuple(results.request_effects),
         )
-        return apply_acceptances(proved)
+        proved = apply_acceptances(proved)
+        unmatched = (*report.unmatched, *check_effect_names(described, proved, seen_effects.read()))
+        return _add_sources(described, replace(proved, unmatched=unmatched))
 
     request = ProofRequest(
         rate, seconds, is_explicit, causes, max(map(float, holds), default=0.0), render.format_proof, tasks,
@@ -162,12 +170,14 @@ def command(
 def _inspect(system: System, workers: Sequence[Worker], *, prove: bool, since: float = inf) -> DiagnosisReport:
     report = inspect_settings(system, workers, since=since)
     app = system.tables.app
-    ignored = (
-        [Fact.of("ignored_tasks", tasks=render.format_task_names(app.ignore))] if prove and app and app.ignore else []
-    )
+    ignored = [Fact.of("ignored_tasks", tasks=format_task_names(app.ignore))] if prove and app and app.ignore else []
     if prove and app and app.ignore_effects:
-        ignored.append(Fact.of("ignored_effects", effects=render.format_task_names(app.ignore_effects)))
+        ignored.append(Fact.of("ignored_effects", effects=format_task_names(app.ignore_effects)))
     return replace(report, is_proved=prove, unexamined=(*report.unexamined, *ignored))
+
+
+def _add_sources(system: System, report: DiagnosisReport) -> DiagnosisReport:
+    return replace(report, sources=tuple(read_excerpts(system, list_places(report))))
 
 
 def _report_processes(restarted: Iterable[tuple[str, int]], dead: Iterable[str]) -> None:

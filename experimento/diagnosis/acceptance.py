@@ -1,253 +1,258 @@
-"""Set aside the harm that the experiment file's `[[accept]]` tables cover, and find the tables that would cover more.
+"""Set aside the harm that the experiment file's `[[accept]]` tables cover, and write the table that would cover more.
 
 An accepted finding moves from its row's `diagnoses` to its `accepted`, so no verdict counts it.
+The tables of one task add up, except that a table with `before` stands alone.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from celery_accounting.effects.record import EffectKind
-from experimento.account.outcomes import Outcome
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, to_document
 from experimento.causes.model import Fact
-from experimento.causes.trials import Trial
+from experimento.diagnosis.harms import (
+    INCOMPLETE,
+    LOST,
+    Harm,
+    list_accepted_harms,
+    list_harms,
+    list_load_harms,
+    list_row_harms,
+)
 from experimento.diagnosis.model import Acceptance, DiagnosisReport, choose_risk
 from experimento.proof.points import CrashOutcome, CrashRow, Deviation, EffectDifference, name_effect
-
-_LOST = Outcome.LOST.value
-_FAILED = Outcome.FAILED.value
-_TWICE = Outcome.EFFECT_TWICE.value
-_DROPPED = (  # Celery gave up the task with its process. It records that as a failure if the worker survives
-    Diagnosis.EARLY_ACK,
-    Diagnosis.KILLED_CHILD,
-    Diagnosis.POOL_SIGNALLED,
-    Diagnosis.COLD_SHUTDOWN,
-)
-_IN_CODE = (
-    Diagnosis.NOT_IDEMPOTENT,
-    Diagnosis.HALF_DONE,
-    Diagnosis.SPLIT_REQUEST,
-    Diagnosis.PUBLISHED_TWICE,
-    Diagnosis.RETRIED_TWICE,
-    Diagnosis.TASK_ERROR,
-    Diagnosis.STEP_UNSENT,
-    Diagnosis.NOT_PUBLISHED,
-    Diagnosis.NO_EFFECT,
-)
-
-
-class Harm(NamedTuple):
-    """A finding as a table has to name it."""
-
-    finding: Finding
-    task: str
-    effects: frozenset[tuple[str, str]] = frozenset()  # the kind and target of those that are missing or repeated
-    lines: frozenset[tuple[str, str, str]] = frozenset()  # those with their line, if each line has to be accepted
-
-    @property
-    def subject(self) -> tuple[str, bool]:
-        """Its task, and whether it is a repeat."""
-        return self.task, self.finding.outcome == _TWICE
-
-    def concerns(self, table: Acceptance) -> bool:
-        is_dropped = self.finding.outcome == _FAILED and self.finding.diagnosis in _DROPPED
-        return table.task == self.task and table.outcome in (self.finding.outcome, _LOST if is_dropped else "")
+from experimento.proof.under_load import Proof
+from experimento.system.schema import ANY_CRASH
 
 
 class Offer(NamedTuple):
-    """The table that would accept an outcome. `is_correction`: the file has one, which does not cover it."""
+    """The table that would accept a finding."""
 
     task: str
     outcome: str
     effects: tuple[str, ...]
-    is_correction: bool
+    before: tuple[str, ...]
+    is_correction: bool  # it adds to a table of the file
+
+
+class Coverage:
+    """Decides which harms and effects the tables of a report cover."""
+
+    def __init__(self, report: DiagnosisReport) -> None:
+        self._tables = report.acceptances
+        self._risks = report.risks
+        self._harms = [*list_harms(report), *list_accepted_harms(report)]
+        self._needs: dict[tuple[Acceptance, ...], Counter[str]] = {}
+
+    def is_acceptable(self, harm: Harm) -> bool:
+        """Return whether any table could cover a harm. None can if a risk of the settings caused it."""
+        risk = choose_risk(harm.finding, self._risks)
+        return harm.is_crash_outcome and (risk is None or risk.is_tradeoff)
+
+    def find_cover(self, harm: Harm) -> list[Acceptance]:
+        """Return the tables that together cover a harm; none if any of its effects is left."""
+        if not self.is_acceptable(harm):
+            return []
+        if not harm.effects:
+            tables = [table for table in self._tables if concerns(table, harm)]
+            bare_tables = [table for table in tables if not table.effects]
+            # A repeat that only a witness saw may be of any effect.
+            return bare_tables if bare_tables or harm.is_repeat else tables
+        covers = [self._find_effect_cover(harm, effect) for effect in harm.effects]
+        if not all(covers):
+            return []
+        return list(dict.fromkeys(table for cover in covers for table in cover))
+
+    def drop_accepted_repeats(self, harm: Harm) -> Harm:
+        """Return a harm without the repeats that a table covers."""
+        if not (harm.is_repeat and self.is_acceptable(harm)):
+            return harm
+        open_effects = tuple(effect for effect in harm.effects if not self._find_effect_cover(harm, effect))
+        return replace(harm, effects=open_effects or harm.effects)
+
+    def list_concerned_harms(self, *tables: Acceptance) -> list[Harm]:
+        """Return the harms with the task, the outcome and the crash of any of some tables, covered or not."""
+        return [harm for harm in self._harms if any(concerns(table, harm) for table in tables)]
+
+    def list_ambiguous_effects(self, table: Acceptance, kind: str) -> list[str]:
+        """Return the effects that a kind in a table fails to cover, because they have more lines than it has items."""
+        names = [
+            name_effect(effect.kind, effect.target)
+            for harm in self.list_concerned_harms(table)
+            for effect in harm.effects
+            if effect.kind == kind and not self._find_effect_cover(harm, effect)
+        ]
+        return sorted(set(names))
+
+    def choose_offered_outcome(self, harm: Harm) -> str:
+        """Return the outcome for a harm's table; "" unless its cause is in the code or the file tries to accept it."""
+        if not (harm.task and self.is_acceptable(harm)):
+            return ""
+        if tables := self._list_adding_tables(harm):
+            return tables[0].outcome
+        return harm.finding.outcome if harm.is_in_code else ""
+
+    def make_offer(self, harms: Sequence[Harm]) -> Offer:
+        """Return the narrowest table that covers some harms, which have one task and one offered outcome."""
+        first = harms[0]
+        before = self._choose_crashes(harms)
+        table = Acceptance(first.task, self.choose_offered_outcome(first), reason="", before=before)
+        written_tables = [] if before else self._list_adding_tables(first)
+        written_items = Counter(item for written in written_tables for item in written.effects)
+        wanted = {name_effect(effect.kind, effect.target) for harm in harms for effect in harm.effects}
+
+        needed = self._count_needed_items((*written_tables, table))
+        items = Counter(_shorten(item) for item in (needed - written_items).elements())
+        items["mail"] -= written_items["mail"]
+        effects = sorted(item for item in items.elements() if item in wanted)
+        return Offer(table.task, table.outcome, tuple(effects), before, is_correction=bool(written_tables))
+
+    def _choose_crashes(self, harms: Sequence[Harm]) -> tuple[str, ...]:
+        """Return the `before` of a new table."""
+        gaps = [name_effect(harm.gap.kind, harm.gap.target) for harm in harms if harm.gap]
+        if len(gaps) == len(harms):
+            return tuple(dict.fromkeys(gaps))
+        # Without `before`, `lost` would also accept an early acknowledgement.
+        is_lost_by_code = all(harm.is_in_code and harm.finding.outcome == LOST for harm in harms)
+        # And `http` in an existing table would move on to the call that the new table leaves over.
+        kinds = {effect.kind.value for harm in harms for effect in harm.effects} - {EffectKind.MAIL.value}
+        frees_a_kind = any(kinds.intersection(table.effects) for table in self._list_adding_tables(harms[0]))
+        return (ANY_CRASH,) if is_lost_by_code or (harms[0].is_repeat and frees_a_kind) else ()
+
+    def _list_adding_tables(self, harm: Harm) -> list[Acceptance]:
+        return [table for table in self._tables if not table.before and concerns(table, harm)]
+
+    def _find_effect_cover(self, harm: Harm, effect: EffectDifference) -> list[Acceptance]:
+        groups = [[table] for table in self._tables if table.before and concerns(table, harm)]
+        groups.append(self._list_adding_tables(harm))
+        return [table for group in groups for table in self._select_covering_tables(group, effect)]
+
+    def _select_covering_tables(self, tables: Sequence[Acceptance], effect: EffectDifference) -> list[Acceptance]:
+        """Return those of some tables that cover an effect when their items are added up."""
+        name = spell_item(effect.kind, effect.target)
+        kind = effect.kind.value
+        items = Counter(item for table in tables for item in table.effects)
+        unnamed = self._count_needed_items(tuple(tables)) - items
+        unnamed_of_kind = sum(lines for item, lines in unnamed.items() if item.split()[0] == kind)
+        needed_kind_items = unnamed_of_kind if _needs_item_per_line(effect) else 1
+        if not unnamed[name] or items[kind] >= needed_kind_items:
+            return [table for table in tables if name in table.effects or kind in table.effects]
+        return [table for table in tables if not table.effects and self._count_needed_items((table,)).total() == 1]
+
+    def _count_needed_items(self, tables: tuple[Acceptance, ...]) -> Counter[str]:
+        """Return how often some tables have to list each effect. Otherwise one mail would stand for all."""
+        if tables not in self._needs:
+            lines = set()
+            for harm in self.list_concerned_harms(*tables):
+                for effect in harm.effects:
+                    line = (effect.where, effect.caller) if _needs_item_per_line(effect) else ()
+                    lines.add((spell_item(effect.kind, effect.target), line))
+            self._needs[tables] = Counter(name for name, _line in lines)
+        return self._needs[tables]
+
+
+def concerns(table: Acceptance, harm: Harm) -> bool:
+    """Return whether a table names a harm's task, its outcome and its crash."""
+    has_outcome = table.outcome == harm.finding.outcome or (table.outcome == LOST and harm.is_dropped)
+    if not (harm.is_crash_outcome and table.task == harm.task and has_outcome):
+        return False
+    if not table.before or ANY_CRASH in table.before:
+        return True
+    return harm.gap is not None and is_listed(harm.gap.kind, harm.gap.target, table.before)
+
+
+def is_listed(kind: EffectKind, target: str, items: Iterable[str]) -> bool:
+    """Return whether a list of the experiment file has an effect, by its kind alone or with its target."""
+    return any(item in (kind.value, spell_item(kind, target)) for item in items)
+
+
+def spell_item(kind: EffectKind, target: str) -> str:
+    """Return an effect with its target, also for a mail. The blank after the kind stays if there is no target."""
+    return f"{kind} {' '.join(target.split())}"
+
+
+def _shorten(item: str) -> str:
+    kind, _blank, target = item.partition(" ")
+    return name_effect(kind, target)
+
+
+def _needs_item_per_line(effect: EffectDifference) -> bool:
+    return effect.deviation is Deviation.REPEATED or effect.kind is EffectKind.MAIL
 
 
 def apply_acceptances(report: DiagnosisReport) -> DiagnosisReport:
     """Return the report without the findings that its `acceptances` cover."""
-    if not (tables := report.acceptances):
+    if not report.acceptances:
         return report
-    harms = list(_list_all_harms(report))
-    needed = _count_needed_items(harms)
-    is_single = {
-        table: sum(
-            {
-                effect: needed[harm.subject][effect]
-                for harm in harms
-                if harm.concerns(table)
-                for effect in harm.effects
-            }.values()
-        )
-        < 2
-        for table in tables
-    }
-    covered: dict[Acceptance, list[Finding]] = defaultdict(list)
-
-    def set_aside(own_harms: Sequence[Harm]) -> tuple[list[Finding], list[Mapping[str, Any]]]:
-        findings = []
-        documents = list[Mapping[str, Any]]()
-        for harm in own_harms:
-            risk = choose_risk(harm.finding, report.risks)
-            if (risk is None or risk.is_tradeoff) and (
-                cover := _find_cover(harm, tables, is_single, needed[harm.subject])
-            ):
-                for table in cover:
-                    covered[table].append(harm.finding)
-                findings.append(harm.finding)
-                reasons = "; ".join(dict.fromkeys(table.reason for table in cover))
-                documents.append({**to_document(harm.finding), "reason": reasons})
-        return findings, documents
-
-    rows = []
-    proofs = []
-    for row in report.crashes:
-        findings, documents = set_aside(_list_row_harms(row))
-        rest = [finding for finding in row.findings if finding not in findings]
-        rest += _list_hidden_doubts(row, findings) if findings else ()
-        rows.append(replace(row, diagnoses=tuple(map(to_document, rest)), accepted=(*documents,)) if findings else row)
-    for proof in report.proofs:
-        findings, _documents = set_aside(_list_load_harms(proof.trial, proof.findings))
-        rest = [finding for finding in proof.findings if finding not in findings]
-        proofs.append(replace(proof, diagnoses=tuple(map(to_document, rest))) if findings else proof)
-    acceptances = tuple(
+    coverage = Coverage(report)
+    harms_by_table = defaultdict(list)
+    for harm in list_harms(report):
+        for table in coverage.find_cover(harm):
+            harms_by_table[table].append(harm)
+    acceptances = [
         replace(
             table,
-            count=sum(finding.count for finding in covered[table]),
-            causes=tuple(dict.fromkeys(finding.diagnosis for finding in covered[table])),
-            has_occurred=any(harm.concerns(table) for harm in harms),
+            count=_count_requests(harms_by_table[table]),
+            causes=tuple(dict.fromkeys(harm.finding.diagnosis for harm in harms_by_table[table])),
+            has_occurred=bool(coverage.list_concerned_harms(table)),
         )
-        for table in tables
-    )
-    return replace(report, crashes=tuple(rows), proofs=tuple(proofs), acceptances=acceptances)
-
-
-def list_offers(report: DiagnosisReport) -> list[Offer]:
-    """Return a table for each harm that is left, if its cause is in the code or the file has tried to accept it."""
-    effects: dict[tuple[str, str, bool], Counter[str]] = defaultdict(Counter)
-    harms = list(_list_all_harms(report))
-    needed = _count_needed_items([*harms, *(harm for row in report.crashes for harm in _list_accepted_harms(row))])
-    for harm in harms:
-        tried = next((table for table in report.acceptances if harm.concerns(table)), None)
-        risk = choose_risk(harm.finding, report.risks)
-        if harm.task and (risk is None or risk.is_tradeoff) and (tried or harm.finding.diagnosis in _IN_CODE):
-            names = Counter({name_effect(*effect): needed[harm.subject][effect] for effect in harm.effects})
-            is_bare = harm.finding.outcome == _TWICE and not names  # a table that lists effects would not cover it
-            effects[harm.task, tried.outcome if tried else harm.finding.outcome, is_bare] |= names
-    written: dict[tuple[str, str], Counter[str]] = {}
-    for table in report.acceptances:  # tables add up, so a new one has only what they lack
-        written.setdefault((table.task, table.outcome), Counter()).update(table.effects)
-    return [
-        Offer(task, outcome, tuple(sorted(lacking.elements())), (task, outcome) in written)
-        for (task, outcome, _is_bare), names in effects.items()
-        for lacking in [names - written.get((task, outcome), Counter()) or names]
+        for table in report.acceptances
     ]
+    rows = [_set_aside_in_row(row, list_row_harms(row, report.request_effects), coverage) for row in report.crashes]
+    proofs = [_set_aside_under_load(proof, coverage) for proof in report.proofs]
+    return replace(report, crashes=tuple(rows), proofs=tuple(proofs), acceptances=tuple(acceptances))
 
 
-def _count_needed_items(harms: Sequence[Harm]) -> dict[tuple[str, bool], Counter[tuple[str, str]]]:
-    """Return how often the tables of each subject have to list an effect. Otherwise one mail would stand for all."""
-    needed: dict[tuple[str, bool], Counter[tuple[str, str]]] = defaultdict(Counter)
-    for subject, line in {(harm.subject, line) for harm in harms for line in harm.lines}:
-        needed[subject][line[:2]] += 1
+def _count_requests(harms: Sequence[Harm]) -> int:
+    crashes = {harm.row.point for harm in harms if harm.row}
+    return len(crashes) + sum(harm.finding.count for harm in harms if not harm.row)
+
+
+def _set_aside_in_row(row: CrashRow, harms: Sequence[Harm], coverage: Coverage) -> CrashRow:
+    accepted = []
+    documents = []
     for harm in harms:
-        needed[harm.subject] |= Counter(harm.effects)
-    return needed
+        if cover := coverage.find_cover(harm):
+            reasons = "; ".join(dict.fromkeys(table.reason for table in cover))
+            accepted.append(harm.finding)
+            documents.append({**to_document(harm.finding), "reason": reasons})
+    if not accepted:
+        return row
+    rest = [finding for finding in row.findings if finding not in accepted]
+    rest += _list_hidden_doubts(row, harms, accepted)
+    return replace(row, diagnoses=tuple(map(to_document, rest)), accepted=tuple(documents))
 
 
-def _list_accepted_harms(row: CrashRow) -> list[Harm]:
-    return _list_row_harms(replace(row, diagnoses=row.accepted))
+def _set_aside_under_load(proof: Proof, coverage: Coverage) -> Proof:
+    accepted = [harm.finding for harm in list_load_harms(proof) if coverage.find_cover(harm)]
+    if not accepted:
+        return proof
+    rest = [finding for finding in proof.findings if finding not in accepted]
+    return replace(proof, diagnoses=tuple(map(to_document, rest)))
 
 
-def _find_cover(
-    harm: Harm,
-    tables: Sequence[Acceptance],
-    is_single: Mapping[Acceptance, bool],
-    needed: Mapping[tuple[str, str], int],
-) -> list[Acceptance]:
-    """Return the tables that together cover a harm; none if any of its effects is left."""
-    own = [table for table in tables if harm.concerns(table)]
-    bare = [table for table in own if not table.effects]
-    if not harm.effects:  # a repeat that only a witness saw may be of any effect
-        return bare or ([] if harm.finding.outcome == _TWICE else own)
-    listing = {
-        (kind, target): [
-            table for table in own for item in table.effects if item in (kind, " ".join([kind, *target.split()]))
-        ]
-        for kind, target in sorted(harm.effects)
-    }
-    if all(len(group) >= needed[effect] for effect, group in listing.items()):
-        return list(dict.fromkeys(table for group in listing.values() for table in group))
-    return [table for table in bare if is_single[table]]
-
-
-def _list_all_harms(report: DiagnosisReport) -> Iterator[Harm]:
-    for row in report.crashes:
-        yield from _list_row_harms(row)
-    for proof in report.proofs:
-        yield from _list_load_harms(proof.trial, proof.findings)
-
-
-def _list_load_harms(trial: Trial, findings: Sequence[Finding]) -> list[Harm]:
-    """What goes wrong without any fault cannot be accepted, nor can what a crash does to later requests."""
-    if not trial.is_fault:
-        return []
-    own = (finding for finding in findings if finding.diagnosis is not Diagnosis.BREAKS_LATER_REQUESTS)
-    harmful = (finding for finding in own if finding.outcome in (_LOST, _FAILED, _TWICE))
-    return [Harm(finding, finding.task) for finding in harmful]
-
-
-def _list_row_harms(row: CrashRow) -> list[Harm]:
-    """A repeat belongs to the task that has the effect, and a loss to the crashed task or to an independent one."""
-    harms = [
-        harm._replace(task=row.point.task) if harm.finding.outcome == _LOST and harm.task not in row.others else harm
-        for harm in _list_load_harms(row.point.trial, row.findings)
-    ]
-    losers = {harm.task for harm in harms if harm.finding.outcome != _TWICE}
-
-    def is_own(harm: Harm, effect: EffectDifference) -> bool:
-        if harm.finding.outcome == _TWICE:
-            return effect.deviation is Deviation.REPEATED and effect.task == harm.task
-        owner = next((task for task in (effect.task, row.point.task) if task in losers), harm.task)
-        return effect.deviation is Deviation.MISSING and owner == harm.task
-
-    def add_effects(harm: Harm) -> Harm:
-        own = [difference for difference in row.effects if is_own(harm, difference)]
-        apart = [
-            difference
-            for difference in own
-            if difference.deviation is Deviation.REPEATED or difference.kind is EffectKind.MAIL
-        ]
-        return harm._replace(
-            effects=frozenset((str(difference.kind), difference.target) for difference in own),
-            lines=frozenset(
-                (str(difference.kind), difference.target, f"{difference.where} {difference.caller}")
-                for difference in apart
-            ),
-        )
-
-    return [*map(add_effects, harms)]
-
-
-def _list_hidden_doubts(row: CrashRow, accepted: Sequence[Finding]) -> list[Finding]:
-    """Return a finding that keeps a row undecided, if its outcome hid something that no finding accounts for."""
-    harms = _list_row_harms(row)
-    gone = {harm.task for harm in harms if harm.finding in accepted and harm.finding.outcome != _TWICE}
-    named = {effect for harm in harms for effect in harm.effects}
+def _list_hidden_doubts(row: CrashRow, harms: Sequence[Harm], accepted: Sequence[Finding]) -> list[Finding]:
+    """Return a finding that keeps an accepted row undecided, if the row also has unexplained effects."""
+    lost_tasks = {harm.task for harm in harms if harm.finding in accepted and harm.is_loss}
+    explained = {(effect.kind, effect.target) for harm in harms if harm.is_crash_outcome for effect in harm.effects}
 
     def is_open(effect: EffectDifference) -> bool:
         if effect.deviation.is_harm:
-            return (str(effect.kind), effect.target) not in named
+            return (effect.kind, effect.target) not in explained
         if effect.deviation is Deviation.ALTERED:  # it has its own finding
             return False
-        return not row.is_counted and not (effect.deviation is Deviation.UNSEEN and effect.task in gone)
+        return not row.is_counted and not (effect.deviation is Deviation.UNSEEN and effect.task in lost_tasks)
 
-    unsure = {CrashOutcome.UNKNOWN, *(() if row.is_counted or row.is_compared else [CrashOutcome.RAN_TWICE])}
+    unsure = {CrashOutcome.UNKNOWN}
+    if not (row.is_counted or row.is_compared):
+        unsure.add(CrashOutcome.RAN_TWICE)
     subjects = [f"{effect.kind} {effect.target}" for effect in row.effects if is_open(effect)]
     subjects += [task for task, outcome in row.others.items() if outcome in unsure]
     if not subjects:
         return []
     evidence = Fact.of("beside_accepted", subjects=", ".join(dict.fromkeys(subjects)))
     undecided = Diagnosis.UNDECIDED
-    return [Finding(undecided, Outcome.INCOMPLETE.value, 1, undecided.remedy, row.point.task, evidence=(evidence,))]
+    return [Finding(undecided, INCOMPLETE, 1, undecided.remedy, row.point.task, evidence=(evidence,))]

@@ -1,29 +1,26 @@
 """Put into words what the experiment file accepts, and write the tables that would accept more."""
 
 from collections.abc import Iterator
-from typing import NamedTuple
 
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.inputs.variables import escape_literal
 from comun.text import clean
-from experimento.diagnosis.acceptance import Offer, list_offers
+from experimento.diagnosis.acceptance import Offer
 from experimento.diagnosis.model import Acceptance, DiagnosisReport
+from experimento.diagnosis.risk_text import quote
+from experimento.output.document import Code, Document, Paragraph
 from experimento.system.scaffold import format_toml_value
 
 
-class AcceptanceText(NamedTuple):
-    """Backticks in the sentences enclose code."""
-
-    tables: list[str]  # a sentence for each `[[accept]]`
-    offers: list[tuple[str, str]]  # an instruction, and the table to paste
+def describe_acceptances(report: DiagnosisReport) -> list[str]:
+    """Return a sentence for each `[[accept]]` table. Backticks enclose code."""
+    return [" ".join(_describe_table(report, table)) for table in report.acceptances]
 
 
-def describe_acceptances(report: DiagnosisReport) -> AcceptanceText:
-    return AcceptanceText(
-        [" ".join(_describe_table(report, table)) for table in report.acceptances],
-        [(_introduce(offer), _write_table(offer)) for offer in list_offers(report)],
-    )
+def build_offer(number: int, offer: Offer) -> Document:
+    """Return the table that accepts the finding with this number, after an instruction."""
+    return [Paragraph([quote(_introduce(number, offer))]), Code(_write_table(offer), "toml")]
 
 
 def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]:
@@ -44,14 +41,12 @@ def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]
         yield _("Ninguna caída tuvo ese resultado: quizá la tabla ya sobra.")
 
 
-def _introduce(offer: Offer) -> str:
-    values = {"task": clean(offer.task, 200), "outcome": offer.outcome}
+def _introduce(number: int, offer: Offer) -> str:
     if not offer.is_correction:
         return _(
-            "Si prefiere convivir con `{outcome}` en `{task}`, pegue esto en el archivo del experimento y escriba el "
-            "motivo. Seguirá en el informe, y dejará de fallar:",
-            **values,
+            "Para convivir con el hallazgo {n}, pegue esto en el archivo del experimento y escriba el motivo:", n=number
         )
+    values = {"task": clean(offer.task, 200), "outcome": offer.outcome}
     if offer.effects:
         return _(
             "`[[accept]]` no cubre todos los efectos de `{outcome}` en `{task}`. Para aceptarlos, enumérelos en "
@@ -66,6 +61,9 @@ def _introduce(offer: Offer) -> str:
 
 
 def _write_table(offer: Offer) -> str:
-    effects = {"effects": [escape_literal(effect) for effect in offer.effects]} if offer.effects else {}
-    keys = {"task": escape_literal(offer.task), "outcome": offer.outcome, **effects, "reason": ""}
+    keys: dict[str, str | list[str]] = {"task": escape_literal(offer.task), "outcome": offer.outcome}
+    for key, effects in (("effects", offer.effects), ("before", offer.before)):
+        if effects:
+            keys[key] = [escape_literal(effect) for effect in effects]
+    keys["reason"] = ""
     return "\n".join(["[[accept]]", *(f"{key} = {format_toml_value(value)}" for key, value in keys.items())])

@@ -10,7 +10,7 @@ from comun.config.durations import spoken
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.text import clean
-from experimento.causes.catalogue import Diagnosis, respell_settings
+from experimento.causes.catalogue import respell_settings
 from experimento.causes.findings import format_evidence, from_documents
 from experimento.causes.model import Fact
 from experimento.output import junit
@@ -30,7 +30,7 @@ from experimento.output.document import (
     Untrusted,
     join,
 )
-from experimento.proof.points import BASELINE, CrashOutcome, CrashRow, Deviation, RequestEffect
+from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, Deviation, RequestEffect
 from experimento.proof.steps import CrashStep
 from experimento.proof.wording import (
     OUTCOME_TITLES,
@@ -118,9 +118,12 @@ def list_remarks(rows: Sequence[CrashRow], pools: str) -> list[str]:
     return remarks
 
 
-def tabulate_crashes(rows: Sequence[CrashRow]) -> Table:
-    """Return one row per crash, with its cause."""
-    cells = [[*map(Untrusted, list_point_cells(row.point)), _describe_outcome(row), _link_causes(row)] for row in rows]
+def tabulate_crashes(rows: Sequence[CrashRow], *, is_text: bool = False) -> Table:
+    """Return one row per crash, with its cause. With `is_text`, a step is short, and each effect has its own line."""
+    cells: list[list[Text]] = []
+    for row in rows:
+        point = _list_short_cells(row.point) if is_text else map(Untrusted, list_point_cells(row.point))
+        cells.append([*point, _describe_outcome(row, "\n" if is_text else " "), _link_causes(row)])
     return Table((*_list_point_titles(), _("Resultado"), _("Causa")), cells, is_prose=True, is_boxed=True)
 
 
@@ -128,13 +131,18 @@ def tabulate_notable_crashes(rows: Sequence[CrashRow]) -> Document:
     """Return a table that fits a narrow terminal. It leaves out the crashes that did no harm, and counts them."""
     cells: list[list[Text]] = []
     for row in (row for row in rows if _choose_tone(row) is not Tone.GOOD):
-        task, step, victim = map(Untrusted, list_point_cells(row.point))
-        step = Untrusted(_("antes del efecto {n}", n=row.point.effect.number)) if row.point.effect else step
-        cells.append([task, step, victim, Marked(_choose_tone(row), _describe_outcome(row))])
+        cells.append([*_list_short_cells(row.point), Marked(_choose_tone(row), _describe_outcome(row))])
     harmless = sum(_choose_tone(row) is Tone.GOOD for row in rows if row.point != BASELINE)
     summary = ngettext("{n} caída no causó daño.", "{n} caídas no causaron daño.", harmless, n=count(harmless))
     table = Table((*_list_point_titles(), _("Resultado")), cells, is_prose=True)
     return [*([table] if cells else []), Paragraph([Marked(Tone.GOOD, summary)] if harmless else [])]
+
+
+def _list_short_cells(point: CrashPoint) -> list[Text]:
+    cells = list_point_cells(point)
+    if point.effect:
+        cells = cells._replace(step=_("antes del efecto {n}", n=point.effect.number))
+    return [*map(Untrusted, cells)]
 
 
 def draw_request(rows: Sequence[CrashRow], effects: Sequence[RequestEffect]) -> Document:
@@ -221,9 +229,11 @@ def _name_step(row: CrashRow) -> str:
     return _("durante un despliegue") if row.point.step is CrashStep.RUNNING else _(row.point.step.spec.title)
 
 
-def _describe_outcome(row: CrashRow) -> Text:
-    outcome = format_outcome(row, is_whole=True).replace("\n", " ")
-    return join(" · ", (Untrusted(text, _LONGEST) for text in (outcome, *_list_accepted(row))))
+def _describe_outcome(row: CrashRow, separator: str = " ") -> Text:
+    """Return a crash's whole outcome, with `separator` between its effects."""
+    lines = format_outcome(row, is_whole=True).replace("\n", " ", 1).split("\n")
+    lines += [f"· {mark}" for mark in _list_accepted(row)]
+    return join(separator, (Untrusted(line, _LONGEST) for line in lines))
 
 
 def _link_causes(row: CrashRow) -> Text:
@@ -240,28 +250,6 @@ def _choose_tone(row: CrashRow) -> Tone:
     if _is_harmful(row) or _is_undecided(row):
         return Tone.UNSURE
     return Tone.NEUTRAL if row.accepted else Tone.GOOD
-
-
-def describe_consequences(rows: Sequence[CrashRow], cause: Diagnosis) -> Iterator[str]:
-    """Say what the crashes with one cause did to the request, as its customer would see it."""
-    own = [row for row in rows if any(finding.diagnosis is cause for finding in row.findings)]
-    outcomes = Counter(
-        "records" if row.is_only_in_records else "lost" if outcome == "failed" else outcome
-        for row in own
-        for outcome in {finding.outcome for finding in row.findings if finding.diagnosis is cause}
-    )
-    sentences = {
-        "lost": _("La petición queda sin terminar"),
-        "effect_twice": _("Un efecto ocurre dos veces"),
-        "under_way": _("La petición termina tarde"),
-        "records": _("Todos los efectos ocurren, pero Celery no registra el éxito de la tarea"),
-    }
-    for outcome, sentence in sentences.items():
-        if number := outcomes[outcome]:
-            yield ngettext("{harm} en {n} caída.", "{harm} en {n} caídas.", number, harm=sentence, n=count(number))
-    harmed = (row for row in own if len({finding.diagnosis for finding in row.findings}) == 1)
-    if example := next((text for row in harmed for text in list_main_differences(row)), None):
-        yield _("Por ejemplo: {difference}.", difference=example)
 
 
 def tabulate_changed_crashes(before: Sequence[CrashRow], after: Sequence[CrashRow]) -> Table:

@@ -18,6 +18,7 @@ from experimento.causes.model import CONSUMER_TIMEOUT, LONG_HOLD, Deployment, Ex
 from experimento.diagnosis.model import ENDED_UNCOMMITTED, Acceptance, DiagnosisReport
 from experimento.diagnosis.planning import plan_patch
 from experimento.diagnosis.risks import collect_settings, list_accepted_predictions, list_risks
+from experimento.diagnosis.unmatched import check_task_names
 from experimento.journal.containers import drop_replaced_workers
 from experimento.journal.reader import Journals, stream_events
 from experimento.journal.segments import find_load_folders
@@ -38,6 +39,7 @@ from experimento.journal.workers import (
 from experimento.system.application import get_declared_longest
 from experimento.system.containers import describe_unreadable_journals, inspect_container, list_containers
 from experimento.system.reading import System
+from experimento.system.schema import Accept
 
 _MAX_NAMES = 5
 
@@ -112,6 +114,7 @@ def inspect_settings(
     deployment = Deployment(
         workers, expected, broker.append_only, broker.eviction_policy, timings, beats, queues, publishers, uncommitted
     )
+    registered_tasks = {task for worker in workers for task in worker.tasks}
     return DiagnosisReport(
         name=system.tables.name,
         file=str(system.file.resolve()),
@@ -130,6 +133,7 @@ def inspect_settings(
         ),
         names=collect_names(workers),
         acceptances=tuple(_read_acceptances(system, deployment)),
+        unmatched=tuple(check_task_names(system, registered_tasks | timings.keys())),
     )
 
 
@@ -138,9 +142,16 @@ def _read_acceptances(system: System, deployment: Deployment) -> Iterator[Accept
     names = {task for worker in deployment.workers for task in worker.tasks}
     names |= {process.name for process in system.tables.process}
     for table in dict.fromkeys(system.tables.accept):
-        own = deployment._replace(expected=replace(deployment.expected, accepted=[(table.task, table.outcome)]))
+        own = deployment._replace(expected=replace(deployment.expected, accepted=_list_accepted_outcomes([table])))
         risks = tuple(dict.fromkeys(diagnosis for diagnosis, _prediction in list_accepted_predictions(own)))
-        yield Acceptance(table.task, table.outcome, table.reason, table.effects, table.task in names, risks)
+        yield Acceptance(
+            table.task, table.outcome, table.reason, table.effects, table.task in names, risks, before=table.before
+        )
+
+
+def _list_accepted_outcomes(tables: Sequence[Accept]) -> set[tuple[str, str]]:
+    """Return the task and outcome of the tables that also accept a risk of the settings: those without `before`."""
+    return {(table.task, table.outcome) for table in tables if not table.before}
 
 
 def _examine_queues(system: System, workers: Sequence[Worker]) -> Mapping[str, QueueWait]:
@@ -201,5 +212,5 @@ def _read_expectations(system: System) -> Expected:
         tasks=list(dict.fromkeys(filter(None, tasks))),
         queues=[put.queue] if put.task else [],
         consumer_timeout=app.consumer_timeout if app else CONSUMER_TIMEOUT,
-        accepted={(table.task, table.outcome) for table in system.tables.accept},
+        accepted=_list_accepted_outcomes(system.tables.accept),
     )

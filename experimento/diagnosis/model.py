@@ -8,6 +8,7 @@ from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.findings import OUTCOMES, RETRIED, Finding
 from experimento.causes.model import Fact
 from experimento.diagnosis.patch import Patch
+from experimento.diagnosis.source import SourceExcerpt
 from experimento.exits import Exit
 from experimento.proof.points import CrashRow, RequestEffect
 from experimento.proof.under_load import Proof, summarize_crashes
@@ -41,6 +42,7 @@ class Acceptance:
     count: int = 0  # of the crashed requests that it covered
     causes: tuple[Diagnosis, ...] = ()  # of their harm
     has_occurred: bool = False  # the task had this outcome, covered or not
+    before: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +55,7 @@ class DiagnosisReport:
     versions: Mapping[str, str]
     settings: Mapping[str, str]  # as Celery or Redis names and spells them
     risks: tuple[Risk, ...]
-    notes: tuple[Fact, ...] = ()  # limits of the evidence; `render.NOTES` has the sentences
+    notes: tuple[Fact, ...] = ()  # limits of the evidence; `risk_text.NOTES` has the sentences
     proofs: tuple[Proof, ...] = ()
     is_proved: bool = False  # made with `--prove`
     version: int = VERSION
@@ -64,6 +66,8 @@ class DiagnosisReport:
     acceptances: tuple[Acceptance, ...] = ()
     effects: int = 0  # that the agent recorded in one request
     request_effects: tuple[RequestEffect, ...] = ()  # the same effects in order, to draw the request
+    sources: tuple[SourceExcerpt, ...] = ()  # the application's code around the lines of the findings
+    unmatched: tuple[Fact, ...] = ()  # the file's entries that match nothing; `unmatched.SENTENCES` has the sentences
 
     @property
     def accepted_causes(self) -> set[Diagnosis]:
@@ -128,6 +132,11 @@ def judge_risks(report: DiagnosisReport) -> list[RiskVerdict]:
         verdicts.append(RiskVerdict(risk.diagnosis, RiskState.DEMONSTRATED if matches else state, risk, matches))
     verdicts += _judge_unpredicted(unmatched)
     return sorted(verdicts, key=lambda verdict: (not verdict.counts, list(RiskState).index(verdict.state)))
+
+
+def select_reported_verdicts(report: DiagnosisReport) -> list[RiskVerdict]:
+    """Return the verdicts that call for a change or for more evidence. The others are only limits."""
+    return [verdict for verdict in judge_risks(report) if verdict.counts or not verdict.risk]
 
 
 def choose_exit_code(report: DiagnosisReport) -> Exit:

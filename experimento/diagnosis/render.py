@@ -1,33 +1,44 @@
 """Build the document of a diagnosis and of its comparison with an earlier one, and render it in each format."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import NamedTuple
 
 from rich.console import Console
 
-from comun.config.durations import spoken
-from comun.i18n.figures import count, figure
+from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
-from experimento.causes.catalogue import SETTINGS, Diagnosis, respell_settings
+from experimento.causes.catalogue import Diagnosis, respell_settings
 from experimento.causes.findings import Finding, format_count, format_evidence, format_versions
-from experimento.causes.model import Fact
-from experimento.diagnosis import crash_table, history
-from experimento.diagnosis.acceptance_text import describe_acceptances
+from experimento.diagnosis import crash_table, history, unmatched
+from experimento.diagnosis.acceptance_text import build_offer, describe_acceptances
+from experimento.diagnosis.findings_text import build_findings
 from experimento.diagnosis.model import (
     ENDED_UNCOMMITTED,
     UNCRASHED,
     DiagnosisReport,
-    Risk,
     RiskState,
     RiskVerdict,
     choose_exit_code,
     judge_risks,
     judge_untriggered_cause,
+    select_reported_verdicts,
 )
 from experimento.diagnosis.patch_text import describe_patch
+from experimento.diagnosis.ranking import RankedFinding, rank_findings
+from experimento.diagnosis.risk_text import (
+    NOTES,
+    STATES,
+    explain_risk,
+    explain_test_outcome,
+    format_setting,
+    format_task_names,
+    is_patched,
+    label_texts,
+    quote,
+)
 from experimento.exits import Exit
 from experimento.judgement.wording import capitalise_first
 from experimento.output import junit, markup_renderers, terminal
@@ -55,67 +66,6 @@ from experimento.proof.wording import ABSENT
 from experimento.reports import page
 
 _TONES = {Exit.MET: Tone.GOOD, Exit.NOT_MET: Tone.BAD, Exit.INCONCLUSIVE: Tone.UNSURE}
-_LONGEST = 4_000  # characters of a sentence
-NOTES = {
-    "no_worker": N_("No hay ningún trabajador en marcha: estos son los últimos ajustes registrados."),
-    "broker_unread": N_("No se pudo leer el broker, así que no se conoce su persistencia: {why}"),
-    "persistence_unknown": N_("Redis no dice si tiene persistencia: hace falta permiso para INFO."),
-    "old_record": N_(
-        "Un trabajador no registra sus reintentos, sus opciones de transporte ni cómo escribe sus ajustes, así que no "
-        "se han examinado. Instale celery_accounting 1.6 o posterior y reinícielo."
-    ),
-    "unexplained_wait": SETTINGS["unexplained_wait"],
-    "journals_unread": N_("No se pudieron leer los diarios, así que no se conocen los tiempos de las tareas: {why}"),
-    "no_worker_process": N_(
-        "Ningún `[[process]]` del archivo es un trabajador en marcha, así que no se ha matado ninguno."
-    ),
-    "no_pauses": N_(
-        "{node} no admite pausas, así que se le ha matado bajo carga, en un momento que depende del azar. Para una "
-        "caída en cada paso, arránquelo con `CELERY_ACCOUNTING_PAUSES=1` y el celery_accounting de esta versión, o dé "
-        "a su `[[process]]` un `start` que herede el entorno."
-    ),
-    "response_waits": N_(
-        "La respuesta espera a sus tareas, así que no se pueden pausar: se ha matado bajo carga, en un momento que "
-        "depende del azar."
-    ),
-    "request_failed": N_("La petición no termina bien ni sin caídas, así que no se ha provocado ninguna."),
-    "not_crashed": N_("No se probaron las caídas de {tasks}."),
-    "not_planned": N_(
-        "Sin ninguna caída, porque no todas las peticiones la ejecutan a tiempo: {tasks}. Pruébela con una petición "
-        "que lo haga, o póngala en `[app] ignore` si no es de esta."
-    ),
-    "not_restored": N_(
-        "Se interrumpió mientras reponía los procesos: alguno puede seguir parado o con pausas. Lo repone la próxima "
-        "prueba, o `faults run`."
-    ),
-    "container_down": N_("No se pudo mirar dentro de un contenedor, así que falta su trabajador: {why}"),
-    "restart_differs": N_(
-        "Al reiniciarse, un trabajador volvió con otros ajustes ({settings}): su `start` o su código no son aquellos "
-        "con los que se arrancó. Los riesgos son de los ajustes anteriores, y las caídas de los nuevos."
-    ),
-    "late_web": N_(
-        "El efecto de `{where}` sigue a cada petición demasiado tarde para compararlo. Una caída del servidor web lo "
-        "perdería: páselo a una tarea, o ponga `ignore_effects = [{effect}]` en `[app]`."
-    ),
-    "late_unseen": N_(
-        "`{where}` hace algo que el agente no ve ({effect}) mucho después de cada respuesta. Una caída del servidor "
-        "web lo perdería: páselo a una tarea."
-    ),
-    "application_broken": N_(
-        "Tras una caída, las peticiones salen mal por sí solas, así que no se han provocado las demás. Repare los "
-        "datos que dejó, y repita la prueba."
-    ),
-    "proof_aborted": N_("La prueba no pudo seguir: {why}"),
-    "interrupted": N_("La prueba se interrumpió antes de terminar, o aún sigue en marcha."),
-}
-STATES = {
-    RiskState.DEMONSTRATED: N_("Demostrado"),
-    RiskState.OBSERVED: N_("Observado"),
-    RiskState.UNDECIDED: N_("Sin decidir"),
-    RiskState.UNTRIED: N_("Sin probar"),
-    RiskState.PREDICTED: N_("Riesgo"),
-    RiskState.NOT_SEEN: N_("No visto"),
-}
 COLUMNS = {
     "accepted": N_("Aceptadas"),
     "done": N_("Hechas"),
@@ -126,7 +76,6 @@ COLUMNS = {
     "unknown": N_("Sin saberse"),
 }
 _SEEN = (RiskState.DEMONSTRATED, RiskState.OBSERVED)
-_MAX_NAMES = 5  # tasks named per risk
 
 
 class VerdictText(NamedTuple):
@@ -141,21 +90,24 @@ class VerdictText(NamedTuple):
 
 
 def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, is_brief: bool = True) -> Document:
-    """Return the report. With `is_brief`, the text formats leave the harmless crashes to the page."""
-    verdicts = [verdict for verdict in judge_risks(report) if verdict.counts or not verdict.risk]
+    """Return the report. With `is_brief`, the text formats leave a proof's harmless crashes and limits to the page."""
+    findings = rank_findings(report)
     counts = _tabulate_faults(report)
     faults = Section(_("Peticiones durante cada fallo"), [counts] if counts.rows else [])
     settings = _make_table((_("Ajuste"), _("Valor")), report.settings.items())
-    unexamined = Bullets([*map(_quote, describe_patch(report, format_setting).unexamined)])
+    unexamined = Bullets([*map(quote, describe_patch(report, format_setting).unexamined)])
+    background = [
+        Section(_("Detalle de cada riesgo"), list(_build_details(report, is_brief=is_brief))),
+        Section(_("Límites de estos ajustes"), _build_limits(report)),
+    ]
     return [
-        _build_answer(report, verdicts),
+        _build_answer(report, build_findings(report, findings, is_brief=is_brief)),
         *_build_crashes(report, is_brief=is_brief),
         *([_build_comparison(before, report, is_brief=is_brief)] if before else []),
         OnPage([faults], [] if before else [faults]),  # the comparison has the same figures
-        Section(_("Detalle de cada riesgo"), list(_build_details(report, verdicts, is_brief=is_brief))),
-        _build_acceptances(report),
-        Section(_("Límites de estos ajustes"), _build_limits(report)),
+        OnPage(background, [] if is_brief and report.crashes else background),
         Section(_("No se examinó"), [unexamined]),
+        _build_acceptances(report, findings),
         OnPage([Details(_("Ajustes registrados"), [settings] if settings.rows else [])]),
     ]
 
@@ -192,57 +144,28 @@ FORMATS: dict[str, Callable[[DiagnosisReport, DiagnosisReport | None], str]] = {
 }
 
 
-def _quote(sentence: str) -> Text:
-    """Mark a sentence as untrusted, because it may contain the application's names and messages."""
-    return Untrusted(sentence, _LONGEST, has_code=True)
-
-
-def _label(rows: Iterable[tuple[str, str]]) -> list[Text]:
-    return [[Styled(f"{label}:", bold=True), " ", _quote(text)] for label, text in rows]
-
-
-def _build_answer(report: DiagnosisReport, verdicts: Sequence[RiskVerdict]) -> Answer:
+def _build_answer(report: DiagnosisReport, findings: Section) -> Answer:
     """Return what can go wrong, what to change, and the next step."""
     coverage = crash_table.describe_coverage(report.crashes, report.effects, report.unexamined)
-    notes = [_quote(_("Nota: {note}", note=note)) for note in _list_notes(report)]
+    notes = [quote(_("Nota: {note}", note=note)) for note in _list_notes(report)]
+    notes += [quote(format_setting(fact, unmatched.SENTENCES)) for fact in report.unmatched]
     blocks: Document = [
         Paragraph([*map(Untrusted, filter(None, (coverage, format_versions(report.versions))))], Emphasis.NOTE),
         Paragraph(notes, Emphasis.WARNING),
-        Section(_("Qué puede salir mal"), [Bullets([_summarize_verdict(report, verdict) for verdict in verdicts])]),
-        Section(_("Qué cambiar"), list(_build_changes(report, verdicts))),
-        Paragraph(_label([(_("Siguiente paso"), _choose_next_step(report))])),
+        findings,
+        Section(_("Qué cambiar"), list(_build_changes(report))),
+        Paragraph(label_texts([(_("Siguiente paso"), _choose_next_step(report))])),
     ]
-    headline = Untrusted(_format_verdict(report), _LONGEST)
+    headline = quote(_format_verdict(report))
     return Answer(_TONES[choose_exit_code(report)], headline, blocks, f"{clean(report.name)}: ")
 
 
-def _summarize_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> Item:
-    """Return a risk's state and title, why it happens, and what it did to the request."""
-    sentences = [explain_risk(verdict.risk)] if verdict.risk else []
-    if verdict.findings:
-        sentences += crash_table.describe_consequences(report.crashes, verdict.diagnosis)
-    title: Text = [Styled(_(STATES[verdict.state]), bold=True), " · ", verdict.diagnosis.title]
-    tone = Tone.BAD if verdict.state in _SEEN else Tone.UNSURE
-    return Item(title, [_quote(" ".join(sentences))] if sentences else [], tone)
-
-
-def _is_patched(report: DiagnosisReport, verdict: RiskVerdict) -> bool:
-    """Return whether the text to paste removes a risk."""
-    is_setting = verdict.risk is not None and not (verdict.risk.is_tradeoff or verdict.diagnosis.cause.is_observed)
-    return is_setting and bool(report.patch.snippets) and verdict.diagnosis not in report.patch.remaining
-
-
-def _build_changes(report: DiagnosisReport, verdicts: Sequence[RiskVerdict]) -> Iterator[Block]:
-    """Yield the text to paste, and then the remedy of each risk that it does not remove."""
+def _build_changes(report: DiagnosisReport) -> Iterator[Block]:
+    """Yield the text to paste."""
     patch = describe_patch(report, format_setting)
     for instruction, code in patch.snippets:
-        yield from (Paragraph([_quote(instruction)]), Code(code))
-    yield Paragraph([*map(_quote, patch.notes)])
-    titles: dict[tuple[tuple[str, str], ...], dict[str, None]] = {}  # several risks may share a remedy
-    for verdict in (verdict for verdict in verdicts if not _is_patched(report, verdict)):
-        titles.setdefault(tuple(_list_remedies(report, verdict)), {})[verdict.diagnosis.title] = None
-    for remedies, own_titles in titles.items():
-        yield Paragraph([Styled(_("Para «{risks}»:", risks="; ".join(own_titles)), bold=True), *_label(remedies)])
+        yield from (Paragraph([quote(instruction)]), Code(code))
+    yield Paragraph([*map(quote, patch.notes)])
 
 
 def _choose_next_step(report: DiagnosisReport) -> str:
@@ -269,11 +192,14 @@ def _build_crashes(report: DiagnosisReport, *, is_brief: bool) -> Document:
     if not (rows := report.crashes):
         return []
     table = crash_table.tabulate_crashes(rows)
-    remarks = Paragraph([*map(_quote, _list_crash_remarks(report))], Emphasis.NOTE)
+    remarks = Paragraph([*map(quote, _list_crash_remarks(report))], Emphasis.NOTE)
     drawing = crash_table.draw_request(rows, report.request_effects)
     is_folded = all(row.outcome is CrashOutcome.ONCE for row in rows if row.point == BASELINE)
     on_page = [*drawing, remarks, Details(_("Tabla de todas las caídas"), [table]) if drawing and is_folded else table]
-    as_text = [*(crash_table.tabulate_notable_crashes(rows) if is_brief else [table]), remarks]
+    if is_brief:
+        as_text = [*crash_table.tabulate_notable_crashes(rows), remarks]
+    else:
+        as_text = [crash_table.tabulate_crashes(rows, is_text=True), remarks]
     return [Section(crash_table.summarize_crashes(rows), [OnPage(on_page, as_text)])]
 
 
@@ -286,22 +212,21 @@ def _build_comparison(before: DiagnosisReport, report: DiagnosisReport, *, is_br
     return Section(title, tables or [Paragraph([_("No cambió nada.")])])
 
 
-def _build_details(report: DiagnosisReport, verdicts: Sequence[RiskVerdict], *, is_brief: bool) -> Iterator[Section]:
+def _build_details(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Section]:
     """Yield a section of details for each risk. The first section of each cause has the cause's code as its anchor."""
     anchors = set()
-    for verdict in verdicts:
+    for verdict in select_reported_verdicts(report):
         cause = verdict.diagnosis
-        is_patched = _is_patched(report, verdict)
-        remedies = list(_list_remedies(report, verdict)) if is_patched else []
-        if is_brief and not report.proofs:  # leave out what the table of crashes and the text to paste already say
-            omitted = [finding for _proof, finding in verdict.findings if is_patched or _names_effects(finding)]
-            rows = [*_list_evidence(report, verdict, omitted), *remedies[1::2]]  # only the prices
-        else:
-            rows = [*_list_evidence(report, verdict), *remedies]
+        remedies = list(_list_remedies(report, verdict))
+        prices = remedies[1::2]
+        has_patch = is_patched(report, verdict)
+        # The findings already name the effects, and give each remedy that is not a text to paste.
+        omitted = [finding for _proof, finding in verdict.findings if _names_effects(finding)]
+        rows = [*_list_evidence(report, verdict, omitted), *(remedies if has_patch and not is_brief else prices)]
         link = Paragraph([Styled(_("Documentación de Celery"), link=cause.link)] if cause.link else [], Emphasis.NOTE)
         yield Section(
             capitalise_first(cause.title),
-            [Bullets(_label(rows)), OnPage([link])],
+            [Bullets(label_texts(rows)), OnPage([link])],
             anchor="" if cause in anchors else cause.value,
         )
         anchors.add(cause)
@@ -311,12 +236,15 @@ def _names_effects(finding: Finding) -> bool:
     return any(fact.code.removeprefix("effect_") in tuple(Deviation) for fact in finding.evidence)
 
 
-def _build_acceptances(report: DiagnosisReport) -> Section:
-    text = describe_acceptances(report)
-    blocks: list[Block] = [Bullets([*map(_quote, text.tables)])]
-    for instruction, table in text.offers:
-        blocks += [Paragraph([_quote(instruction)]), Code(table, "toml")]
-    return Section(_("Resultados aceptados") if text.tables else _("Aceptar un resultado"), blocks)
+def _build_acceptances(report: DiagnosisReport, findings: Sequence[RankedFinding]) -> Section:
+    """List the file's tables, and the table for each finding. A page has the latter inside the finding."""
+    tables = describe_acceptances(report)
+    offers: list[Block] = []
+    for number, finding in enumerate(findings, start=1):
+        if finding.offer:
+            offers += build_offer(number, finding.offer)
+    title = _("Resultados aceptados") if tables else _("Aceptar un resultado")
+    return Section(title, [Bullets([*map(quote, tables)]), OnPage([], offers)])
 
 
 def _build_limits(report: DiagnosisReport) -> Document:
@@ -327,10 +255,10 @@ def _build_limits(report: DiagnosisReport) -> Document:
         for verdict in judge_risks(report)
         if verdict.risk and not verdict.counts and verdict.risk.fact.code not in changed
     ]
-    items = [_quote(explain_risk(verdict.risk)) for verdict in limits if verdict.risk]
-    items += _label((_("Con los ajustes nuevos"), text) for text in describe_patch(report, format_setting).prices)
+    items = [quote(explain_risk(verdict.risk)) for verdict in limits if verdict.risk]
+    items += label_texts((_("Con los ajustes nuevos"), text) for text in describe_patch(report, format_setting).prices)
     remedies = [
-        Item(verdict.diagnosis.title, _label([*_list_evidence(report, verdict), *_list_remedies(report, verdict)]))
+        Item(verdict.diagnosis.title, label_texts([*_list_evidence(report, verdict), *_list_remedies(report, verdict)]))
         for verdict in limits
     ]
     return [Bullets(items), OnPage([Details(_("Cómo reducir estos límites"), [Bullets(remedies)])])]
@@ -339,13 +267,12 @@ def _build_limits(report: DiagnosisReport) -> Document:
 def render_junit(report: DiagnosisReport) -> str:
     """Return JUnit XML with a test case per crash, risk and note. The results agree with the exit code."""
     cases = list(crash_table.list_crash_cases(report.crashes, report.names))
-    for verdict in judge_risks(report):
+    for verdict in select_reported_verdicts(report):
         entry = _describe_verdict(report, verdict)
         details = "\n".join(f"{label}: {text}" for label, text in entry.rows)
-        if verdict.counts or not verdict.risk:
-            cases.append(junit.Case(entry.title, "failure" if verdict.counts else "skipped", entry.label, details))
+        cases.append(junit.Case(entry.title, "failure" if verdict.counts else "skipped", entry.label, details))
     cases += [junit.Case(note, "skipped", note) for note in _list_notes(report)]
-    cases += [junit.Case(f"[[accept]] {line}") for line in describe_acceptances(report).tables]
+    cases += [junit.Case(f"[[accept]] {line}") for line in describe_acceptances(report)]
     if not any(case.result for case in cases):
         is_met = choose_exit_code(report) is Exit.MET
         cases.append(junit.Case(format_headline(report), None if is_met else "skipped"))
@@ -496,38 +423,3 @@ def _format_verdict(report: DiagnosisReport) -> str:
     return ngettext(
         "{risks}, {n} demostrado", "{risks}, {n} demostrados", demonstrated, risks=risks, n=count(demonstrated)
     )
-
-
-def explain_risk(risk: Risk) -> str:
-    return format_setting(risk.fact, SETTINGS)
-
-
-def format_setting(fact: Fact, sentences: Mapping[str, str]) -> str:
-    """Return a fact's sentence, or its code if only a later release knows it. Numbers are durations in seconds."""
-    values = {
-        name: clean(value, 2_000) if isinstance(value, str) else spoken(value) if value >= 60 else f"{figure(value)} s"
-        for name, value in fact.values.items()
-    }
-    return _(sentences[fact.code], **values) if fact.code in sentences else clean(fact.code)
-
-
-def format_task_names(tasks: Sequence[str]) -> str:
-    names = ", ".join(f"`{clean(name, 200)}`" for name in tasks[:_MAX_NAMES])
-    return f"{names} {_('y {n} más', n=count(len(tasks) - _MAX_NAMES))}" if len(tasks) > _MAX_NAMES else names
-
-
-def explain_test_outcome(report: DiagnosisReport, risk: Risk, state: RiskState) -> str:
-    """Explain a state other than demonstrated; empty if nothing was tried."""
-    trial = risk.diagnosis.cause.trial
-    faults = ", ".join(f"`{proof.fault}`" for proof in report.all_proofs if proof.trial is trial)
-    if state is RiskState.NOT_SEEN:
-        unseen = _("No apareció con {faults}. Los ajustes siguen permitiéndolo.", faults=faults)
-        is_accepted = any(risk.diagnosis in table.causes for table in report.acceptances)
-        return _("Solo apareció en resultados aceptados.") if is_accepted else unseen
-    if state is RiskState.UNDECIDED:
-        return _("Tras {faults} quedaron peticiones sin terminar o sin explicar.", faults=faults)
-    if state is not RiskState.UNTRIED or any(note.code in ("request_failed", "proof_aborted") for note in report.notes):
-        return ""
-    if faults or report.is_interrupted:  # the file may well have the process
-        return _("No se pudo inyectar {faults}.", faults=faults) if faults else _(NOTES["interrupted"])
-    return _(trial.spec.untried_hint)

@@ -218,6 +218,7 @@ class EffectJudge:
             effect.target,
             effect.where,
             effect.site,
+            follows_lock=bool(earlier) and all(map(_sets_key, earlier)),
             occurrence=operation.occurrence,
             number=len(earlier) + 1,
             follows_early_publication=effect.site in uncommitted_sites,
@@ -494,6 +495,10 @@ def _list_publications(operations: Iterable[Operation]) -> list[Effect]:
 
 def _count_runs(probe: Probe, tasks: Collection[str]) -> Counter[str]:
     return Counter(event.name for event in probe.new_events if event.kind == Kind.STARTED and event.task in tasks)
+
+
+def _sets_key(operation: Operation) -> bool:
+    return all(effect.kind is EffectKind.REDIS and "SET" in effect.target.split()[0] for effect in operation.effects)
 
 
 def _is_cache(operation: Operation) -> bool:

@@ -154,6 +154,8 @@ def _explain_missing(point: CrashPoint, missing: Sequence[EffectDifference]) -> 
     cause = effects.SPLIT_REQUEST if is_web else effects.HALF_DONE
     if is_web and point.effect and point.effect.follows_early_publication:
         remedy = PUBLISH_ON_COMMIT
+    elif not is_web and point.effect and point.effect.follows_lock:
+        remedy = effects.OUTLAST_LOCK
     else:
         remedy = effects.advise_on_loss(missing[0].kind, is_web=is_web)
     case = cause.blame(*_describe_differences(missing), remedy=remedy)

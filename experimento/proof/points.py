@@ -89,6 +89,7 @@ class NextEffect:
     follows_early_publication: bool = False  # it is the commit of a transaction that has published a task
     caller: str = ""  # the calling line, if `where` is in a helper that has several callers
     own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
+    follows_lock: bool = False  # so far, the run has only set keys in Redis
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,6 +170,11 @@ BASELINE = CrashPoint("", CrashStep.NONE, Trial.BASELINE)
 def name_effect(kind: str, target: str) -> str:
     """Return an effect as the experiment file lists it. A mail server's address differs between environments."""
     return str(kind) if kind == EffectKind.MAIL else f"{kind} {target}".strip()
+
+
+def list_lines(effect: EffectDifference | NextEffect | RequestEffect) -> list[str]:
+    """Return the source lines of an effect from the outside in: the task's own line, and then its helpers'."""
+    return [line for line in dict.fromkeys((effect.own_line, effect.caller, effect.where)) if line]
 
 
 def merge_findings(findings: Sequence[Finding]) -> list[Finding]:

@@ -32,6 +32,11 @@ _EFFECTS = {
     EffectKind.CONNECTION: N_("conexión con {target}"),
     EffectKind.PROCESS: N_("proceso hijo {target}"),
 }
+_DOUBTFUL_DEVIATIONS = {
+    Deviation.UNSEEN: N_("no se ve: {effect}"),
+    Deviation.UNEXPECTED: N_("solo tras la caída: {effect}"),
+    Deviation.ALTERED: N_("con otro contenido: {effect}"),
+}
 _DOUBTS = {
     Doubt.DATABASE: N_("sus filas no se pueden leer con esta base de datos o conexión"),
     Doubt.REFUSED: N_("la base de datos rechazó la lectura de sus filas; pruebe con GRANT SELECT"),
@@ -107,32 +112,33 @@ def list_main_differences(row: CrashRow) -> list[str]:
 
 def format_difference(difference: EffectDifference) -> str:
     """Return what happened to an effect and its source line, such as "mail sent twice, shop/tasks.py:41"."""
-    effect = _name_effect(difference.kind, difference.target)
+    place = _format_source_line(difference.where, difference.caller) or clean(difference.task, 200)
+    return f"{describe_difference(difference)}, {place}"
+
+
+def describe_difference(difference: EffectDifference) -> str:
+    """Return what happened to an effect, such as "mail sent twice"."""
+    effect = describe_effect(difference.kind, difference.target)
     if difference.doubt:
         reason = _(_DOUBTS[difference.doubt])
         effect = f"{effect} ({reason})"
-    if difference.deviation is Deviation.UNSEEN:
-        text = _("no se ve: {effect}", effect=effect)
-    elif difference.deviation is Deviation.UNEXPECTED:
-        text = _("solo tras la caída: {effect}", effect=effect)
-    elif difference.deviation is Deviation.ALTERED:
-        text = _("con otro contenido: {effect}", effect=effect)
-    elif not difference.count:
-        text = _("falta {effect}", effect=effect)
-    elif difference.count != 2 or difference.expected != 1:
+    if difference.deviation in _DOUBTFUL_DEVIATIONS:
+        return _(_DOUBTFUL_DEVIATIONS[difference.deviation], effect=effect)
+    if not difference.count:
+        return _("falta {effect}", effect=effect)
+    if not difference.expected:
+        return _("{effect} que solo hace una repetición", effect=effect)
+    if difference.count != 2 or difference.expected != 1:
         numbers = {"n": count(difference.count), "expected": count(difference.expected)}
-        text = _("{effect}: {n} en vez de {expected}", effect=effect, **numbers)
-    elif difference.kind is EffectKind.MAIL:
-        text = _("correo enviado dos veces")
-    else:
-        text = _("{effect} dos veces", effect=effect)
-    place = _format_source_line(difference.where, difference.caller) or clean(difference.task, 200)
-    return f"{text}, {place}"
+        return _("{effect}: {n} en vez de {expected}", effect=effect, **numbers)
+    if difference.kind is EffectKind.MAIL:
+        return _("correo enviado dos veces")
+    return _("{effect} dos veces", effect=effect)
 
 
 def format_effect(effect: NextEffect | RequestEffect) -> str:
     """Return an effect and its source line, such as "write to orders, shop/tasks.py:41"."""
-    name = _name_effect(effect.kind, effect.target)
+    name = describe_effect(effect.kind, effect.target)
     line = _format_source_line(effect.where, effect.caller)
     return f"{name}, {line}" if line else name
 
@@ -143,7 +149,10 @@ def _format_source_line(where: str, caller: str) -> str:
     return clean(where, 300)
 
 
-def _name_effect(kind: EffectKind, target: str) -> str:
+def describe_effect(kind: EffectKind, target: str) -> str:
+    """Name an effect without its source line, such as "write to orders"."""
+    if kind is EffectKind.SQL and target == "*":  # such as `SELECT credit(17)`
+        return _("escritura SQL")
     if kind not in _EFFECTS:  # a new kind needs no text of its own
         return f"{kind} {clean(target, 120)}"
     return _(_EFFECTS[kind], target=clean(target, 120))

@@ -43,6 +43,7 @@ from experimento.system.values import (
 )
 
 MARK = "{id}"  # placeholder for the request id in requests and witness queries
+ANY_CRASH = "*"  # in the `before` of an `[[accept]]` table
 DEFAULT_BROKER = "${BROKER_URL:-redis://127.0.0.1:6379/0}"
 WITNESS_KINDS = ("command", "file", "sql", "redis", "url", "ledger", "result_backend")
 _ONLY_FOR = {  # key of a witness → the kinds that use it
@@ -60,8 +61,8 @@ _Sigterm = Literal["top", "all"]
 _Harm = Literal["lost", "failed", "effect_twice"]
 
 
-def _spell_effects(effects: tuple[str, ...]) -> tuple[str, ...]:
-    kinds = [kind.value for kind in EffectKind if kind.is_seen]
+def _spell_effects(effects: tuple[str, ...], *, with_unseen: bool = False) -> tuple[str, ...]:
+    kinds = [kind.value for kind in EffectKind if kind.is_seen or with_unseen]
     spelled = []
     for effect in effects:
         kind, *target = effect.split() or [""]
@@ -71,6 +72,10 @@ def _spell_effects(effects: tuple[str, ...]) -> tuple[str, ...]:
                                effect=effect, kinds=", ".join(kinds)))  # fmt: skip
         spelled.append(" ".join([kind.lower(), *target]))
     return tuple(spelled)
+
+
+def _spell_crashes(effects: tuple[str, ...]) -> tuple[str, ...]:
+    return effects if effects == (ANY_CRASH,) else _spell_effects(effects, with_unseen=True)
 
 
 Effects = Annotated[tuple[str, ...], AfterValidator(_spell_effects)]
@@ -357,6 +362,8 @@ class Accept(Table):
     """Why it is acceptable. It must not be empty."""
     effects: Effects = ()
     """The effects that it covers, each as a kind (`mail`) or a kind and a target (`sql shop_order`). Default: one."""
+    before: Annotated[tuple[str, ...], AfterValidator(_spell_crashes)] = ()
+    """Limits it to the crashes just before these effects, or `["*"]` for any. It then adds up with no other table."""
 
     @field_validator("task", "reason")
     @classmethod

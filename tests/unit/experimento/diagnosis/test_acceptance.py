@@ -1,5 +1,6 @@
 """`[[accept]]` on constructed rows."""
 
+import re
 from dataclasses import replace
 from xml.etree import ElementTree as ET
 
@@ -12,10 +13,10 @@ from experimento.causes.findings import Finding, to_document
 from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis import history, render
-from experimento.diagnosis.acceptance import apply_acceptances, list_offers
-from experimento.diagnosis.acceptance_text import describe_acceptances
+from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.model import Acceptance, Risk, choose_exit_code
 from experimento.diagnosis.planning import plan_patch
+from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.risks import list_risks
 from experimento.exits import Exit
 from experimento.journal.workers import TaskSettings
@@ -28,6 +29,8 @@ from tests.unit.experimento.diagnosis.test_reports import report, text_of
 from tests.unit.experimento.diagnosis.test_risks import LATE
 
 MAIL, SQL, DRIVER = "mail smtp:25", "sql shop_order", "driver psycopg2"
+PING = "http POST stats.test/ping"
+CHARGE = "http POST bank.test/charges"
 
 
 def effect(text, deviation=Deviation.REPEATED, task="work"):
@@ -62,7 +65,11 @@ def judged(rows, *tables, **more):
 def read_tables(tmp_path, text):
     (tmp_path / "experiment.toml").write_text(f'name = "a"\n[put]\nurl = "http://localhost/"\n{text}\n')
     tables = read_system(tmp_path / "experiment.toml", {}.get).tables.accept
-    return [Acceptance(table.task, table.outcome, table.reason, table.effects) for table in tables]
+    return [Acceptance(table.task, table.outcome, table.reason, table.effects, before=table.before) for table in tables]
+
+
+def list_printed_tables(diagnosis):
+    return re.findall(r'(?ms)^\[\[accept]]\n.*?^reason = ""$', text_of(diagnosis))
 
 
 LOST = accept(outcome="lost")
@@ -83,6 +90,15 @@ TWO_TASKS = row(effect(MAIL), effect(MAIL, task="next"), findings=(harm(), harm(
         ([row(effect(MAIL), effect(SQL))], [accept("mail")], Exit.NOT_MET),
         ([row(effect(SQL))], [accept("sql shop_invoice")], Exit.NOT_MET),
         ([row()], [accept("mail")], Exit.NOT_MET),  # only a witness saw it
+        # A kind stands for one line of a repeat, and for any number of missing writes.
+        ([row(effect(PING))], [accept("http")], Exit.MET),
+        ([row(effect(PING)), row(effect(CHARGE))], [accept("http")], Exit.NOT_MET),
+        ([row(effect(PING), effect(CHARGE))], [accept("http")], Exit.NOT_MET),
+        ([row(effect(PING), effect(CHARGE))], [accept("http", "http")], Exit.MET),
+        ([row(effect(PING), effect(CHARGE))], [accept("http"), accept(CHARGE)], Exit.MET),
+        ([row(effect(SQL), effect("sql audit"))], [accept("sql")], Exit.NOT_MET),
+        ([row(effect(MAIL), effect("mail other:25"))], [accept("mail")], Exit.NOT_MET),
+        ([loss(SQL, "sql audit")], [accept("sql", outcome="lost")], Exit.MET),
         # A second harm in the row.
         ([TWO_TASKS], [accept()], Exit.NOT_MET),
         ([TWO_TASKS], [accept(), accept(task="next")], Exit.MET),
@@ -144,7 +160,7 @@ def test_an_accepted_row_stays_in_every_report_with_its_reason(tmp_path):
 def test_the_printed_tables_cover_the_harm_once_they_have_a_reason(tmp_path, written):
     rows = [row(effect(MAIL)), TWO_TASKS, row(effect('file ${out}/"*".pdf')), row()]
     diagnosis = judged(rows, *written)
-    pasted = "\n".join(table for _instruction, table in describe_acceptances(diagnosis).offers)
+    pasted = "\n".join(list_printed_tables(diagnosis))
     assert text_of(diagnosis).count('task = "next"') == 1
     assert ("enumérelos en `effects`" in text_of(diagnosis)) is bool(written)
     with pytest.raises(ConfigurationError, match=r"reason.*en blanco"):
@@ -173,6 +189,7 @@ def test_a_table_that_was_not_needed_is_remarked_on_only_after_a_whole_proof():
         ('outcome = "lost"\nreason = " "', "en blanco"),
         ('outcome = "lost"\nreason = "r"\neffects = ["email"]', "sql, mail, http"),
         ('outcome = "lost"\nreason = "r"\neffects = ["mail shop/tasks.py:41"]', "nunca una línea"),
+        ('outcome = "lost"\nreason = "r"\nbefore = ["shop/tasks.py:41"]', "nunca una línea"),
         ('outcome = "lost"\nreason = "r"\neffect = ["mail"]', "effects"),
     ],
 )
@@ -210,4 +227,4 @@ def test_an_accepted_mail_does_not_cover_a_second_line_that_mails_twice(effects,
     table = Acceptance("work", "effect_twice", "Better twice", effects)
     judged = apply_acceptances(replace(report(), risks=(), is_proved=True, crashes=rows, acceptances=(table,)))
     assert choose_exit_code(judged) == code
-    assert [offer.effects for offer in list_offers(judged)] == [("mail",) * (2 - len(effects))] * code
+    assert [finding.offer.effects for finding in rank_findings(judged)] == [("mail",) * (2 - len(effects))] * code

@@ -1,0 +1,256 @@
+"""Put the ranked findings into words: what each does, at which lines, and its remedy."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from textwrap import dedent
+
+from celery_accounting.effects.record import EffectKind
+from comun.i18n.figures import count
+from comun.i18n.language import N_, _, ngettext
+from comun.text import clean
+from experimento.causes.catalogue import Remedy, respell_settings
+from experimento.causes.findings import format_count, format_fact
+from experimento.diagnosis.acceptance_text import build_offer
+from experimento.diagnosis.harms import LATE, Harm
+from experimento.diagnosis.model import DiagnosisReport, RiskState
+from experimento.diagnosis.ranking import RankedFinding, list_leftovers, rank_kind
+from experimento.diagnosis.risk_text import STATES, explain_risk, is_patched, label_texts, quote
+from experimento.diagnosis.source import SourceExcerpt
+from experimento.output.document import (
+    Bullets,
+    Details,
+    Document,
+    Item,
+    Listing,
+    OnPage,
+    Paragraph,
+    Section,
+    Styled,
+    Text,
+    Tone,
+)
+from experimento.proof.points import Deviation, EffectDifference, RequestEffect, list_lines
+from experimento.proof.wording import describe_difference, describe_effect
+
+# What fits on about one screen of a terminal.
+_FULL_FINDINGS = 3  # the later ones have no explanation and no source
+_EFFECTS_OF_FULL_FINDING = 6
+_EFFECTS_OF_SHORT_FINDING = 2
+_ERROR_FACTS = ("row_missing", "rerun_failed", "later_failed")  # they quote the application's error
+
+
+def build_findings(report: DiagnosisReport, findings: Sequence[RankedFinding], *, is_brief: bool) -> Section:
+    """Return the findings and then the leftovers. With `is_brief`, the text formats shorten all but the worst."""
+    writer = _FindingWriter(report, findings)
+    numbered = list(enumerate(findings, start=1))
+    sections = [writer.build_section(number, finding) for number, finding in numbered]
+    items = [writer.build_item(number, finding, is_brief=is_brief) for number, finding in numbered]
+    if leftovers := list_leftovers(report):
+        item = _describe_leftovers(len(findings) + 1, leftovers)
+        items.append(item)
+        sections.append(Section(item.text, [Bullets(item.children)], item.tone))
+    return Section(_("Qué puede salir mal"), [OnPage(sections, [Bullets(items)])])
+
+
+class _FindingWriter:
+    def __init__(self, report: DiagnosisReport, findings: Sequence[RankedFinding]) -> None:
+        self._report = report
+        self._findings = findings
+        self._excerpts = {excerpt.where: excerpt for excerpt in report.sources}
+
+    def build_section(self, number: int, finding: RankedFinding) -> Section:
+        """Return a finding for the page, with all its source lines, its price and its table."""
+        lines_of_effects = [line for effect in finding.effects for line in list_lines(effect)[:1]]
+        listings = self._list_source(finding.places)
+        other_listings = self._list_source([line for line in lines_of_effects if line not in finding.places])
+        remedies = [(_("Remedio"), _("Pegue las líneas de «Qué cambiar»."))] if self._is_patched(finding) else []
+        for remedy in self._list_remedies(finding):
+            remedies += [(_("Remedio"), self._format_remedy(remedy)), (_("Precio"), remedy.price)]
+        blocks: Document = [
+            Paragraph(_explain(finding)),
+            Bullets([quote(_format_difference(effect)) for effect in finding.effects]),
+            *listings[:2],
+            Paragraph(label_texts(remedies)),
+            Details(_("Código de cada efecto"), [*listings[2:], *other_listings]),
+            Details(_("Aceptar solo este resultado"), build_offer(number, finding.offer) if finding.offer else []),
+        ]
+        return Section(self._make_title(number, finding), blocks, _choose_tone(finding))
+
+    def build_item(self, number: int, finding: RankedFinding, *, is_brief: bool) -> Item:
+        """Return a finding for the text formats."""
+        is_short = is_brief and number > _FULL_FINDINGS and bool(finding.effects)
+        children: list[Text | Listing] = [] if is_short else [*_explain(finding)]
+        if is_brief:
+            limit = _EFFECTS_OF_SHORT_FINDING if is_short else _EFFECTS_OF_FULL_FINDING
+            effects = _summarize_effects(finding, limit)
+        else:
+            effects = [_format_difference(effect) for effect in finding.effects]
+        children += [["· ", quote(effect)] for effect in effects]
+        if not is_short:
+            children += self._list_source(finding.places, context=1)[:1]
+        children += label_texts(
+            (_("Remedio"), text) for text in self._list_remedy_texts(number, finding, is_brief=is_brief)
+        )
+        return Item(self._make_title(number, finding), children, _choose_tone(finding))
+
+    def _make_title(self, number: int, finding: RankedFinding) -> Text:
+        causes = "; ".join(dict.fromkeys(verdict.diagnosis.title for verdict in finding.verdicts))
+        title: list[Text] = [Styled(_(STATES[finding.state]), bold=True), " · ", causes]
+        if finding.offer and not finding.harms[0].trial.hits_web:
+            title.append(quote(f": `{clean(finding.offer.task, 200)}`"))
+        return [f"{number}. ", title] if self._report.is_proved else title
+
+    def _list_source(self, places: Sequence[str], context: int = 2) -> list[Listing]:
+        excerpts = [self._excerpts[place] for place in dict.fromkeys(places) if place in self._excerpts]
+        return [_to_listing(excerpt, context) for excerpt in excerpts]
+
+    def _is_patched(self, finding: RankedFinding) -> bool:
+        return all(is_patched(self._report, verdict) for verdict in finding.verdicts)
+
+    def _list_remedies(self, finding: RankedFinding) -> list[Remedy]:
+        """Return a finding's remedies; none if the text to paste removes it."""
+        if self._is_patched(finding):
+            return []
+        verdict = finding.verdicts[0]
+        if verdict.risk and (verdict.diagnosis.cause.is_observed or not finding.harms):
+            return [verdict.risk.remedy]
+        return list(dict.fromkeys(harm.finding.remedy for harm in finding.harms))
+
+    def _list_remedy_texts(self, number: int, finding: RankedFinding, *, is_brief: bool) -> Iterator[str]:
+        """Yield a finding's remedies. With `is_brief`, refer to an earlier finding that has the same one."""
+        is_numbered = self._report.is_proved
+        if is_numbered and self._is_patched(finding):
+            yield _("Pegue las líneas de «Qué cambiar».")
+        for remedy in self._list_remedies(finding):
+            first = 1 + [remedy in self._list_remedies(other) for other in self._findings].index(True)
+            if is_brief and is_numbered and first < number:
+                yield _("El mismo que en {n}.", n=first)
+            else:
+                yield self._format_remedy(remedy)
+
+    def _format_remedy(self, remedy: Remedy) -> str:
+        return respell_settings(remedy.text, self._report.names)
+
+
+def _choose_tone(finding: RankedFinding) -> Tone:
+    return Tone.BAD if finding.state in (RiskState.DEMONSTRATED, RiskState.OBSERVED) else Tone.UNSURE
+
+
+def _explain(finding: RankedFinding) -> list[Text]:
+    """Say in one paragraph why a finding happens, and what it did to the requests."""
+    sentences = [_describe_failure_without_crash(harm) for harm in finding.harms if not harm.trial.is_fault]
+    risk = finding.verdicts[0].risk
+    if risk and not (risk.is_tradeoff and finding.effects):
+        sentences.append(explain_risk(risk))
+    sentences += _describe_consequences([harm for harm in finding.harms if harm.trial.is_fault])
+    sentences += _describe_gaps(finding)
+    sentences += _list_evidence(finding)
+    return [quote(" ".join(dict.fromkeys(sentences)))] if sentences else []
+
+
+def _describe_failure_without_crash(harm: Harm) -> str:
+    outcome = format_count(harm.finding)
+    total = harm.row.uncrashed_requests if harm.row else 0
+    if total > 1:
+        return _("Sin ninguna caída, de {n} peticiones: {outcome}.", n=count(total), outcome=outcome)
+    return _("Sin ninguna caída: {outcome}.", outcome=outcome)
+
+
+def _describe_consequences(harms: Sequence[Harm]) -> Iterator[str]:
+    """Say what some faults did to the request, as its customer would see it."""
+    crashes = defaultdict(set)
+    requests_under_load = Counter[str]()
+    for harm in harms:
+        consequence = _(_choose_consequence(harm))
+        if harm.row:
+            crashes[consequence].add(harm.row.point)
+        else:
+            requests_under_load[consequence] += harm.finding.count
+    for text, points in crashes.items():
+        yield ngettext("{harm} en {n} caída.", "{harm} en {n} caídas.", len(points), harm=text, n=count(len(points)))
+    for text, number in requests_under_load.items():
+        yield ngettext("{harm} {n} vez bajo carga.", "{harm} {n} veces bajo carga.", number, harm=text, n=count(number))
+
+
+def _choose_consequence(harm: Harm) -> str:
+    if harm.is_loss and harm.row and harm.row.is_only_in_records:
+        return N_("Todos los efectos ocurren, pero Celery no registra el éxito de la tarea")
+    if harm.is_loss:
+        return N_("La petición queda sin terminar")
+    if harm.is_repeat:
+        return N_("Un efecto ocurre dos veces")
+    return N_("La petición termina tarde") if harm.finding.outcome == LATE else N_("El resultado queda sin decidir")
+
+
+def _describe_gaps(finding: RankedFinding) -> Iterator[str]:
+    """Say where a task has to die for a repeat, if only one moment causes it."""
+    gaps = {harm.gap for harm in finding.harms}
+    if len(gaps) == 1 and finding.harms[0].is_repeat and (gap := gaps.pop()):
+        yield _("Solo ocurre si la caída llega justo antes de: {effect}.", effect=describe_effect(gap.kind, gap.target))
+
+
+def _list_evidence(finding: RankedFinding) -> list[str]:
+    """Return one example of each fact that the settings and the effects do not already give."""
+    has_risk = finding.verdicts[0].risk is not None
+    sentences: dict[str, str] = {}
+    for harm in finding.harms:
+        for fact in harm.finding.evidence:
+            is_listed = fact.code.startswith("effect_") and bool(harm.effects)
+            if fact.code in _ERROR_FACTS or not (has_risk or is_listed):
+                sentences.setdefault(fact.code, format_fact(fact))
+    return [sentence for sentence in sentences.values() if sentence]
+
+
+def _summarize_effects(finding: RankedFinding, limit: int) -> list[str]:
+    """Give a line to the `limit` worst effects, and name the others without their source lines."""
+    direct = [effect for effect in finding.effects if not _is_only_a_consequence(effect, finding.harms)]
+    worst = sorted(direct or finding.effects, key=lambda effect: rank_kind(effect.kind))[:limit]
+    lines = [_format_difference(effect) for effect in finding.effects if effect in worst]
+    others = [describe_effect(effect.kind, effect.target) for effect in finding.effects if effect not in worst]
+    if others:
+        lines.append(_("también: {effects}", effects="; ".join(dict.fromkeys(others))))
+    return lines
+
+
+def _is_only_a_consequence(effect: EffectDifference, harms: Sequence[Harm]) -> bool:
+    """Return whether an effect is missing only in crashes after which its task was never published."""
+    if effect.deviation is not Deviation.MISSING:
+        return False
+    for harm in harms:
+        unpublished = {other.target for other in harm.effects if other.kind is EffectKind.PUBLISH and not other.count}
+        if effect in harm.effects and effect.task not in unpublished:
+            return False
+    return True
+
+
+def _format_difference(difference: EffectDifference) -> str:
+    text = describe_difference(difference)
+    if difference.changed not in ((), (difference.target,)):
+        text += f" ({clean(', '.join(difference.changed), 300)})"
+    return f"{text}, {_format_lines(difference)}"
+
+
+def _format_lines(effect: EffectDifference | RequestEffect) -> str:
+    return clean(" → ".join(list_lines(effect)) or effect.task, 300)
+
+
+def _describe_leftovers(number: int, files: Sequence[RequestEffect]) -> Item:
+    title: Text = [f"{number}. ", Styled(_("Resto"), bold=True), " · ", _("una caída deja un archivo suelto")]
+    advice = _(
+        "El cliente recibe un error y no se pierde trabajo, así que la prueba no falla por esto. Si ocupan demasiado, "
+        "borre de vez en cuando los archivos que ninguna fila nombra."
+    )
+    lines = [quote(f"`{clean(file.target, 200)}`, {_format_lines(file)}") for file in files]
+    return Item(title, [*lines, advice], Tone.NEUTRAL)
+
+
+def _to_listing(excerpt: SourceExcerpt, context: int) -> Listing:
+    """Return a line of code with up to `context` lines on each side, without blank lines and common indentation."""
+    marked = int(excerpt.where.rpartition(":")[2])
+    lines = {
+        number: line
+        for number, line in enumerate(excerpt.lines, start=excerpt.first_line)
+        if abs(number - marked) <= context and line.strip()
+    }
+    texts = dedent("\n".join(lines.values())).split("\n")
+    return Listing(excerpt.where, dict(zip(lines, texts, strict=False)), marked)

@@ -1,0 +1,230 @@
+"""Group the risks and harms of a diagnosis into one finding for each thing to fix, and put the worst first."""
+
+from collections import defaultdict
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from enum import IntEnum, auto
+from typing import NamedTuple
+
+from celery_accounting.effects.record import EffectKind
+from experimento.causes.catalogue import Diagnosis, Remedy
+from experimento.causes.effects import OUTLAST_LOCK, advise_on_repeat
+from experimento.causes.trials import Trial
+from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
+from experimento.diagnosis.acceptance import Coverage, Offer
+from experimento.diagnosis.harms import INCOMPLETE, Harm, list_harms
+from experimento.diagnosis.model import DiagnosisReport, RiskState, RiskVerdict, choose_risk, select_reported_verdicts
+from experimento.proof.points import EffectDifference, RequestEffect, list_lines, name_effect
+
+_COSTLIEST_FIRST = (EffectKind.HTTP, EffectKind.MAIL, EffectKind.PUBLISH, EffectKind.SQL, EffectKind.REDIS)
+_UNACKNOWLEDGED = (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD)  # one change of the settings removes both
+
+
+class Severity(IntEnum):
+    """What a finding takes and what it costs, the worst first."""
+
+    FAILS_WITHOUT_CRASH = auto()  # requests of the proof went wrong by themselves
+    NEEDS_NO_CRASH = auto()  # such as a task that was seen to be published before its commit
+    BREAKS_LATER_REQUESTS = auto()
+    LOSES_WORK = auto()
+    REPEATS_WORK = auto()
+    DELAYS_WORK = auto()
+    PREDICTED = auto()  # the settings allow harm, and no crash showed it
+    ONLY_IN_RECORDS = auto()  # every effect happened, but Celery did not record a success
+    UNDECIDED = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class RankedFinding:
+    """One thing to fix."""
+
+    verdicts: Sequence[RiskVerdict]  # usually one
+    harms: Sequence[Harm] = ()  # none if only the settings or the records show it
+    offer: Offer | None = None  # the table that accepts it
+
+    @property
+    def severity(self) -> Severity:
+        severities = [_rate_harm(harm) for harm in self.harms]
+        if any(verdict.diagnosis.cause.is_observed and verdict.counts for verdict in self.verdicts):
+            severities.append(Severity.NEEDS_NO_CRASH)
+        return min(severities, default=Severity.PREDICTED)
+
+    @property
+    def state(self) -> RiskState:
+        return min((verdict.state for verdict in self.verdicts), key=list(RiskState).index)
+
+    @property
+    def effects(self) -> list[EffectDifference]:
+        """Each effect that its crashes lost, repeated or left in doubt, once."""
+        distinct: dict[EffectDifference, EffectDifference] = {}
+        for harm in self.harms:
+            for effect in harm.effects:
+                distinct.setdefault(replace(effect, count=0, expected=0, changed=()), effect)
+        return list(distinct.values())
+
+    @property
+    def places(self) -> list[str]:
+        """The `file:line` of the code to look at, the most telling first. A setting has none."""
+        places = []
+        for verdict in self.verdicts:
+            if verdict.risk and verdict.diagnosis.cause.is_observed:
+                places += [str(verdict.risk.fact.values.get(name, "")) for name in ("where", "written")]
+        for harm in self.harms:
+            if harm.is_repeat or harm.finding.outcome == INCOMPLETE:
+                places += [line for effect in harm.effects for line in list_lines(effect)]
+            elif harm.gap and (harm.is_in_code or harm.finding.diagnosis is Diagnosis.BREAKS_LATER_REQUESTS):
+                places += list_lines(harm.gap)
+        return [place for place in dict.fromkeys(places) if place not in ("", "?")]
+
+
+class _Piece(NamedTuple):
+    """A harm, or one effect of a repeat. Pieces that share a key have one fix."""
+
+    verdict: RiskVerdict
+    harm: Harm
+    keys: set[Hashable]
+
+
+def rank_findings(report: DiagnosisReport) -> list[RankedFinding]:
+    """Return the things to fix, the worst first. Limits and accepted outcomes are left out."""
+    verdicts = select_reported_verdicts(report)
+    coverage = Coverage(report)
+    harms = [part for harm in list_harms(report) for part in _split_repeat(coverage.drop_accepted_repeats(harm))]
+    harms = _blame_stale_locks(harms)
+    pieces = []
+    for harm in harms:
+        verdict = _find_verdict(harm, verdicts, report)
+        pieces.append(_Piece(verdict, harm, _choose_keys(harm, verdict, harms, coverage)))
+
+    findings = [_merge_pieces(group, coverage) for group in _connect(pieces)]
+    for verdict in verdicts:
+        if not verdict.findings and not any(piece.verdict is verdict for piece in pieces):
+            findings.append(RankedFinding([verdict]))
+    return sorted(findings, key=_make_sort_key)
+
+
+def list_leftovers(report: DiagnosisReport) -> list[RequestEffect]:
+    """Return the stray files that crashes left. They come after all the findings, and fail nothing."""
+    return list(dict.fromkeys(file for row in report.crashes for file in row.leftovers))
+
+
+def list_places(report: DiagnosisReport) -> list[str]:
+    """Return every `file:line` whose source a report may show."""
+    places = [line for file in list_leftovers(report) for line in list_lines(file)]
+    for finding in rank_findings(report):
+        places += finding.places
+        places += [line for effect in finding.effects for line in list_lines(effect)[:1]]
+    return list(dict.fromkeys(places))
+
+
+def rank_kind(kind: EffectKind) -> int:
+    """Return a sort key for a kind of effect. What has reached other people is the hardest to undo."""
+    return _COSTLIEST_FIRST.index(kind) if kind in _COSTLIEST_FIRST else len(_COSTLIEST_FIRST)
+
+
+def _split_repeat(harm: Harm) -> Iterator[Harm]:
+    """Yield a harm for each effect that the code repeats, with that effect's remedy. Other harms stay whole."""
+    if not (harm.is_repeat and harm.effects):
+        yield harm
+        return
+    for effect in harm.effects:
+        finding = harm.finding
+        if finding.diagnosis is Diagnosis.NOT_IDEMPOTENT:
+            finding = replace(finding, remedy=Remedy(advise_on_repeat(effect.kind).code))
+        yield replace(harm, finding=finding, effects=(effect,))
+
+
+def _blame_stale_locks(harms: Sequence[Harm]) -> list[Harm]:
+    """If a task's lock alone stops its second run, give that remedy also to the crashes later in the task."""
+    remedy = Remedy(OUTLAST_LOCK.code)
+    locked_tasks = {harm.task for harm in harms if harm.finding.remedy is remedy}
+    blamed = []
+    for harm in harms:
+        is_locked_out = harm.task in locked_tasks and harm.finding.diagnosis is Diagnosis.HALF_DONE
+        blamed.append(replace(harm, finding=replace(harm.finding, remedy=remedy)) if is_locked_out else harm)
+    return blamed
+
+
+def _find_verdict(harm: Harm, verdicts: Sequence[RiskVerdict], report: DiagnosisReport) -> RiskVerdict:
+    """Return the verdict that counts a harm. A crash before a late commit goes with that early publication."""
+    if risk := choose_risk(harm.finding, report.risks):
+        return next(verdict for verdict in verdicts if verdict.risk is risk)
+    if harm.finding.remedy.value == PUBLISH_ON_COMMIT.code and harm.trial.hits_web:
+        for verdict in verdicts:
+            if verdict.diagnosis is Diagnosis.PUBLISHED_BEFORE_COMMIT:
+                return verdict
+    return next(verdict for verdict in verdicts if not verdict.risk and verdict.diagnosis is harm.finding.diagnosis)
+
+
+def _choose_keys(harm: Harm, verdict: RiskVerdict, harms: Sequence[Harm], coverage: Coverage) -> set[Hashable]:
+    """Return what joins a harm to others. Harms that no table could tell apart always share a key."""
+    outcome = coverage.choose_offered_outcome(harm)
+    if not outcome or verdict.diagnosis.cause.is_observed:
+        return {_UNACKNOWLEDGED if verdict.diagnosis in _UNACKNOWLEDGED else id(verdict)}
+    peers = [peer for peer in harms if peer.task == harm.task and peer.finding.outcome == harm.finding.outcome]
+    keys = _list_repeat_keys(harm, peers) if harm.is_repeat else _list_loss_keys(harm, peers)
+    return {(harm.task, outcome, key) for key in keys}
+
+
+def _list_repeat_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
+    """Each mail or call is a thing to fix. Writes go together if one line of the task, or one commit, makes them."""
+    if not harm.effects:
+        yield "seen by a witness"
+        return
+    (effect,) = harm.effects
+    yield name_effect(effect.kind, effect.target)
+    if effect.kind.is_store:
+        yield from list_lines(effect)[:1]
+        # No crash separates the writes of one transaction.
+        yield effect.kind, frozenset(peer.row.point for peer in peers if peer.row and peer.effects == harm.effects)
+
+
+def _list_loss_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
+    """Losses go together if they have one remedy."""
+    yield harm.finding.remedy
+    if harm.gap and all(peer.gap for peer in peers):
+        yield name_effect(harm.gap.kind, harm.gap.target)
+    else:
+        yield "at any step"
+
+
+def _connect(pieces: Sequence[_Piece]) -> Iterable[list[_Piece]]:
+    """Group the pieces that share a key, directly or through other pieces. Their order is kept."""
+    key_sets: list[set[Hashable]] = []
+    for piece in pieces:
+        joined = piece.keys.union(*(keys for keys in key_sets if keys & piece.keys))
+        key_sets = [keys for keys in key_sets if not keys & joined]
+        key_sets.append(joined)
+    groups = defaultdict(list)
+    for piece in pieces:
+        position = next(position for position, keys in enumerate(key_sets) if piece.keys <= keys)
+        groups[position].append(piece)
+    return groups.values()
+
+
+def _merge_pieces(pieces: Sequence[_Piece], coverage: Coverage) -> RankedFinding:
+    distinct_verdicts = {id(piece.verdict): piece.verdict for piece in pieces}
+    verdicts = sorted(distinct_verdicts.values(), key=lambda verdict: list(Diagnosis).index(verdict.diagnosis))
+    harms = [piece.harm for piece in pieces]
+    is_offered = bool(coverage.choose_offered_outcome(harms[0])) and not verdicts[0].diagnosis.cause.is_observed
+    return RankedFinding(verdicts, harms, coverage.make_offer(harms) if is_offered else None)
+
+
+def _rate_harm(harm: Harm) -> Severity:
+    if harm.finding.outcome == INCOMPLETE:
+        return Severity.UNDECIDED
+    if not harm.trial.is_fault:
+        return Severity.FAILS_WITHOUT_CRASH
+    if harm.finding.diagnosis is Diagnosis.BREAKS_LATER_REQUESTS:
+        return Severity.BREAKS_LATER_REQUESTS
+    if harm.is_loss:
+        return Severity.ONLY_IN_RECORDS if harm.row and harm.row.is_only_in_records else Severity.LOSES_WORK
+    return Severity.REPEATS_WORK if harm.is_repeat else Severity.DELAYS_WORK
+
+
+def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:
+    """Within a severity, put first what an ordinary deploy causes, and last what the client gets an error for."""
+    needs_kill = all(harm.trial is not Trial.DEPLOY for harm in finding.harms)
+    is_client_told = all(harm.trial.hits_web for harm in finding.harms)
+    cost = min((rank_kind(effect.kind) for effect in finding.effects), default=0)
+    return finding.severity, needs_kill, is_client_told, cost, -len(finding.harms)

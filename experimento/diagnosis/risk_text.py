@@ -1,0 +1,135 @@
+"""Put the risks and notes of a diagnosis into words. Backticks in the sentences enclose code."""
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from comun.config.durations import spoken
+from comun.i18n.figures import count, figure
+from comun.i18n.language import N_, _
+from comun.text import clean
+from experimento.causes.catalogue import SETTINGS
+from experimento.causes.model import Fact
+from experimento.diagnosis.model import (
+    DiagnosisReport,
+    Risk,
+    RiskState,
+    RiskVerdict,
+)
+from experimento.output.document import (
+    Styled,
+    Text,
+    Untrusted,
+)
+
+_LONGEST = 4_000  # characters of a sentence
+NOTES = {
+    "no_worker": N_("No hay ningún trabajador en marcha: estos son los últimos ajustes registrados."),
+    "broker_unread": N_("No se pudo leer el broker, así que no se conoce su persistencia: {why}"),
+    "persistence_unknown": N_("Redis no dice si tiene persistencia: hace falta permiso para INFO."),
+    "old_record": N_(
+        "Un trabajador no registra sus reintentos, sus opciones de transporte ni cómo escribe sus ajustes, así que no "
+        "se han examinado. Instale celery_accounting 1.6 o posterior y reinícielo."
+    ),
+    "unexplained_wait": SETTINGS["unexplained_wait"],
+    "journals_unread": N_("No se pudieron leer los diarios, así que no se conocen los tiempos de las tareas: {why}"),
+    "no_worker_process": N_(
+        "Ningún `[[process]]` del archivo es un trabajador en marcha, así que no se ha matado ninguno."
+    ),
+    "no_pauses": N_(
+        "{node} no admite pausas, así que se le ha matado bajo carga, en un momento que depende del azar. Para una "
+        "caída en cada paso, arránquelo con `CELERY_ACCOUNTING_PAUSES=1` y el celery_accounting de esta versión, o dé "
+        "a su `[[process]]` un `start` que herede el entorno."
+    ),
+    "response_waits": N_(
+        "La respuesta espera a sus tareas, así que no se pueden pausar: se ha matado bajo carga, en un momento que "
+        "depende del azar."
+    ),
+    "request_failed": N_("La petición no termina bien ni sin caídas, así que no se ha provocado ninguna."),
+    "not_crashed": N_("No se probaron las caídas de {tasks}."),
+    "not_planned": N_(
+        "Sin ninguna caída, porque no todas las peticiones la ejecutan a tiempo: {tasks}. Pruébela con una petición "
+        "que lo haga, o póngala en `[app] ignore` si no es de esta."
+    ),
+    "not_restored": N_(
+        "Se interrumpió mientras reponía los procesos: alguno puede seguir parado o con pausas. Lo repone la próxima "
+        "prueba, o `faults run`."
+    ),
+    "container_down": N_("No se pudo mirar dentro de un contenedor, así que falta su trabajador: {why}"),
+    "restart_differs": N_(
+        "Al reiniciarse, un trabajador volvió con otros ajustes ({settings}): su `start` o su código no son aquellos "
+        "con los que se arrancó. Los riesgos son de los ajustes anteriores, y las caídas de los nuevos."
+    ),
+    "late_web": N_(
+        "El efecto de `{where}` sigue a cada petición demasiado tarde para compararlo. Una caída del servidor web lo "
+        "perdería: páselo a una tarea, o ponga `ignore_effects = [{effect}]` en `[app]`."
+    ),
+    "late_unseen": N_(
+        "`{where}` hace algo que el agente no ve ({effect}) mucho después de cada respuesta. Una caída del servidor "
+        "web lo perdería: páselo a una tarea."
+    ),
+    "application_broken": N_(
+        "Tras una caída, las peticiones salen mal por sí solas, así que no se han provocado las demás. Repare los "
+        "datos que dejó, y repita la prueba."
+    ),
+    "proof_aborted": N_("La prueba no pudo seguir: {why}"),
+    "interrupted": N_("La prueba se interrumpió antes de terminar, o aún sigue en marcha."),
+}
+STATES = {
+    RiskState.DEMONSTRATED: N_("Demostrado"),
+    RiskState.OBSERVED: N_("Observado"),
+    RiskState.UNDECIDED: N_("Sin decidir"),
+    RiskState.UNTRIED: N_("Sin probar"),
+    RiskState.PREDICTED: N_("Riesgo"),
+    RiskState.NOT_SEEN: N_("No visto"),
+}
+_MAX_NAMES = 5  # tasks named per risk
+
+
+def quote(sentence: str) -> Text:
+    """Mark a sentence as untrusted, because it may contain the application's names and messages."""
+    return Untrusted(sentence, _LONGEST, has_code=True)
+
+
+def label_texts(rows: Iterable[tuple[str, str]]) -> list[Text]:
+    return [[Styled(f"{title}:", bold=True), " ", quote(text)] for title, text in rows]
+
+
+def is_patched(report: DiagnosisReport, verdict: RiskVerdict) -> bool:
+    """Return whether the text to paste removes a risk."""
+    is_setting = verdict.risk is not None and not (verdict.risk.is_tradeoff or verdict.diagnosis.cause.is_observed)
+    return is_setting and bool(report.patch.snippets) and verdict.diagnosis not in report.patch.remaining
+
+
+def explain_risk(risk: Risk) -> str:
+    return format_setting(risk.fact, SETTINGS)
+
+
+def format_setting(fact: Fact, sentences: Mapping[str, str]) -> str:
+    """Return a fact's sentence, or its code if only a later release knows it. Numbers are durations in seconds."""
+    values = {
+        name: clean(value, 2_000) if isinstance(value, str) else spoken(value) if value >= 60 else f"{figure(value)} s"
+        for name, value in fact.values.items()
+    }
+    return _(sentences[fact.code], **values) if fact.code in sentences else clean(fact.code)
+
+
+def format_task_names(tasks: Sequence[str]) -> str:
+    """Quote the first few names, and count the rest."""
+    names = ", ".join(f"`{clean(name, 200)}`" for name in tasks[:_MAX_NAMES])
+    return f"{names} {_('y {n} más', n=count(len(tasks) - _MAX_NAMES))}" if len(tasks) > _MAX_NAMES else names
+
+
+def explain_test_outcome(report: DiagnosisReport, risk: Risk, state: RiskState) -> str:
+    """Explain a state other than demonstrated; empty if nothing was tried."""
+    trial = risk.diagnosis.cause.trial
+    faults = ", ".join(f"`{proof.fault}`" for proof in report.all_proofs if proof.trial is trial)
+    if state is RiskState.NOT_SEEN:
+        unseen = _("No apareció con {faults}. Los ajustes siguen permitiéndolo.", faults=faults)
+        is_accepted = any(risk.diagnosis in table.causes for table in report.acceptances)
+        return _("Solo apareció en resultados aceptados.") if is_accepted else unseen
+    if state is RiskState.UNDECIDED:
+        return _("Tras {faults} quedaron peticiones sin terminar o sin explicar.", faults=faults)
+    if state is not RiskState.UNTRIED or any(note.code in ("request_failed", "proof_aborted") for note in report.notes):
+        return ""
+    if faults or report.is_interrupted:  # the file may well have the process
+        return _("No se pudo inyectar {faults}.", faults=faults) if faults else _(NOTES["interrupted"])
+    return _(trial.spec.untried_hint)

@@ -1,0 +1,107 @@
+"""Find the entries of an experiment file that match nothing, and the nearest thing that each could have meant."""
+
+from collections.abc import Collection, Iterable, Iterator
+from difflib import get_close_matches
+
+from celery_accounting.effects.record import EffectKind
+from comun.i18n.language import N_
+from experimento.causes.model import Fact
+from experimento.diagnosis.acceptance import Coverage, is_listed
+from experimento.diagnosis.harms import Harm, list_harms
+from experimento.diagnosis.model import Acceptance, DiagnosisReport
+from experimento.journal.effects import EffectTail
+from experimento.proof.points import name_effect
+from experimento.system.reading import System
+from experimento.system.schema import ANY_CRASH
+
+SENTENCES = {
+    "unmatched": N_("En {key}, `{entry}` no coincide con nada."),
+    "unmatched_near": N_("En {key}, `{entry}` no coincide con nada. Lo más parecido es `{nearest}`."),
+    "ambiguous_kind": N_(
+        "En {key}, `{entry}` vale por una sola línea de código, y el daño afecta a varias: {effects}. Escriba en su "
+        "lugar el efecto que acepta, una vez por cada línea."
+    ),
+}
+_Effects = Collection[tuple[EffectKind, str]]  # each with its target
+
+
+class SeenEffects:
+    """Collects every effect that the application records from now on, also those that the file ignores."""
+
+    def __init__(self, system: System) -> None:
+        self._tail = EffectTail(system.journals)
+        self._effects: set[tuple[EffectKind, str]] = set()
+
+    def read(self) -> _Effects:
+        for entry in self._tail.read():
+            for effect in entry.operation.effects:
+                tables = [change.table for change in effect.changes or ()]
+                self._effects.update((effect.kind, target) for target in (effect.target, *tables, *effect.unread))
+        return self._effects
+
+
+def check_task_names(system: System, tasks: Collection[str]) -> Iterator[Fact]:
+    """Yield a fact for each ignored or accepted task that is not among the application's `tasks`."""
+    app = system.tables.app
+    for name in app.ignore if app else ():
+        if name not in tasks:
+            yield _describe("`[app] ignore`", name, tasks)
+    owners = {*tasks, *(process.name for process in system.tables.process)}
+    for name in dict.fromkeys(table.task for table in system.tables.accept):
+        if name not in owners:
+            yield _describe("`[[accept]] task`", name, owners)
+
+
+def check_effect_names(system: System, report: DiagnosisReport, seen: _Effects) -> Iterator[Fact]:
+    """Yield a fact for each entry that matches none of a proof's effects or harms."""
+    app = system.tables.app
+    if app and report.request_effects:
+        yield from _check_items("`[app] ignore_effects`", app.ignore_effects, seen)
+    coverage = Coverage(report)
+    for table in report.acceptances:
+        if table.is_known:
+            yield from _check_table(table, report, coverage, seen)
+
+
+def _check_table(table: Acceptance, report: DiagnosisReport, coverage: Coverage, seen: _Effects) -> Iterator[Fact]:
+    """After a partial proof, report only the effects that the request does not have at all."""
+    key = f"`[[accept]]` ({table.task}, {table.outcome})"
+    is_whole = len(report.crashes) > 1 and not report.is_partial
+    harms = coverage.list_concerned_harms(table)
+    gaps = [item for item in table.before if item != ANY_CRASH]
+    if is_whole and not harms and not table.risks:
+        open_harms = [harm for harm in list_harms(report) if coverage.is_acceptable(harm)]
+        entry = ", ".join([table.task, table.outcome, *gaps])
+        yield _describe("`[[accept]]`", entry, {_name_harm(harm, with_gap=bool(gaps)) for harm in open_harms})
+    elif is_whole and report.request_effects:
+        harmed = {(effect.kind, effect.target) for harm in harms for effect in harm.effects}
+        yield from _check_items(key, table.effects, harmed)
+        yield from _check_items(key, gaps, seen)
+    elif report.request_effects:
+        yield from _check_items(key, [*table.effects, *gaps], seen)
+
+    for item in dict.fromkeys(table.effects):
+        if names := coverage.list_ambiguous_effects(table, item):
+            yield Fact.of("ambiguous_kind", key=key, entry=item, effects=", ".join(f"`{name}`" for name in names))
+
+
+def _name_harm(harm: Harm, *, with_gap: bool) -> str:
+    gaps = [name_effect(harm.gap.kind, harm.gap.target)] if with_gap and harm.gap else []
+    return ", ".join([harm.task, harm.finding.outcome, *gaps])
+
+
+def _check_items(key: str, items: Iterable[str], effects: _Effects) -> Iterator[Fact]:
+    for item in dict.fromkeys(items):
+        if not any(is_listed(kind, target, [item]) for kind, target in effects):
+            same_kind = [(kind, target) for kind, target in effects if kind == item.split()[0]]
+            yield _describe(key, item, {name_effect(kind, target) for kind, target in same_kind or effects})
+
+
+def _describe(key: str, entry: str, candidates: Collection[str]) -> Fact:
+    """Prefer a candidate that ends as the entry does: `shop.tasks.confirm` for `confirm`."""
+    ending = entry.rpartition(" ")[2]
+    longer_names = [name for name in candidates if name.endswith((f".{ending}", f"_{ending}"))]
+    nearest = get_close_matches(entry, longer_names or candidates, n=1, cutoff=0)
+    if not nearest:
+        return Fact.of("unmatched", key=key, entry=entry)
+    return Fact.of("unmatched_near", key=key, entry=entry, nearest=nearest[0])

@@ -1,0 +1,245 @@
+"""One finding for each thing to fix, its rank, and the table that accepts it alone."""
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from celery_accounting.effects.record import EffectKind
+from experimento.account.outcomes import Ending, Outcome
+from experimento.causes.catalogue import Diagnosis, Remedy
+from experimento.causes.findings import to_document
+from experimento.causes.model import Fact
+from experimento.causes.trials import Trial
+from experimento.diagnosis import history, render
+from experimento.diagnosis.model import choose_exit_code
+from experimento.diagnosis.ranking import Severity, list_places, rank_findings
+from experimento.diagnosis.source import SourceExcerpt
+from experimento.diagnosis.unmatched import check_effect_names, check_task_names
+from experimento.exits import Exit
+from experimento.proof.explanation import explain_effects
+from experimento.proof.outcome import Aftermath
+from experimento.proof.points import (
+    BASELINE,
+    CrashOutcome,
+    CrashPoint,
+    CrashRow,
+    Deviation,
+    EffectDifference,
+    NextEffect,
+    RequestEffect,
+)
+from experimento.proof.steps import CrashStep
+from experimento.system.reading import read_system
+from tests.unit.experimento.diagnosis.test_acceptance import (
+    CHARGE,
+    MAIL,
+    PING,
+    SQL,
+    accept,
+    harm,
+    judged,
+    list_printed_tables,
+    loss,
+    read_tables,
+)
+from tests.unit.experimento.diagnosis.test_reports import EARLY, OPEN, text_of
+
+SUMMARY = "file summaries/*.html"
+PUBLISH = "publish work"
+NAMES = (MAIL, PING, CHARGE, SQL, "sql audit", SUMMARY, "redis INCR visits")
+
+
+def write_body(task, *names):
+    """Return a task's effects, each on its own line."""
+    effects = []
+    for number, name in enumerate(names, start=1):
+        kind, target = name.split(maxsplit=1)
+        line = f"{task}.py:{number}"
+        effects.append(RequestEffect(task, EffectKind(kind), target, line, site=line))
+    return effects
+
+
+def crash(body, position, *, repeated=(), missing=(), **gap_fields):
+    """Return the row of a crash before the effect at a position of the body, or after its end."""
+    task = body[0].task
+    point = CrashPoint(task, CrashStep.FINISHED, Trial.WEB_KILL if task == "web" else Trial.WORKER_KILL)
+    if position < len(body):
+        upcoming = body[position]
+        gap = NextEffect(upcoming.kind, upcoming.target, upcoming.where, upcoming.site, **gap_fields)
+        point = replace(point, step=CrashStep.EFFECT, effect=replace(gap, number=position + 1))
+    differences = [
+        EffectDifference(deviation, task, effect.kind, effect.target, effect.where, times, 1, own_line=effect.own_line)
+        for deviation, times, effects in ((Deviation.REPEATED, 2, repeated), (Deviation.MISSING, 0, missing))
+        for effect in effects
+    ]
+    aftermath = Aftermath((), Ending(Outcome.DONE), differences=differences)
+    findings = tuple(map(to_document, explain_effects(point, aftermath, is_loss_explained=False)))
+    outcome = CrashOutcome.LOST if missing else CrashOutcome.EFFECT_TWICE
+    return CrashRow(point, outcome, "r1", diagnoses=findings, effects=tuple(differences), is_compared=True)
+
+
+def crash_and_rerun(body):
+    return [crash(body, position, repeated=body[:position]) for position in range(1, len(body) + 1)]
+
+
+def crash_without_rerun(body):
+    return [crash(body, position, missing=body[position:]) for position in range(1, len(body))]
+
+
+def list_targets(diagnosis):
+    return [[f"{effect.kind} {effect.target}" for effect in finding.effects] for finding in rank_findings(diagnosis)]
+
+
+def paste(tmp_path, text):
+    return read_tables(tmp_path, text.replace('reason = ""', 'reason = "rare"'))
+
+
+def test_harm_without_a_crash_comes_first_then_losses_then_repeats_by_their_cost():
+    repeats = crash_and_rerun(write_body("work", SUMMARY, SQL, MAIL, CHARGE))
+    losses = crash_without_rerun(write_body("web", SQL, PUBLISH))
+    diagnosis = judged([*repeats, *losses], risks=(OPEN,))
+    assert rank_findings(diagnosis)[0].places == ["views.py:9", "views.py:8"]
+    assert list_targets(diagnosis) == [[], [PUBLISH], [CHARGE], [MAIL], [SQL], [SUMMARY]]
+
+
+def test_requests_that_failed_by_themselves_are_counted_in_the_first_finding():
+    failure = harm("failed", cause=Diagnosis.PUBLISHED_BEFORE_COMMIT) | {"count": 4}
+    baseline = CrashRow(BASELINE, CrashOutcome.FAILED, diagnoses=(failure,), uncrashed_requests=9)
+    diagnosis = judged([loss(MAIL), baseline], risks=(EARLY, OPEN))
+    severities = [finding.severity for finding in rank_findings(diagnosis)]
+    assert severities == [Severity.FAILS_WITHOUT_CRASH, Severity.LOSES_WORK]
+    assert "Sin ninguna caída, de 9 peticiones: 4 fallidas." in text_of(diagnosis)
+
+
+def test_a_crash_before_a_late_commit_belongs_to_the_early_publication():
+    body = write_body("web", PUBLISH, SQL)
+    diagnosis = judged([crash(body, 1, missing=body[1:], follows_early_publication=True)], risks=(OPEN,))
+    assert list_targets(diagnosis) == [[SQL]]
+    assert list_printed_tables(diagnosis) == []
+
+
+def test_one_setting_is_one_finding_with_every_effect_that_it_loses():
+    killed_child = replace(EARLY, diagnosis=Diagnosis.KILLED_CHILD)
+    rows = [loss(SQL), loss(SQL, MAIL), loss(CHARGE, outcome="failed", cause=Diagnosis.KILLED_CHILD)]
+    assert list_targets(judged(rows, risks=(EARLY, killed_child))) == [[SQL, MAIL, CHARGE]]
+
+
+def test_the_writes_of_one_transaction_are_one_finding():
+    body = write_body("work", SQL, "sql audit")
+    assert list_targets(judged([crash(body, 2, repeated=body)])) == [[SQL, "sql audit"]]
+    assert list_targets(judged(crash_and_rerun(body))) == [[SQL], ["sql audit"]]
+
+
+def test_a_stale_lock_is_one_finding_with_its_own_remedy():
+    body = write_body("work", "redis SET lock:*", SQL, MAIL)
+    rows = [crash(body, 1, missing=body[1:], follows_lock=True), crash(body, 2, missing=body[2:])]
+    (finding,) = rank_findings(judged(rows))
+    assert {harm.finding.remedy for harm in finding.harms} == {Remedy.OUTLAST_LOCK}
+
+
+def test_a_leftover_is_named_last_and_fails_nothing():
+    body = write_body("web", "file uploads/*.csv", SQL)
+    stray = replace(crash(body, 1), outcome=CrashOutcome.ONCE, leftovers=(body[0],))
+    assert choose_exit_code(judged([stray])) is Exit.MET
+    findings = text_of(judged([stray, loss(MAIL)])).partition("Qué puede salir mal")[2]
+    assert findings.index("1. Demostrado") < findings.index("2. Resto") < findings.index("`uploads/*.csv`, web.py:1")
+
+
+def test_a_finding_shows_the_tasks_own_line_before_its_helpers(tmp_path):
+    body = [replace(effect, own_line="tasks.py:9") for effect in write_body("work", MAIL)]
+    excerpt = SourceExcerpt("tasks.py:9", 8, ("    if a < b:", "        confirm('```')", "\x1b[2J"))
+    diagnosis = judged(crash_and_rerun(body), sources=(excerpt,))
+    history.write_report(tmp_path, diagnosis)
+    assert history.read_report(tmp_path) == diagnosis
+    assert list_places(diagnosis) == ["tasks.py:9", "work.py:1"]
+    text = render.render_text(diagnosis, None, width=80)
+    assert "correo enviado dos veces, tasks.py:9 → work.py:1" in text
+    assert ">  9 |         confirm('```')" in text
+    assert "\x1b" not in text
+    assert "if a &lt; b:\n<mark>" in render.render_page(diagnosis, None)
+    assert "  ````text\n" in render.FORMATS["markdown"](diagnosis, None)
+
+
+def test_a_terminal_leaves_prices_to_the_page_and_a_pipe_gets_a_table_of_readable_width():
+    body = write_body("web", *(f"sql shop_table_{number}" for number in range(30)), MAIL)
+    diagnosis = judged(crash_without_rerun(body))
+    text = render.render_text(diagnosis, None, width=80)
+    assert "Precio" not in text
+    assert "Precio" in render.render_page(diagnosis, None)
+    findings = text.partition("Qué puede salir mal")[2]
+    assert all(effect.target in findings for effect in body[1:-1])
+    assert max(len(line) for line in text_of(diagnosis).splitlines() if line.startswith("│")) < 200
+
+
+def generate_rows(rng):
+    rows = crash_without_rerun(write_body("web", *rng.choices((*NAMES, PUBLISH), k=rng.randint(2, 5))))
+    for task in ("work", "next"):
+        body = write_body(task, *rng.choices(NAMES, k=rng.randint(2, 5)))
+        guarded = [crash(body, position, repeated=[body[position - 1]]) for position in range(1, len(body))]
+        rows += rng.choice([crash_and_rerun(body), crash_without_rerun(body), guarded])
+    return rows
+
+
+def list_contents(diagnosis):
+    return [
+        frozenset((harm.row.point, effect) for harm in finding.harms for effect in harm.effects)
+        for finding in rank_findings(diagnosis)
+    ]
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_each_printed_table_removes_its_finding_and_nothing_else(tmp_path, seed):
+    rng = random.Random(seed)
+    rows = generate_rows(rng)
+    tables = rng.choice([[], [accept("http")], [accept("sql", "mail")], [accept()]])
+    diagnosis = judged(rows, *tables)
+    while contents := list_contents(diagnosis):
+        assert choose_exit_code(diagnosis) is Exit.NOT_MET
+        chosen = rng.randrange(len(contents))
+        tables += paste(tmp_path, list_printed_tables(diagnosis)[chosen])
+        diagnosis = judged(rows, *tables)
+        assert set(list_contents(diagnosis)) == set(contents) - {contents[chosen]}
+    assert choose_exit_code(diagnosis) is Exit.MET
+
+
+def test_removing_the_guard_of_an_accepted_mail_fails_again(tmp_path):
+    body = write_body("work", MAIL, SQL)
+    guarded = [crash(body, 1, repeated=body[:1])]
+    tables = paste(tmp_path, list_printed_tables(judged(guarded))[0])
+    assert choose_exit_code(judged(guarded, *tables)) is Exit.MET
+    assert choose_exit_code(judged([*guarded, crash(body, 2, repeated=body[:1])], *tables)) is Exit.NOT_MET
+
+
+def read_file(tmp_path, text):
+    (tmp_path / "file.toml").write_text(f'name = "a"\n[put]\ntask = "work"\n[app]\n{text}\n')
+    return read_system(tmp_path / "file.toml", {}.get)
+
+
+def test_an_unknown_task_is_reported_with_the_nearest_name(tmp_path):
+    text = 'ignore = ["shop.sweap", "confirms"]\n[[accept]]\ntask = "confirm"\noutcome = "lost"\nreason = "r"'
+    facts = check_task_names(read_file(tmp_path, text), {"shop.sweep", "shop.tasks.confirm", "confirms"})
+    assert [fact.values["nearest"] for fact in facts] == ["shop.sweep", "shop.tasks.confirm"]
+
+
+@pytest.mark.parametrize(
+    ("ignored", "table", "is_partial", "sentence"),
+    [
+        ('"sql order"', accept(PING), False, "`sql order` no coincide con nada. Lo más parecido es `sql shop_order`"),
+        ("", accept("http POST stats.test"), False, f"Lo más parecido es `{PING}`"),
+        ("", accept("http POST stats.test"), True, f"Lo más parecido es `{PING}`"),
+        ("", accept(PING, outcome="lost"), False, "Lo más parecido es `work, effect_twice`"),
+        ("", replace(accept(PING), before=("sql order",)), False, "es `work, effect_twice, sql shop_order`"),
+        ("", accept("http"), False, f"afecta a varias: `{CHARGE}`, `{PING}`"),
+        ('"sql shop_order", "http"', accept(PING), False, ""),
+        ("", accept(PING, outcome="lost"), True, ""),  # a crash that was left out may need it
+    ],
+)
+def test_an_entry_that_matches_nothing_is_reported(tmp_path, ignored, table, is_partial, sentence):
+    body = write_body("work", PING, CHARGE, SQL)
+    notes = (Fact("interrupted"),) if is_partial else ()
+    diagnosis = judged(crash_and_rerun(body), table, request_effects=tuple(body), notes=notes)
+    system = read_file(tmp_path, f"ignore_effects = [{ignored}]")
+    facts = tuple(check_effect_names(system, diagnosis, {(effect.kind, effect.target) for effect in body}))
+    assert len(facts) == bool(sentence)
+    assert sentence in text_of(replace(diagnosis, unmatched=facts))
