@@ -19,6 +19,7 @@ pytestmark = pytest.mark.elsewhere
 PORTS = [6379, 8000]
 HEADLINE, REPORT, CRASHES = "^shop: ", "^(Informe|Report): ", r"^\d+ (caídas|crashes) \("
 HARMLESS, OFFER = "^✓ .* (daño|harm)", (r"^\[\[accept", "^reason")
+FINDINGS = ("^(Qué puede salir mal|What can go wrong)", "^$")
 FIRST_ROW = (CRASHES, r"store\.py:\d+")  # only the tutorial shows the whole table
 
 
@@ -61,7 +62,7 @@ def test_the_engineer_gets_the_lines_to_paste(tmp_path: Path) -> None:
 @pytest.mark.page("tutorial-celery", ports=PORTS)
 def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page, tmp_path: Path) -> None:
     diagnosis = start_and_diagnose(page)
-    losses = page.run("--prove", Exit.NOT_MET).keep((CRASHES, HARMLESS), OFFER, HEADLINE, REPORT)
+    losses = page.run("--prove", Exit.NOT_MET).keep((CRASHES, HARMLESS), OFFER, HEADLINE, FINDINGS, REPORT)
     assert losses.has(r"store\.ship (empezada trabajador ✕ perdida|started worker ✕ lost)")
     page.copy(losses, "README").keep(FIRST_ROW, HEADLINE)
 
@@ -70,14 +71,15 @@ def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page,
         re.sub(r"(?m)^app = Celery\(.*\n", lambda line: line[0] + page.block("task_acks_late"), module.read_text())
     )
     page.run("stop.sh").keep()
-    repeats = page.run("--task ship", Exit.NOT_MET).keep((CRASHES, HARMLESS), OFFER, HEADLINE)
+    repeats = page.run("--task ship", Exit.NOT_MET).keep((CRASHES, HARMLESS), HEADLINE)
     assert repeats.has(r"mails\.txt (dos veces|twice)")
 
     module.write_text(module.read_text().partition("@app.task\ndef tell")[0] + page.block("def tell"))
-    for table in page.block("[[accept]]").split("\n\n"):
-        assert table.partition("reason")[0] in losses.text + repeats.text
-    page.save("shop/experiment.toml", "[[accept]]", append=True)
     page.run("stop.sh").keep()
+    last_repeat = page.run("--task tell", Exit.NOT_MET).keep(OFFER)
+    for table in page.block("[[accept]]").split("\n\n"):
+        assert table.partition("reason")[0] in losses.text + last_repeat.text
+    page.save("shop/experiment.toml", "[[accept]]", append=True)
     page.run("--prove").keep((CRASHES, HARMLESS), (HEADLINE, None))
     shutil.copytree(ROOT / "deploy" / "ci", page.directory / "deploy" / "ci")
     for command in ("stop.sh", "kill", "mkdir", "cp deploy"):
@@ -85,8 +87,8 @@ def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page,
     page.copy(diagnosis, "diagnose")
     progress = ("^(Caídas|Crashes): ", r"^\[1/")
     page.copy(losses, "crash-proof").keep(progress, FIRST_ROW, (HEADLINE, "^$"), REPORT)
-    for guide in ("crash-proof", "remedies"):
-        page.copy(repeats, guide).keep((CRASHES, HARMLESS))
+    page.copy(repeats, "crash-proof").keep((CRASHES, HARMLESS))
+    page.copy(repeats, "remedies").keep(FINDINGS)
     if not page.is_written:
         run_ci_job(page, tmp_path / "runner" / "checkout")
 
