@@ -70,6 +70,10 @@ NOTES = {
         "Tras una caída, las peticiones salen mal por sí solas, así que no se han provocado las demás. Repare los "
         "datos que dejó, y repita la prueba."
     ),
+    "damaged_effects": N_(
+        "Algunas líneas de efectos están dañadas o son de un celery_accounting más nuevo, así que pueden faltar "
+        "efectos. Instale el de esta versión y repita la prueba."
+    ),
     "proof_aborted": N_("La prueba no pudo seguir: {why}"),
     "interrupted": N_("La prueba se interrumpió antes de terminar, o aún sigue en marcha."),
 }

@@ -1,5 +1,6 @@
 """Read the operations that `celery_accounting` records under its opt-in."""
 
+import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -8,6 +9,8 @@ from typing import NamedTuple
 from celery_accounting.effects.record import SUFFIX, Operation, parse
 from comun import files
 from experimento.journal.containers import find_record_files
+
+_RECORD_START = re.compile(rb'\[\d+,"(?P<process>[\w.-]+)",')
 
 
 class EffectEntry(NamedTuple):
@@ -24,7 +27,8 @@ class EffectTail:
     def __init__(self, folders: Iterable[Path], *, from_start: bool = False) -> None:
         self._folders = tuple(folders)
         self._offsets = {} if from_start else dict(self._measure_files())
-        self.is_damaged = False  # a line could not be read
+        self.is_damaged = False  # a line could not be read, other than the last one of a killed process
+        self._cut_processes: set[str] = set()
 
     def read(self) -> list[EffectEntry]:
         """Return the complete lines since the last call."""
@@ -34,15 +38,33 @@ class EffectTail:
                 continue
             offset = 0 if size < offset else offset  # the agent has begun the file again
             with suppress(OSError), files.open_bytes(path, "rb") as source:
-                source.seek(offset)
+                source.seek(max(0, offset - 1))
+                is_inside_line = offset > 0 and source.read(1) != b"\n"
                 *lines, rest = source.read().split(b"\n")
                 self._offsets[path] = source.tell() - len(rest)
-                for line in filter(None, lines):
-                    try:
-                        entries.append(EffectEntry(path.parent, path.name.removesuffix(SUFFIX), parse(line)))
-                    except ValueError:
-                        self.is_damaged = True
+                if is_inside_line and lines and not _RECORD_START.match(lines[0]):
+                    del lines[0]  # it was being written when this reader began
+                for operation in filter(None, map(self._parse_line, filter(None, lines))):
+                    entries.append(EffectEntry(path.parent, path.name.removesuffix(SUFFIX), operation))
         return entries
+
+    def _parse_line(self, line: bytes) -> Operation | None:
+        try:
+            operation = parse(line)
+        except ValueError:
+            return self._parse_after_cut(line)
+        if operation.process in self._cut_processes:  # it lived on, so no kill cut its line
+            self.is_damaged = True
+        return operation
+
+    def _parse_after_cut(self, line: bytes) -> Operation | None:
+        """Return the record that another process appended to the unfinished last line of a killed one."""
+        starts = list(_RECORD_START.finditer(line))
+        if not line.startswith(b"[") or not starts or starts[-1].start() == 0:
+            self.is_damaged = True
+            return None
+        self._cut_processes.update(start["process"].decode() for start in starts[:-1])
+        return self._parse_line(line[starts[-1].start() :])
 
     def _measure_files(self) -> Iterator[tuple[Path, int]]:
         for path in find_record_files(self._folders, SUFFIX):

@@ -16,6 +16,7 @@ from comun.text import clean
 from experimento.causes.model import Fact
 from experimento.causes.trials import Victim
 from experimento.interrupt import interrupt_on_signals
+from experimento.journal.effects import EffectTail
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import select_current_workers
 from experimento.output.terminal import GrowingLine, echo
@@ -77,8 +78,12 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
             follower = Follower(system, settings, on_wait=partial(_announce_wait, line))
             on_request = partial(_check_after_request, restarter, request)
             table = CrashTable(follower, restarter, request._replace(on_request=on_request), results, line)
+            effects = EffectTail(system.journals)
             with publish_named_effects(system.journals, _list_named_effects(system)):
                 has_table = table.fill() if find_instances(system) else False
+            effects.read()
+            if effects.is_damaged:
+                results.add_note_once(Fact("damaged_effects"))
         except (SuiteError, OSError) as exc:
             results.add_note_once(Fact.of("proof_aborted", why=str(exc)))  # restoring may have added this note
             return
