@@ -8,7 +8,8 @@ from typing import NamedTuple
 
 import psutil
 
-from experimento.processes.machine import DENIED, LocalProcess, list_own_pids
+from experimento.processes.machine import DENIED, LocalProcess
+from experimento.supervision.protection import list_own_pids
 
 _INTERPRETER = re.compile(r"(?i:python|pypy|uwsgi)")  # not a proxy, nor a server that other applications share
 _RELOADED = ("RUN_MAIN", "WERKZEUG_RUN_MAIN")  # set by the reloaders of Django and Flask in their child

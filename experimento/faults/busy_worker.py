@@ -22,6 +22,7 @@ from experimento.journal.worker_records import is_running, read_workers
 from experimento.processes.pids import list_process_tree, match_pid
 from experimento.processes.waiting import wait_until
 from experimento.supervision import rollback
+from experimento.supervision.protection import signal_process
 from experimento.system.reading import System
 
 BUSY_TIMEOUT = 20.0  # seconds to wait for a running task, and then for a reserved message
@@ -72,7 +73,7 @@ def kill_busy_process(target: _Target, system: System, name: str, victim: str) -
         busy_pid = suspend_busy_process(name, pool if victim == "child" else pids, tasks, mains=main_pids)
     for pid in pool if victim == "worker" else ():
         with suppress(psutil.NoSuchProcess):
-            psutil.Process(pid).suspend()
+            signal_process(psutil.Process(pid), psutil.Process.suspend)
     # A suspended main process (solo and thread pools) is killed at once. Redis would answer its pending BRPOP
     # meanwhile, and that message would be lost to the suspension rather than to the kill.
     if busy_pid in pool:
@@ -82,7 +83,7 @@ def kill_busy_process(target: _Target, system: System, name: str, victim: str) -
         target.started_again(name)
     for pid in victims:  # the main process first, so that it cannot react to the death of its pool
         with suppress(psutil.NoSuchProcess):
-            psutil.Process(pid).kill()
+            signal_process(psutil.Process(pid), psutil.Process.kill)
     return victims
 
 
@@ -170,7 +171,7 @@ def suspend_busy_process(
 
     def hold(runner: str) -> Callable[[], object]:
         handle = handles[find_pid(runner) or 0]
-        handle.suspend()
+        signal_process(handle, psutil.Process.suspend)
         deadline = time.monotonic() + BUSY_TIMEOUT
         while handle.status() != psutil.STATUS_STOPPED and time.monotonic() < deadline:
             time.sleep(_POLL)

@@ -31,6 +31,7 @@ from experimento.processes.restart_plan import plan_restart
 from experimento.processes.waiting import wait_until
 from experimento.runs import records
 from experimento.supervision import rollback
+from experimento.supervision.protection import signal_process
 from experimento.system.deploys import record_deploy
 
 QUIET = 5.0  # seconds to wait for a steady state, or for an injection to take effect
@@ -70,10 +71,10 @@ def _pause(target: FaultTarget, process: str) -> None:
     main, *children = pids = target.pids(process)
     target.undone_by(*map(rollback.resume, pids))
     with target.signalling(process):
-        psutil.Process(main).suspend()
+        signal_process(psutil.Process(main), psutil.Process.suspend)
     for pid in children:
         with suppress(psutil.NoSuchProcess):
-            psutil.Process(pid).suspend()
+            signal_process(psutil.Process(pid), psutil.Process.suspend)
 
 
 def _restart(target: FaultTarget, process: str) -> None:

@@ -30,6 +30,7 @@ from experimento.processes.restart_plan import plan_restart
 from experimento.processes.waiting import READY, wait_until
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.probes import Probes
+from experimento.supervision.protection import signal_process
 from experimento.supervision.restart import wait_for_replacement
 from experimento.supervision.running import Running, read_supervised
 from experimento.system import containers
@@ -196,10 +197,10 @@ class FaultTarget:
         main, *children = pids = self.pids(name)
         self.started_again(name)
         with self.signalling(name):
-            psutil.Process(main).kill()
+            signal_process(psutil.Process(main), psutil.Process.kill)
         for pid in children:
             with suppress(psutil.NoSuchProcess):  # it ended with its parent
-                psutil.Process(pid).kill()
+                signal_process(psutil.Process(pid), psutil.Process.kill)
         return pids
 
     def restart(self, name: str) -> None:
@@ -208,7 +209,7 @@ class FaultTarget:
         if old_pid is None:
             raise SuiteError(_("«{name}» no está en marcha.", name=name))
         with self.signalling(name):
-            psutil.Process(old_pid).terminate()
+            signal_process(psutil.Process(old_pid), psutil.Process.terminate)
         wait_for_replacement(self.settings.var_dir, name, old_pid)
 
     def pid(self, name: str) -> int:
@@ -267,10 +268,10 @@ class ApplicationTarget(FaultTarget):
         return resolve_direct_url(self._broker)
 
     def is_running(self, name: str) -> bool:
-        return is_process_running(self._processes[name], self._folder)
+        return is_process_running(self._processes[name], self._folder, self.system.journals)
 
     def pids(self, name: str) -> list[int]:
-        return find_pids(self._processes[name], self._folder)
+        return find_pids(self._processes[name], self._folder, self.system.journals)
 
     def run_command(self, name: str, *, undo: bool = False) -> None:
         table = self._commands[name]
@@ -306,10 +307,10 @@ class ApplicationTarget(FaultTarget):
 
     def restart(self, name: str) -> None:
         process = self._processes[name]
-        (main, *_children) = find_pids(process.model_copy(update={"part": "main"}), self._folder)
+        (main, *_children) = find_pids(process.model_copy(update={"part": "main"}), self._folder, self.system.journals)
         self.started_again(name, ending=main)
         with self.signalling(name):
-            psutil.Process(main).terminate()
+            signal_process(psutil.Process(main), psutil.Process.terminate)
         if not wait_until(lambda: read_start_time(main) is None, READY):
             raise SuiteError(_("«{name}» no termina.", name=name))
 

@@ -3,7 +3,6 @@
 import re
 import shlex
 import subprocess
-from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -11,8 +10,10 @@ from typing import NamedTuple
 import psutil
 
 from comun.i18n.language import _
-from experimento.processes.machine import DENIED, LocalProcess, list_own_pids
+from experimento.processes.machine import DENIED, LocalProcess
 from experimento.processes.pids import MAX_WRAPPERS
+from experimento.supervision.protection import is_protected
+from experimento.supervision.terminals import ShellCall, parse_shell_call
 
 _SUPERVISORS = re.compile(r"(?:^|[/\\ ])(supervisord|runsv|s6-supervise|supervise|circusd|PM2|watchmedo)\b")
 _WORKER = r"\bcelery\b[^\n;&]*\bworker\b"
@@ -34,9 +35,8 @@ def find_wrapper(pid: int, *, is_worker: bool) -> LocalProcess | None:
     """Return the highest of the shells, scripts and launchers that exist only to run this process."""
     wrapper = None
     with suppress(*DENIED):
-        own_pids = list_own_pids()
         for parent in psutil.Process(pid).parents()[:MAX_WRAPPERS]:
-            if parent.pid in own_pids or len(parent.children()) != 1:
+            if is_protected(parent) or len(parent.children()) != 1:
                 break
             if not _is_wrapper(parent, is_worker=is_worker):
                 break
@@ -49,14 +49,13 @@ def _is_wrapper(process: psutil.Process, *, is_worker: bool) -> bool:
 
     A script that starts a Celery worker never counts as the wrapper of another kind of process.
     """
-    program, *arguments = process.cmdline() or [""]
-    if Path(program).name not in _SHELLS:
-        return Path(program).name in _LAUNCHERS
-    operands = [word for word in arguments if not word.startswith("-")]
-    if not operands or _is_subshell(process.pid):  # a terminal, or a part of a script that does other things too
+    words = process.cmdline() or [""]
+    call = parse_shell_call(words)
+    if not call or call.program not in _SHELLS:
+        return Path(words[0]).name in _LAUNCHERS
+    if _is_subshell(process.pid):  # a part of a script that does other things too
         return False
-    has_command = any(re.fullmatch(r"-[a-z]*c[a-z]*", word) for word in arguments)
-    script = " ".join(operands) if has_command else _read_script(Path(process.cwd(), operands[0]))
+    script = _read_shell_code(process, call)
     if is_worker:
         return not loops_over_celery(script)  # a loop is its supervisor
     without_comments = re.sub(r"(?m)^\s*#.*", "", script)
@@ -82,22 +81,20 @@ def find_supervisor(pid: int) -> Supervisor:
             program_words = words[:1] if words[1:2] == ["-c"] else words[:3]
             if match := _SUPERVISORS.search(" ".join(program_words)):
                 return Supervisor(match[1])
-            program = Path(words[0]).name
-            if program.lstrip("-") in _SHELLS:  # a login shell's name starts with a dash
-                if _is_restart_loop(parent, words[1:]):
+            call = parse_shell_call(words)
+            if call and call.program in _SHELLS:
+                if loops_over_celery(_read_shell_code(parent, call)):
                     return Supervisor(_("un bucle de shell"))
-            elif program not in _INTERMEDIARIES:
+                if call.reads_input:  # whatever supervises a terminal does not restart its jobs
+                    break
+            elif Path(words[0]).name not in _INTERMEDIARIES:
                 break
     return _find_systemd_unit(pid)
 
 
-def _is_restart_loop(shell: psutil.Process, arguments: Sequence[str]) -> bool:
-    """Return whether a shell's command or script runs a worker in a loop."""
-    if not arguments:
-        return False
-    if arguments[0] == "-c" and loops_over_celery(" ".join(arguments[1:])):
-        return True
-    return loops_over_celery(_read_script(Path(shell.cwd(), arguments[0])))
+def _read_shell_code(shell: psutil.Process, call: ShellCall) -> str:
+    """Return a shell's command, or the beginning of its script."""
+    return _read_script(Path(shell.cwd(), call.script)) if call.script else call.command
 
 
 def loops_over_celery(script: str) -> bool:

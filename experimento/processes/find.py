@@ -1,6 +1,6 @@
 """Find the running instances of an application's `[[process]]` tables."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -13,7 +13,9 @@ from experimento.journal.workers import Worker
 from experimento.processes.container import CommandInstance
 from experimento.processes.instance import BROKER, Instance, is_broker_up
 from experimento.processes.local import LocalInstance
+from experimento.processes.machine import LocalProcess
 from experimento.processes.pids import find_main_pids, find_pids, find_top_pid, match_pid
+from experimento.supervision.protection import list_descendants
 from experimento.system import containers
 from experimento.system.reading import System
 from experimento.system.schema import Process
@@ -51,7 +53,7 @@ def require_instance(system: System, name: str) -> Instance:
     if process.exec:
         containers.inspect_container(process, system.folder)
     elif not process.has_commands:
-        find_pids(process, system.folder)
+        find_pids(process, system.folder, system.journals)
     raise SuiteError(_("«{name}» no está en marcha.", name=name))
 
 
@@ -75,15 +77,15 @@ def describe_shared_container(instance: Instance) -> str:
 
 def _find_locally(system: System, process: Process, unassigned: list[Worker]) -> Iterator[Instance]:
     """Yield a table's instances on this host, and remove their workers from `unassigned`."""
-    for main_pid in find_main_pids(process, system.folder):
+    for main_pid in find_main_pids(process, system.folder, system.journals):
         with suppress(psutil.Error):  # it has just ended
             top = psutil.Process(find_top_pid(process, main_pid))
-            tree = [top, *top.children(recursive=True)]
+            tree = [top, *list_descendants(top)]
             pids = [member.pid for member in tree]
             candidates = [worker for worker in unassigned if worker.is_alive is not False]
             workers = [worker for worker in candidates if match_pid(worker.process, pids)]
             unassigned[:] = [worker for worker in unassigned if worker not in workers]
-            yield LocalInstance(system, process, workers, top.pid, tree)
+            yield LocalInstance(system, process, workers, top.pid, tree, LocalProcess.of(top.pid))
 
 
 def _find_by_commands(system: System, process: Process, unassigned: list[Worker]) -> Iterator[Instance]:
@@ -100,16 +102,16 @@ def _find_by_commands(system: System, process: Process, unassigned: list[Worker]
 def is_table_running(system: System, process: Process) -> bool:
     """Return whether a `[[process]]` of any kind is running."""
     if not process.has_commands:
-        return is_process_running(process, system.folder)
+        return is_process_running(process, system.folder, system.journals)
     with suppress(SuiteError):
         return bool(find_instances(system, process.name))
     return False
 
 
-def is_process_running(process: Process, folder: Path) -> bool:
+def is_process_running(process: Process, folder: Path, journals: Sequence[Path] = ()) -> bool:
     """Return whether a process of this host is running. One that an earlier fault left suspended is not."""
     try:
-        pid = find_pids(process, folder)[0]
+        pid = find_pids(process, folder, journals)[0]
         return bool(psutil.Process(pid).status() != psutil.STATUS_STOPPED)
     except (SuiteError, psutil.NoSuchProcess):
         return False

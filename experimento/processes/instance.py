@@ -104,6 +104,14 @@ class Instance(ABC):
     def select_successors(self, workers: Sequence[Worker]) -> Sequence[Worker]:
         """Select, among newly started workers, those that may be this instance's replacement."""
 
+    def describe_spared_process(self) -> str:
+        """Explain that the table names a protected process, which is left alone; "" if it names none."""
+        return ""
+
+    def choose_start(self) -> str:
+        """Return the command that starts it again; "" if a supervisor does."""
+        return self.process.start
+
     def abandon_start(self, command: subprocess.Popen[bytes]) -> None:
         """Kill a `start` command, and whatever it has started."""
         with suppress(ProcessLookupError, PermissionError):

@@ -4,7 +4,7 @@ import os
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import psutil
@@ -15,9 +15,22 @@ from comun.process_start import read_start_time
 from experimento.causes.deploy import Deploy
 from experimento.journal.workers import Worker
 from experimento.processes.instance import HEAD_START, KILL_TIMEOUT, Instance
-from experimento.processes.pids import describe_missing_wrapper, find_main_pids, match_pid, shares_pid_namespace
+from experimento.processes.machine import LocalProcess
+from experimento.processes.pids import (
+    describe_missing_wrapper,
+    find_main_pids,
+    match_pid,
+    names_spared_process,
+    shares_pid_namespace,
+)
+from experimento.processes.spared import (
+    build_own_start,
+    list_spared_matches,
+    starts_spared_process,
+)
 from experimento.processes.waiting import READY, wait_until
 from experimento.supervision import rollback
+from experimento.supervision.protection import is_protected, list_descendants, signal_process
 
 _LISTING = 0.5  # seconds before the deadline at which the processes are listed, so that SIGKILL comes on time
 _FORWARDING = 2.0  # seconds in which a worker records a SIGTERM that its wrapper sent before exiting
@@ -29,6 +42,7 @@ class LocalInstance(Instance):
 
     top: int  # the PID of the wrapper, or of the main process if there is no wrapper
     tree: Sequence[psutil.Process]  # parents first; psutil does not signal a PID that has been reused
+    top_as_found: LocalProcess = field(repr=False, compare=False)  # it may have died when its restart is planned
 
     @property
     def key(self) -> str:
@@ -78,7 +92,21 @@ class LocalInstance(Instance):
         self._signal(self.tree[:1], lambda member: member.send_signal(0))
 
     def describe_missing_wrapper(self) -> str:
-        return describe_missing_wrapper(self.process, self.top)
+        return "" if self._has_spared_wrapper() else describe_missing_wrapper(self.process, self.top)
+
+    def describe_spared_process(self) -> str:
+        if not self._has_spared_wrapper() and not names_spared_process(self.process, self.system.folder):
+            return ""
+        return _(
+            "«{name}» nombra una terminal, un editor o un proceso que ejecuta esta orden, y esos nunca reciben "
+            "señales: se usa solo el proceso de la aplicación. Corrija su [[process]], o repita «init».",
+            name=self.process.name,
+        )
+
+    def choose_start(self) -> str:
+        if starts_spared_process(self.process):
+            return build_own_start(self.process, self.top_as_found)
+        return self.process.start
 
     def list_ending_steps(self) -> list[rollback.Step]:
         # The suite may die before it has signalled anything.
@@ -101,7 +129,7 @@ class LocalInstance(Instance):
         if pid is None:
             return False
         # The worker is suspended meanwhile. If it polled before its child could be reaped, it would wait 5 s.
-        parents = survivors[pid].parents()[:1]
+        parents = [parent for parent in survivors[pid].parents()[:1] if not is_protected(parent)]
         undo_record = f"{self.process.name}-crash-{pid}"
         rollback.keep(history, undo_record, [rollback.resume(parent.pid) for parent in parents])
         try:
@@ -151,6 +179,12 @@ class LocalInstance(Instance):
     def select_successors(self, workers: Sequence[Worker]) -> Sequence[Worker]:
         return workers
 
+    def _has_spared_wrapper(self) -> bool:
+        if starts_spared_process(self.process):
+            return True
+        is_missing = describe_missing_wrapper(self.process, self.top)
+        return bool(is_missing and list_spared_matches(self.process.wrapper))
+
     def _name_wrapper(self) -> str:
         """Return the name of the top process; "" if that is the worker itself."""
         with suppress(psutil.Error):
@@ -186,13 +220,13 @@ class LocalInstance(Instance):
 
     def _list_survivors(self) -> list[psutil.Process]:
         """Return the living processes, including those that were forked after the instance was found."""
-        living = [member for member in self.tree if _is_alive(member)]
+        living = [member for member in self.tree if _is_alive(member) and not is_protected(member)]
         living_pids = {member.pid for member in living}
         descendants = []
         for member in living:
             with suppress(psutil.Error):
                 if member.ppid() not in living_pids:
-                    descendants += member.children(recursive=True)
+                    descendants += list_descendants(member)
         return list(dict.fromkeys(living + descendants))
 
     def _kill_and_wait(self, victims: Sequence[psutil.Process]) -> None:
@@ -205,7 +239,7 @@ class LocalInstance(Instance):
         for member in members:
             try:
                 with suppress(psutil.NoSuchProcess):
-                    send(member)
+                    signal_process(member, send)
             except psutil.AccessDenied as exc:
                 raise SuiteError(_("No hay permiso para enviar señales a «{name}».", name=self.process.name)) from exc
 

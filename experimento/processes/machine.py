@@ -13,6 +13,7 @@ import psutil
 from comun.config.settings import is_loopback
 from experimento.journal.containers import ProcessId
 from experimento.journal.worker_records import is_running
+from experimento.supervision.protection import list_own_pids
 
 JOURNALS = "celery-accounting"
 DENIED = (psutil.Error, OSError, NotImplementedError)
@@ -125,11 +126,6 @@ def make_relative(path: Path, folder: Path) -> str:
         if not text.startswith("../../"):
             return text
     return str(path)
-
-
-def list_own_pids() -> set[int]:
-    """Return the PIDs of this process and of its ancestors."""
-    return {psutil.Process().pid, *(parent.pid for parent in psutil.Process().parents())}
 
 
 def _list_forks(process: psutil.Process) -> list[int]:

@@ -3,7 +3,7 @@
 import json
 import re
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
@@ -16,7 +16,14 @@ from comun.inputs import quantities, text_reader
 from comun.inputs.text_reader import UnreadableText
 from comun.process_start import read_start_time
 from experimento.journal.containers import ProcessId
-from experimento.processes.machine import list_own_pids
+from experimento.journal.worker_records import read_workers
+from experimento.processes.machine import find_pid
+from experimento.processes.spared import (
+    NamesProtectedProcess,
+    is_spared,
+    list_spared_matches,
+)
+from experimento.supervision.protection import list_descendants
 from experimento.system.reading import System
 from experimento.system.schema import Process
 
@@ -25,19 +32,21 @@ _TIMEOUT = 10.0  # seconds to wait for systemctl or docker
 _IDENTITY = "{{.Id}} {{json .State.StartedAt}}"
 _SHORT_ID = 12  # characters of the shortest form of a container's id
 _START_TOLERANCE = 5.0  # seconds between a container's start and that of its process
+_WORKER_HINT = re.compile("celery|worker")
 MAX_WRAPPERS = 4  # ancestors among which a `wrapper` is sought
 
 
-def find_pids(process: Process, folder: Path) -> list[int]:
+def find_pids(process: Process, folder: Path, journals: Sequence[Path] = ()) -> list[int]:
     """Return the PIDs that a fault targets: the main process, one child or the whole tree, according to `part`.
 
-    Raises SuiteError if the process is not running.
+    If the table names a protected process, the worker of `journals` takes its place. Raises SuiteError if the
+    process is not running.
     """
     try:
-        main = psutil.Process(_find_main_pid(process, folder))
+        main = psutil.Process(_find_target_pid(process, folder, journals))
         if main.status() == psutil.STATUS_ZOMBIE:  # exited but not yet reaped
             raise psutil.NoSuchProcess(main.pid)
-        children = main.children(recursive=True)
+        children = list_descendants(main)
     except (psutil.Error, OSError, OverflowError, UnreadableText, ValueError, subprocess.SubprocessError) as exc:
         raise SuiteError(_("«{name}» no está en marcha.", name=process.name)) from exc
     if process.part == "child":
@@ -49,12 +58,12 @@ def find_pids(process: Process, folder: Path) -> list[int]:
     return [main.pid]
 
 
-def find_main_pids(process: Process, folder: Path) -> list[int]:
+def find_main_pids(process: Process, folder: Path, journals: Sequence[Path] = ()) -> list[int]:
     """Return the main PID of each running instance. Only a `command` can match several."""
     with suppress(SuiteError):
-        if process.command:
-            return _find_matching_pids(process, folder)
-        return find_pids(process.model_copy(update={"part": "main"}), folder)
+        if process.command and (pids := _find_matching_pids(process, folder)):
+            return pids
+        return find_pids(process.model_copy(update={"part": "main"}), folder, journals)
     return []
 
 
@@ -63,9 +72,10 @@ def find_top_pid(process: Process, main: int) -> int:
     with suppress(psutil.Error):
         main_process = psutil.Process(main)
         if process.wrapper:
-            suite_ancestors = {parent.pid for parent in psutil.Process().parents()}
             for parent in main_process.parents()[:MAX_WRAPPERS]:
-                if parent.pid not in suite_ancestors and re.search(process.wrapper, " ".join(parent.cmdline())):
+                if is_spared(parent):  # and so is everything above it
+                    break
+                if re.search(process.wrapper, " ".join(parent.cmdline())):
                     return int(parent.pid)
         # The shell in which the suite ran `start` may match `command` too, and is no part of the application.
         if process.command and main_process.cmdline() == ["/bin/sh", "-c", process.start]:
@@ -91,6 +101,28 @@ def describe_missing_wrapper(process: Process, top: int) -> str:
     return ""
 
 
+def names_spared_process(process: Process, folder: Path) -> bool:
+    """Return whether a table's `command`, `pid_file` or `unit` leads only to a process that must get no signal."""
+    try:
+        find_pids(process, folder)
+    except SuiteError as exc:
+        return isinstance(exc, NamesProtectedProcess)
+    return False
+
+
+def _find_target_pid(process: Process, folder: Path, journals: Sequence[Path]) -> int:
+    """Return a table's main PID. If that is spared, return the application's worker, provided that it has only one."""
+    with suppress(NamesProtectedProcess):
+        main = _find_main_pid(process, folder)
+        if not is_spared(psutil.Process(main)):
+            return main
+    is_worker_table = "worker" in process.name or re.search(r"celery\b.*\sworker\b", process.start)
+    worker_pids = [pid for worker in read_workers(journals) if (pid := find_pid(worker.host, worker.process))]
+    if not is_worker_table or len(worker_pids) != 1:
+        raise NamesProtectedProcess(process)
+    return worker_pids[0]
+
+
 def _find_main_pid(process: Process, folder: Path) -> int:
     if process.has_commands:
         raise SuiteError(_("«{name}» se maneja con órdenes, y no tiene ningún PID en esta máquina.", name=process.name))
@@ -111,17 +143,20 @@ def _find_main_pid(process: Process, folder: Path) -> int:
         return _query_pid("systemctl", "show", "--property", "MainPID", "--value", process.unit)
     if process.container:
         return _find_container_pid(process)
-    return min(_find_matching_pids(process, folder))  # ValueError if there is none
+    pids = _find_matching_pids(process, folder)
+    # While a worker is down, its pattern may still match the `tmux new celery …` that started it.
+    if not pids and not _WORKER_HINT.search(process.command) and list_spared_matches(process.command):
+        raise NamesProtectedProcess(process)
+    return min(pids)  # ValueError if there is none
 
 
 def _find_matching_pids(process: Process, folder: Path) -> list[int]:
     """Return the matching processes whose parent does not match: forked children share its command line."""
     pattern = re.compile(process.command)
-    own_pids = list_own_pids()
     parent_by_pid = {}
     for candidate in psutil.process_iter(["cmdline"]):
         command_line = " ".join(candidate.info["cmdline"] or ())
-        if candidate.pid in own_pids or not pattern.search(command_line):
+        if not pattern.search(command_line) or is_spared(candidate):
             continue
         with suppress(psutil.Error, OSError):  # it has ended, or belongs to another user
             if not process.cwd or (folder / process.cwd).samefile(candidate.cwd()):
@@ -184,4 +219,4 @@ def _read_innermost_pid(pid: int) -> int:
 def list_process_tree(system: System, name: str) -> list[int]:
     """Return the PIDs of a process of the experiment file and of its descendants. Raises SuiteError."""
     process = next(process for process in system.tables.process if process.name == name)
-    return find_pids(process.model_copy(update={"part": "group"}), system.folder)
+    return find_pids(process.model_copy(update={"part": "group"}), system.folder, system.journals)

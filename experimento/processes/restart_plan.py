@@ -13,6 +13,7 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.processes.find import find_instances
 from experimento.processes.instance import BROKER, Instance
+from experimento.processes.pids import names_spared_process
 from experimento.processes.redis_restart import RedisState, build_redis_start, read_redis_state
 from experimento.supervision import rollback
 from experimento.system.commands import find_obstacle, split_commands
@@ -40,7 +41,7 @@ class Restart:
     def stale_files(self) -> list[Path]:
         """The PID file to remove. A program refuses to start while that PID exists, even as a zombie."""
         pid_file = self.instance.process.pid_file
-        if pid_file and self.command:
+        if pid_file and self.command and not names_spared_process(self.instance.process, self.instance.system.folder):
             return [self.instance.system.folder / pid_file]
         return []
 
@@ -62,27 +63,31 @@ def plan_restart(instance: Instance, original: Mapping[str, str] | None) -> Rest
     Raises SuiteError if the restart would fail.
     """
     process = instance.process
-    warning = ""
+    start = instance.choose_start()
+    warnings = [instance.describe_spared_process()]
     if original is None:
         environment = _borrow_suite_environment(instance)
         if process.start and process.name != BROKER and not instance.is_managed:
-            warning = _("No se puede leer el entorno de «{name}»: se reinicia con el de esta orden.", name=process.name)
+            warnings.append(
+                _("No se puede leer el entorno de «{name}»: se reinicia con el de esta orden.", name=process.name)
+            )
     else:
-        environment = _complete_environment(original, process.start)
+        environment = _complete_environment(original, start)
 
-    _check_command(instance, "start", environment)
-    _check_command(instance, "stop", get_user_environment())
-    _check_command(instance, "kill", get_user_environment())
+    _check_command(instance, "start", start, environment)
+    _check_command(instance, "stop", process.stop, get_user_environment())
+    _check_command(instance, "kill", process.kill, get_user_environment())
 
     redis_state = read_redis_state(instance)
-    command = build_redis_start(instance, redis_state) if redis_state else process.start
+    command = build_redis_start(instance, redis_state) if redis_state else start
     if original is not None and not instance.is_managed:
         command = _keep_variables(command, original)
+    warning = " ".join(filter(None, warnings))
     return Restart(instance, command, environment, warning, redis_state)
 
 
 def list_restart_warnings(system: System, names: Iterable[str]) -> Iterator[str]:
-    """Yield a warning for each of these `[[process]]` tables that would be restarted with the suite's environment."""
+    """Yield a warning for each of these `[[process]]` tables that cannot be restarted just as it says."""
     for name in sorted(set(names) - {BROKER}):
         with suppress(SuiteError):  # the fault reports it
             for instance in find_instances(system, name)[:1]:
@@ -91,10 +96,9 @@ def list_restart_warnings(system: System, names: Iterable[str]) -> Iterator[str]
                     yield restart.warning
 
 
-def _check_command(instance: Instance, key: str, environment: Mapping[str, str]) -> None:
+def _check_command(instance: Instance, key: str, command: str, environment: Mapping[str, str]) -> None:
     """Raise SuiteError if the table has a command under `key` that cannot run."""
     process = instance.process
-    command = getattr(process, key)
     if not command:
         return
     if why := find_obstacle(command, instance.system.folder, environment):

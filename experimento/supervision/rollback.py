@@ -24,6 +24,7 @@ from comun.process_start import read_start_time
 from comun.reasons import reason
 from comun.shell import running_command, start_command
 from experimento.supervision import redis_settings
+from experimento.supervision.protection import is_protected, signal_process
 
 FOLDER = "faults"  # in VAR_DIR
 EXPERIMENTS = "experiments"  # in FOLDER; holds one history folder per experiment file
@@ -182,7 +183,7 @@ def _is_replaced(step: Step) -> bool:
 def _terminate(step: Step) -> None:
     if step["born"] is not None and read_start_time(step["pid"]) == step["born"]:
         with suppress(psutil.NoSuchProcess):
-            psutil.Process(step["pid"]).terminate()
+            signal_process(psutil.Process(step["pid"]), psutil.Process.terminate)
 
 
 def _resume(step: Step) -> None:
@@ -192,6 +193,9 @@ def _resume(step: Step) -> None:
 
 
 def _wait(step: Step) -> None:
+    with suppress(psutil.NoSuchProcess):
+        if is_protected(psutil.Process(step["pid"])):  # it got no signal, so it will not exit
+            return
     until = time.monotonic() + _TIMEOUT
     while step["born"] is not None and read_start_time(step["pid"]) == step["born"]:
         if time.monotonic() > until:
