@@ -144,6 +144,7 @@ class Effect(NamedTuple):
     unread: Mapping[str, Obstacle] = {}  # the tables that `changes` does not cover; `*` stands for unknown ones
     own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
     is_indirect: bool = False  # only libraries were running: `stack` has their lines, or those that awaited them
+    is_new: bool = False  # a file that did not exist before, and is not opened to append
 
     @property
     def is_by_application(self) -> bool:
@@ -229,6 +230,7 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
     unread: Mapping[str, str] | None = None,
     own_line: str = "",
     is_indirect: object = False,
+    is_new: object = False,
 ) -> Effect:
     row_changes = None if changes is None else tuple(_parse_row_change(RowChange(*change)) for change in changes)
     return Effect(
@@ -244,6 +246,7 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
         unread={table: Obstacle(obstacle) for table, obstacle in (unread or {}).items()},
         own_line=str(own_line),
         is_indirect=bool(is_indirect),
+        is_new=bool(is_new),
     )
 
 
