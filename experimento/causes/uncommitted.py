@@ -1,7 +1,7 @@
 """A task is published before its transaction commits, so a worker may look for a row that it cannot see yet."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
@@ -71,7 +71,9 @@ PUBLISHED_BEFORE_COMMIT = Cause(
 
 @PUBLISHED_BEFORE_COMMIT.predicts
 def _predict(deployment: Deployment) -> Iterator[Prediction]:
-    return (Prediction(_describe(publication), task=publication.task) for publication in deployment.uncommitted)
+    return (
+        Prediction(describe_publication(publication), task=publication.task) for publication in deployment.uncommitted
+    )
 
 
 @PUBLISHED_BEFORE_COMMIT.detects(Outcome.FAILED, rank=Rank.FALLBACK)
@@ -90,10 +92,15 @@ def explain_missing_row(context: Context, task: Task) -> Case | None:
     evidence = [Fact.of("row_missing", error=end.detail), *([Fact("row_found_later")] if task.finished else [])]
     publication = context.find_uncommitted(task.name, task.first / SECOND, _SAME_PUBLICATION)
     if publication and _MISSING_ROW.search(end.detail):
-        return PUBLISHED_BEFORE_COMMIT.blame(*evidence, _describe(publication), error=end.detail)
-    evidence += [_describe(publication)] if publication else []
+        return PUBLISHED_BEFORE_COMMIT.blame(*evidence, describe_publication(publication), error=end.detail)
+    evidence += [describe_publication(publication)] if publication else []
     case = Case.undecided((PUBLISHED_BEFORE_COMMIT, TASK_ERROR), *evidence)
     return case._replace(remedy=CHECK_COMMIT, error=end.detail)
+
+
+def shows_missing_row(evidence: Iterable[Fact]) -> bool:
+    """Return whether a finding's error can only mean that its task did not find a row."""
+    return any(fact.code == "row_missing" and _MISSING_ROW.search(str(fact.values["error"])) for fact in evidence)
 
 
 def _may_miss_row(error: str) -> bool:
@@ -113,7 +120,7 @@ def _may_be_a_copy(context: Context, task: Task) -> bool:
     return False
 
 
-def _describe(publication: Publication) -> Fact:
+def describe_publication(publication: Publication) -> Fact:
     write = publication.uncommitted
     table, written = (write.target, write.where) if write else ("", "")
     places = {"where": publication.where, "table": table, "written": written}

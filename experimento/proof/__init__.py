@@ -19,8 +19,10 @@ Glossary (`celery_accounting.effects` defines effect, operation, item and unseen
 - branch: a task that the request publishes directly, with all the tasks that descend from it.
 - gap: the moment just before an effect, at which a crash leaves the work half done.
 - hold: the time for which Redis keeps a dead worker's message out of its queue (the visibility timeout).
+- induced: caused by the proof's own pause or by an earlier crash, and so no failure "without a crash".
 - instance: one running copy of a `[[process]]` table of the experiment file.
 - job: one run of a request's task, or a foreign task with its descendants, or a process.
+- leftover: a new file that is all that remains of a request whose client got an error.
 - owner: who caused an effect: a task (by name), the web server or a relay.
 - piece: one row's change, or a whole effect that has no rows. To advance a row is to change it in the usual way.
 - process id: the string that names an OS process in the journals. `CrashPoint.process` names a table instead.

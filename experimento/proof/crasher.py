@@ -1,19 +1,46 @@
 """The interface through which the proof injects one kind of fault."""
 
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import NamedTuple
 
+from celery_accounting.event import Event
+from comun.i18n.language import _
+from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
 from experimento.processes.restarter import Restarter
 from experimento.proof.effects import has_missing
 from experimento.proof.explanation import blame_later_failure
-from experimento.proof.follower import Follower
+from experimento.proof.follower import MAX_HARMED, Follower
 from experimento.proof.pauses import PauseControl
-from experimento.proof.points import CrashPoint, CrashRow
+from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow
 from experimento.proof.probe import Probe
+from experimento.proof.sending import LockedOut, Missed
 from experimento.proof.steps import CrashStep
+from experimento.proof.uncrashed import UncrashedRequest, mark_induced
+
+_MAX_REPEATS = 3  # of a crash after which a task fails as it also does without one
+
+# Sends a request and crashes it, or raises Missed. The function that it returns waits for the request and judges it.
+CrashRequest = Callable[[Probe], Callable[[], CrashRow]]
+
+
+class Unrecorded(Missed):
+    """Raised when the request was not recorded from its beginning, or not apart from another client's."""
+
+
+@dataclass
+class _Tries:
+    """The requests that have been sent for one point without giving its row."""
+
+    began: float  # monotonic time
+    misses: int = 0  # those that did not get to the point, although no task failed
+    repeats: int = 0  # those that were crashed
+    uncrashed: list[UncrashedRequest] = field(default_factory=list)
+    why: str = ""  # what became of the last one
 
 
 @dataclass(frozen=True)
@@ -49,6 +76,8 @@ class LoadSetup(NamedTuple):
 class Crasher(ABC):
     """Injects one kind of fault. Methods raise SuiteError if the proof cannot go on."""
 
+    max_misses = 3  # requests per point: another client's task may take the pause
+
     def __init__(self, context: CrashContext) -> None:
         self._context = context
         self._follower = context.follower
@@ -69,6 +98,60 @@ class Crasher(ABC):
     def crash(self, point: CrashPoint) -> CrashRow:
         """Send a request, crash it at a point, restart what died, and return what became of the request."""
 
+    def _crash_with_retries(self, point: CrashPoint, crash_request: CrashRequest) -> CrashRow:
+        """Send requests until one is crashed at the point. If none gets there, the row is unknown and says why."""
+        tries = _Tries(time.monotonic())
+        for _try in range(MAX_HARMED):
+            if row := self._follower.run_request(partial(self._try_crash, point, crash_request, tries)):
+                return row
+            if tries.misses == self.max_misses:
+                break
+        mark_induced(tries.uncrashed)  # what happens every time at one point may come from its pause
+        return CrashRow(point, CrashOutcome.UNKNOWN, why=tries.why, seconds=time.monotonic() - tries.began)
+
+    def _try_crash(
+        self, point: CrashPoint, crash_request: CrashRequest, tries: _Tries, probe: Probe
+    ) -> CrashRow | None:
+        """Send one request, and return its row; None if another is needed."""
+        try:
+            judge_crash = crash_request(probe)
+        except Missed as exc:
+            self._note_miss(point, exc, tries, probe)
+            return None
+        self._follower.uncrashed.note_crash(point)
+        row = replace(judge_crash(), seconds=time.monotonic() - tries.began, sent_at=probe.sent_at)
+        is_rolled_back = point.effect is not None and point.effect.follows_early_publication
+        may_be_chance = not is_rolled_back and self._follower.uncrashed.has_seen(self._list_failures(probe))
+        if may_be_chance and tries.repeats < _MAX_REPEATS:
+            tries.repeats += 1
+            return None
+        return self._check_later_requests(row, probe, judge_crash)
+
+    def _note_miss(self, point: CrashPoint, miss: Missed, tries: _Tries, probe: Probe) -> None:
+        """Let a request that missed its crash end, and keep what became of it."""
+        tries.why = str(miss)
+        if probe.was_crashed and not isinstance(miss, Unrecorded):  # the fault was given up halfway
+            self._follower.uncrashed.note_crash(point)
+            probe.wait(probe.is_at_rest)
+        elif request := self._follower.follow_missed(probe, miss):
+            tries.uncrashed.append(request)
+            if request.is_harmed:
+                tries.why = _("la petición falló antes de la caída: {why}", why=request.describe_failure())
+                return
+        if not isinstance(miss, Unrecorded):
+            tries.misses += 1
+
+    def _list_failures(self, probe: Probe) -> list[Event]:
+        """Return the failures of a request's tasks so far, apart from those that every request may have."""
+        judge = self._follower.judge
+        failures = judge.list_failures(probe) if judge and not probe.id else probe.trace.failures
+        return self._follower.uncrashed.select_unusual(failures)
+
+    def _check_no_failure(self, probe: Probe) -> None:
+        """Raise Missed if a task has failed already, since the crash would be blamed for it."""
+        if failures := self._list_failures(probe):
+            raise Missed(_("la petición falló antes de la caída: {why}", why=clean(failures[0].detail)))
+
     def _check_later_requests(self, row: CrashRow, probe: Probe, judge_again: Callable[[], CrashRow]) -> CrashRow:
         """Send another request after a crash between two effects, or after one that left work which it may take over.
 
@@ -82,10 +165,15 @@ class Crasher(ABC):
         if not (is_between_effects or (has_left_work and judge.may_share_work)):
             return row
         self._follower.wait_for_late_effects(probe)
-        why = self._follower.check_next_request()
+        try:
+            why = self._follower.check_next_request()
+        except LockedOut:
+            if has_left_work and judge.may_share_work:
+                raise  # only that request could show whether the work is lost
+            return row
         probe.read()
         if row.effects and not row.is_void and judge.list_taken_over(probe):
             row = replace(judge_again(), seconds=row.seconds, sent_at=row.sent_at)
-        if why and not judge.has_early_publication:
-            return blame_later_failure(row, why)
+        if why:
+            return blame_later_failure(replace(row, leftovers=()), why)
         return row

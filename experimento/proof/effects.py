@@ -8,12 +8,12 @@ from functools import cache
 from typing import NamedTuple, TypeVar
 
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
-from celery_accounting.event import Kind
-from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
+from celery_accounting.event import Event, Kind
+from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState, is_final_failure
 from experimento.journal.worker_records import read_beats
 from experimento.proof.actors import Actors, WebHabits
 from experimento.proof.comparison import Reference
-from experimento.proof.outcome import Crash
+from experimento.proof.outcome import NO_CRASH, Crash
 from experimento.proof.patterns import Patterns
 from experimento.proof.points import Deviation, Doubt, EffectDifference, NextEffect, RequestEffect
 from experimento.proof.probe import Probe
@@ -148,18 +148,35 @@ class EffectJudge:
 
     def list_effects(self) -> list[RequestEffect]:
         """Return the distinct effects of one request in order, without its writes to a cache."""
-        effects = []
-        for owner, effect in self._baseline.recording.effects:
-            if effect.action is not Action.CACHE:
-                task = self._name_owner(owner)
-                caller = self._reference.find_caller(effect)
-                effects.append(RequestEffect(task, effect.kind, effect.target, effect.where, effect.site, caller))
-        return list(dict.fromkeys(effects))
+        effects = self._baseline.recording.effects
+        return self.describe_effects(owned for owned in effects if owned.effect.action is not Action.CACHE)
+
+    def describe_effects(self, effects: Iterable[OwnedEffect]) -> list[RequestEffect]:
+        """Return the distinct effects in order, as a report stores them."""
+        described = []
+        for owner, effect in effects:
+            task = self._name_owner(owner)
+            caller = self._reference.find_caller(effect)
+            described.append(RequestEffect(task, effect.kind, effect.target, effect.where, effect.site, caller))
+        return list(dict.fromkeys(described))
 
     @property
     def has_early_publication(self) -> bool:
         """Whether a task may run before its data is committed, so that requests may fail without a crash."""
         return any(operation.uncommitted for operation in self._baseline.probe.operations)
+
+    def find_idle_early_task(self, probe: Probe) -> str:
+        """Return the name of a task that was published before its commit and had none of its effects, or ""."""
+        early = _list_publications(operation for operation in probe.operations if operation.uncommitted)
+        active_tasks = {operation.name for operation in probe.operations if operation.has_ended and operation.effects}
+        idle_tasks = {site.owner for site in self._reference.effects} - active_tasks
+        return next((effect.target for effect in early if effect.target in idle_tasks), "")
+
+    def list_failures(self, probe: Probe) -> list[Event]:
+        """Return the final failures of a request's tasks, even if it has had no response."""
+        failures = [event for event in probe.new_events if is_final_failure(event)]
+        tasks = self._identify_actors(probe, with_relayed=True).tasks if failures else {}
+        return [event for event in failures if event.task in tasks]
 
     def is_web_effect(self, effect: Effect) -> bool:
         """Return whether the web server has this effect equally often in every request."""
@@ -212,7 +229,7 @@ class EffectJudge:
 
     def _describe_gap(self, operation: _CompletedOperation, earlier: Sequence[Operation]) -> NextEffect:
         effect = operation.start.effects[0]
-        uncommitted_sites = {other.uncommitted.site for other in earlier if other.uncommitted}
+        records = (operation.start, operation.end)  # the end lacks a first statement that changed no row
         return NextEffect(
             effect.kind,
             effect.target,
@@ -221,7 +238,7 @@ class EffectJudge:
             follows_lock=bool(earlier) and all(map(_sets_key, earlier)),
             occurrence=operation.occurrence,
             number=len(earlier) + 1,
-            follows_early_publication=effect.site in uncommitted_sites,
+            follows_early_publication=any(commits_after_publication(record, earlier) for record in records),
             caller=self._reference.find_caller(effect),
         )
 
@@ -289,6 +306,11 @@ class EffectJudge:
             return not has_missing(self.compare(probe, crash, with_relayed=True))
 
         probe.wait(_reuse_until_news(probe, has_all_effects), self._deadline, is_relay=True)
+
+    def wait_for_helpers(self, probe: Probe) -> None:
+        """Give other tasks time to finish the work that they took from a request without a crash."""
+        if self.may_share_work and has_missing(self.compare(probe, NO_CRASH)):
+            self.wait_for_relay(probe, NO_CRASH)
 
     def wait_for_tasks(self, probe: Probe) -> bool:
         """Wait until the unlinked tasks that work for a request have ended, and return whether they have.
@@ -401,6 +423,23 @@ class _UnlinkedTasks:
 def has_missing(differences: Iterable[EffectDifference]) -> bool:
     """Return whether some effect is missing."""
     return any(difference.deviation is Deviation.MISSING for difference in differences)
+
+
+def commits_after_publication(operation: Operation, earlier: Iterable[Operation]) -> bool:
+    """Return whether an operation commits a write that was pending when one of the `earlier` published a task.
+
+    Tables are compared, not sites: an ORM's change is made on one line, and its statement is sent from another.
+    """
+    pending_tables: set[str] = set()
+    for other in earlier:
+        pending_tables -= _list_tables(other)
+        if other.uncommitted:
+            pending_tables.add(other.uncommitted.target)
+    return not pending_tables.isdisjoint(_list_tables(operation))
+
+
+def _list_tables(operation: Operation) -> set[str]:
+    return {effect.target for effect in operation.effects if effect.kind is EffectKind.SQL}
 
 
 def suggests_relay(operations: Iterable[Operation]) -> bool:

@@ -158,7 +158,7 @@ def _explain_missing(point: CrashPoint, missing: Sequence[EffectDifference]) -> 
         remedy = effects.OUTLAST_LOCK
     else:
         remedy = effects.advise_on_loss(missing[0].kind, is_web=is_web)
-    case = cause.blame(*_describe_differences(missing), remedy=remedy)
+    case = cause.blame(*describe_differences(missing), remedy=remedy)
     return _make_finding(point.task, case, Outcome.LOST)
 
 
@@ -169,7 +169,7 @@ def _explain_repeats(repeats: Sequence[EffectDifference]) -> Iterator[Finding]:
         remedy = effects.advise_on_repeat(repeat.kind)
         groups.setdefault((repeat.task, remedy), []).append(repeat)
     for (task_name, remedy), group in groups.items():
-        case = NOT_IDEMPOTENT.blame(*_describe_differences(group), remedy=remedy)
+        case = NOT_IDEMPOTENT.blame(*describe_differences(group), remedy=remedy)
         yield _make_finding(task_name, case, Outcome.EFFECT_TWICE)
 
 
@@ -179,11 +179,11 @@ def _explain_doubts(point: CrashPoint, doubts: Sequence[EffectDifference]) -> It
     uncounted = [doubt for doubt in doubts if doubt.deviation is not Deviation.ALTERED]
     for cause, group in ((OTHER_CONTENT, altered), (UNCOUNTED_REPEAT, uncounted)):
         if group:
-            case = cause.blame(*_describe_differences(group))
+            case = cause.blame(*describe_differences(group))
             yield _make_finding(point.task, case, Outcome.INCOMPLETE)
 
 
-def _describe_differences(differences: Sequence[EffectDifference]) -> Iterator[Fact]:
+def describe_differences(differences: Sequence[EffectDifference]) -> Iterator[Fact]:
     for difference in differences[:_MAX_FACTS]:
         lines = [line for line in (difference.where, difference.caller) if line]
         yield Fact.of(

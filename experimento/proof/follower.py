@@ -1,11 +1,12 @@
 """Follow requests without a crash, to learn their tasks and effects and where they can be crashed."""
 
+import math
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from celery_accounting.effects.record import Action, Effect, Operation
 from celery_accounting.event import CHORD_UNLOCK, Kind
@@ -17,21 +18,29 @@ from experimento.processes.find import find_instances
 from experimento.processes.instance import BROKER, Instance
 from experimento.processes.services import RELAY_PROCESS, WEB_PROCESS, find_services
 from experimento.processes.waiting import READY
-from experimento.proof.effects import Baseline, EffectJudge, has_missing, suggests_relay
+from experimento.proof.effects import Baseline, EffectJudge, suggests_relay
 from experimento.proof.explanation import make_row
 from experimento.proof.outcome import NO_CRASH
 from experimento.proof.planning import plan_crashes, plan_web_crashes
-from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow
-from experimento.proof.probe import CONFIRMATION, Missed, Probe, Unreachable, WaitListener
+from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, Deviation
+from experimento.proof.probe import CONFIRMATION, Probe, WaitListener
+from experimento.proof.sending import LockedOut, Missed, RateLimited, Refused, Unreachable
 from experimento.proof.siblings import Siblings
+from experimento.proof.uncrashed import UncrashedRequest, UncrashedRequests, mark_induced
 from experimento.system.application import ApplicationEvidence
 from experimento.system.reading import System
 
 _MAX_BASELINES = 8  # the most requests to send in search of two with the same effects
 _MAX_CROWDED = 3  # if more baselines look like two overlapping requests, that is how the request is
-_MAX_FAILURES = 2  # the application counts as broken after this many baselines fail
+MAX_HARMED = 10  # requests in a row that may fail by themselves, once another has ended well
+_MAX_FIRST_HARMED = 4  # the same, while none has ended well
+_MAX_FAILURES = 2  # the application counts as broken after this many requests go wrong for no known reason
+_MAX_REFUSALS = 3  # the proof ends after this many refusals in a row
+_LONGEST_RETRY_AFTER = 60.0  # seconds of a rate limit that the proof waits out
+_RETRY_AFTER_MARGIN = 1.0  # seconds; servers round the header down
 _MIN_REQUESTS = 6  # with fewer, a task may be as frequent as the requests by chance
 _RETRY_INTERVAL = 0.5  # seconds between two requests to a web server that is starting
+_T = TypeVar("_T")
 
 
 class CrashPlan(NamedTuple):
@@ -123,6 +132,11 @@ class Follower:
         self._lateness = 0.0  # extra seconds to wait for those late effects
         self._foreign_sites: set[str] = set()  # those that the web server also has while the proof sends nothing
         self._on_request: Callable[[], object] = lambda: None
+        self._lockout: LockedOut | None = None
+        self._refusals = 0  # how many requests in a row that were meant for a crash have been refused
+        self._knows_tasks = False  # a request has ended well while its siblings were looked for
+        self._uncompared: list[tuple[UncrashedRequest, Probe]] = []  # those that were followed before there was a judge
+        self.uncrashed = UncrashedRequests()
         self.queues: set[str] = set()
         self.request_seconds = 0.0  # how long the baseline took
         self.judge: EffectJudge | None = None  # None unless the workers record effects
@@ -151,6 +165,45 @@ class Follower:
             self._task_names |= probe.names
             if probe.id:
                 self._request_count += 1
+            if probe.id or probe.was_crashed:
+                self._refusals = 0
+
+    def run_request(self, send: Callable[[Probe], _T]) -> _T:
+        """Call `send` with a new probe, and again after waiting out a short rate limit.
+
+        Raises LockedOut, and from then on sends nothing more.
+        """
+        waits = 0
+        while True:
+            self.check_lockout()
+            try:
+                with self.make_probe() as probe:
+                    return send(probe)
+            except LockedOut as exc:
+                seconds = exc.seconds if isinstance(exc, RateLimited) else math.inf
+                if self._lockout or seconds > _LONGEST_RETRY_AFTER or waits == _MAX_REFUSALS:
+                    self._lockout = exc
+                    raise
+            waits += 1
+            self._on_wait([_("que pase el límite de peticiones")], math.ceil(seconds + _RETRY_AFTER_MARGIN))
+            time.sleep(seconds + _RETRY_AFTER_MARGIN)
+
+    def check_lockout(self) -> None:
+        """Raise LockedOut if the application has stopped letting the proof's requests in."""
+        if self._lockout:
+            raise self._lockout
+
+    def follow_missed(self, probe: Probe, miss: Missed) -> UncrashedRequest | None:
+        """Follow a request that did not get to its crash. Return None if it never reached the application."""
+        if probe.id:
+            return self._record_uncrashed(_judge_baseline(probe), probe)
+        if not isinstance(miss, Refused):
+            return None
+        request = self._record_uncrashed(_make_unknown_row(miss, probe), probe)
+        self._refusals += 1
+        if self._refusals >= _MAX_REFUSALS:
+            raise LockedOut(str(miss))
+        return request
 
     def wait_for_late_effects(self, probe: Probe) -> None:
         """Wait for the effects that the web server has after its response, if it has any."""
@@ -173,13 +226,13 @@ class Follower:
         """
         self._journals.read()
         self._siblings.earlier.update(self._journals.sample)
-        row, probe = self._follow_once(discovers=True)
+        row, probe = self._follow_until_success(discovers=True)
         siblings_by_request = [probe.siblings]
         if probe.siblings and row.outcome is CrashOutcome.ONCE:
             relay_delay = probe.seconds if probe.late_tasks else 0.0
             with self.make_probe() as idle:
                 self._siblings.foreign = idle.list_foreign_tasks(CONFIRMATION + relay_delay)
-            row, probe = self._follow_once(discovers=True)
+            row, probe = self._follow_until_success(discovers=True)
             siblings_by_request.append(probe.siblings)
         self.queues |= probe.trace.queues - {""}
         if row.outcome is not CrashOutcome.ONCE:
@@ -187,6 +240,7 @@ class Follower:
         self._siblings.learn(siblings_by_request, has_journal=probe.has_journal, has_id=probe.has_id)
         self._siblings.late = probe.late_tasks
         self.request_seconds = row.seconds
+        self._knows_tasks = True
         return CrashPlan(row, self._plan_task_crashes(probe))
 
     def record_effects(self, on_request: Callable[[], object]) -> CrashPlan:
@@ -198,14 +252,11 @@ class Follower:
         self._on_request = on_request
         self._expects_late_effects = bool(services)
         search = _BaselineSearch(self._siblings)
-        failures = 0
+        self._uncompared.clear()  # nothing was recorded of them
         for _request in range(_MAX_BASELINES):
             row, probe = self._follow_recorded_request(services)
             if row.outcome is not CrashOutcome.ONCE:
-                failures += 1
-                if failures == _MAX_FAILURES:
-                    return CrashPlan(row)
-                continue
+                return CrashPlan(row)
             baseline_row = replace(row, is_compared=True)
             search.add(self._make_baseline(probe, services))
             if search.has_matching_pair:
@@ -213,23 +264,27 @@ class Follower:
 
         baselines = search.choose_baselines()
         judge = self._set_up_judge(baselines)
+        self._compare_earlier_requests(judge)
         web_points = plan_web_crashes(self.web, judge.list_web_gaps())
         task_points = self._plan_task_crashes(baselines[-1].probe)
         return CrashPlan(baseline_row, web_points + task_points)
 
     def check_next_request(self) -> str:
-        """Send a request without a crash, and another if it goes wrong. Return why the second did, or else ""."""
-        for _try in range(_MAX_FAILURES):
-            row, probe = self._follow_once(start_timeout=READY)
-            differences = []
-            if self.judge and probe.id:
-                self.judge.note_later_request(probe)
-                differences = self.judge.compare(probe, NO_CRASH)
-            if row.outcome is CrashOutcome.ONCE and not has_missing(differences):
-                return ""
-        error = next((event.detail for event in probe.trace.failures), "")
-        where = next((difference.where or difference.task for difference in differences), "?")
-        return error or row.why or _("falta el efecto de {where}", where=where)
+        """Send requests after a crash until one ends well. If the crash makes two go wrong, return why; or else ""."""
+        unexplained = []
+        for _try in range(MAX_HARMED):
+            request, probe = self._follow_once(start_timeout=READY)
+            if request.has_ended_well:
+                break
+            if not (request.is_harmed and self.uncrashed.is_spontaneous(request)):
+                unexplained.append(request)
+            if len(unexplained) < _MAX_FAILURES:
+                continue
+            if probe.id and self.judge and self.judge.has_early_publication:
+                break  # a task that runs before its commit may fail in any way
+            mark_induced(unexplained)
+            return request.describe_failure()
+        return ""
 
     def list_trailing_tasks(self) -> set[str]:
         """Return the names of the tasks that were published about once per request, however late."""
@@ -288,33 +343,78 @@ class Follower:
         return "" if self.has_relay else self.web
 
     def _follow_recorded_request(self, services: Sequence[Instance]) -> tuple[CrashRow, Probe]:
-        """Follow a request. If it suggests a relay, learn the request's tasks anew and follow another."""
-        row, probe = self._follow_once(start_timeout=READY)
-        if row.outcome is CrashOutcome.ONCE and self._suspects_relay(probe, services):
+        """Follow a request. If it suggests a relay or is the first to end well, learn the tasks and follow another."""
+        row, probe = self._follow_until_success(start_timeout=READY)
+        if row.outcome is not CrashOutcome.ONCE:
+            return row, probe
+        if self._suspects_relay(probe, services):
             self._siblings.awaits_relay = True
-            self.follow_request()
-            return self._follow_once()
-        return row, probe
+        elif self._knows_tasks:
+            return row, probe
+        self.follow_request()
+        return self._follow_until_success()
 
-    def _follow_once(self, *, discovers: bool = False, start_timeout: float = 0.0) -> tuple[CrashRow, Probe]:
+    def _follow_until_success(self, *, discovers: bool = False, start_timeout: float = 0.0) -> tuple[CrashRow, Probe]:
+        """Follow requests until one ends well, or too many have not. Return the last one."""
+        max_harmed = MAX_HARMED if self.uncrashed.has_success else _MAX_FIRST_HARMED
+        max_undecided = _MAX_FAILURES if self.uncrashed.has_success else 1  # each may take the whole deadline
+        undecided = 0
+        for _try in range(max_harmed):
+            request, probe = self._follow_once(discovers=discovers, start_timeout=start_timeout)
+            if not request.is_harmed:
+                undecided += 1
+            if request.has_ended_well or undecided == max_undecided:
+                break
+        return request.row, probe
+
+    def _follow_once(self, *, discovers: bool = False, start_timeout: float = 0.0) -> tuple[UncrashedRequest, Probe]:
         """Send one request without a crash, and follow it to its end.
 
         With `discovers`, look for new siblings. An unreachable web server is retried for `start_timeout` seconds.
         """
         deadline = time.monotonic() + start_timeout
+
+        def follow(probe: Probe) -> tuple[CrashRow | None, Probe]:
+            try:
+                probe.send()
+            except Missed as exc:
+                may_be_starting = isinstance(exc, Unreachable) and time.monotonic() < deadline
+                return None if may_be_starting else _make_unknown_row(exc, probe), probe
+            if discovers:
+                probe.discover_siblings()
+            return _judge_baseline(probe), probe
+
         while True:
-            with self.make_probe() as probe:
-                try:
-                    probe.send()
-                except Missed as exc:
-                    may_be_starting = isinstance(exc, Unreachable) and time.monotonic() < deadline
-                    if not may_be_starting:
-                        return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(exc), sent_at=probe.sent_at), probe
-                else:
-                    if discovers:
-                        probe.discover_siblings()
-                    return _judge_baseline(probe), probe
+            row, probe = self.run_request(follow)
+            if row:
+                return self._record_uncrashed(row, probe), probe
             time.sleep(_RETRY_INTERVAL)
+
+    def _record_uncrashed(self, row: CrashRow, probe: Probe) -> UncrashedRequest:
+        """Keep a request without a crash, with the effects that it lacks."""
+        request = self.uncrashed.add(row, probe.trace.failures, probe.operations)
+        if self.judge is None:
+            self._uncompared.append((request, probe))
+        elif probe.id:
+            self.judge.note_later_request(probe)
+            if request.has_ended_well:
+                self.judge.wait_for_helpers(probe)
+            self._add_missing_effects(self.judge, request, probe)
+        if request.has_ended_well:
+            self.uncrashed.note_recovery()
+        return request
+
+    def _compare_earlier_requests(self, judge: EffectJudge) -> None:
+        """Find the effects that the failed baselines lack. The others may differ, as when they fill a cache."""
+        for request, probe in self._uncompared:
+            if request.is_harmed or judge.find_idle_early_task(probe):
+                self._add_missing_effects(judge, request, probe)
+
+    def _add_missing_effects(self, judge: EffectJudge, request: UncrashedRequest, probe: Probe) -> None:
+        differences = judge.compare(probe, NO_CRASH)
+        missing = [difference for difference in differences if difference.deviation is Deviation.MISSING]
+        if missing:
+            self.uncrashed.add_missing_effects(request, missing, judge.find_idle_early_task(probe))
 
     def _set_up_judge(self, baselines: Sequence[Baseline]) -> EffectJudge:
         """Make these requests the reference for all later ones, and learn how late their effects come."""
@@ -414,9 +514,18 @@ def _judge_baseline(probe: Probe) -> CrashRow:
     """Wait for the end of a request that was sent without a crash, and return its row."""
     began = time.monotonic() - probe.seconds  # leaves out the wait for further siblings
     row = make_row(NO_CRASH, probe.wait_for_aftermath(), probe.id)
+    if probe.reply and not probe.events:  # a form's error may come with the status of a success
+        try:
+            probe.reply.check_words()
+        except Refused as exc:
+            return _make_unknown_row(exc, probe)
     if row.outcome is CrashOutcome.ONCE and not probe.events:  # such as an answer from a cache
         row = CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=_("la petición no publicó ninguna tarea nueva"))
     return replace(row, seconds=time.monotonic() - began, sent_at=probe.sent_at)
+
+
+def _make_unknown_row(miss: Missed, probe: Probe) -> CrashRow:
+    return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(miss), sent_at=probe.sent_at)
 
 
 def _identify_web_server(probe: Probe, service_by_process: dict[str, str]) -> str:

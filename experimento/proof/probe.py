@@ -9,7 +9,6 @@ from typing import NamedTuple
 
 from celery_accounting.effects.record import Action, Effect, Operation
 from celery_accounting.event import CHORD_UNLOCK, Event, Kind
-from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.inputs.id_spelling import canonical
 from experimento.account.collect import AccountQuery, take_account
@@ -24,10 +23,9 @@ from experimento.journal.worker_records import Liveness, read_beats
 from experimento.proof.clocks import ClockAligner
 from experimento.proof.outcome import NO_CRASH, Aftermath, Branch, Crash
 from experimento.proof.points import BASELINE
+from experimento.proof.sending import Reply
 from experimento.proof.siblings import Siblings, has_publisher_journal
-from experimento.runs.records import Record, RequestOutcome
 from experimento.system.application import ApplicationEvidence
-from experimento.workload.client import send_one_request
 
 CONFIRMATION = 3.0  # seconds of silence after which a missing step is not merely late
 _LATE_SIBLING = 1.5  # seconds after its response in which a request may still publish, as from a thread
@@ -35,18 +33,9 @@ _LONG_WAIT = 10.0  # seconds of silence after which the user is told what the pr
 _POLL_INTERVAL = 0.02
 _DEADLINE_MARGIN = 10 * _POLL_INTERVAL  # seconds by which a relay is given up before `Probe.wait` times out
 _SESSIONS = "sql django_session"  # written after the view, outside its transaction
-_GATEWAY_ERRORS = (502, 503, 504)  # a proxy's answers while its server starts
 _REREAD_INTERVAL = 0.25  # seconds between two accounts, or two queries of `known_as`
 
 WaitListener = Callable[[Collection[str], float], object]  # gets the names of some tasks, and the seconds allowed
-
-
-class Missed(SuiteError):
-    """Raised when a request did not get to the point of its crash. Nothing was killed."""
-
-
-class Unreachable(Missed):
-    """Raised when no web server was there to take a request."""
 
 
 class DueDeliveries(NamedTuple):
@@ -88,6 +77,7 @@ class Probe:
 
         self.id = ""  # the request's id, spelled as the client got it
         self.sent_at = 0.0  # in epoch seconds
+        self.reply: Reply | None = None
         self.trace = Trace(())
         self.events: list[Event] = []  # the events of the request's tasks and siblings, sorted by time
         self.deliveries = Deliveries()
@@ -100,14 +90,14 @@ class Probe:
         self.operations_before_crash = sys.maxsize
 
     def send(self) -> None:
-        """Send the request, and note which events preceded its response. Raises Missed if it is not accepted."""
-        record = self.send_untracked()
-        if record.outcome is not RequestOutcome.ACCEPTED or record.id is None:
-            why = record.reason or _("no lleva el id donde dice [request.id]")
-            error = Unreachable if record.code is None or record.code in _GATEWAY_ERRORS else Missed
-            raise error(_("la aplicación no aceptó la petición: {why}", why=why))
+        """Send the request, and begin to follow it. Raises Missed or LockedOut if it is not accepted."""
+        self.track(self.send_untracked())
+
+    def track(self, reply: Reply) -> None:
+        """Take the request's id from its response, and note which events preceded that. Raises as `send` does."""
+        self.id = reply.read_id()
+        self.reply = reply
         self._read_new_records()
-        self.id = record.id
         self.operations_before_response = len(self.operations)
         self._entries_before_response = len(self._entries)
         self._answered_at = time.monotonic()
@@ -115,10 +105,10 @@ class Probe:
         self._find_journal_id()
         self._select_events()
 
-    def send_untracked(self) -> Record:
+    def send_untracked(self) -> Reply:
         """Send the request and wait for its response, without reading any journal. Any thread may call this."""
         self.sent_at = time.time()
-        return send_one_request(self._system, self._system.tables.require.deadline)[0]
+        return Reply.fetch(self._system)
 
     def discover_siblings(self) -> None:
         """Wait for siblings that are not expected yet, and exclude those that do not end, such as a reminder."""
@@ -278,6 +268,10 @@ class Probe:
         self.read()
         self.operations_before_crash = min(self.operations_before_crash, len(self.operations))
         return self._clocks.mark()
+
+    @property
+    def was_crashed(self) -> bool:
+        return self.operations_before_crash != sys.maxsize
 
     @property
     def clock_lead(self) -> float:

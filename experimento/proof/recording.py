@@ -1,10 +1,11 @@
 """The recorded effects of one request."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from celery_accounting.effects.record import Action, Effect, EffectKind
+from celery_accounting.effects.files import NEW_FILE
+from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
 
 WEB = ""  # the owner of the web server's effects
 RELAY = "\0"  # the owner of what another process does after a crash. Its effects can only make up for missing ones
@@ -36,12 +37,27 @@ class Recording(NamedTuple):
     @property
     def has_changes(self) -> bool:
         """Whether the request is known to have changed more than a cache, or a timestamp such as that of a login."""
-        for owner, effect in self.effects:
-            if owner == RELAY or not effect.kind.is_seen or effect.action is Action.CACHE:
-                continue
-            if not _sets_only_timestamps(effect):
-                return True
-        return False
+        return any(map(_is_change, self.effects))
+
+    def list_stray_files(self, operations: Iterable[Operation]) -> list[OwnedEffect] | None:
+        """Return the new files that the web server has left; None if the request changed anything else.
+
+        `operations` has the start records, which say whether a file existed.
+        """
+        is_new: dict[str, bool] = {}  # by item, when the request first touched it
+        for operation in operations:
+            for effect in operation.effects:
+                is_new.setdefault(effect.item, effect.kind is EffectKind.FILE and NEW_FILE in effect.content)
+        files: dict[str, OwnedEffect] = {}
+        for change in filter(_is_change, self.effects):
+            item = change.effect.item
+            if change.owner != WEB or not is_new.get(item):
+                return None
+            if change.effect.action is Action.REMOVE:  # such as the first name of a file that was renamed
+                files.pop(item, None)
+            else:
+                files.setdefault(item, change)
+        return list(files.values())
 
     def select_site(self, site: Site) -> list[Effect]:
         return [owned.effect for owned in self.effects if owned.site == site]
@@ -62,6 +78,13 @@ class Recording(NamedTuple):
     def count_sites(self) -> Counter[Site]:
         """Count the effects of each site, without the writes to a cache."""
         return Counter(owned.site for owned in self.effects if owned.effect.action is not Action.CACHE)
+
+
+def _is_change(owned: OwnedEffect) -> bool:
+    effect = owned.effect
+    if owned.owner == RELAY or not effect.kind.is_seen or effect.action is Action.CACHE:
+        return False
+    return not _sets_only_timestamps(effect)
 
 
 def _sets_only_timestamps(effect: Effect) -> bool:

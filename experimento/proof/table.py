@@ -3,6 +3,7 @@
 import json
 import time
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 
 import click
 
@@ -22,10 +23,14 @@ from experimento.proof.follower import CrashPlan, Follower
 from experimento.proof.kinds import load_crasher
 from experimento.proof.pauses import PauseControl
 from experimento.proof.planning import order_crashes
-from experimento.proof.points import CrashOutcome, CrashPoint, name_effect
+from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, name_effect
 from experimento.proof.results import ProofRequest, ProofResults
+from experimento.proof.sending import LockedOut
 from experimento.proof.task_crasher import ResponseWaits
+from experimento.proof.uncrashed import UncrashedRequest, mark_induced
 from experimento.proof.wording import format_outcome, format_point
+
+_CONFIRMATIONS = 2  # repeats of a crash after which the next request must fail too, for the crash to be the cause
 
 
 class CrashTable:
@@ -41,9 +46,31 @@ class CrashTable:
         self._progress_line = line
         self._system = follower.system
         self._worker_start_seconds = 1.0  # a guess, until it is measured
+        self._usual_row: CrashRow | None = None  # that of the request from which the crashes were planned
 
     def fill(self) -> bool:
         """Plan and make the crashes. Return False if pauses cannot be used, so that only kills under load remain."""
+        try:
+            return self._follow_and_crash()
+        except LockedOut as exc:
+            self._usual_row = self._usual_row or CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(exc))
+            raise
+        finally:
+            self._update_baseline()
+
+    def _update_baseline(self) -> None:
+        """Make the first row sum up the requests without a crash. Without a table, add it only if one was harmed."""
+        uncrashed = self._follower.uncrashed
+        first_harmed = next((request.row for request in uncrashed.requests if request.is_harmed), None)
+        if row := self._usual_row or first_harmed:
+            self._results.rows[:1] = [uncrashed.summarize(row)]
+
+    def _report_row(self, row: CrashRow) -> None:
+        self._progress_line.end(format_outcome(row))
+        self._update_baseline()
+        self._request.on_row()
+
+    def _follow_and_crash(self) -> bool:
         echo(_("Siguiendo una petición sin ninguna caída…"))
         plan = self._follower.follow_request()
         self._request.on_request()
@@ -80,7 +107,7 @@ class CrashTable:
             return True
         with PauseControl(self._system.journals, workers) as control:
             if workers and all(worker.records_effects for worker in workers):
-                plan = self._replan_with_effects(plan, control)
+                plan = self._replan_with_effects(control)
             self._record_plan(plan)
             if plan.points:
                 self._make_crashes(control)
@@ -109,19 +136,18 @@ class CrashTable:
         self._restarter.start_all()
         self._worker_start_seconds = time.monotonic() - began
 
-    def _replan_with_effects(self, first_plan: CrashPlan, control: PauseControl) -> CrashPlan:
+    def _replan_with_effects(self, control: PauseControl) -> CrashPlan:
         """Record the request's effects, and return a plan that also has the crashes between them."""
         echo(_("Registrando los efectos de unas peticiones sin ninguna caída…"))
         plan = self._follower.record_effects(control.mark_request)
         self._request.on_request()
-        if plan.points and not first_plan.points:
-            return first_plan  # the request fails now and then, and that failure is the result
         return plan
 
     def _record_plan(self, plan: CrashPlan) -> None:
         """Record the baseline request, the crashes to make, and notes on what they do not cover."""
         results = self._results
-        results.rows.append(plan.baseline)
+        self._usual_row = plan.baseline
+        self._update_baseline()
         if not plan.points:
             results.notes.append(Fact("request_failed"))
             return
@@ -175,10 +201,9 @@ class CrashTable:
             if introduction := crasher.introduce(point):
                 echo(introduction)
             self._progress_line.add(f"[{number}/{len(points)}] {format_point(point)}:")
-            row = crasher.crash(point)
+            row = self._make_crash(crasher, point)
             results.rows.append(row)
-            self._progress_line.end(format_outcome(row))
-            self._request.on_row()
+            self._report_row(row)
 
             remaining = points[number:]
             if remaining and row.breaks_later_requests:
@@ -188,6 +213,42 @@ class CrashTable:
         outdated = [position for position, sharing in sharing_by_row.items() if sharing != self._get_known_sharing()]
         if not results.rows[-1].breaks_later_requests:
             self._repeat_crashes([position for position in outdated if results.rows[position].effects], crashers)
+        self._follower.check_lockout()
+        if not any(row.breaks_later_requests for row in results.rows):
+            for request in self._follower.uncrashed.list_doubtful():
+                self._settle_doubt(request, context)
+
+    def _make_crash(self, crasher: Crasher, point: CrashPoint) -> CrashRow:
+        try:
+            return crasher.crash(point)
+        except LockedOut:
+            self._progress_line.end(_("la aplicación ya no acepta la petición"))
+            raise
+
+    def _settle_doubt(self, request: UncrashedRequest, context: CrashContext) -> None:
+        """Repeat the crash after which a request went wrong, to see whether it was the cause."""
+        uncrashed = self._follower.uncrashed
+        point = request.suspect
+        if point is None or request not in uncrashed.list_doubtful():
+            return
+        echo(
+            _(
+                "Una petición salió mal tras esta caída; se repite para ver si fue la causa: {point}",
+                point=format_point(point),
+            )
+        )
+        if point.trial.hits_web:  # those crashes are otherwise made all together
+            context = replace(context, points=[point])
+        crasher = load_crasher(point.trial)(context)
+        for _repeat in range(_CONFIRMATIONS):
+            first_new = len(uncrashed.requests)
+            if not crasher.crash(point).was_made:
+                return
+            self._follower.check_next_request()
+            if not any(later.symptom == request.symptom for later in uncrashed.requests[first_new:]):
+                request.suspect = None
+                return
+        mark_induced([other for other in uncrashed.list_doubtful() if other.symptom == request.symptom])
 
     def _get_known_sharing(self) -> tuple[bool, ...]:
         judge = self._follower.judge
@@ -207,9 +268,8 @@ class CrashTable:
         for number, position in enumerate(positions, start=1):
             point = rows[position].point
             self._progress_line.add(f"[{number}/{len(positions)}] {format_point(point)}:")
-            rows[position] = crashers[point.trial].crash(point)
-            self._progress_line.end(format_outcome(rows[position]))
-            self._request.on_row()
+            rows[position] = self._make_crash(crashers[point.trial], point)
+            self._report_row(rows[position])
             if rows[position].breaks_later_requests:
                 return
 

@@ -3,7 +3,7 @@
 import time
 from abc import abstractmethod
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
@@ -25,9 +25,9 @@ from experimento.proof.points import (
     CrashPoint,
     CrashRow,
 )
-from experimento.proof.probe import CONFIRMATION, DueDeliveries, Missed, Probe
+from experimento.proof.probe import CONFIRMATION, DueDeliveries, Probe
+from experimento.proof.sending import Missed
 
-_TRIES = 3  # requests per point: another client's task may take the pause
 _ACK_TIMEOUT = 10.0  # seconds allowed for a worker to acknowledge; gevent in Celery 5.2 takes up to 2
 _BLOCKED = 0.5  # seconds of silence after which the tasks behind a pool's only slot are taken to be waiting for it
 _POP_TIMEOUT = 1.3  # seconds after which kombu's BRPOP has timed out
@@ -73,26 +73,12 @@ class TaskCrasher(Crasher):
         """
 
     def crash(self, point: CrashPoint) -> CrashRow:
-        """Send requests until one is crashed at the point. If none gets there, the row is unknown and says why."""
         if not point.process:
             return CrashRow(point, CrashOutcome.UNKNOWN, why=_("ningún [[process]] del archivo es su trabajador"))
-        began = time.monotonic()
-        for _try in range(_TRIES):
-            with self._follower.make_probe() as probe:
-                try:
-                    crash, due_deliveries = self._crash_request(point, probe)
-                except Missed as exc:
-                    why = str(exc)
-                    if probe.id:
-                        probe.wait(probe.is_at_rest)
-                    continue
-                judge_crash = partial(self._judge_crash, crash, due_deliveries, probe)
-                row = replace(judge_crash(), seconds=time.monotonic() - began, sent_at=probe.sent_at)
-                return self._check_later_requests(row, probe, judge_crash)
-        return CrashRow(point, CrashOutcome.UNKNOWN, why=why, seconds=time.monotonic() - began)
+        return self._crash_with_retries(point, partial(self._crash_request, point))
 
-    def _crash_request(self, point: CrashPoint, probe: Probe) -> tuple[Crash, DueDeliveries]:
-        """Send one request, crash it at the point, and restart what died. Raises Missed."""
+    def _crash_request(self, point: CrashPoint, probe: Probe) -> Callable[[], CrashRow]:
+        """Send one request, crash it, and restart what died. Return the function that judges it. Raises Missed."""
         instances = self._follower.list_instances()
         self.check_possible(point, instances)
         try:
@@ -102,7 +88,7 @@ class TaskCrasher(Crasher):
             self._control.clear()
         self._restarter.start_all()
         self._restart_dead_workers(instances)
-        return crash, due_deliveries
+        return partial(self._judge_crash, crash, due_deliveries, probe)
 
     def _judge_crash(self, crash: Crash, due_deliveries: DueDeliveries, probe: Probe) -> CrashRow:
         """Wait for a crashed request to come to rest, and return its row."""
@@ -123,6 +109,8 @@ class TaskCrasher(Crasher):
         if probe.siblings or self.drops_queued_messages:
             self._note_if_unwitnessed(point, probe)
         status = self._advance_to_step(crash, probe)
+        probe.read()
+        self._check_no_failure(probe)
         other_instances = [other for other in instances if other is not instance]
         return PausedTask(crash, status, probe, instance, other_instances)
 
@@ -196,7 +184,8 @@ class TaskCrasher(Crasher):
         def has_request_ended() -> bool:
             if not probe.events or probe.trace.unfinished:
                 return False
-            return probe.silence > CONFIRMATION and not probe.list_open_tasks()
+            is_final = probe.silence > CONFIRMATION or bool(self._list_failures(probe))
+            return is_final and not probe.list_open_tasks()
 
         probe.wait(lambda: self._control.read_status(step) or has_request_ended())
         if status := self._control.read_status(step):

@@ -68,6 +68,9 @@ def format_outcome(row: CrashRow, *, is_whole: bool = False) -> str:
 
     With `is_whole`, every effect follows on a line of its own.
     """
+    if row.leftovers:
+        files = [f"{clean(file.target, 120)}, {_format_source_line(file.where, file.caller)}" for file in row.leftovers]
+        return _("sin respuesta; solo sobra un archivo: {files}", files="; ".join(file.rstrip(", ") for file in files))
     if row.is_void and row.outcome is CrashOutcome.ONCE:
         return _("sin respuesta ni efectos")
     text = ", ".join(_list_outcome_phrases(row))

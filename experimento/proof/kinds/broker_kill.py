@@ -15,7 +15,8 @@ from experimento.processes.waiting import wait_until
 from experimento.proof.crasher import LoadSetup
 from experimento.proof.outcome import Crash
 from experimento.proof.points import CrashPoint
-from experimento.proof.probe import CONFIRMATION, DueDeliveries, Missed
+from experimento.proof.probe import CONFIRMATION, DueDeliveries
+from experimento.proof.sending import Missed
 from experimento.proof.task_crasher import PausedTask
 from experimento.proof.worker_crasher import WorkerCrasher
 

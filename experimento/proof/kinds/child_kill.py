@@ -7,7 +7,8 @@ from comun.i18n.language import _
 from experimento.journal.workers import TaskSettings
 from experimento.proof.crasher import LoadSetup
 from experimento.proof.outcome import Crash
-from experimento.proof.probe import DueDeliveries, Missed
+from experimento.proof.probe import DueDeliveries
+from experimento.proof.sending import Missed
 from experimento.proof.task_crasher import PausedTask, TaskCrasher
 
 

@@ -10,7 +10,8 @@ from experimento.processes.instance import Instance
 from experimento.proof.crasher import LoadSetup
 from experimento.proof.outcome import Crash
 from experimento.proof.points import CrashPoint
-from experimento.proof.probe import DueDeliveries, Missed
+from experimento.proof.probe import DueDeliveries
+from experimento.proof.sending import Missed
 from experimento.proof.task_crasher import PausedTask
 from experimento.proof.worker_crasher import WorkerCrasher
 

@@ -1,9 +1,7 @@
 """Kill the web server between two effects of a request."""
 
-import time
-from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import cast
 
@@ -14,24 +12,19 @@ from experimento.account.outcomes import Ending, Outcome
 from experimento.causes.findings import to_document
 from experimento.processes.find import find_instances
 from experimento.processes.instance import Instance
-from experimento.proof.crasher import CrashContext, Crasher
+from experimento.proof.crasher import CrashContext, Crasher, Unrecorded
 from experimento.proof.effects import EffectJudge, has_missing
 from experimento.proof.explanation import explain_effects
 from experimento.proof.outcome import Aftermath, Crash, judge_request
 from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, Deviation, EffectDifference, NextEffect
-from experimento.proof.probe import CONFIRMATION, Missed, Probe
-from experimento.runs.records import RequestOutcome
-
-_TRIES = 8  # requests per point: each of the server's processes may load the agent only during its first one
-_MAX_MISSES = 2  # requests per point that do not get to the effect
-
-
-class _Unrecorded(Missed):
-    """Raised when the request was not recorded from its beginning, or not apart from another client's."""
+from experimento.proof.probe import CONFIRMATION, Probe
+from experimento.proof.sending import LockedOut, Missed, Reply
 
 
 class WebKiller(Crasher):
     """Makes all the crashes of the web server when the first is asked for, and keeps their rows."""
+
+    max_misses = 2
 
     def __init__(self, context: CrashContext) -> None:
         super().__init__(context)
@@ -48,6 +41,8 @@ class WebKiller(Crasher):
         if point not in self._rows:
             rows = self._crash_batch(self._list_batch(point))
             self._rows = {row.point: row for row in rows}
+        if point not in self._rows:
+            self._follower.check_lockout()
         return self._rows.pop(point)
 
     def _list_batch(self, point: CrashPoint) -> list[CrashPoint]:
@@ -79,60 +74,63 @@ class WebKiller(Crasher):
         return self._crash_each(points, awaits_relay=True)
 
     def _crash_each(self, points: Sequence[CrashPoint], *, awaits_relay: bool) -> list[CrashRow]:
-        """Make the crashes in turn, and stop after one that breaks the application."""
+        """Make the crashes in turn, and stop after one that breaks the application, or when it locks the proof out."""
         rows = []
         for point in points:
-            row = self._crash_with_retries(point, awaits_relay=awaits_relay)
+            try:
+                row = self._crash_with_retries(point, partial(self._crash_request, point, awaits_relay=awaits_relay))
+            except LockedOut:
+                break  # `crash` raises it after these rows
             rows.append(row)
             if row.breaks_later_requests:
                 break
         return rows
 
-    def _crash_with_retries(self, point: CrashPoint, *, awaits_relay: bool) -> CrashRow:
-        """Send requests until one is crashed at the point. If none gets there, the row is unknown and says why."""
-        began = time.monotonic()
-        misses = 0
-        for _try in range(_TRIES):
-            with self._follower.make_probe() as probe:
+    def _crash_request(self, point: CrashPoint, probe: Probe, *, awaits_relay: bool) -> Callable[[], CrashRow]:
+        """Send one request, crash it, and restart the server. Return the function that judges it. Raises Missed."""
+        try:
+            with ThreadPoolExecutor(max_workers=1) as client:
                 try:
-                    was_answered = self._kill_paused_server(point, probe)
-                except Missed as exc:
-                    why = str(exc)
-                    if not isinstance(exc, _Unrecorded):
-                        misses += 1
-                    self._judge.wait_for_tasks(probe)
-                else:
-                    self._restarter.start_all()
-                    judge_crash = partial(
-                        self._judge_crash, point, probe, was_answered=was_answered, awaits_relay=awaits_relay
-                    )
-                    row = replace(judge_crash(), seconds=time.monotonic() - began, sent_at=probe.sent_at)
-                    return self._check_later_requests(row, probe, judge_crash)
-            if misses == _MAX_MISSES:
-                break
-        return CrashRow(point, CrashOutcome.UNKNOWN, why=why, seconds=time.monotonic() - began)
+                    self._control.request_effect(task="", effect=cast("NextEffect", point.effect))
+                    response = client.submit(probe.send_untracked)
+                    self._wait_for_pause(probe, response)
+                    self._kill_paused_server(point, probe)
+                finally:
+                    self._control.clear()
+        except Unrecorded:  # the pause may have harmed it, so it is not judged
+            self._judge.wait_for_tasks(probe)
+            raise
+        except Missed:
+            self._judge.wait_for_tasks(probe)
+            probe.track(response.result())
+            raise
+        self._restarter.start_all()
+        was_answered = response.result().looks_successful
+        return partial(self._judge_crash, point, probe, was_answered=was_answered, awaits_relay=awaits_relay)
 
-    def _kill_paused_server(self, point: CrashPoint, probe: Probe) -> bool:
-        """Send a request, and kill the server when it pauses. Return whether the client had its response by then."""
-        effect = cast("NextEffect", point.effect)
-        read_status = partial(self._control.read_status, pause.EFFECT)
-        with ThreadPoolExecutor(max_workers=1) as client:
-            try:
-                self._control.request_effect(task="", effect=effect)
-                response = client.submit(probe.send_untracked)
-                probe.wait(lambda: read_status() or response.done())
-                # The effect may come after the response.
-                probe.wait(read_status, self._follower.request_seconds + CONFIRMATION)
-                server = self._find_paused_server(point)
-                if not self._judge.has_recorded_up_to(probe, effect):
-                    raise _Unrecorded(_("el servidor web no registró los efectos anteriores a este"))
-                probe.mark_crash()
-                if self._judge.is_crowded(probe):
-                    raise _Unrecorded(_("el servidor web atendió a otro cliente a la vez"))
-                self._restarter.kill(server)
-            finally:
-                self._control.clear()
-            return response.result().outcome is RequestOutcome.ACCEPTED
+    def _wait_for_pause(self, probe: Probe, response: Future[Reply]) -> None:
+        """Give the server time to pause. Raises Missed if a task fails first; a later failure may be the pause's."""
+
+        def is_paused() -> bool:
+            if self._control.read_status(pause.EFFECT):
+                return True
+            self._check_no_failure(probe)
+            return False
+
+        probe.wait(lambda: is_paused() or response.done())
+        if response.done() and not response.result().looks_successful:
+            raise Missed(_("la petición no llegó a este efecto en el servidor web del archivo"))
+        probe.wait(is_paused, self._follower.request_seconds + CONFIRMATION)  # the effect may follow the response
+
+    def _kill_paused_server(self, point: CrashPoint, probe: Probe) -> None:
+        server = self._find_paused_server(point)
+        # Each of the server's processes may load the agent only during its first request.
+        if not self._judge.has_recorded_up_to(probe, cast("NextEffect", point.effect)):
+            raise Unrecorded(_("el servidor web no registró los efectos anteriores a este"))
+        probe.mark_crash()
+        if self._judge.is_crowded(probe):
+            raise Unrecorded(_("el servidor web atendió a otro cliente a la vez"))
+        self._restarter.kill(server)
 
     def _find_paused_server(self, point: CrashPoint) -> Instance:
         status = self._control.read_status(pause.EFFECT)
@@ -144,7 +142,7 @@ class WebKiller(Crasher):
     def _judge_crash(self, point: CrashPoint, probe: Probe, *, was_answered: bool, awaits_relay: bool) -> CrashRow:
         """Wait for a crashed request's tasks, and return its row.
 
-        A request is unharmed if it has all its effects, or if it is void: it got no response and changed nothing.
+        A request is unharmed if it has all its effects, or if it got no response and left nothing but new files.
         """
         crash = Crash(point)
         have_tasks_ended = self._judge.wait_for_tasks(probe)
@@ -156,20 +154,25 @@ class WebKiller(Crasher):
             return CrashRow(point, CrashOutcome.UNKNOWN, why=_("alguna de sus tareas no terminó"), is_compared=True)
 
         differences = self._judge.compare(probe, crash, with_relayed=True)
-        if is_void:
-            # A void request owes no effects, but a call that the agent cannot inspect may have changed something.
+        recording = self._judge.build_recording(probe, with_relayed=True)
+        stray_files = None if was_answered else recording.list_stray_files(probe.operations)
+        if stray_files is not None:
+            # Such a request owes no effects, but a call that the agent cannot inspect may have changed something.
             differences = _select_reached_unseen_effects(differences, probe)
         aftermath = Aftermath(events=(), ending=Ending(Outcome.DONE), differences=differences)
         task_outcome = CrashOutcome.RAN_TWICE if self._judge.has_repeated_run(probe) else CrashOutcome.ONCE
         findings = explain_effects(point, aftermath, is_loss_explained=False)
+        outcome = judge_request(task_outcome, aftermath)
+        leftovers = self._judge.describe_effects(stray_files) if stray_files and outcome is CrashOutcome.ONCE else []
         return CrashRow(
             point,
-            judge_request(task_outcome, aftermath),
+            outcome,
             is_counted=aftermath.is_decided,
             diagnoses=tuple(map(to_document, findings)),
             effects=tuple(differences),
             is_compared=True,
-            is_void=is_void,
+            is_void=stray_files == [],
+            leftovers=tuple(leftovers),
         )
 
 

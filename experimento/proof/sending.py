@@ -1,0 +1,98 @@
+"""The ways in which a request of the proof can fail to be accepted, and what each means for the proof."""
+
+import time
+from http import HTTPStatus
+
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from experimento.runs.records import Record, RequestOutcome
+from experimento.system.answers import Answer, is_accepting
+from experimento.system.reading import System
+from experimento.system.refusal_reason import RefusalKind, RefusalReason, read_refusal
+from experimento.workload.client import fetch_one_answer
+
+_GATEWAY_ERRORS = (502, 503, 504)  # a proxy's answers while its server starts
+
+
+class Missed(SuiteError):
+    """Raised when a request did not get to the point of its crash. Nothing was killed."""
+
+
+class Unreachable(Missed):
+    """Raised when no web server was there to take a request."""
+
+
+class Refused(Missed):
+    """Raised when the application answered a request, and did not accept it."""
+
+
+class LockedOut(SuiteError):
+    """Raised when the application no longer lets the proof's requests in. That says nothing about any crash."""
+
+
+class RateLimited(LockedOut):
+    """Raised when the application asks the client to wait for a known time."""
+
+    def __init__(self, message: str, seconds: float) -> None:
+        super().__init__(message)
+        self.seconds = seconds
+
+
+class Reply:
+    """What the client got for one request."""
+
+    def __init__(self, system: System, record: Record, answer: Answer) -> None:
+        self._tables = system.tables
+        self._record = record
+        self._answer = answer
+
+    @classmethod
+    def fetch(cls, system: System) -> "Reply":
+        """Send the experiment file's request, and wait for its response."""
+        return cls(system, *fetch_one_answer(system, system.tables.require.deadline))
+
+    @property
+    def looks_successful(self) -> bool:
+        """Whether the client got a status of success, even if no task was published afterwards."""
+        if self._record.code is None:
+            return self._record.outcome is RequestOutcome.ACCEPTED
+        return is_accepting(self._record.code, self._tables.request)
+
+    def read_id(self) -> str:
+        """Return the id of an accepted request. Raises Unreachable, Refused or LockedOut."""
+        record = self._record
+        if record.outcome is RequestOutcome.ACCEPTED and record.id is not None:
+            return record.id
+        self.check_words()
+        why = record.reason or _("no lleva el id donde dice [request.id]")
+        reason = self._read_reason()
+        if reason and not self.looks_successful:
+            why = reason.describe()
+        elif reason and reason.shows_error:
+            why = _("{refusal}: «{words}»", refusal=why, words=reason.words)
+        message = _("la aplicación no aceptó la petición: {why}", why=why)
+        if record.code == HTTPStatus.FORBIDDEN:
+            raise LockedOut(_("{why}. Revise la sesión, los permisos y los límites de peticiones.", why=message))
+        if record.client_limit:  # such as a login that could not be renewed
+            raise LockedOut(message)
+        if record.code is None or record.code in _GATEWAY_ERRORS:
+            raise Unreachable(message)
+        raise Refused(message)
+
+    def check_words(self) -> None:
+        """Raise Refused or LockedOut if the response shows a known kind of refusal, whatever its status."""
+        reason = self._read_reason()
+        if reason is None or reason.kind is RefusalKind.OTHER:
+            return
+        message = _("la aplicación no aceptó la petición: {why}", why=reason.describe())
+        if reason.kind is RefusalKind.DUPLICATE:  # what it collides with may be a crash's leftover
+            raise Refused(message)
+        message = f"{message}. {reason.advise()}"
+        if reason.kind is RefusalKind.RATE_LIMIT and reason.retry_after is not None:
+            raise RateLimited(message, reason.retry_after)
+        raise LockedOut(message)
+
+    def _read_reason(self) -> RefusalReason | None:
+        if not self._tables.put.url or self._record.code is None:
+            return None
+        return read_refusal(self._answer, time.time(), usual_redirect=self._tables.request.redirect)
