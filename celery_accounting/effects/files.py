@@ -15,6 +15,7 @@ from functools import partial
 from types import FrameType
 from typing import Any, NamedTuple
 
+from celery_accounting.effects import loaded_files
 from celery_accounting.effects.origin import find_calling_frame
 from celery_accounting.effects.record import SUFFIX, Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Caller, Intent, locate_call
@@ -253,7 +254,7 @@ def _is_opener_of_latest_open(path: str) -> bool:
 
 def is_exempt(path: str) -> bool:
     """Return whether an absolute path is temporary, a device, bytecode or the agent's own."""
-    if path.startswith(_NOT_FILES) or path.endswith((SUFFIX, ".pyc")) or "\0" in path:
+    if path.startswith(_NOT_FILES) or path.endswith((SUFFIX, loaded_files.SUFFIX, ".pyc")) or "\0" in path:
         return True
     if _is_temporary(path):
         return True

@@ -157,7 +157,11 @@ class EffectJudge:
         for owner, effect in effects:
             task = self._name_owner(owner)
             caller = self._reference.find_caller(effect)
-            described.append(RequestEffect(task, effect.kind, effect.target, effect.where, effect.site, caller))
+            described.append(
+                RequestEffect(
+                    task, effect.kind, effect.target, effect.where, effect.site, caller, own_line=effect.own_line
+                )
+            )
         return list(dict.fromkeys(described))
 
     @property
@@ -189,7 +193,7 @@ class EffectJudge:
 
         def is_gap(operation: Operation, earlier: Sequence[Operation]) -> bool:
             effect = operation.effects[0]
-            is_published_by_celery = has_canvas and effect.kind is EffectKind.PUBLISH and not effect.stack
+            is_published_by_celery = has_canvas and effect.kind is EffectKind.PUBLISH and not effect.is_by_application
             return bool(earlier) and not is_published_by_celery
 
         return self._list_gaps(run.name, _select_run_operations(probe, run), is_gap)
@@ -240,6 +244,7 @@ class EffectJudge:
             number=len(earlier) + 1,
             follows_early_publication=any(commits_after_publication(record, earlier) for record in records),
             caller=self._reference.find_caller(effect),
+            own_line=effect.own_line,
         )
 
     def has_recorded_up_to(self, probe: Probe, gap: NextEffect) -> bool:

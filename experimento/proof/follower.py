@@ -316,7 +316,8 @@ class Follower:
         processes_by_site = defaultdict(list)  # one entry per occurrence
         for operation in operations:
             for effect in operation.effects:
-                if effect.stack and effect.action is not Action.CACHE and effect.site not in self._foreign_sites:
+                is_work = effect.is_by_application and effect.action is not Action.CACHE
+                if is_work and effect.site not in self._foreign_sites:
                     first_effects.setdefault(effect.site, effect)
                     processes_by_site[effect.site].append(operation.process)
 

@@ -53,6 +53,8 @@ class CrashTable:
         try:
             return self._follow_and_crash()
         except LockedOut as exc:
+            if not self._follower.uncrashed.has_success:
+                self._results.notes.append(Fact("request_failed"))
             self._usual_row = self._usual_row or CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(exc))
             raise
         finally:

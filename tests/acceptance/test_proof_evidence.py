@@ -44,7 +44,7 @@ def test_every_request_that_loses_the_race_with_its_commit_is_counted(shop):
     view = write_view(
         "with transaction.atomic():",
         "    order = Order.objects.create()",
-        "    is_early = order.pk in (1, 4, 7, 9)",  # unrecorded, a baseline, meant for a crash, and after a crash
+        "    is_early = order.pk in (1, 4, 7, 9)",  # before the recording, during it, and around the crash
         "    task = fulfil.apply_async([order.pk], countdown=0 if is_early else 0.5)",
         "    while is_early and task.id + '] raised' not in open('worker.log').read(): time.sleep(0.05)",
         "    time.sleep(0.5 * is_early)",
@@ -72,7 +72,7 @@ def test_a_task_that_fails_now_and_then_is_not_blamed_on_the_crashes(shop):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("condition", "outcome"),
-    [("pk == 6", "failed"), ("pk > 1 and Order.objects.filter(pk=pk - 1, is_confirmed=False)", "once")],
+    [("pk == 7", "failed"), ("pk > 1 and Order.objects.filter(pk=pk - 1, is_confirmed=False)", "once")],
 )
 def test_a_repeat_of_the_crash_shows_whether_it_made_the_next_request_fail(shop, condition, outcome):
     shop.start(write_view(*ORDER) | write_task(CONFIRM, f"if {condition}: raise ValueError"))
@@ -86,7 +86,7 @@ def test_a_repeat_of_the_crash_shows_whether_it_made_the_next_request_fail(shop,
     [("status=429, headers={'Retry-After': '3600'}", "límite de peticiones"), ("status=401", "sesión caducada")],
 )
 def test_a_lockout_ends_the_proof_and_is_no_harm(shop, response, words):
-    refusal = f"if Order.objects.count() >= 6: return HttpResponse('Not now', {response})"
+    refusal = f"if Order.objects.count() >= 7: return HttpResponse('Not now', {response})"
     shop.start(write_view(refusal, *ORDER) | write_task(AWARD, CONFIRM))
     done, report = shop.prove("--task", "fulfil")
     (why,) = (note.values["why"] for note in report.notes if note.code == "proof_aborted")
@@ -103,7 +103,7 @@ def test_a_short_rate_limit_is_waited_out(shop):
     assert rows == [("once", False), ("lost", False)], done.stdout
 
 
-@pytest.mark.elsewhere
+@pytest.mark.slow
 def test_new_files_are_leftovers_until_something_else_has_changed(shop):
     view = write_view(
         "default_storage.save('small/a.txt', ContentFile('a'))",
