@@ -22,7 +22,7 @@ class Role(Enum):
     WORKER = auto()  # Celery's worker: its own work is no effect, and code that it calls belongs to no request
     WATCHED = auto()  # a watcher records its effects, so its sockets and its driver are not reported
     COMMIT_HOOKS = auto()  # a watched module that also runs the callbacks of Django's `on_commit`
-    CACHE = auto()  # a backend of Django's cache
+    CACHE = auto()  # a backend of Django's or Flask's cache
     SERVER = auto()  # a web request begins here
     TRACER = auto()  # a task begins here
     CELERY_APP = auto()  # what it does inside `send_task` is Celery's own work
@@ -44,6 +44,7 @@ _MODULES = {
         ddtrace.vendor.dogstatsd ddtrace.profiling datadog.dogstatsd.base newrelic.core newrelic.common.agent_http
         statsd.client.base statsd.client.udp statsd.client.stream elasticapm.transport prometheus_client.exposition
         prometheus_client.mmap_dict prometheus_client.multiprocess
+        limits.storage limits.aio.storage django_ratelimit.core
         dns.resolver dns.asyncresolver eventlet.support.greendns gevent.resolver
         tempfile py_compile ctypes.util platform uuid warnings jinja2.bccache coverage
         gunicorn.arbiter gunicorn.pidfile gunicorn.instrument gunicorn.systemd gunicorn.ctl uvicorn.supervisors
@@ -54,7 +55,7 @@ _MODULES = {
         smtplib http.client httpx._transports.default redis.client redis.asyncio.client valkey.client
         valkey.asyncio.client django.db.backends django.contrib.postgres sqlalchemy""",
     Role.COMMIT_HOOKS: "django.db.backends.base.base",
-    Role.CACHE: "django.core.cache.backends django_redis.cache",
+    Role.CACHE: "django.core.cache.backends django_redis.cache cachelib flask_caching.backends",
     Role.SERVER: "gunicorn.workers socketserver uvicorn.server granian.wsgi granian.asgi waitress.task",
     Role.TRACER: "celery.app.trace",
     Role.CELERY_APP: "celery.app.base",

@@ -35,8 +35,8 @@ _FLAGS = os.O_WRONLY | os.O_APPEND | os.O_CREAT
 for _flag in ("O_NOFOLLOW", "O_NONBLOCK", "O_BINARY"):
     _FLAGS |= getattr(os, _flag, 0)
 _NO_DIGESTS = Digests(b"")
-# These methods of Django's cache implement locks and counters, so they count as real writes.
-_COMPARED_CACHE_METHODS = ("add", "incr", "decr", "incr_version", "decr_version")
+# These methods of a framework's cache implement locks and counters, so they count as real writes.
+_COMPARED_CACHE_METHODS = ("add", "incr", "decr", "incr_version", "decr_version", "inc", "dec")
 
 _Result = TypeVar("_Result")
 Conclude = Callable[[Any, "BaseException | None"], Sequence[Effect]]
@@ -67,7 +67,7 @@ class Caller(NamedTuple):
         item: str = "",
         values: Mapping[str, Sequence[str]] | None = None,
     ) -> Effect:
-        """Return an effect with this caller's stack. A plain write to Django's cache becomes `CACHE`."""
+        """Return an effect with this caller's stack. A plain write to a framework's cache becomes `CACHE`."""
         cache_method = self.origin.cache_method
         if cache_method and cache_method not in _COMPARED_CACHE_METHODS and kind.is_seen:
             action = Action.CACHE

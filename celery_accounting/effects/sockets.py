@@ -30,7 +30,7 @@ CLASSES = {
     "OpenSSL.SSL": ("Connection", "send sendall write"),
 }
 _DNS_PORT = 53
-_CACHE_READS = ("get", "get_many", "has_key", "close")
+_CACHE_READS = ("get", "get_many", "has_key", "has", "close")
 
 _outbound: dict[int, tuple[int, Any]] = {}  # by descriptor: the inode, since numbers are reused, and the peer
 

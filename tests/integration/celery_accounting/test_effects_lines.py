@@ -192,3 +192,17 @@ def test_a_file_that_was_edited_after_it_was_loaded_has_no_excerpt(bench):
     (operation,) = bench.run_web("open('out', 'w').close()", edit)
     system = SimpleNamespace(journals=[bench.journal], folder=bench.folder, secrets=())
     assert read_excerpts(system, [operation.effects[0].where]) == []
+
+
+@pytest.mark.parametrize(
+    ("module", "function", "actions"),
+    [("limits.storage", "incr", []), ("cachelib.file", "set", ["cache"]), ("cachelib.base", "inc", ["add"])],
+)
+def test_a_rate_limiter_has_no_effects_and_flasks_cache_is_a_cache(bench, module, function, actions):
+    path = bench.folder.joinpath("site-packages", *module.split(".")).with_suffix(".py")
+    path.parent.mkdir(exist_ok=True)
+    path.write_text(f"def {function}(): open('entry', 'a').close()")
+    operations = bench.run_web(
+        f"{module}.{function}()", f"import sys; sys.path.append('site-packages'); import {module}"
+    )
+    assert [operation.effects[0].action for operation in operations] == actions
