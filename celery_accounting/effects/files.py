@@ -22,10 +22,6 @@ from celery_accounting.effects.recorder import RECORDER, Caller, Intent, locate_
 from celery_accounting.effects.runs import RUNS, Run
 from celery_accounting.effects.targets import name_file
 
-# The `content` of a start record whose file does not exist yet. Released suites skip a record with a new field, and
-# compare the `content` of end records.
-NEW_FILE = "new"
-
 _WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _NOT_FILES = ("/proc/", "/sys/", "/dev/fd/", "/dev/std")
 _DESCRIPTORS = "/proc/self/fd" if sys.platform == "linux" else "/dev/fd"
@@ -72,14 +68,13 @@ def _on_open_for_writing(path: str, mode: str | None, flags: int) -> Intent | No
         return None
 
     caller = Caller(origin, RECORDER.read_digests())
-    effect = _make_effect(caller, path, _judge_open(path, flags))
+    effect = _make_effect(caller, path, _judge_open(path, flags), is_append=bool(flags & os.O_APPEND))
     if len(_opened) < _MAX_OPENED:
         _opened[path] = effect
     if origin.is_background:
         _watch_new_file(path, flags)
         return None
-    is_new = not flags & os.O_APPEND and not os.path.lexists(path)
-    return _make_intent([effect], partial(_can_open, path, flags), is_new=is_new)
+    return _make_intent([effect], partial(_can_open, path, flags))
 
 
 def _on_rename(source: Any, destination: Any, source_directory: int, destination_directory: int) -> Intent | None:
@@ -206,23 +201,22 @@ def _describe_changes(changes: list[tuple[str, Action]], will_succeed: Callable[
     if not caller:
         return None
     effects = [_make_effect(caller, path, action) for path, action in changes]
-    first_path, _action = changes[0]
-    return _make_intent(effects, will_succeed, is_new=not os.path.lexists(first_path))
+    return _make_intent(effects, will_succeed)
 
 
-def _make_intent(effects: list[Effect], will_succeed: Callable[[], bool], *, is_new: bool) -> Intent:
+def _make_intent(effects: list[Effect], will_succeed: Callable[[], bool]) -> Intent:
     """Return an intent whose effects count only if the coming call is predicted to succeed."""
 
     def conclude(_result: Any, _error: BaseException | None) -> list[Effect]:
         return effects if will_succeed() else []
 
-    intended = effects[0]._replace(content=(NEW_FILE,)) if is_new else effects[0]
-    return Intent(intended, conclude)
+    return Intent(effects[0], conclude)
 
 
-def _make_effect(caller: Caller, path: str, action: Action) -> Effect:
+def _make_effect(caller: Caller, path: str, action: Action, *, is_append: bool = False) -> Effect:
     target = name_file(path, caller.origin.files, RECORDER.folder)
-    return caller.make_effect(EffectKind.FILE, target, action, caller.digests.identify(path))
+    effect = caller.make_effect(EffectKind.FILE, target, action, caller.digests.identify(path))
+    return effect._replace(is_new=not is_append and not os.path.lexists(path))
 
 
 def _judge_open(path: str, flags: int) -> Action:

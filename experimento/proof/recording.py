@@ -1,11 +1,10 @@
 """The recorded effects of one request."""
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from celery_accounting.effects.files import NEW_FILE
-from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
+from celery_accounting.effects.record import Action, Effect, EffectKind
 
 WEB = ""  # the owner of the web server's effects
 RELAY = "\0"  # the owner of what another process does after a crash. Its effects can only make up for missing ones
@@ -39,19 +38,12 @@ class Recording(NamedTuple):
         """Whether the request is known to have changed more than a cache, or a timestamp such as that of a login."""
         return any(map(_is_change, self.effects))
 
-    def list_stray_files(self, operations: Iterable[Operation]) -> list[OwnedEffect] | None:
-        """Return the new files that the web server has left; None if the request changed anything else.
-
-        `operations` has the start records, which say whether a file existed.
-        """
-        is_new: dict[str, bool] = {}  # by item, when the request first touched it
-        for operation in operations:
-            for effect in operation.effects:
-                is_new.setdefault(effect.item, effect.kind is EffectKind.FILE and NEW_FILE in effect.content)
+    def list_stray_files(self) -> list[OwnedEffect] | None:
+        """Return the new files that the web server has left; None if the request changed anything else."""
         files: dict[str, OwnedEffect] = {}
         for change in filter(_is_change, self.effects):
             item = change.effect.item
-            if change.owner != WEB or not is_new.get(item):
+            if change.owner != WEB or not (change.effect.is_new or item in files):
                 return None
             if change.effect.action is Action.REMOVE:  # such as the first name of a file that was renamed
                 files.pop(item, None)

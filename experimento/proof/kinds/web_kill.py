@@ -155,7 +155,7 @@ class WebKiller(Crasher):
 
         differences = self._judge.compare(probe, crash, with_relayed=True)
         recording = self._judge.build_recording(probe, with_relayed=True)
-        stray_files = None if was_answered else recording.list_stray_files(probe.operations)
+        stray_files = None if was_answered else recording.list_stray_files()
         if stray_files is not None:
             # Such a request owes no effects, but a call that the agent cannot inspect may have changed something.
             differences = _select_reached_unseen_effects(differences, probe)
