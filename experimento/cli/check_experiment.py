@@ -25,8 +25,10 @@ from experimento.account.structure import collect_end_times
 from experimento.account.waiting import examine_queues
 from experimento.causes.catalogue import DIAGNOSES
 from experimento.causes.endings import describe_ending, describe_waits, format_outcome
+from experimento.cli.vary_offer import list_offered_fields, offer_to_vary
 from experimento.discovery.redirect_pattern import build_pattern
 from experimento.discovery.redirects import read_redirect
+from experimento.discovery.repetition import advise_choosing_fields, list_likely_fields
 from experimento.discovery.toml_text import format_value
 from experimento.exits import Exit
 from experimento.journal.tail import JournalEntry, JournalTail
@@ -48,7 +50,9 @@ from experimento.system.answers import Answer
 from experimento.system.application import ApplicationEvidence, get_declared_longest
 from experimento.system.containers import describe_unreadable_journals
 from experimento.system.delivery import wait_for_delivery
+from experimento.system.http_request import get_header
 from experimento.system.reading import System, read_system
+from experimento.system.refusal_reason import RefusalKind, read_refusal
 from experimento.system.scaffold import suggest_where
 from experimento.system.schema import Process
 from experimento.workload.client import fetch_one_answer
@@ -65,10 +69,16 @@ def check_experiment(file: Path, wait: float) -> Exit:
     settings = Settings.load()
     paint = make_painter()
     all_passed = True
+    has_warning = False
     system = read_system(file, suite.make_variable_lookup(settings))
     for passed, message in _run_checks(system, settings, wait):
         all_passed &= passed is not False
+        has_warning |= passed is None
         echo(f"{paint(*_MARKS[passed])} {clean(message, 1_000)}")
+    if offer_to_vary(system):
+        return check_experiment(file, wait)
+    if all_passed and has_warning and list_offered_fields(system):
+        return Exit.MET  # the file may accept the refusal of a duplicate, so the offer is the next step
     name = shell_join(str(file))
     faults = _list_declared_faults(system)
     if not all_passed:
@@ -113,11 +123,19 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
     published = tail.read()
     yield from _check_redirect(system, response, is_accepted=record.outcome is RequestOutcome.ACCEPTED)
     body = response.body
-    answer = clean(body.decode(errors="replace"), _MAX_QUOTED)
     if record.outcome is not RequestOutcome.ACCEPTED or record.id is None:
-        why = record.reason or _("no lleva el id donde dice [request.id]")
-        yield False, _("[put] {asked}: {why}. Respuesta: {answer}", asked=system.asked, why=why, answer=answer or "—")
+        yield from _explain_refusal(system, record, response)
         return
+    if system.checks_status_only and not (system.tables.app or system.tables.witness):
+        reason = read_refusal(response, time.time())
+        if reason.shows_error:
+            yield (
+                None,
+                _(
+                    "La respuesta muestra un error, y el archivo la contará como éxito: {answer}",
+                    answer=reason.describe(),
+                ),
+            )
     if system.tables.request.id is None and not system.tables.put.sends_id:  # a plain request: the response is all
         yield True, _("[put] {asked}: aceptada", asked=system.asked)
     else:
@@ -139,6 +157,24 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
 
         passed, message = detection.check_monitor(target.FaultScope(settings, system.file, system))
         yield passed, f"[monitor] {message}"
+
+
+def _explain_refusal(system: System, record: Record, response: Answer) -> Iterator[CheckResult]:
+    """Show why the request was not accepted, in the application's own words, and what to do about it."""
+    why = record.reason or _("no lleva el id donde dice [request.id]")
+    reason = read_refusal(response, time.time(), usual_redirect=system.tables.request.redirect)
+    is_http = bool(system.tables.put.url)
+    is_page = response.body.lstrip().startswith(b"<") or "html" in get_header(response.headers, "content-type")
+    answer = clean(response.body.decode(errors="replace"), _MAX_QUOTED)  # JSON shows where the id really is
+    if is_http and (reason.shows_error or is_page):
+        answer = reason.words
+    yield False, _("[put] {asked}: {why}. Respuesta: {answer}", asked=system.asked, why=why, answer=answer or "—")
+    if not is_http or (reason.kind is RefusalKind.OTHER and reason.retry_after is None):
+        return
+    advice = reason.advise()
+    if reason.kind is RefusalKind.DUPLICATE and (system.tables.put.vary or not list_likely_fields(system)):
+        advice = advise_choosing_fields(system)
+    yield False, f"[put] {replace(reason, words='').describe()}. {advice}".strip()
 
 
 def _check_redirect(system: System, answer: Answer, *, is_accepted: bool) -> Iterator[CheckResult]:

@@ -21,6 +21,7 @@ from comun.store.requirements import check_format
 from comun.text import clean
 from experimento.cli import localized
 from experimento.cli.options.output import json_or_text
+from experimento.cli.questions import ask_yes_or_no
 from experimento.exits import Exit
 from experimento.output.document import Styled, Table, Text
 from experimento.output.terminal import echo, make_screen, to_rich_table
@@ -139,8 +140,7 @@ def _drop(letters: list[Letter], box: DeadLetters, yes: bool, unreadable: int) -
 def _ask_confirmation(question: str, yes: bool) -> bool:
     if yes or not sys.stdin.isatty():
         return True
-    answer: str = click.prompt(" ".join((question, _("[s/N]"))), default="n", show_default=False)
-    return answer.strip().lower() in _("s si sí").split()
+    return ask_yes_or_no(question)
 
 
 def _format_time(letter: Letter) -> str:

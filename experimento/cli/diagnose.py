@@ -17,6 +17,7 @@ from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.load import select_typed_options
 from experimento.cli.options.quantities import Rate, Seconds
+from experimento.cli.vary_offer import offer_to_vary
 from experimento.diagnosis import history, render
 from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.inspection import inspect_settings, read_current_workers
@@ -102,6 +103,7 @@ def command(
         raise click.UsageError(_("--{option} requiere --prove.", option=option))
     if prove:
         recover(described)
+        described = offer_to_vary(described) or described
     workers = read_current_workers(described)
     report = _inspect(described, workers, prove=prove)
     earlier = history.read_report(before) if before else history.find_earlier_report(out, report)

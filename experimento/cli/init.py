@@ -29,15 +29,19 @@ from comun.installation import accounting_install_command
 from comun.secrets import mask_url
 from experimento.account.brokers import snapshot as brokers
 from experimento.cli import localized
+from experimento.cli.init_output import make_reporter, update_file, write_file, write_secrets
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds
-from experimento.discovery.from_curl import DiscoveryRequest, Reporter, discover
+from experimento.cli.vary_offer import offer_after_refusal, offer_to_vary
+from experimento.discovery.from_curl import DiscoveryRequest, MayBeDuplicate, discover
 from experimento.discovery.queue_targets import describe_queue_targets
 from experimento.discovery.redirects import read_redirect
+from experimento.discovery.repetition import AUTO
 from experimento.exits import Exit
-from experimento.output.terminal import echo, make_painter
+from experimento.output.terminal import echo
 from experimento.processes.paths import PathSpeller
 from experimento.runs.records import NAME
+from experimento.system.reading import read_system
 from experimento.system.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
 from experimento.system.suite import OWN, is_own_suite, split_url_option
 
@@ -69,6 +73,15 @@ _JOURNALS = "celery-accounting"
     help=N_(
         "La petición, como la copia un navegador o Postman; «@ARCHIVO» la lee de un archivo y «-» de la entrada "
         "estándar. Si hay varias, las primeras son pasos previos, como el inicio de sesión."
+    ),
+)
+@localized.option(
+    "--vary",
+    multiple=True,
+    metavar=N_("CAMPO"),
+    help=N_(
+        "Da a este campo un valor nuevo en cada petición, y la envía dos veces. Puede repetirse; «auto» elige correos, "
+        "nombres de usuario, slugs y códigos. Sin --curl, modifica el archivo de --out."
     ),
 )
 @localized.option(
@@ -111,50 +124,52 @@ def command(
     journals: Sequence[Path] = (),
     wait: float = 60.0,
     force: bool = False,
+    vary: Sequence[str] = (),
 ) -> Exit:
     """Inspect the application, write the file and print the next step."""
     if url and curls:
         raise click.UsageError(
             _("sobra una palabra tras --curl: ponga el comando entre comillas, o péguelo tras «--curl -»")
         )
-    if not (url or curls):
+    if vary and not curls and (url or not out.is_file()):
+        raise click.UsageError(_("--vary necesita --curl, o un archivo de experimento que ya exista (--out)"))
+    if not (url or curls or vary):
         raise click.UsageError(_("falta --curl o una URL"))
     name = re.sub(r"[^\w.-]", "-", out.resolve().parent.name, flags=re.ASCII)
     name = name if NAME.fullmatch(name) else "experiment"
     options = add_key_prefix(transport_options or {}, prefix)
-    order = DiscoveryRequest((), out, name, wait, journals, broker or "", options)
+    order = DiscoveryRequest((), out, name, wait, journals, broker or "", options, vary)
     for path in (out, order.env_file) if curls else (out,):  # before any request is sent
-        if os.path.lexists(path) and not force:
+        if os.path.lexists(path) and (url or curls) and not force:
             raise ConfigurationError(_("{path}: ya existe; elija otro con --out, o reemplácelo con --force", path=path))
     if url:
         split_url_option(url, "init")
-        _write(out, files.read_text(OWN) if is_own_suite(url, Settings.load()) else _generate_from_url(url, order))
+        write_file(out, files.read_text(OWN) if is_own_suite(url, Settings.load()) else _generate_from_url(url, order))
+    elif curls:
+        _write_from_curl(replace(order, commands=[_read_curl_argument(curl) for curl in curls]), curls, force=force)
     else:
-        paint = make_painter()
-        report = Reporter(
-            _print_message,
-            lambda text: _print_message(f"{paint('✓', 'green')} {text}"),
-            lambda text: _print_message(f"{paint('!', 'yellow')} {text}"),
-        )
-        text, secrets = discover(replace(order, commands=[_read_curl_argument(curl) for curl in curls]), report)
-        if secrets:
-            _write(order.env_file, secrets)
-            echo(
-                _("Los secretos están en {path}, que solo usted puede leer: añádalo a .gitignore.", path=order.env_file)
-            )
-        _write(out, text)
+        update_file(order)
     if targets := describe_queue_targets(out):
         click.echo(targets)
     echo(_("Escrito: {path}. Lo comprueba, con una petición: python -m experimento check {path}", path=out))
     return Exit.MET
 
 
-def _print_message(text: str) -> None:
-    """Wrap a message's first line between words. Its other lines are commands to copy, and stay whole."""
-    sentences, *commands = text.split("\n")
-    echo(sentences)
-    for line in commands:
-        click.echo(line)
+def _write_from_curl(order: DiscoveryRequest, curls: Sequence[str], *, force: bool) -> None:
+    try:
+        text, secrets = discover(order, make_reporter())
+    except MayBeDuplicate as exc:
+        if not offer_after_refusal(order, exc, curls, force=force):
+            raise
+        text, secrets = discover(replace(order, vary=[AUTO]), make_reporter())
+    if secrets:
+        write_secrets(order.env_file, secrets)
+    write_file(order.file, text)
+    for number in range(1, len(curls) + 1):
+        with suppress(OSError):
+            order.name_curl_file(number).unlink()
+    with suppress(ConfigurationError):  # the file needs a variable that the user has yet to set
+        offer_to_vary(read_system(order.file, variable), order)
 
 
 def _read_curl_argument(argument: str) -> str:
@@ -182,14 +197,6 @@ def _read_pasted_text() -> str:
         while True:
             lines.append(input())
     return "\n".join(lines)
-
-
-def _write(path: Path, text: str) -> None:
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        files.replace(path, text)
-    except OSError as exc:
-        raise ConfigurationError(files.describe_error(exc)) from exc
 
 
 def _generate_from_url(url: str, order: DiscoveryRequest) -> str:

@@ -9,9 +9,10 @@ from urllib.parse import parse_qsl, quote_plus, urlencode
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.text import clean
-from experimento.discovery.call import Call, is_form_text
+from experimento.discovery.call import Call
 from experimento.discovery.words import UNSET, decode_latin1
 from experimento.system.http_request import FORM, read_upload
+from experimento.system.request_values import is_form_text
 
 _BINARY = re.compile("[\0\ud800-\udfff]")
 _TEXT_TYPE = re.compile(r"^$|text/|json|xml|graphql|urlencoded", re.IGNORECASE)

@@ -1,8 +1,10 @@
 """Send the pasted requests once each, through the same code that will later read them from the experiment file."""
 
 import asyncio
-import re
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable, Mapping, Sequence
+from copy import deepcopy
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
@@ -12,24 +14,41 @@ from comun.errors import ConfigurationError, StoreUnavailable
 from comun.http.client import HttpError, Response
 from comun.i18n.language import _
 from comun.inputs.text_reader import DOCUMENT_LIMIT
-from comun.secrets import mask
 from comun.text import clean
 from experimento.discovery import linking, toml_text
 from experimento.discovery.call import Call
 from experimento.discovery.redirects import Redirect, read_redirect
 from experimento.discovery.vault import Vault
 from experimento.discovery.words import UNSET
+from experimento.judgement.wording import capitalise_first
 from experimento.system import reading
+from experimento.system.answers import Answer
 from experimento.system.http_request import RequestTemplate
-from experimento.system.http_tables import Setup
+from experimento.system.http_tables import HttpRequest, Setup
+from experimento.system.reading import System
+from experimento.system.refusal_reason import RefusalKind, RefusalReason, read_refusal
 from experimento.system.session import STEP_TIMEOUT, Credentials, Session, SetupFailed, send_with_redirects
 
 _KEEPING_THE_METHOD = (307, 308)  # any other redirect is the answer itself
 _PAGE_HEADERS = ("cookie", "authorization", "user-agent", "host")  # sent also with a request for the form's page
-_UNSEEN = re.compile(r"<(style|script)\b.*?</\1>", re.DOTALL)
 _LONGEST = DOCUMENT_LIMIT // 2  # bytes of the requests' tables; the file has others
-_MAX_EXAMINED = 16_384  # characters of a refusal that are examined
-_MAX_QUOTED = 200  # characters of a refusal
+
+
+class RequestRefused(ConfigurationError):
+    """Raised when the application refuses the request under test."""
+
+    def __init__(self, message: str, reason: RefusalReason) -> None:
+        super().__init__(message)
+        self.reason = reason
+
+
+def to_answer(response: Response) -> Answer:
+    return Answer(response.status, response.body, response.headers, response.unread, response.diverted)
+
+
+def read_reason(response: Response, usual_redirect: str = "") -> RefusalReason:
+    """Describe the response to a request that did not do its work."""
+    return read_refusal(to_answer(response), time.time(), usual_redirect=usual_redirect)
 
 
 class Browser:
@@ -78,14 +97,36 @@ class Browser:
 
     def send(self, call: Call, request_id: str) -> Response:
         """Send the prepared request under test. Raises ConfigurationError if it is refused, or StoreUnavailable."""
-        template = RequestTemplate(self._parse_step(call), self._file.resolve().parent)
+        table = self._parse_step(call)
         self._announce(_("Se envía una vez: {request}", request=clean(call.label)))
-        sending = send_with_redirects(template, self._credentials, request_id, follows=_KEEPING_THE_METHOD)
+        return self._send_table(table, request_id, {})
+
+    def resume(self, system: System) -> None:
+        """Run the set-up steps of an existing file. Raises SetupFailed or StoreUnavailable."""
+        self._session = system.session
+        self._credentials = system.session.open()
+
+    def send_varied(self, put: HttpRequest, request_id: str, values: Mapping[str, str]) -> Response:
+        """Send a request with these varied values. Like a load, renew a refused session once. Raises as `send`."""
+        try:
+            return self._send_table(put, request_id, values)
+        except RequestRefused as exc:
+            session = self._make_session()
+            if exc.reason.kind is not RefusalKind.SESSION or not session.steps:
+                raise
+        self._credentials = session.open()
+        return self._send_table(put, request_id, values)
+
+    def _send_table(self, table: HttpRequest, request_id: str, values: Mapping[str, str]) -> Response:
+        template = RequestTemplate(table, self._file.resolve().parent)
+        credentials = deepcopy(self._credentials)  # a sign-up's cookies would log the next request in
+        credentials.values.update(values)
+        sending = send_with_redirects(template, credentials, request_id, follows=_KEEPING_THE_METHOD)
         try:
             responses = asyncio.run(asyncio.wait_for(sending, STEP_TIMEOUT))
         except (HttpError, TimeoutError) as exc:
             why = str(exc) or _("sin respuesta a tiempo")
-            url = clean(call.address)
+            url = clean(table.url.partition("?")[0])
             raise StoreUnavailable(_("No se puede conectar con {url}: {why}.", url=url, why=why)) from exc
         self._announce_redirects(responses)
         self.redirects = list(filter(None, map(read_redirect, responses)))
@@ -97,32 +138,43 @@ class Browser:
     @property
     def login_paths(self) -> set[str]:
         """The paths to which the steps send a form."""
-        return Session([self._parse_step(step) for step in self.steps]).login_paths
+        return self._make_session().login_paths
 
     def advise_on_login(self) -> str:
         """Return the remedy for a request that lacks a session."""
-        if any(step.method != "GET" for step in self.steps):
+        if any(step.method != "GET" for step in self._make_session().steps):
             return _("El inicio de sesión no dio acceso: revise su usuario y su contraseña.")
         return _("Copie una petición reciente, o ponga antes la del inicio de sesión en otro --curl.")
 
     def is_signed_out(self, response: Response) -> bool:
         """Return whether a load would take this response for an expired session."""
-        return Session([self._parse_step(step) for step in self.steps]).is_signed_out(response)
+        return self._make_session().is_signed_out(response)
 
     def refusal(self, response: Response) -> ConfigurationError:
         """Return the error for a refused request."""
-        page = mask(response.body.decode(errors="replace"), end=_MAX_EXAMINED)  # first: a secret may look like a tag
-        page = re.sub(r"(?:\s|<[^<>]*>)+", " ", _UNSEEN.sub("", page))
+        reason = read_reason(response)
         redirect = read_redirect(response)
-        answer = redirect.address if redirect else clean(page.strip(), _MAX_QUOTED) or "—"
+        answer = redirect.address if redirect else reason.words or "—"
         lines = [_("La aplicación rechaza la petición con {code}: {answer}", code=response.status, answer=answer)]
+        if not redirect and (reason.kind is not RefusalKind.OTHER or reason.retry_after is not None):
+            lines.append(capitalise_first(replace(reason, words="").describe()) + ".")
         if redirect and self.is_signed_out(response):
             lines.append(_("Parece una página de inicio de sesión."))
-        if self.is_signed_out(response):
+        if reason.kind is RefusalKind.RATE_LIMIT:
+            lines.append(reason.advise())
+        elif self.is_signed_out(response) and reason.kind is not RefusalKind.DUPLICATE:
             lines.append(self.advise_on_login())
         elif redirect:
             lines.append(_("Si la petición debía ir a esa dirección, póngala en el comando curl y repita."))
-        return ConfigurationError("\n".join(lines))
+        return RequestRefused("\n".join(lines), reason)
+
+    def build_system(self, put: Call) -> System:
+        """Return the steps and a prepared request as the file's reader will see them. Raises ConfigurationError."""
+        return self._parse_tables(self.steps, put.table())
+
+    def _make_session(self) -> Session:
+        steps = self._session.steps or [self._parse_step(step) for step in self.steps]
+        return Session(steps, self._file.resolve().parent)
 
     def _announce_redirects(self, responses: Sequence[Response]) -> None:
         redirects = filter(None, map(read_redirect, responses))
@@ -153,11 +205,14 @@ class Browser:
 
     def _parse_step(self, call: Call) -> Setup:
         """Return a request as the file's reader will see it. Raises ConfigurationError."""
-        tables = [line for step in (*self.steps, call) for line in toml_text.format_table("[[setup]]", step.table())]
-        text = "\n".join(['name = "init"', 'put.command = "true"', *tables])
+        return self._parse_tables([*self.steps, call], {"command": "true"}).tables.setup[-1]
+
+    def _parse_tables(self, steps: Sequence[Call], put: Mapping[str, object]) -> System:
+        tables = [line for step in steps for line in toml_text.format_table("[[setup]]", step.table())]
+        text = "\n".join(['name = "init"', *tables, *toml_text.format_table("[put]", put)])
         if len(text.encode()) + sum(map(len, self._vault.values.values())) > _LONGEST:
             raise ConfigurationError(
                 _("la petición no cabe en un archivo de experimento: guarde su cuerpo en un archivo y use "
                   "--data-binary @RUTA")
             )  # fmt: skip
-        return reading.parse_system(text, self._file, self._vault.values.get).tables.setup[-1]
+        return reading.parse_system(text, self._file, self._vault.values.get)

@@ -4,51 +4,29 @@ A `Call` holds the pasted text in its own spelling, and none of it is a template
 replace some of its values are marked as such, and `Call.table` escapes everything else.
 """
 
-import json
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
-from enum import Enum
-from typing import Any, NamedTuple
-from urllib.parse import unquote, unquote_plus
+from typing import Any
 
 from comun.inputs.variables import escape_literal, is_json_text
 from experimento.discovery.words import UNSET
 from experimento.system.http_request import FORM, get_header
+from experimento.system.request_values import (
+    RequestPart,
+    RequestValue,
+    Rewrite,
+    compile_json_token,
+    is_form_text,
+    rewrite_json,
+    rewrite_query,
+    rewrite_url,
+    tokenise_json,
+)
 
 # Unicode reserves U+FDD0 to U+FDEF for a program's internal use.
 REFERENCE = re.compile("\ufdd2([^\ufdd3]*)\ufdd3")
-_JSON_TOKEN = re.compile(
-    rf"""\s*+(?:(?P<string>"(?>[^"\\]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{{4}})*+")(?P<key>\s*+:)?
-      |(?P<bare>-?\d[\d.eE+-]*+|{UNSET.pattern})|(?P<open>[{{\[])|(?P<close>[}}\]])
-      |,|true|false|null|{REFERENCE.pattern}|\Z)""",
-    re.VERBOSE,
-)
-_FIELD_NAME = re.compile(r"""[^\s"'<{:]*""")
-_URL = re.compile(r"(\w+://[^/?]*)([^?]*)(\??)(.*)", re.DOTALL)
-
-
-class RequestPart(Enum):
-    """The part of a request that holds a value."""
-
-    HEADER = "header"
-    PATH = "path"  # a segment, named after the one before it
-    QUERY = "query"  # of the URL, or of a URL-encoded body that is kept as text
-    FORM = "form"  # a field, or a part of a multipart body
-    JSON = "json"  # a string or a number, named after its key
-    BODY = "body"  # a whole body that is not JSON
-
-
-class RequestValue(NamedTuple):
-    """One decoded value of a request."""
-
-    place: RequestPart
-    name: str
-    text: str
-    spelling: str = ""  # as it was pasted, where its place has escapes
-
-
-Rewrite = Callable[[RequestValue], str | None]  # text with a `mark_reference`, or None to keep the value
+_JSON_TOKEN = compile_json_token(bare=UNSET.pattern, skipped=REFERENCE.pattern)
 
 
 def mark_reference(template: str) -> str:
@@ -73,6 +51,7 @@ class Call:
     capture: dict[str, dict[str, str]] = field(default_factory=dict)
     parts: list[dict[str, str]] = field(default_factory=list)
     omit_headers: list[str] = field(default_factory=list)
+    vary: list[str] = field(default_factory=list)
 
     @property
     def label(self) -> str:
@@ -109,7 +88,7 @@ class Call:
         self.headers = {
             name: change(RequestValue(RequestPart.HEADER, name, text)) or text for name, text in self.headers.items()
         }
-        self.url = _rewrite_url(self.url, change)
+        self.url = rewrite_url(self.url, change)
         self.form = {
             name: [change(RequestValue(RequestPart.FORM, name, text)) or text for text in texts]
             for name, texts in self.form.items()
@@ -119,10 +98,10 @@ class Call:
                 part["content"] = (
                     change(RequestValue(RequestPart.FORM, part["name"], part["content"])) or part["content"]
                 )
-        if is_json_text(self.body) and (tokens := _tokenise_json(self.body)):
-            self.body = "".join(_rewrite_json(tokens, change))
+        if is_json_text(self.body) and (tokens := tokenise_json(self.body, _JSON_TOKEN)):
+            self.body = "".join(rewrite_json(tokens, change))
         elif FORM in self.header("content-type").lower() and is_form_text(self.body):
-            self.body = _rewrite_query(self.body, change)
+            self.body = rewrite_query(self.body, change)
         elif self.body:
             self.body = change(RequestValue(RequestPart.BODY, "body", self.body)) or self.body
 
@@ -135,6 +114,7 @@ class Call:
         table = {
             "method": self.method,
             "url": self.url,
+            "vary": self.vary,
             "insecure": self.insecure,
             "status": self.status,
             "body": self.body,
@@ -159,12 +139,6 @@ def iter_json_leaves(document: Any, pointer: str = "") -> Iterator[tuple[str, st
         yield pointer, str(document)
 
 
-def is_form_text(body: str) -> bool:
-    """Return whether a body consists of fields. `curl -d` gives JSON and XML the type of a form too."""
-    names = (pair.partition("=")[0] for pair in body.split("&"))
-    return "=" in body and not body.startswith("[") and all(map(_FIELD_NAME.fullmatch, names))
-
-
 def _escape(value: Any) -> Any:
     if isinstance(value, dict):
         return {key: _escape(inner) for key, inner in value.items()}
@@ -173,57 +147,3 @@ def _escape(value: Any) -> Any:
     if isinstance(value, str):
         return "".join(text if index % 2 else escape_literal(text) for index, text in enumerate(REFERENCE.split(value)))
     return value
-
-
-def _rewrite_url(url: str, change: Rewrite) -> str:
-    _before, origin, path, mark, query, _after = _URL.split(url)
-    segments = path.split("/")
-    changed = [
-        change(RequestValue(RequestPart.PATH, before, unquote(segment), segment)) or segment
-        for before, segment in zip(["", *segments], segments, strict=False)
-    ]
-    return origin + "/".join(changed) + mark + _rewrite_query(query, change)
-
-
-def _rewrite_query(query: str, change: Rewrite) -> str:
-    pairs = []
-    for pair in query.split("&"):
-        name, equals, text = pair.partition("=") if "=" in pair else ("", "", pair)
-        pairs.append(
-            name
-            + equals
-            + (change(RequestValue(RequestPart.QUERY, unquote_plus(name), unquote_plus(text), text)) or text)
-        )
-    return "&".join(pairs)
-
-
-def _tokenise_json(body: str) -> list[re.Match[str]]:
-    """Return the tokens of a JSON text, each with the white space before it; none for any other text."""
-    tokens = []
-    start = 0
-    while start < len(body):
-        if (token := _JSON_TOKEN.match(body, start)) is None:
-            return []
-        tokens.append(token)
-        start = token.end()
-    return tokens
-
-
-def _rewrite_json(tokens: list[re.Match[str]], change: Rewrite) -> Iterator[str]:
-    """Yield the text of each token. Parsing and dumping would respell numbers, escapes and white space."""
-    keys = [""]  # the latest key of each open object; an array has that of its parent
-    for token in tokens:
-        text = json.loads(token["string"] or '""', strict=False)
-        spelling = (token["string"] or "")[1:-1]
-        replacement = None
-        if token["key"]:
-            keys[-1] = text
-        elif token["open"]:
-            keys.append(keys[-1])
-        elif token["close"]:
-            keys = keys[:-1] or [""]
-        elif token["bare"]:
-            replacement = change(RequestValue(RequestPart.JSON, keys[-1], token["bare"], token["bare"]))
-        elif text and (inner := change(RequestValue(RequestPart.JSON, keys[-1], text, spelling))):
-            replacement = f'"{inner}"'
-        yield token[0].removesuffix(token[0].lstrip()) + replacement if replacement else token[0]

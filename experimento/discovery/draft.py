@@ -80,7 +80,7 @@ class Draft:
         self.lines += toml_text.format_table(
             "[app]", {**app, "journals": journals[0] if len(journals) == 1 else journals}
         )
-        self._add_hops(trace, whole)
+        self.add_hops(trace, whole)
         self._add_witness(trace, workers, local)
         if whole.receivers or all(worker.is_alive is False for worker in workers):
             self._add_processes(workers, local, whole)
@@ -154,7 +154,7 @@ class Draft:
             if value is not None
         }  # fmt: skip
 
-    def _add_hops(self, trace: Trace, whole: Trace) -> None:
+    def add_hops(self, trace: Trace, whole: Trace) -> None:
         hops = trace.hops
         used_names = {GET, END_TO_END}
         self.found(

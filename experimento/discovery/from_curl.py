@@ -1,12 +1,14 @@
 """From curl commands to the texts of an experiment file and its `env_file`."""
 
+import json
 import os
 import re
 import sys
-from collections.abc import Callable, Mapping, Sequence
+import uuid
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from celery_accounting.event import Kind
 from comun.config.settings import get_user_environment, variable
@@ -19,22 +21,35 @@ from comun.messages import DEADLINE
 from comun.secrets import mask
 from comun.text import clean
 from experimento.discovery import curl, toml_text
-from experimento.discovery.browsing import Browser
-from experimento.discovery.call import Call, RequestPart, mark_reference
+from experimento.discovery.browsing import Browser, RequestRefused, read_reason
+from experimento.discovery.call import Call, mark_reference
 from experimento.discovery.draft import Draft
 from experimento.discovery.observation import JournalObserver, RequestMatch
 from experimento.discovery.redirect_pattern import build_pattern
 from experimento.discovery.redirects import Redirect, read_redirect
+from experimento.discovery.repetition import (
+    Attempt,
+    Repetition,
+    advise_choosing_fields,
+    choose_field_names,
+    list_likely_fields,
+    observe_attempt,
+)
+from experimento.discovery.reporter import Reporter
 from experimento.discovery.vault import Vault
 from experimento.journal.trace import Trace
 from experimento.judgement.wording import capitalise_first, explain_status_only
 from experimento.processes import machine
 from experimento.system import env_file
+from experimento.system.refusal_reason import RefusalKind, RefusalReason
+from experimento.system.request_fields import RequestField
+from experimento.system.request_values import RequestPart
 from experimento.system.scaffold import suggest_where
 from experimento.system.schema import MARK
 
 _LOADER = "celery_accounting.loader:Loader"
 _PASSWORD_FIELD = re.compile(rb"""<input\b[^<>]*\btype\s*=\s*["']?password""", re.IGNORECASE)
+_DUPLICATE_STATUSES = (400, 409, 422, 500)
 _DEFAULT_WAIT = 60.0  # seconds
 _DISTINCTIVE = 8  # characters from which a value of the request can be recognised as its id
 
@@ -50,22 +65,39 @@ class DiscoveryRequest:
     journals: Sequence[Path] = ()
     broker: str = field(default="", repr=False)
     transport_options: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    vary: Sequence[str] = ()  # names of fields, or `auto`
 
     @property
     def env_file(self) -> Path:
         return self.file.with_suffix(".env") if self.file.suffix != ".env" else self.file.with_suffix(".secrets.env")
 
+    def name_curl_file(self, number: int) -> Path:
+        """Return where a curl command with secrets waits for the next `init`."""
+        return self.file.with_suffix(f".curl{number}.env")
 
-class Reporter(NamedTuple):
-    """Callbacks for the three kinds of message."""
+    def list_options(self) -> list[tuple[str, str]]:
+        """Return the options that say where to look and to write. They may hold secrets."""
+        options = [("--journals", str(folder)) for folder in self.journals]
+        if self.broker:
+            options.append(("--broker", self.broker))
+        if self.transport_options:
+            options.append(("--transport-options", json.dumps(self.transport_options)))
+        if self.wait != _DEFAULT_WAIT:
+            options.append(("--wait", f"{self.wait:g}s"))
+        return [*options, ("--out", str(self.file))]
 
-    doing: Callable[[str], object]
-    found: Callable[[str], object]
-    missing: Callable[[str], object]
+
+class MayBeDuplicate(ConfigurationError):
+    """Raised when a request is refused, and new values in some of its fields may help."""
+
+    def __init__(self, message: str, fields: Sequence[RequestField], *, has_secrets: bool) -> None:
+        super().__init__(message)
+        self.fields = fields
+        self.has_secrets = has_secrets
 
 
 def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
-    """Send each request once; return the texts of the file and of its `env_file`, which may be empty.
+    """Send the requests; return the texts of the file and of its `env_file`, which may be empty.
 
     Raises ConfigurationError, or StoreUnavailable if the application does not answer.
     """
@@ -80,46 +112,33 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
         browser.prepare(step)
         browser.set_up(step)
     browser.prepare(put)
-    sent_values = [
-        value.text for value in put.values() if len(value.text) >= _DISTINCTIVE and value.place is not RequestPart.BODY
-    ]
-    observer.start()
-    response = browser.send(put, "")
-    match = observer.identify(response, sent_values, order.wait)
+    has_secrets = bool(browser.steps or vault.values)
+    likely_fields = [] if order.vary else list_likely_fields(browser.build_system(put))
+    try:
+        attempt = _send_request(order, put, browser, observer, report)
+        if attempt.match is None:  # with a task, any response is a success: a sign-up also leads to the login page
+            refuse_login(browser)
+    except RequestRefused as exc:
+        if likely_fields and _may_be_duplicate(exc.reason):
+            raise MayBeDuplicate(str(exc), likely_fields, has_secrets=has_secrets) from exc
+        if exc.reason.kind is RefusalKind.DUPLICATE:
+            raise ConfigurationError(f"{exc}\n{advise_choosing_fields(browser.build_system(put))}") from exc
+        raise
+    response = attempt.response
+    match = attempt.match
     request: dict[str, Any] = {"status": [response.status]}
     if redirect := read_redirect(response):
-        request["redirect"] = build_pattern(redirect, pasted_values, browser.login_paths)
+        request["redirect"] = build_pattern(redirect, pasted_values, browser.login_paths, varied=attempt.varied)
     draft = Draft(folder, vault, environment, report.found, report.missing, observer.server)
-    if match is None:  # with a task, any response is a success: a sign-up also leads to the login page
-        _refuse_login(browser)
-        _refuse_wrong_address(order, put, redirect, may_hold_secrets=bool(browser.steps or vault.values))
+    if match is None:
+        _refuse_wrong_address(order, put, redirect, may_hold_secrets=has_secrets)
         _warn_about_response(response, browser, report)
-        report.missing(_explain_missing_trace(observer, response.status))
-    else:
-        if not match.place:  # a fixed id would make all requests one
-            put.rewrite(lambda value: mark_reference(MARK) if value.text == match.name else None)
-        report.found(_describe_match(match, response.status))
-        if match.others:
-            report.missing(_("Durante la petición también se publicó {tasks}. «diagnose --prove» sigue y hace caer "
-                             "todas las tareas; «load» solo sigue la primera. Para unirlas, véase "
-                             "CELERY_ACCOUNTING_ID en docs/es/accounting.md.",
-                             tasks=clean(", ".join(dict.fromkeys(match.others)))))  # fmt: skip
-        whole = observer.follow(
-            match.name,
-            order.wait,
-            lambda tasks: report.doing(_("Esperando a {tasks}…", tasks=clean(", ".join(tasks)))),
-            match.other_ids,
-        )
-        trace = Trace.of(match.name, whole.entries)
-        draft.add_application(
-            trace, observer.folders, observer.given, order.broker, order.transport_options, whole=whole
-        )
-        if "task" in match.place and (match.is_late or draft.has_relay):
-            match.place["within"] = f"{DEADLINE:g}s"
-        if all(event.parent for event in trace.events(Kind.PUBLISHED)):
-            report.missing(_("El servidor no lleva diario, así que no se verá si un mensaje se pierde antes de llegar "
-                             "a un trabajador. {how}",
-                             how=_explain_enabling_journals(observer.server[:1])))  # fmt: skip
+        is_duplicate = read_reason(response).kind is RefusalKind.DUPLICATE
+        may_be_duplicate = is_duplicate or bool(likely_fields)
+        report.missing(explain_missing_trace(observer, response.status, may_be_duplicate=may_be_duplicate))
+        if is_duplicate and not likely_fields:
+            report.missing(advise_choosing_fields(browser.build_system(put)))
+    describe_application(order, attempt, observer, draft, report)
     example = suggest_where(response.body)
     comments = {}
     if redirect:
@@ -127,7 +146,7 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
     else:
         comments["status"] = capitalise_first(explain_status_only(example, checks_work=match is not None))
         (report.missing if match is None or example else report.found)(comments["status"])
-    lines = _format_header(order, vault, draft)
+    lines = _format_header(order, vault)
     for step in browser.steps:
         lines += toml_text.format_table("[[setup]]", step.table())
     lines += toml_text.format_table("[put]", put.table())
@@ -137,11 +156,71 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
     return "\n".join([*lines, *draft.lines, ""]), env_file.format_variables(vault.values)
 
 
-def _format_header(order: DiscoveryRequest, vault: Vault, draft: Draft) -> list[str]:
+def describe_application(
+    order: DiscoveryRequest, attempt: Attempt, observer: JournalObserver, draft: Draft, report: Reporter
+) -> None:
+    """Add to the draft what the journals show about a request, if they saw it."""
+    match = attempt.match
+    if match is None:
+        return
+    report.found(_describe_match(match, attempt.response.status))
+    if match.others:
+        report.missing(_("Durante la petición también se publicó {tasks}. «diagnose --prove» sigue y hace caer "
+                         "todas las tareas; «load» solo sigue la primera. Para unirlas, véase "
+                         "CELERY_ACCOUNTING_ID en docs/es/accounting.md.",
+                         tasks=clean(", ".join(dict.fromkeys(match.others)))))  # fmt: skip
+    whole = attempt.whole
+    trace = Trace.of(match.name, whole.entries)
+    draft.add_application(trace, observer.folders, observer.given, order.broker, order.transport_options, whole=whole)
+    if "task" in match.place and (match.is_late or draft.has_relay):
+        match.place["within"] = f"{DEADLINE:g}s"
+    if all(event.parent for event in trace.events(Kind.PUBLISHED)):
+        report.missing(_("El servidor no lleva diario, así que no se verá si un mensaje se pierde antes de llegar "
+                         "a un trabajador. {how}",
+                         how=_explain_enabling_journals(observer.server[:1])))  # fmt: skip
+
+
+def _send_request(
+    order: DiscoveryRequest, put: Call, browser: Browser, observer: JournalObserver, report: Reporter
+) -> Attempt:
+    """Send the request once, or twice with `--vary`, and return what the first one did."""
+    possible_ids = [
+        value.text for value in put.values() if len(value.text) >= _DISTINCTIVE and value.place is not RequestPart.BODY
+    ]
+    if not order.vary:
+        observer.start()
+        attempt = observe_attempt(observer, browser.send(put, ""), possible_ids, order.wait, report)
+        _replace_fixed_id(put, attempt.match)
+        return attempt
+    put.vary = choose_field_names(browser.build_system(put), order.vary)
+    system = browser.build_system(put)
+    repetition = Repetition(system, browser, observer, order.wait, report)
+    first = repetition.send(system.tables.put, "", possible_ids)
+    if first.match is None:
+        refuse_login(browser)
+    _replace_fixed_id(put, first.match)
+    second = repetition.send(browser.build_system(put).tables.put, uuid.uuid4().hex)
+    repetition.compare(first, second)
+    return first
+
+
+def _replace_fixed_id(put: Call, match: RequestMatch | None) -> None:
+    """Put `{id}` where the request sends its own id. A fixed one would make all requests one."""
+    if match and not match.place:
+        put.rewrite(lambda value: mark_reference(MARK) if value.text == match.name else None)
+
+
+def _may_be_duplicate(reason: RefusalReason) -> bool:
+    if reason.kind is RefusalKind.OTHER:
+        return reason.status in _DUPLICATE_STATUSES
+    return reason.kind is RefusalKind.DUPLICATE or reason.is_sent_to_login  # as a sign-up does, new or not
+
+
+def _format_header(order: DiscoveryRequest, vault: Vault) -> list[str]:
     """Return the lines of the experiment file that precede its tables."""
     lines = [_("# Este archivo lo escribió la orden «init». La orden «check» lo comprueba con una petición.")]
     lines.append(f"name = {toml_text.format_value(order.name)}")
-    if vault.values or any("${" in line for line in draft.lines):
+    if vault.values:
         lines.append(f"env_file = {toml_text.format_value(order.env_file.name)}")
     return lines
 
@@ -161,7 +240,7 @@ def _read_calls(commands: Sequence[str], environment: Mapping[str, str], folder:
     return calls
 
 
-def _refuse_login(browser: Browser) -> None:
+def refuse_login(browser: Browser) -> None:
     """Raise ConfigurationError if the request's last redirect clearly leads to a login page."""
     if not browser.redirects:
         return
@@ -173,13 +252,13 @@ def _refuse_login(browser: Browser) -> None:
         _("Parece una página de inicio de sesión."),
         browser.advise_on_login(),
         _(
-            "Si esa redirección es el éxito, como tras un registro, active los diarios y repita. O escriba el archivo "
-            "a mano, con esto en [request]:"
+            "Si esa redirección es el éxito, como tras un registro, los diarios deben ver su tarea. O escriba el "
+            "archivo a mano, con esto en [request]:"
         ),
         f"status = [{redirect.status}]",
         f"redirect = {toml_text.format_value(build_pattern(redirect))}",
     ]
-    raise ConfigurationError("\n".join(lines))
+    raise RequestRefused("\n".join(lines), RefusalReason(RefusalKind.SESSION, redirect.status, is_sent_to_login=True))
 
 
 def _refuse_wrong_address(
@@ -193,8 +272,14 @@ def _refuse_wrong_address(
 
 def _warn_about_response(response: Response, browser: Browser, report: Reporter) -> None:
     """Warn if the response that the file will accept may not be a success."""
+    reason = read_reason(response)
     if redirect := read_redirect(response):
         report.missing(redirect.explain_risk())
+    elif reason.shows_error:
+        warning = _(
+            "La respuesta muestra un error, y el archivo la contará como éxito: {answer}", answer=reason.describe()
+        )
+        report.missing(warning if reason.kind is RefusalKind.DUPLICATE else f"{warning} {reason.advise()}".strip())
     elif _PASSWORD_FIELD.search(response.body) or any(followed.may_be_login for followed in browser.redirects):
         report.missing(
             _(
@@ -213,12 +298,8 @@ def _correct_command(order: DiscoveryRequest, address: str, redirect: Redirect) 
     if len(pattern.findall(pasted)) != 1 or not is_plain_address or order.transport_options:
         return ""
     options = [("--curl", pattern.sub(redirect.address, pasted))]
-    options += [("--journals", str(folder)) for folder in order.journals]
-    if order.broker:
-        options.append(("--broker", order.broker))
-    if order.wait != _DEFAULT_WAIT:
-        options.append(("--wait", f"{order.wait:g}s"))
-    options.append(("--out", str(order.file)))
+    options += [("--vary", name) for name in order.vary]
+    options += order.list_options()
     words = [word for option in options for word in option]
     if order.file.exists() or order.env_file.exists():
         words.append("--force")
@@ -238,11 +319,12 @@ def _describe_match(match: RequestMatch, status: int) -> str:
     )
 
 
-def _explain_missing_trace(observer: JournalObserver, status: int) -> str:
+def explain_missing_trace(observer: JournalObserver, status: int, *, may_be_duplicate: bool) -> str:
     """Explain why no journal shows the request, and how to change that."""
     opening = _(
         "Respuesta {code}, pero ningún diario vio la petición: el archivo solo medirá las respuestas.", code=status
     )
+    has_journal = observer.has_server_journal()
     if entries := observer.list_unattributed():
         folders = dict.fromkeys(machine.make_relative(entry.folder, Path.cwd()) for entry in entries)
         cause = _("Entretanto se publicó {tasks} en {folders}, pero no se sabe si por esta petición. No lleva su id ni "
@@ -251,12 +333,17 @@ def _explain_missing_trace(observer: JournalObserver, status: int) -> str:
                   "CARPETA. Si no lo es, a la suya le faltan los diarios.",
                   tasks=clean(", ".join(dict.fromkeys(entry.event.name for entry in entries)), 200),
                   folders=clean(", ".join(folders), 200))  # fmt: skip
+    elif has_journal:
+        cause = _("El servidor lleva diario, y no anotó ninguna tarea.")
     elif observer.has_received():
         cause = _("Los trabajadores llevan diario, pero el servidor no, y la respuesta no tiene el id de la tarea.")
     elif observer.own_folders:
         cause = _("O esta petición no publica ninguna tarea, o el servidor no lleva diario.")
+        has_journal = may_be_duplicate  # the likelier cause; `--vary` will show which it is
     else:
         cause = _("No se encontró ningún diario; si están en otra carpeta, indíquela con --journals.")
+    if has_journal:
+        return f"{opening} {cause}"
     return f"{opening} {cause} {_explain_enabling_journals([*observer.server[:1], *observer.nearby])}"
 
 

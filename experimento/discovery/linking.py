@@ -11,11 +11,12 @@ from urllib.parse import unquote
 from comun.http.client import Response
 from comun.http.conditions import parse_json
 from comun.secrets import is_secret
-from experimento.discovery.call import Call, RequestPart, RequestValue, iter_json_leaves, mark_reference
+from experimento.discovery.call import Call, iter_json_leaves, mark_reference
 from experimento.discovery.vault import SCHEME
 from experimento.discovery.words import UNSET
 from experimento.system import cookies
 from experimento.system.credentials import JWT
+from experimento.system.request_values import RequestPart, RequestValue
 from experimento.system.session import parse_html_fields
 
 _CSRF = re.compile(r"csrf|xsrf|authenticity|verification_?token|^_token$", re.IGNORECASE)

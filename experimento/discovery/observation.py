@@ -70,6 +70,15 @@ class JournalObserver:
         """Forget the events so far."""
         for tail in self._tails:
             tail.read()
+        self._entries.clear()
+
+    def has_server_journal(self) -> bool:
+        """Return whether the server is known to keep a journal: it has the loader, or has a segment open."""
+        if any("celery_accounting" in (process.environment or {}).get("CELERY_LOADER", "") for process in self.server):
+            return True
+        family = machine.list_family(process.pid for process in self.server)
+        # A process without an environment and a folder yields only the folders of its open segments.
+        return any(any(machine.LocalProcess(pid).journals()) for pid in family)
 
     def identify(self, response: Response, sent: Sequence[str], wait: float) -> RequestMatch | None:
         """Find the request among the new events: by an id that it `sent` or got, or else by its publication."""

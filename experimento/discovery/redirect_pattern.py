@@ -25,14 +25,18 @@ _AS_LAST_WORD = "[/=_-](?:{})(?![^/?#;.&])"  # of a segment or a value
 _FAILURE_PARAMETERS = ("next", "return_?(?:to|url)", "error")
 
 
-def build_pattern(redirect: Redirect, sent: Iterable[str] = (), logins: Collection[str] = ()) -> str:
+def build_pattern(
+    redirect: Redirect, sent: Iterable[str] = (), logins: Collection[str] = (), *, varied: Collection[str] = ()
+) -> str:
     """Return an expression that keeps the route of a Location, and leaves its host, ids, slugs and names open.
 
     `sent` has the values of the requests, which may become slugs. `logins` has the paths of the set-up's forms.
+    The `varied` values differ in each request.
     """
     location = urlsplit(redirect.location)
     segments = location.path.partition(";")[0].removesuffix("/").split("/")
-    fixed = _choose_fixed_segments(segments, redirect.source.parts, sent)
+    own = [segment for segment in redirect.source.parts if segment not in varied]
+    fixed = _choose_fixed_segments(segments, own, [*sent, *varied])
     start = r"^[^/]*//[^/?#]+" if location.netloc else "^"
     start += _exclude_failures(redirect, logins)
     parts: list[str] = []

@@ -6,9 +6,10 @@ from itertools import count
 
 from comun.inputs.variables import escape_for_query, escape_literal
 from comun.secrets import is_secret, register
-from experimento.discovery.call import REFERENCE, Call, RequestPart, RequestValue, mark_reference
+from experimento.discovery.call import REFERENCE, Call, mark_reference
 from experimento.discovery.words import Lookup
 from experimento.system.credentials import holds_secret
+from experimento.system.request_values import RequestPart, RequestValue
 
 SCHEME = re.compile(r"(?:(?:Bearer|Token|JWT|Basic|Api-?Key) +)?", re.IGNORECASE)  # of an Authorization header
 _SHORTEST_IN_PATH = 12  # characters; `/auth/login` holds no secret

@@ -15,6 +15,8 @@ from comun.i18n.language import _
 from comun.inputs.typed_file import Scalar
 from comun.inputs.variables import LITERAL, is_json_text
 from experimento.system.http_tables import PLACEHOLDER, FormPart, HttpRequest, Upload
+from experimento.system.schema import Put
+from experimento.system.variation import Variation, plan_variation
 
 FORM = "application/x-www-form-urlencoded"
 UPLOAD_LIMIT = 256 << 20  # bytes of one file; it is kept in memory
@@ -34,7 +36,10 @@ class RequestTemplate:
     """A request with placeholders. Its files are read once."""
 
     def __init__(self, table: HttpRequest, folder: Path) -> None:
-        """Resolve the table's paths against `folder`. Raises ConfigurationError for a file that cannot be read."""
+        """Resolve the table's paths against `folder`. Raises ConfigurationError for a bad file or field."""
+        self.variation = Variation()
+        if isinstance(table, Put) and table.vary:
+            table, self.variation = plan_variation(table, table.vary, folder)
         self.table = table
         self._boundary = uuid.uuid4().hex
         self._file = read_upload(folder / table.body_file) if table.body_file else None
@@ -53,7 +58,9 @@ class RequestTemplate:
         self._escape = _escape_for_json if is_json else quote_plus if FORM in content_type else str
 
     def build(self, values: Mapping[str, str]) -> BuiltRequest:
-        """Return the request with these values for its placeholders, without cookies."""
+        """Return the request with these values for its placeholders, without cookies. Varied fields are new."""
+        if not self.variation.shapes.keys() <= values.keys():  # `init` draws them itself, to show them
+            values = {**values, **self.variation.draw()}
         headers = {name: fill_placeholders(value, values) for name, value in self._headers.items()}
         return BuiltRequest(fill_url(self.table.url, values), headers, self._build_body(values))
 

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from comun import formats
 from comun.brokers.address import BrokerAddress, add_key_prefix
 from comun.config.settings import get_user_environment
+from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs import bodies, toml_reader
 from comun.inputs.toml_reader import KeyPath
@@ -21,6 +22,7 @@ from experimento.account.structure import DeclaredTask
 from experimento.system import env_file, expansion, shell
 from experimento.system.http_request import get_header
 from experimento.system.http_tables import HttpRequest
+from experimento.system.request_fields import list_fields, select_fields
 from experimento.system.schema import DEFAULT_BROKER, Experiment
 
 if TYPE_CHECKING:
@@ -159,6 +161,11 @@ def parse_system(text: str, path: Path, variable: Callable[[str], str | None]) -
     file.check_body(("put", "body"), tables.put)
     for index, step in enumerate(tables.setup):
         file.check_body(("setup", index, "body"), step)
+    if tables.put.vary:
+        try:
+            select_fields(list_fields(tables.put, path.resolve().parent), tables.put.vary)
+        except ConfigurationError as exc:
+            raise file.make_error([(("put", "vary"), str(exc))]) from exc
     return System(path, tables, tuple(file.secrets))
 
 

@@ -120,10 +120,14 @@ class Put(HttpRequest):
     queue: str = "celery"
     command: Command = ""
     """Shell command that makes one request."""
+    vary: tuple[str, ...] = ()
+    """Fields that get a new value of the same shape in each HTTP request, such as `email` or `user.name`."""
 
     @model_validator(mode="after")
     def _is_one(self) -> "Put":
         self._one_of("url", "task", "command")
+        if self.vary and not self.url:
+            raise ValueError(_("«{one}» necesita «{other}»", one="vary", other="url"))
         return self
 
     @property

@@ -1,0 +1,107 @@
+"""Guess from names and values which fields must be unique, and which ones repeat another field."""
+
+import re
+from collections.abc import Collection, Sequence
+
+from experimento.system.request_fields import RequestField
+from experimento.system.request_values import RequestPart
+from experimento.system.shapes import MAIL_ADDRESS, UUID
+
+# The patterns match the words of a name, joined by spaces.
+_CONFIRMATION = re.compile(r"confirm\w*|repeat\w*|repetir|again|retype|re|verify")
+_CREDENTIAL = re.compile(
+    r"csrf|xsrf|token|passw|secret|captcha|signature|contrase|\b(?:pass|pwd|clave|t?otp|pin|mfa|session)\b"
+)
+_EXISTING = re.compile(
+    r"\b(?:from|sender|reply|current|old|existing|referr\w+|inviter|by|parent|owner|author|assignee|manager|role|type"
+    r"|country|postal|zip|currency|lang|language|locale|region|state|status|plan|action|format|mode|pais|moneda)\b"
+)
+_DOCUMENT = r"(?:order|invoice|booking|ticket|tracking|transaction|serial|reference|pedido|factura)"
+_UNIQUE = re.compile(
+    rf"""(?:^|\ )(?:
+        user\ ?name | nick(?:\ ?name)? | handle | (?:screen|login|account)\ name | slug | subdomain
+      | (?:coupon|voucher|promo|discount|cup[oó]n)(?:\ ?code)? | code | c[oó]digo | reference | referencia
+      | {_DOCUMENT}\ ?(?:number|num|no|nr|ref|code) | n[uú]mero\ (?:de\ )?{_DOCUMENT}
+      | (?:order|external|transaction)\ ?id | idempotency\ key | (?P<account>user|login|usuario)
+    )$""",
+    re.VERBOSE,
+)
+_GENERIC = ("code", "codigo", "código", "slug")  # `product_code` and `category.slug` name something that exists
+_ENVELOPE = re.compile(
+    rf"(?:{_DOCUMENT}|coupon|voucher|promo|discount|short|unique|new|url|form|data|attribute|input|variable|payload"
+    r"|param|post|article|page|account|user|profile|signup)s?"
+)
+_UNIQUE_COLLECTION = re.compile(r"(?:coupon|voucher|code|slug|username)s?")
+_SHORTEST_ECHO = 3  # characters
+_DISTINCTIVE = 6  # characters
+
+
+def guess_unique_fields(fields: Sequence[RequestField], known_values: Collection[str] = ()) -> list[RequestField]:
+    """Return the fields that an application probably accepts only once. `known_values`, as of a login, must exist."""
+    return [field for field in fields if field.text not in known_values and _looks_unique(field)]
+
+
+def is_credential(field: RequestField) -> bool:
+    return bool(_CREDENTIAL.search(" ".join(field.words)))
+
+
+def is_distinctive(text: str) -> bool:
+    """Return whether a text is unlikely to appear twice in a request by chance, as a word or an amount may."""
+    return len(text) >= _DISTINCTIVE and not text.isalpha() and not re.fullmatch(r"[\d.]{,7}", text)
+
+
+def repeats(field: RequestField, source: RequestField) -> bool:
+    """Return whether a field is a copy of `source`: its confirmation, or the same value in a header or the URL."""
+    if field.text != source.text:
+        return False
+    words = _list_subject_words(field)
+    source_words = _list_subject_words(source)
+    if words == source_words or (field.words and not words):
+        return True
+    if is_credential(field) or _EXISTING.search(" ".join(words)):
+        return False
+    is_confirmation = words != field.words
+    is_its_collection = field.title.removesuffix("s") in source_words  # `/orders/7` and `order_id`
+    if is_confirmation or is_its_collection:
+        return True
+    return len(field.text) >= _SHORTEST_ECHO and _may_hold_copy(field)
+
+
+def _may_hold_copy(field: RequestField) -> bool:
+    if field.place is RequestPart.PATH:
+        return not re.fullmatch(r"|api|v\d+", field.title)  # `/api/admin` is a route, whatever the user's name
+    return field.place in (RequestPart.HEADER, RequestPart.QUERY) or _looks_unique(field)
+
+
+def _list_subject_words(field: RequestField) -> list[str]:
+    return [word for word in field.words if not _CONFIRMATION.fullmatch(word)]
+
+
+def _looks_unique(field: RequestField) -> bool:
+    name = " ".join(field.words)
+    if is_credential(field) or _EXISTING.search(name):
+        return False
+    if field.place is RequestPart.HEADER:
+        return "idempotency" in name
+    if MAIL_ADDRESS.fullmatch(field.text.strip()) or ("mail" in name and MAIL_ADDRESS.search(field.text)):
+        return True
+    if field.place is RequestPart.PATH:
+        is_route = re.fullmatch(r"[a-z_-]+|\d+", field.text)
+        return bool(_UNIQUE_COLLECTION.fullmatch(name)) and not is_route
+    return _has_unique_name(field)
+
+
+def _has_unique_name(field: RequestField) -> bool:
+    words = field.words
+    name = " ".join(words)
+    if name in ("id", "uuid", "request id"):
+        return bool(UUID.fullmatch(field.text))
+    match = _UNIQUE.search(name)
+    if match is None or field.text.lower() in ("on", "true", "false", name):  # a checkbox or a button
+        return False
+    if match["account"]:
+        return not (field.text.isdecimal() or UUID.fullmatch(field.text) or " " in field.text)
+    if words[-1] in _GENERIC and len(words) > 1:
+        is_postcode = words[-2:] == ["post", "code"]
+        return bool(_ENVELOPE.fullmatch(words[-2])) and not is_postcode
+    return words[-1] not in _GENERIC or bool(re.fullmatch(r"[\w./#-]+", field.text))  # not source code
