@@ -225,9 +225,11 @@ def _check_process(system: System, process: Process) -> Iterator[CheckResult]:
         if why := describe_shared_container(instances[0]):
             raise SuiteError(why)
     else:
-        pids = find_pids(process, system.folder)
+        pids = find_pids(process, system.folder, system.journals)
         instances = find_instances(system, process.name)
         yield True, _("[[process]] {name}: PID {pid}", name=process.name, pid=pids[0])
+    if warning := next(filter(None, (instance.describe_spared_process() for instance in instances)), ""):
+        yield None, f"[[process]] {warning}"
     if why := next(filter(None, (instance.describe_missing_wrapper() for instance in instances)), ""):
         yield False, f"[[process]] {why}"
     for instance in instances:
