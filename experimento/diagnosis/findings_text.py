@@ -2,6 +2,7 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
+from itertools import takewhile
 from textwrap import dedent
 
 from celery_accounting.effects.record import EffectKind
@@ -46,7 +47,7 @@ def build_findings(report: DiagnosisReport, findings: Sequence[RankedFinding], *
     sections = [writer.build_section(number, finding) for number, finding in numbered]
     items = [writer.build_item(number, finding, is_brief=is_brief) for number, finding in numbered]
     if leftovers := list_leftovers(report):
-        item = _describe_leftovers(len(findings) + 1, leftovers)
+        item = _describe_leftovers(leftovers)
         items.append(item)
         sections.append(Section(item.text, [Bullets(item.children)], item.tone))
     return Section(_("Qué puede salir mal"), [OnPage(sections, [Bullets(items)])])
@@ -60,7 +61,7 @@ class _FindingWriter:
 
     def build_section(self, number: int, finding: RankedFinding) -> Section:
         """Return a finding for the page, with all its source lines, its price and its table."""
-        lines_of_effects = [line for effect in finding.effects for line in list_lines(effect)[:1]]
+        lines_of_effects = [line for effect in finding.effects for line in list_lines(effect)]
         listings = self._list_source(finding.places)
         other_listings = self._list_source([line for line in lines_of_effects if line not in finding.places])
         remedies = [(_("Remedio"), _("Pegue las líneas de «Qué cambiar»."))] if self._is_patched(finding) else []
@@ -68,7 +69,7 @@ class _FindingWriter:
             remedies += [(_("Remedio"), self._format_remedy(remedy)), (_("Precio"), remedy.price)]
         blocks: Document = [
             Paragraph(_explain(finding)),
-            Bullets([quote(_format_difference(effect)) for effect in finding.effects]),
+            Bullets([quote(_format_alike(group)) for group in _group_alike(finding.effects)]),
             *listings[:2],
             Paragraph(label_texts(remedies)),
             Details(_("Código de cada efecto"), [*listings[2:], *other_listings]),
@@ -80,11 +81,14 @@ class _FindingWriter:
         """Return a finding for the text formats."""
         is_short = is_brief and number > _FULL_FINDINGS and bool(finding.effects)
         children: list[Text | Listing] = [] if is_short else [*_explain(finding)]
-        if is_brief:
+        first_alike = 1 + [set(other.effects) for other in self._findings].index(set(finding.effects))
+        if is_brief and first_alike < number and len(finding.effects) > 1:
+            effects = [_("los mismos efectos que en {n}", n=first_alike)]
+        elif is_brief:
             limit = _EFFECTS_OF_SHORT_FINDING if is_short else _EFFECTS_OF_FULL_FINDING
             effects = _summarize_effects(finding, limit)
         else:
-            effects = [_format_difference(effect) for effect in finding.effects]
+            effects = [_format_alike(group) for group in _group_alike(finding.effects)]
         children += [["· ", quote(effect)] for effect in effects]
         if not is_short:
             children += self._list_source(finding.places, context=1)[:1]
@@ -138,13 +142,15 @@ def _choose_tone(finding: RankedFinding) -> Tone:
 
 def _explain(finding: RankedFinding) -> list[Text]:
     """Say in one paragraph why a finding happens, and what it did to the requests."""
-    sentences = [_describe_failure_without_crash(harm) for harm in finding.harms if not harm.trial.is_fault]
+    uncrashed = [harm for harm in finding.harms if not harm.trial.is_fault]
+    crashed = [harm for harm in finding.harms if harm.trial.is_fault]
+    sentences = [*map(_describe_failure_without_crash, uncrashed), *_list_evidence(finding, uncrashed)]
     risk = finding.verdicts[0].risk
     if risk and not (risk.is_tradeoff and finding.effects):
         sentences.append(explain_risk(risk))
-    sentences += _describe_consequences([harm for harm in finding.harms if harm.trial.is_fault])
+    sentences += _describe_consequences(crashed)
     sentences += _describe_gaps(finding)
-    sentences += _list_evidence(finding)
+    sentences += _list_evidence(finding, crashed)
     return [quote(" ".join(dict.fromkeys(sentences)))] if sentences else []
 
 
@@ -189,11 +195,11 @@ def _describe_gaps(finding: RankedFinding) -> Iterator[str]:
         yield _("Solo ocurre si la caída llega justo antes de: {effect}.", effect=describe_effect(gap.kind, gap.target))
 
 
-def _list_evidence(finding: RankedFinding) -> list[str]:
+def _list_evidence(finding: RankedFinding, harms: Sequence[Harm]) -> list[str]:
     """Return one example of each fact that the settings and the effects do not already give."""
     has_risk = finding.verdicts[0].risk is not None
     sentences: dict[str, str] = {}
-    for harm in finding.harms:
+    for harm in harms:
         for fact in harm.finding.evidence:
             is_listed = fact.code.startswith("effect_") and bool(harm.effects)
             if fact.code in _ERROR_FACTS or not (has_risk or is_listed):
@@ -202,14 +208,38 @@ def _list_evidence(finding: RankedFinding) -> list[str]:
 
 
 def _summarize_effects(finding: RankedFinding, limit: int) -> list[str]:
-    """Give a line to the `limit` worst effects, and name the others without their source lines."""
+    """Give a line to each of the `limit` worst targets of a task, and name the others without their source lines."""
     direct = [effect for effect in finding.effects if not _is_only_a_consequence(effect, finding.harms)]
-    worst = sorted(direct or finding.effects, key=lambda effect: rank_kind(effect.kind))[:limit]
-    lines = [_format_difference(effect) for effect in finding.effects if effect in worst]
-    others = [describe_effect(effect.kind, effect.target) for effect in finding.effects if effect not in worst]
-    if others:
-        lines.append(_("también: {effects}", effects="; ".join(dict.fromkeys(others))))
+    groups = _group_alike(direct or finding.effects)
+    worst = sorted(groups, key=lambda group: rank_kind(group[0].kind))[:limit]
+    lines = [_format_alike(group) for group in groups if group in worst]
+    others = [effect for effect in finding.effects if not any(effect in group for group in worst)]
+    if names := dict.fromkeys(describe_effect(effect.kind, effect.target) for effect in others):
+        lines.append(_("también: {effects}", effects="; ".join(names)))
     return lines
+
+
+def _group_alike(effects: Sequence[EffectDifference]) -> list[list[EffectDifference]]:
+    """Group the effects of one task that differ only in their source lines."""
+    groups = defaultdict(list)
+    for effect in effects:
+        groups[effect.task, _describe_with_columns(effect)].append(effect)
+    return list(groups.values())
+
+
+def _format_alike(effects: Sequence[EffectDifference]) -> str:
+    """Name an effect that several lines have, as in "missing write to jobs, tasks.py:9 → jobs.py:51, 73, 95"."""
+    text = _describe_with_columns(effects[0])
+    paths = [list_lines(effect) for effect in effects]
+    if all(path == paths[0] for path in paths) or not all(paths):
+        return f"{text}, {_format_lines(effects[0])}"
+    shared = list(takewhile(lambda line: all(line in path[:-1] for path in paths), paths[0]))
+    numbers_by_file = defaultdict(list)
+    for place in dict.fromkeys(path[len(shared)] for path in paths):
+        file, _colon, number = place.rpartition(":")
+        numbers_by_file[file].append(number)
+    places = "; ".join(f"{file}:{', '.join(numbers)}" for file, numbers in numbers_by_file.items())
+    return f"{text}, {' → '.join([*shared, places])}"
 
 
 def _is_only_a_consequence(effect: EffectDifference, harms: Sequence[Harm]) -> bool:
@@ -223,19 +253,19 @@ def _is_only_a_consequence(effect: EffectDifference, harms: Sequence[Harm]) -> b
     return True
 
 
-def _format_difference(difference: EffectDifference) -> str:
+def _describe_with_columns(difference: EffectDifference) -> str:
     text = describe_difference(difference)
     if difference.changed not in ((), (difference.target,)):
         text += f" ({clean(', '.join(difference.changed), 300)})"
-    return f"{text}, {_format_lines(difference)}"
+    return text
 
 
 def _format_lines(effect: EffectDifference | RequestEffect) -> str:
     return clean(" → ".join(list_lines(effect)) or effect.task, 300)
 
 
-def _describe_leftovers(number: int, files: Sequence[RequestEffect]) -> Item:
-    title: Text = [f"{number}. ", Styled(_("Resto"), bold=True), " · ", _("una caída deja un archivo suelto")]
+def _describe_leftovers(files: Sequence[RequestEffect]) -> Item:
+    title: Text = [Styled(_("Resto"), bold=True), " · ", _("una caída deja un archivo suelto")]
     advice = _(
         "El cliente recibe un error y no se pierde trabajo, así que la prueba no falla por esto. Si ocupan demasiado, "
         "borre de vez en cuando los archivos que ninguna fila nombra."

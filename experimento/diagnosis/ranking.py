@@ -110,10 +110,10 @@ def list_leftovers(report: DiagnosisReport) -> list[RequestEffect]:
 
 def list_places(report: DiagnosisReport) -> list[str]:
     """Return every `file:line` whose source a report may show."""
-    places = [line for file in list_leftovers(report) for line in list_lines(file)]
+    places = []
     for finding in rank_findings(report):
         places += finding.places
-        places += [line for effect in finding.effects for line in list_lines(effect)[:1]]
+        places += [line for effect in finding.effects for line in list_lines(effect)]
     return list(dict.fromkeys(places))
 
 

@@ -100,14 +100,18 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
         Section(_("Detalle de cada riesgo"), list(_build_details(report, is_brief=is_brief))),
         Section(_("Límites de estos ajustes"), _build_limits(report)),
     ]
+    changes = [Section(_("Qué cambiar"), list(_build_changes(report)))]
+    ends_with_findings = is_brief and bool(report.crashes)
+    advice = [build_findings(report, findings, is_brief=is_brief), *([] if ends_with_findings else changes)]
     return [
-        _build_answer(report, build_findings(report, findings, is_brief=is_brief)),
+        _build_answer(report, advice),
         *_build_crashes(report, is_brief=is_brief),
         *([_build_comparison(before, report, is_brief=is_brief)] if before else []),
         OnPage([faults], [] if before else [faults]),  # the comparison has the same figures
-        OnPage(background, [] if is_brief and report.crashes else background),
+        *([] if ends_with_findings else background),
         Section(_("No se examinó"), [unexamined]),
         _build_acceptances(report, findings),
+        *(changes if ends_with_findings else []),
         OnPage([Details(_("Ajustes registrados"), [settings] if settings.rows else [])]),
     ]
 
@@ -144,7 +148,7 @@ FORMATS: dict[str, Callable[[DiagnosisReport, DiagnosisReport | None], str]] = {
 }
 
 
-def _build_answer(report: DiagnosisReport, findings: Section) -> Answer:
+def _build_answer(report: DiagnosisReport, advice: Document) -> Answer:
     """Return what can go wrong, what to change, and the next step."""
     coverage = crash_table.describe_coverage(report.crashes, report.effects, report.unexamined)
     notes = [quote(_("Nota: {note}", note=note)) for note in _list_notes(report)]
@@ -152,8 +156,7 @@ def _build_answer(report: DiagnosisReport, findings: Section) -> Answer:
     blocks: Document = [
         Paragraph([*map(Untrusted, filter(None, (coverage, format_versions(report.versions))))], Emphasis.NOTE),
         Paragraph(notes, Emphasis.WARNING),
-        findings,
-        Section(_("Qué cambiar"), list(_build_changes(report))),
+        *advice,
         Paragraph(label_texts([(_("Siguiente paso"), _choose_next_step(report))])),
     ]
     headline = quote(_format_verdict(report))

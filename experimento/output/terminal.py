@@ -36,7 +36,7 @@ _WIDEST_CELL = 80  # columns of a boxed table's cell, beyond which it continues 
 _GAP = "  "  # between the columns of a table
 # A short quotation stays on one line. So does a command at the end of a sentence, so that it can be copied.
 _COMMAND = r"(?:\S*python\S* (?:-m|\S+\.py)|experimento|\S*celery -A|\S*flask --app) .*"
-_WORD = re.compile(rf"( *)((?<=: ){_COMMAND}|(?:`[^`]{{1,40}}`|«[^»]{{1,40}}»|[^ ])+)")
+_WORD = re.compile(rf"( *)((?<=: ){_COMMAND}|(?:(?<![^ (])`[^`]{{1,40}}`|«[^»]{{1,40}}»|[^ ])+)")
 _RESET = "\x1b[0m"
 _OPEN_COLOUR = re.compile(r"((?:\x1b\[[1-9]\d*m)+)[^\x1b]*$")
 _LINE_START = re.compile(r" *(?:[-✓✕≈!·│] |(?:> +)?\d+ \| )?")  # continuation lines are indented past it

@@ -143,7 +143,7 @@ def test_a_leftover_is_named_last_and_fails_nothing():
     stray = replace(crash(body, 1), outcome=CrashOutcome.ONCE, leftovers=(body[0],))
     assert choose_exit_code(judged([stray])) is Exit.MET
     findings = text_of(judged([stray, loss(MAIL)])).partition("Qué puede salir mal")[2]
-    assert findings.index("1. Demostrado") < findings.index("2. Resto") < findings.index("`uploads/*.csv`, web.py:1")
+    assert findings.index("1. Demostrado") < findings.index("Resto") < findings.index("`uploads/*.csv`, web.py:1")
 
 
 def test_a_finding_shows_the_tasks_own_line_before_its_helpers(tmp_path):
@@ -170,6 +170,13 @@ def test_a_terminal_leaves_prices_to_the_page_and_a_pipe_gets_a_table_of_readabl
     findings = text.partition("Qué puede salir mal")[2]
     assert all(effect.target in findings for effect in body[1:-1])
     assert max(len(line) for line in text_of(diagnosis).splitlines() if line.startswith("│")) < 200
+
+
+def test_a_terminal_names_a_table_once_with_all_its_lines_and_wraps_every_remedy():
+    body = [replace(effect, own_line="views.py:9") for effect in write_body("web", MAIL, SQL, SQL, SQL)]
+    text = render.render_text(judged(crash_without_rerun(body), risks=(OPEN,)), None, width=80)
+    assert "· falta escritura en shop_order, views.py:9 → web.py:2, 3, 4\n" in text
+    assert max(map(len, text.splitlines())) <= 80
 
 
 def generate_rows(rng):
