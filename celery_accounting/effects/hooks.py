@@ -99,6 +99,7 @@ def install_hooks(journal: Any = None) -> None:
     if _FINDER in sys.meta_path:
         return
     sys.meta_path.insert(0, _FINDER)
+    loaded_files.note_start()
     sys.addaudithook(_audit)
     imported_names = [name for name in _WATCHERS if sys.modules.get(name)]
     for name in imported_names:

@@ -22,7 +22,7 @@ _MAX_SIZE = 1024 * 1024  # bytes after which the next proof starts the file afre
 _FLAGS = os.O_RDWR | os.O_APPEND | os.O_CREAT
 for _flag in ("O_NOFOLLOW", "O_NONBLOCK", "O_BINARY"):
     _FLAGS |= getattr(os, _flag, 0)
-_AGENT_LOAD_TIME = time.time()
+_EARLIER_MODULES = ""  # the key in `_load_times` for whatever was loaded before the agent
 
 _load_times: dict[str, float] = {}  # by the path of a module's file
 _written: set[tuple[str, str, str]] = set()  # the index, the proof and the place of each record of this process
@@ -37,7 +37,13 @@ class LoadedLine(NamedTuple):
     proof: str  # equal in all records of one proof; empty outside a proof
 
 
+def note_start() -> None:
+    """Note the time from which the loading of modules is observed."""
+    _load_times[_EARLIER_MODULES] = time.time()
+
+
 def hash_source(source: bytes) -> str:
+    """Return the digest of a file's content, as a record has it."""
     return sha256(source).hexdigest()
 
 
@@ -51,7 +57,7 @@ def record_places(index: str, places: Iterable[str], lease: bytes) -> None:
             continue
         _written.add((index, proof, place))
         with suppress(OSError):
-            digest = _hash_loaded_file(path, _load_times.get(path, _AGENT_LOAD_TIME))
+            digest = _hash_loaded_file(path, _load_times.get(path, _load_times.get(_EARLIER_MODULES, 0.0)))
             _append(index, LoadedLine(place, os.path.abspath(path), digest, proof))
 
 

@@ -13,6 +13,7 @@ from experimento.supervision.terminals import is_editor, is_terminal
 
 
 def is_protected(process: psutil.Process) -> bool:
+    """Return whether a process must get no signal."""
     return is_terminal(process) or is_editor(process) or process.pid in list_own_pids()
 
 

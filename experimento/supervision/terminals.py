@@ -92,6 +92,7 @@ def is_terminal(process: psutil.Process) -> bool:
 
 
 def is_editor(process: psutil.Process) -> bool:
+    """Return whether a process is a known editor, or the server of a remote one."""
     words = _read_words(process)
     return bool(_EDITOR.fullmatch(_name_program(words)) or _EDITOR_FOLDER.search(words[0]))
 
