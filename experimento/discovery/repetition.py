@@ -57,6 +57,7 @@ def list_likely_fields(system: System) -> list[RequestField]:
 
 
 def advise_choosing_fields(system: System) -> str:
+    """Return a sentence that names `--vary FIELD` and lists the fields."""
     fields = format_names(list_fields(system.tables.put, system.folder))
     return _(
         "Elija los campos únicos con «init --vary CAMPO», que puede repetirse, entre estos: {fields}.", fields=fields

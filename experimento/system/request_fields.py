@@ -84,10 +84,12 @@ def select_fields(fields: Sequence[RequestField], names: Iterable[str]) -> list[
 
 
 def list_names(fields: Iterable[RequestField]) -> list[str]:
+    """Return the fields' names, without repeats."""
     return list(dict.fromkeys(field.name for field in fields))
 
 
 def format_names(fields: Iterable[RequestField]) -> str:
+    """Return the fields' names for a message."""
     return clean(", ".join(list_names(fields)), 600) or "—"
 
 

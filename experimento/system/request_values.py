@@ -51,6 +51,7 @@ def compile_json_token(*, bare: str, skipped: str) -> re.Pattern[str]:
 
 
 def rewrite_url(url: str, change: Rewrite) -> str:
+    """Offer each path segment and each query value to `change`, and return the URL with its replacements."""
     _before, origin, path, mark, query, _after = _URL.split(url)
     segments = path.split("/")
     changed = [
@@ -61,6 +62,7 @@ def rewrite_url(url: str, change: Rewrite) -> str:
 
 
 def rewrite_query(query: str, change: Rewrite) -> str:
+    """Offer each value of a query or a URL-encoded form to `change`, and return the text with its replacements."""
     pairs = []
     for pair in query.split("&"):
         name, equals, text = pair.partition("=") if "=" in pair else ("", "", pair)
