@@ -1,5 +1,6 @@
 """The recorded effects of one request."""
 
+import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
@@ -8,6 +9,7 @@ from celery_accounting.effects.record import Action, Effect, EffectKind
 
 WEB = ""  # the owner of the web server's effects
 RELAY = "\0"  # the owner of what another process does after a crash. Its effects can only make up for missing ones
+_DISPOSABLE_KEY = re.compile(r"(?<![a-z])(?:rate[-_:]?limit|limiter|throttl|(?:rl|cache)(?![a-z]))", re.IGNORECASE)
 
 
 class Site(NamedTuple):
@@ -35,7 +37,7 @@ class Recording(NamedTuple):
 
     @property
     def has_changes(self) -> bool:
-        """Whether the request is known to have changed more than a cache, or a timestamp such as that of a login."""
+        """Whether the request is known to have changed more than a cache, a rate limit's counter or a timestamp."""
         return any(map(_is_change, self.effects))
 
     def list_stray_files(self) -> list[OwnedEffect] | None:
@@ -76,7 +78,8 @@ def _is_change(owned: OwnedEffect) -> bool:
     effect = owned.effect
     if owned.owner == RELAY or not effect.kind.is_seen or effect.action is Action.CACHE:
         return False
-    return not _sets_only_timestamps(effect)
+    is_disposable = effect.kind is EffectKind.REDIS and _DISPOSABLE_KEY.search(effect.target)
+    return not (is_disposable or _sets_only_timestamps(effect))
 
 
 def _sets_only_timestamps(effect: Effect) -> bool:

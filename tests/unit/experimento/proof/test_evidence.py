@@ -32,6 +32,8 @@ def change_file(name, action=Action.SET, *, is_new=False):
         ([change_file("b", Action.REMOVE), change_file("b", is_new=True)], None),  # replaced
         ([change_file("log", Action.ADD)], None),
         ([INSERT], None),
+        ([Effect(EffectKind.REDIS, "INCRBY rate_limit:*", ())], ["a"]),
+        ([Effect(EffectKind.REDIS, "INCRBY url:*", ())], None),
         ([INSERT._replace(action=Action.CACHE)], ["a"]),
     ],
 )
