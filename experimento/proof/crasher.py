@@ -125,7 +125,7 @@ class Crasher(ABC):
         if may_be_chance and tries.repeats < _MAX_REPEATS:
             tries.repeats += 1
             return None
-        return self._check_later_requests(row, probe, judge_crash)
+        return self._check_later_requests(row, probe, judge_crash, tries)
 
     def _note_miss(self, point: CrashPoint, miss: Missed, tries: _Tries, probe: Probe) -> None:
         """Let a request that missed its crash end, and keep what became of it."""
@@ -152,10 +152,13 @@ class Crasher(ABC):
         if failures := self._list_failures(probe):
             raise Missed(_("la petición falló antes de la caída: {why}", why=clean(failures[0].detail)))
 
-    def _check_later_requests(self, row: CrashRow, probe: Probe, judge_again: Callable[[], CrashRow]) -> CrashRow:
+    def _check_later_requests(
+        self, row: CrashRow, probe: Probe, judge_again: Callable[[], CrashRow], tries: _Tries
+    ) -> CrashRow | None:
         """Send another request after a crash between two effects, or after one that left work which it may take over.
 
         If it does take that work over, the crash is judged again. If it fails, the row is marked.
+        Return None if the crash has to be repeated, to tell whether it made the application refuse requests.
         """
         judge = self._follower.judge
         if not (judge and row.was_made):
@@ -166,7 +169,12 @@ class Crasher(ABC):
             return row
         self._follower.wait_for_late_effects(probe)
         try:
-            why = self._follower.check_next_request()
+            failed = self._follower.check_next_request()
+            # A rate limit may look like any other error, for example if the template of its page is missing.
+            were_refused = bool(failed) and not any(request.row.request for request in failed)
+            if were_refused and not tries.repeats and self._follower.is_refusal_temporary():
+                tries.repeats += 1
+                return None
         except LockedOut:
             if has_left_work and judge.may_share_work:
                 raise  # only that request could show whether the work is lost
@@ -174,6 +182,8 @@ class Crasher(ABC):
         probe.read()
         if row.effects and not row.is_void and judge.list_taken_over(probe):
             row = replace(judge_again(), seconds=row.seconds, sent_at=row.sent_at)
-        if why:
-            return blame_later_failure(replace(row, leftovers=()), why)
-        return row
+        if not failed:
+            return row
+        for request in failed:
+            self._follower.uncrashed.dismiss_similar(request)
+        return blame_later_failure(replace(row, leftovers=()), failed[-1].describe_failure())

@@ -26,7 +26,7 @@ from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRo
 from experimento.proof.probe import CONFIRMATION, Probe, WaitListener
 from experimento.proof.sending import LockedOut, Missed, RateLimited, Refused, Unreachable
 from experimento.proof.siblings import Siblings
-from experimento.proof.uncrashed import UncrashedRequest, UncrashedRequests, mark_induced
+from experimento.proof.uncrashed import UncrashedRequest, UncrashedRequests
 from experimento.system.application import ApplicationEvidence
 from experimento.system.reading import System
 
@@ -202,7 +202,7 @@ class Follower:
         request = self._record_uncrashed(_make_unknown_row(miss, probe), probe)
         self._refusals += 1
         if self._refusals >= _MAX_REFUSALS:
-            raise LockedOut(str(miss))
+            raise LockedOut(_("{why}. Revise la sesión, los permisos y los límites de peticiones.", why=miss))
         return request
 
     def wait_for_late_effects(self, probe: Probe) -> None:
@@ -269,8 +269,8 @@ class Follower:
         task_points = self._plan_task_crashes(baselines[-1].probe)
         return CrashPlan(baseline_row, web_points + task_points)
 
-    def check_next_request(self) -> str:
-        """Send requests after a crash until one ends well. If the crash makes two go wrong, return why; or else ""."""
+    def check_next_request(self) -> list[UncrashedRequest]:
+        """Send requests after a crash until one ends well. If two go wrong first for no known reason, return them."""
         unexplained = []
         for _try in range(MAX_HARMED):
             request, probe = self._follow_once(start_timeout=READY)
@@ -282,9 +282,16 @@ class Follower:
                 continue
             if probe.id and self.judge and self.judge.has_early_publication:
                 break  # a task that runs before its commit may fail in any way
-            mark_induced(unexplained)
-            return request.describe_failure()
-        return ""
+            return unexplained
+        return []
+
+    def is_refusal_temporary(self) -> bool:
+        """Wait as long as for a rate limit, and return whether a request ends well then."""
+        seconds = _LONGEST_RETRY_AFTER + _RETRY_AFTER_MARGIN
+        self._on_wait([_("que pase un posible límite de peticiones")], seconds)
+        time.sleep(seconds)
+        request, _probe = self._follow_once()
+        return request.has_ended_well
 
     def list_trailing_tasks(self) -> set[str]:
         """Return the names of the tasks that were published about once per request, however late."""

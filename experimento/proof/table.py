@@ -27,7 +27,7 @@ from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRo
 from experimento.proof.results import ProofRequest, ProofResults
 from experimento.proof.sending import LockedOut
 from experimento.proof.task_crasher import ResponseWaits
-from experimento.proof.uncrashed import UncrashedRequest, mark_induced
+from experimento.proof.uncrashed import UncrashedRequest
 from experimento.proof.wording import format_outcome, format_point
 
 _CONFIRMATIONS = 2  # repeats of a crash after which the next request must fail too, for the crash to be the cause
@@ -250,7 +250,7 @@ class CrashTable:
             if not any(later.symptom == request.symptom for later in uncrashed.requests[first_new:]):
                 request.suspect = None
                 return
-        mark_induced([other for other in uncrashed.list_doubtful() if other.symptom == request.symptom])
+        uncrashed.dismiss_similar(request)
 
     def _get_known_sharing(self) -> tuple[bool, ...]:
         judge = self._follower.judge

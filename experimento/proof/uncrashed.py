@@ -127,6 +127,10 @@ class UncrashedRequests:
         """Return the requests that may have gone wrong either by themselves or because of the crash before them."""
         return [request for request in self._list_failed() if not (request.is_induced or self.is_spontaneous(request))]
 
+    def dismiss_similar(self, request: UncrashedRequest) -> None:
+        """Mark as induced the doubtful requests that went wrong like this one."""
+        mark_induced([other for other in self.list_doubtful() if other.symptom == request.symptom])
+
     def summarize(self, usual_row: CrashRow) -> CrashRow:
         """Return the one row of all the requests. It is `usual_row` if none went wrong."""
         failed = [request for request in self._list_failed() if self.is_spontaneous(request)]

@@ -127,3 +127,12 @@ def test_a_new_file_that_blocks_the_later_requests_is_harm(shop):
     done, report = shop.prove("--task", "web")
     baseline, crash = report.crashes
     assert (baseline.outcome, crash.breaks_later_requests, crash.leftovers) == ("once", True, ()), done.stdout
+
+
+@pytest.mark.slow
+def test_a_rate_limit_that_looks_like_an_error_is_not_blamed_on_the_crash_before_it(shop):
+    refusal = "if Order.objects.count() == 6 and next(calls) <= 2: return HttpResponse(status=500)"
+    shop.start(write_view(refusal, *ORDER) | write_task(AWARD))
+    done, report = shop.prove("--task", "web")
+    rows = [(row.outcome, row.breaks_later_requests) for row in report.crashes]
+    assert rows == [("unknown", False), ("lost", False)], done.stdout
