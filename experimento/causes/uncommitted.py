@@ -121,6 +121,7 @@ def _may_be_a_copy(context: Context, task: Task) -> bool:
 
 
 def describe_publication(publication: Publication) -> Fact:
+    """Return the fact that names the lines of a publication and of the write that it preceded."""
     write = publication.uncommitted
     table, written = (write.target, write.where) if write else ("", "")
     places = {"where": publication.where, "table": table, "written": written}
