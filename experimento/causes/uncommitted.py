@@ -35,8 +35,8 @@ PUBLISH_ON_COMMIT = Advice(
     "publish_on_commit",
     N_(
         "Publique después del commit. En Django: `transaction.on_commit(functools.partial(task.delay, order.pk))`, o "
-        "`task.delay_on_commit(order.pk)` desde Celery 5.4. Con SQLAlchemy o `sqlite3`, llame a `delay` después de "
-        "`commit()`, fuera del bloque `with` de la transacción."
+        "`task.delay_on_commit(order.pk)` si la tarea es una `DjangoTask`. Con SQLAlchemy o `sqlite3`, llame a "
+        "`delay` después de `commit()`, fuera del bloque `with` de la transacción."
     ),
     _GAP,
 )

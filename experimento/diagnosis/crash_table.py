@@ -43,6 +43,7 @@ from experimento.proof.wording import (
 )
 
 _LONGEST = 2_000  # characters of a cell
+_MAX_NAMED_CRASHES = 3  # that have no result for one reason
 
 
 def summarize_crashes(rows: Sequence[CrashRow]) -> str:
@@ -78,13 +79,19 @@ def name_altered(rows: Sequence[CrashRow]) -> str:
     return f"{first} {_('y {n} más', n=count(len(rest)))}" if rest else first
 
 
+def explain_unknown_rows(rows: Sequence[CrashRow]) -> Iterator[str]:
+    """Yield a sentence for each `why` of some rows, which names those rows."""
+    for why in dict.fromkeys(row.why for row in rows if row.why):
+        points = [format_point(row.point) for row in rows if row.why == why]
+        if len(points) > _MAX_NAMED_CRASHES:
+            points[_MAX_NAMED_CRASHES:] = [_("y {n} más", n=count(len(points) - _MAX_NAMED_CRASHES))]
+        reason = clean(why.rstrip("."), 500)
+        yield _("Sin resultado en {crashes}: {why}.", crashes="; ".join(points), why=reason)
+
+
 def list_remarks(rows: Sequence[CrashRow], pools: str) -> list[str]:
-    """Return notes that explain unknown or surprising outcomes. `pools` is the setting `worker_pool`."""
-    remarks = [
-        _("Sin resultado en {crashes}: {why}.", crashes="; ".join(points), why=clean(why.rstrip("."), 300))
-        for why in dict.fromkeys(row.why for row in rows if row.why)
-        for points in [[format_point(row.point) for row in rows if row.why == why]]
-    ]
+    """Return notes that explain surprising outcomes. `pools` is the setting `worker_pool`."""
+    remarks: list[str] = []
     if any(row.outcome is CrashOutcome.RAN_TWICE and row.is_counted and not row.is_compared for row in rows):
         remarks.append(_("«Un solo efecto» vale para lo que ven los testigos: compruebe que cubren cada tarea."))
     doubts = {difference.deviation for row in rows if row.is_undecided for difference in row.effects}
@@ -131,7 +138,8 @@ def tabulate_notable_crashes(rows: Sequence[CrashRow]) -> Document:
     """Return a table that fits a narrow terminal. It leaves out the crashes that did no harm, and counts them."""
     cells: list[list[Text]] = []
     for row in (row for row in rows if _choose_tone(row) is not Tone.GOOD):
-        cells.append([*_list_short_cells(row.point), Marked(_choose_tone(row), _describe_outcome(row))])
+        outcome = _describe_outcome(row, is_whole=False)
+        cells.append([*_list_short_cells(row.point), Marked(_choose_tone(row), outcome)])
     harmless = sum(_choose_tone(row) is Tone.GOOD for row in rows if row.point != BASELINE)
     summary = ngettext("{n} caída no causó daño.", "{n} caídas no causaron daño.", harmless, n=count(harmless))
     table = Table((*_list_point_titles(), _("Resultado")), cells, is_prose=True)
@@ -229,9 +237,9 @@ def _name_step(row: CrashRow) -> str:
     return _("durante un despliegue") if row.point.step is CrashStep.RUNNING else _(row.point.step.spec.title)
 
 
-def _describe_outcome(row: CrashRow, separator: str = " ") -> Text:
-    """Return a crash's whole outcome, with `separator` between its effects."""
-    lines = format_outcome(row, is_whole=True).replace("\n", " ", 1).split("\n")
+def _describe_outcome(row: CrashRow, separator: str = " ", *, is_whole: bool = True) -> Text:
+    """Return a crash's outcome: with its first few effects, or whole with `separator` between them."""
+    lines = format_outcome(row, is_whole=is_whole).replace("\n", " ", 1).split("\n")
     lines += [f"· {mark}" for mark in _list_accepted(row)]
     return join(separator, (Untrusted(line, _LONGEST) for line in lines))
 

@@ -50,7 +50,10 @@ def build_findings(report: DiagnosisReport, findings: Sequence[RankedFinding], *
         item = _describe_leftovers(leftovers)
         items.append(item)
         sections.append(Section(item.text, [Bullets(item.children)], item.tone))
-    return Section(_("Qué puede salir mal"), [OnPage(sections, [Bullets(items)])])
+    title: list[Text] = [_("Qué puede salir mal")]
+    if report.is_proved and len(findings) > 1:  # the headline counts causes
+        title += [" · ", _("{n} hallazgos, el peor primero", n=count(len(findings)))]
+    return Section(title, [OnPage(sections, [Bullets(items)])])
 
 
 class _FindingWriter:

@@ -49,8 +49,8 @@ SENTENCES = {
     ),
     "in_task": N_("Ponga esto en el decorador o en la anotación de la tarea `{task}`:"),
     "in_redis": N_(
-        "Ejecute esto con `redis-cli`. Si Redis no tiene archivo de configuración, ponga después los mismos valores en "
-        "su comando de arranque:"
+        "Ejecute esto con `redis-cli`. Si Redis no tiene archivo de configuración, `CONFIG REWRITE` falla: ponga "
+        "entonces los mismos valores en su comando de arranque:"
     ),
     "in_rabbitmq": N_("Ponga esto en `rabbitmq.conf`, y reinicie RabbitMQ:"),
     "in_experiment": N_("Ponga esto en la tabla `[app]` del archivo del experimento:"),
@@ -96,6 +96,7 @@ SENTENCES = {
         "Las caídas del servidor web: {names} no registró ningún efecto de la petición. Necesita celery_accounting 1.7 "
         "o posterior, el mismo `CELERY_ACCOUNTING_DIR`, y un `start` o `CELERY_ACCOUNTING_PAUSES=1`."
     ),
+    "follows_crash": N_("La primera petición tras la caída «{point}», que salió mal cada vez: {why}"),
     "relay": N_("Las caídas del proceso que publica una tarea después de la respuesta, como el relay de un outbox."),
     "no_web_gap": N_(
         "Las caídas del servidor web: `{name}` no tiene, en todas las peticiones, dos efectos entre los que provocar "

@@ -104,8 +104,9 @@ def rank_findings(report: DiagnosisReport) -> list[RankedFinding]:
 
 
 def list_leftovers(report: DiagnosisReport) -> list[RequestEffect]:
-    """Return the stray files that crashes left. They come after all the findings, and fail nothing."""
-    return list(dict.fromkeys(file for row in report.crashes for file in row.leftovers))
+    """Return one stray file for each line that left any. They come after all the findings, and fail nothing."""
+    files_by_site = {file.site: file for row in report.crashes for file in row.leftovers}
+    return list(files_by_site.values())
 
 
 def list_places(report: DiagnosisReport) -> list[str]:

@@ -152,6 +152,9 @@ def _build_answer(report: DiagnosisReport, advice: Document) -> Answer:
     """Return what can go wrong, what to change, and the next step."""
     coverage = crash_table.describe_coverage(report.crashes, report.effects, report.unexamined)
     notes = [quote(_("Nota: {note}", note=note)) for note in _list_notes(report)]
+    noted_reasons = {note.values.get("why") for note in report.notes}
+    unknown_rows = [row for row in report.crashes if row.why not in noted_reasons]
+    notes += map(quote, crash_table.explain_unknown_rows(unknown_rows))
     notes += [quote(format_setting(fact, unmatched.SENTENCES)) for fact in report.unmatched]
     blocks: Document = [
         Paragraph([*map(Untrusted, filter(None, (coverage, format_versions(report.versions))))], Emphasis.NOTE),

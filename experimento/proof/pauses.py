@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from celery_accounting import pause
+from celery_accounting.effects.digests import Digests
 from celery_accounting.effects.record import SUFFIX as EFFECTS_SUFFIX
 from celery_accounting.effects.targets import hash_effect_name
 from celery_accounting.publisher_record import SUFFIX as PUBLISHER_SUFFIX
@@ -64,6 +65,11 @@ class PauseControl:
         self._renewer.join()
         self._remove(pause.LEASE)
         self._remove("pause-*")
+
+    @property
+    def digests(self) -> Digests:
+        """The digests with which the agents record this proof."""
+        return Digests(self._salt.encode())
 
     def mark_request(self) -> None:
         """Tell the agents that a request begins. They leave timestamps from now on out of the comparison."""

@@ -251,6 +251,9 @@ class CrashTable:
                 request.suspect = None
                 return
         uncrashed.dismiss_similar(request)
+        self._results.unexamined.append(
+            Fact.of("follows_crash", point=format_point(point), why=request.describe_failure())
+        )
 
     def _get_known_sharing(self) -> tuple[bool, ...]:
         judge = self._follower.judge

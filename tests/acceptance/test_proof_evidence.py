@@ -119,6 +119,7 @@ def test_new_files_are_leftovers_until_something_else_has_changed(shop):
     rows = [(row.outcome, len(row.leftovers)) for row in report.crashes[1:]]
     assert rows == [("once", 1), ("once", 2), ("once", 3), ("once", 3), ("lost", 0), ("lost", 0)], done.stdout
     assert not any(row.findings or row.effects for row in report.crashes if row.leftovers)
+    assert all((shop.folder / file.target).is_file() for row in report.crashes for file in row.leftovers)
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 from typing import cast
 
@@ -12,13 +13,25 @@ from experimento.account.outcomes import Ending, Outcome
 from experimento.causes.findings import to_document
 from experimento.processes.find import find_instances
 from experimento.processes.instance import Instance
+from experimento.processes.local import LocalInstance
+from experimento.processes.machine import make_relative
 from experimento.proof.crasher import CrashContext, Crasher, Unrecorded
 from experimento.proof.effects import EffectJudge, has_missing
 from experimento.proof.explanation import explain_effects
 from experimento.proof.outcome import Aftermath, Crash, judge_request
-from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, Deviation, EffectDifference, NextEffect
+from experimento.proof.points import (
+    CrashOutcome,
+    CrashPoint,
+    CrashRow,
+    Deviation,
+    EffectDifference,
+    NextEffect,
+    RequestEffect,
+)
 from experimento.proof.probe import CONFIRMATION, Probe
+from experimento.proof.recording import OwnedEffect
 from experimento.proof.sending import LockedOut, Missed, Reply
+from experimento.proof.stray_files import find_file
 
 
 class WebKiller(Crasher):
@@ -163,7 +176,7 @@ class WebKiller(Crasher):
         task_outcome = CrashOutcome.RAN_TWICE if self._judge.has_repeated_run(probe) else CrashOutcome.ONCE
         findings = explain_effects(point, aftermath, is_loss_explained=False)
         outcome = judge_request(task_outcome, aftermath)
-        leftovers = self._judge.describe_effects(stray_files) if stray_files and outcome is CrashOutcome.ONCE else []
+        leftovers = self._describe_leftovers(point, stray_files) if stray_files and outcome is CrashOutcome.ONCE else []
         return CrashRow(
             point,
             outcome,
@@ -174,6 +187,20 @@ class WebKiller(Crasher):
             is_void=stray_files == [],
             leftovers=tuple(leftovers),
         )
+
+    def _describe_leftovers(self, point: CrashPoint, files: Sequence[OwnedEffect]) -> list[RequestEffect]:
+        """Return one file for each line of code, with its real path if it is near the server or the experiment file."""
+        servers = [
+            server for server in find_instances(self._system, point.process) if isinstance(server, LocalInstance)
+        ]
+        server_folders = [server.top_as_found.cwd for server in servers if server.top_as_found.cwd]
+        leftovers = []
+        for file in {file.site: file for file in files}.values():
+            (leftover,) = self._judge.describe_effects([file])
+            if path := find_file(file.effect.item, self._control.digests, [*server_folders, self._system.folder]):
+                leftover = replace(leftover, target=make_relative(path, self._system.folder))
+            leftovers.append(leftover)
+        return leftovers
 
 
 def _select_reached_unseen_effects(differences: Sequence[EffectDifference], probe: Probe) -> list[EffectDifference]:

@@ -112,6 +112,11 @@ def test_requests_that_failed_by_themselves_are_counted_in_the_first_finding():
     assert "Sin ninguna caída, de 9 peticiones: 4 fallidas." in text_of(diagnosis)
 
 
+def test_the_answer_says_why_a_request_was_refused():
+    refused = CrashRow(BASELINE, CrashOutcome.UNKNOWN, why="This name is taken")
+    assert "This name is taken" in text_of(judged([refused])).partition("app: Ningún riesgo encontrado")[2]
+
+
 def test_a_crash_before_a_late_commit_belongs_to_the_early_publication():
     body = write_body("web", PUBLISH, SQL)
     diagnosis = judged([crash(body, 1, missing=body[1:], follows_early_publication=True)], risks=(OPEN,))
@@ -142,6 +147,9 @@ def test_a_leftover_is_named_last_and_fails_nothing():
     body = write_body("web", "file uploads/*.csv", SQL)
     stray = replace(crash(body, 1), outcome=CrashOutcome.ONCE, leftovers=(body[0],))
     assert choose_exit_code(judged([stray])) is Exit.MET
+    formerly_accepted = judged([stray], accept(SQL, task="web", outcome="lost"))
+    assert choose_exit_code(formerly_accepted) is Exit.MET
+    assert "<failure" not in render.render_junit(formerly_accepted)
     findings = text_of(judged([stray, loss(MAIL)])).partition("Qué puede salir mal")[2]
     assert findings.index("1. Demostrado") < findings.index("Resto") < findings.index("`uploads/*.csv`, web.py:1")
 
