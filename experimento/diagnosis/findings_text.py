@@ -46,8 +46,7 @@ def build_findings(report: DiagnosisReport, findings: Sequence[RankedFinding], *
     numbered = list(enumerate(findings, start=1))
     sections = [writer.build_section(number, finding) for number, finding in numbered]
     items = [writer.build_item(number, finding, is_brief=is_brief) for number, finding in numbered]
-    if leftovers := list_leftovers(report):
-        item = _describe_leftovers(leftovers)
+    for item in _list_harmless_items(report):
         items.append(item)
         sections.append(Section(item.text, [Bullets(item.children)], item.tone))
     title: list[Text] = [_("Qué puede salir mal")]
@@ -83,7 +82,7 @@ class _FindingWriter:
     def build_item(self, number: int, finding: RankedFinding, *, is_brief: bool) -> Item:
         """Return a finding for the text formats."""
         is_short = is_brief and number > _FULL_FINDINGS and bool(finding.effects)
-        children: list[Text | Listing] = [] if is_short else [*_explain(finding)]
+        children: list[Text | Item | Listing] = [] if is_short else [*_explain(finding)]
         first_alike = 1 + [set(other.effects) for other in self._findings].index(set(finding.effects))
         if is_brief and first_alike < number and len(finding.effects) > 1:
             effects = [_("los mismos efectos que en {n}", n=first_alike)]
@@ -92,9 +91,9 @@ class _FindingWriter:
             effects = _summarize_effects(finding, limit)
         else:
             effects = [_format_alike(group) for group in _group_alike(finding.effects)]
-        children += [["· ", quote(effect)] for effect in effects]
+        children += [Item(quote(effect), tone=Tone.NEUTRAL) for effect in effects]
         if not is_short:
-            children += self._list_source(finding.places, context=1)[:1]
+            children += self._list_main_source(finding)
         children += label_texts(
             (_("Remedio"), text) for text in self._list_remedy_texts(number, finding, is_brief=is_brief)
         )
@@ -111,6 +110,13 @@ class _FindingWriter:
         excerpts = [self._excerpts[place] for place in dict.fromkeys(places) if place in self._excerpts]
         return [_to_listing(excerpt, context) for excerpt in excerpts]
 
+    def _list_main_source(self, finding: RankedFinding) -> list[Listing]:
+        """Return the code around a finding's first line. If that only calls a helper, add the helper's line."""
+        if not finding.paths:
+            return []
+        *callers, line = finding.paths[0]
+        return self._list_source(callers[:1], context=0) + self._list_source([line], context=1)
+
     def _is_patched(self, finding: RankedFinding) -> bool:
         return all(is_patched(self._report, verdict) for verdict in finding.verdicts)
 
@@ -121,7 +127,8 @@ class _FindingWriter:
         verdict = finding.verdicts[0]
         if verdict.risk and (verdict.diagnosis.cause.is_observed or not finding.harms):
             return [verdict.risk.remedy]
-        return list(dict.fromkeys(harm.finding.remedy for harm in finding.harms))
+        harms = [harm for harm in finding.harms if not _stores_name_of_file(harm, finding)]
+        return list(dict.fromkeys(harm.finding.remedy for harm in harms))
 
     def _list_remedy_texts(self, number: int, finding: RankedFinding, *, is_brief: bool) -> Iterator[str]:
         """Yield a finding's remedies. With `is_brief`, refer to an earlier finding that has the same one."""
@@ -137,6 +144,13 @@ class _FindingWriter:
 
     def _format_remedy(self, remedy: Remedy) -> str:
         return respell_settings(remedy.text, self._report.names)
+
+
+def _stores_name_of_file(harm: Harm, finding: RankedFinding) -> bool:
+    """Return whether a repeated SQL write comes from the line that repeats a file, as with Django's `FileField`."""
+    file_lines = {effect.where for effect in finding.effects if effect.kind is EffectKind.FILE}
+    writes = [effect for effect in harm.effects if effect.kind is EffectKind.SQL]
+    return harm.is_repeat and any(write.where in file_lines for write in writes)
 
 
 def _choose_tone(finding: RankedFinding) -> Tone:
@@ -265,6 +279,20 @@ def _describe_with_columns(difference: EffectDifference) -> str:
 
 def _format_lines(effect: EffectDifference | RequestEffect) -> str:
     return clean(" → ".join(list_lines(effect)) or effect.task, 300)
+
+
+def _list_harmless_items(report: DiagnosisReport) -> Iterator[Item]:
+    """Yield what is worth knowing and fails nothing."""
+    if waits := sum(row.needed_later_request for row in report.crashes):
+        title: Text = [Styled(_("Espera"), bold=True), " · ", _("el trabajo espera a la petición siguiente")]
+        advice = _(
+            "Caídas tras las que lo terminó la tarea de otra petición: {n}. La prueba no falla por esto. Si hay poco "
+            "tráfico, ejecute esa tarea también de forma periódica.",
+            n=count(waits),
+        )
+        yield Item(title, [advice], Tone.NEUTRAL)
+    if leftovers := list_leftovers(report):
+        yield _describe_leftovers(leftovers)
 
 
 def _describe_leftovers(files: Sequence[RequestEffect]) -> Item:

@@ -63,18 +63,23 @@ class RankedFinding:
         return list(distinct.values())
 
     @property
-    def places(self) -> list[str]:
-        """The `file:line` of the code to look at, the most telling first. A setting has none."""
-        places = []
+    def paths(self) -> list[list[str]]:
+        """The calls to look at, the most telling first, each as its lines from the outside in. A setting has none."""
+        paths = []
         for verdict in self.verdicts:
             if verdict.risk and verdict.diagnosis.cause.is_observed:
-                places += [str(verdict.risk.fact.values.get(name, "")) for name in ("where", "written")]
+                paths += [[str(verdict.risk.fact.values.get(name, "?"))] for name in ("where", "written")]
         for harm in self.harms:
             if harm.is_repeat or harm.finding.outcome == INCOMPLETE:
-                places += [line for effect in harm.effects for line in list_lines(effect)]
+                paths += map(list_lines, harm.effects)
             elif harm.gap and (harm.is_in_code or harm.finding.diagnosis is Diagnosis.BREAKS_LATER_REQUESTS):
-                places += list_lines(harm.gap)
-        return [place for place in dict.fromkeys(places) if place not in ("", "?")]
+                paths.append(list_lines(harm.gap))
+        return [path for path in paths if path not in ([], ["?"])]
+
+    @property
+    def places(self) -> list[str]:
+        """Each `file:line` of its `paths`, once."""
+        return list(dict.fromkeys(line for path in self.paths for line in path))
 
 
 class _Piece(NamedTuple):

@@ -176,15 +176,21 @@ def _build_changes(report: DiagnosisReport) -> Iterator[Block]:
 
 def _choose_next_step(report: DiagnosisReport) -> str:
     code = choose_exit_code(report)
-    if report.is_proved and code is Exit.MET:
+    if not report.is_proved and code is not Exit.INCONCLUSIVE:
+        return _advise_proof(code)
+    if code is Exit.MET:
         return _("Ejecute `diagnose --prove` en la CI de la aplicación, para detectar el cambio que traiga un riesgo.")
+    if any(note.code == "restart_differs" for note in report.notes):
+        return _("Los ajustes cambiaron al reiniciar el trabajador. Repita `diagnose --prove` antes de pegar nada.")
     without_omissions = replace(report, notes=tuple(note for note in report.notes if note.code != "not_crashed"))
     if code is Exit.INCONCLUSIVE and choose_exit_code(without_omissions) is Exit.MET:
         return _("Para probar la petición entera, repita `diagnose --prove` sin `--task`.")
     if code is Exit.INCONCLUSIVE:
         return _("Resuelva las notas y las caídas sin decidir de este informe, y repita el diagnóstico.")
-    if report.is_proved:
-        return _("Haga los cambios, reinicie la aplicación y repita `diagnose --prove`.")
+    return _("Haga los cambios, reinicie la aplicación y repita `diagnose --prove`.")
+
+
+def _advise_proof(code: Exit) -> str:
     if code is Exit.MET:
         return _("Añada `--prove`, en un entorno de pruebas, para ver qué hace su código tras una caída.")
     return _(
@@ -410,7 +416,7 @@ def _format_verdict(report: DiagnosisReport) -> str:
         altered = crash_table.name_altered(report.crashes)
         return f"{verdict}; {altered}" if altered else verdict
     used_tables = [acceptance for acceptance in report.acceptances if acceptance.count or acceptance.risks]
-    accepted = {(acceptance.task, acceptance.outcome) for acceptance in used_tables}
+    accepted = {(acceptance.task, acceptance.outcome, acceptance.before) for acceptance in used_tables}
     if accepted and not verdicts:
         return ngettext(
             "Ningún riesgo, salvo {n} resultado aceptado",

@@ -69,7 +69,9 @@ def _render_items(entries: Iterable[Text | Item | blocks.Listing], indent: str =
             yield from (indent + line for line in _render_listing(entry).split("\n"))
             continue
         item = to_item(entry)
-        yield f"{indent}- {_render_text(mark(item.tone, item.text))}"
+        is_plain_bullet = bool(indent) and item.tone is blocks.Tone.NEUTRAL
+        text = item.text if is_plain_bullet else mark(item.tone, item.text)
+        yield f"{indent}- {_render_text(text)}"
         yield from _render_items(item.children, indent + "  ")
 
 

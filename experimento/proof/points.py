@@ -140,6 +140,7 @@ class CrashRow:
     breaks_later_requests: bool = False  # the requests that followed it went wrong without any crash
     uncrashed_requests: int = 0  # in the row of BASELINE: how many requests were followed without a crash
     leftovers: tuple[RequestEffect, ...] = ()  # the new files that are all that a request without a response left
+    needed_later_request: bool = False  # its work stayed undone until the task of the next request did it
 
     @property
     def findings(self) -> list[Finding]:

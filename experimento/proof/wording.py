@@ -95,6 +95,8 @@ def _list_outcome_phrases(row: CrashRow) -> Iterator[str]:
         yield _("un solo efecto") if row.is_counted else _("sin decidir")
     if row.is_only_in_records:
         yield _("solo en los registros de Celery")
+    if row.needed_later_request:
+        yield _("la termina una petición posterior")
     if row.is_stranded:
         yield _("retenida {time} o más", time=spoken(row.held))
     elif row.held:

@@ -136,6 +136,12 @@ def test_the_writes_of_one_transaction_are_one_finding():
     assert list_targets(judged(crash_and_rerun(body))) == [[SQL], ["sql audit"]]
 
 
+def test_a_spare_file_and_the_column_with_its_name_have_one_remedy():
+    body = [replace(effect, where="tasks.py:9") for effect in write_body("work", SUMMARY, SQL)]
+    text = render.render_text(judged(crash_and_rerun(body)), None, width=80)
+    assert text.count("Remedio: ") == text.count("Remedio: Escriba bajo un nombre fijo") == 1
+
+
 def test_a_stale_lock_is_one_finding_with_its_own_remedy():
     body = write_body("work", "redis SET lock:*", SQL, MAIL)
     rows = [crash(body, 1, missing=body[1:], follows_lock=True), crash(body, 2, missing=body[2:])]
@@ -163,8 +169,8 @@ def test_a_finding_shows_the_tasks_own_line_before_its_helpers(tmp_path):
     assert list_places(diagnosis) == ["tasks.py:9", "work.py:1"]
     text = render.render_text(diagnosis, None, width=80)
     assert "correo enviado dos veces, tasks.py:9 → work.py:1" in text
-    assert ">  9 |         confirm('```')" in text
-    assert "\x1b" not in text
+    assert "> 9 | confirm('```')" in text
+    assert "\x1b" not in text + render.render_page(diagnosis, None)
     assert "if a &lt; b:\n<mark>" in render.render_page(diagnosis, None)
     assert "  ````text\n" in render.FORMATS["markdown"](diagnosis, None)
 
