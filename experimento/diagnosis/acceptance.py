@@ -35,6 +35,7 @@ class Offer(NamedTuple):
     outcome: str
     effects: tuple[str, ...]
     before: tuple[str, ...]
+    changes: tuple[str, ...]
     is_correction: bool  # it adds to a table of the file
 
 
@@ -77,15 +78,10 @@ class Coverage:
         """Return the harms with the task, the outcome and the crash of any of some tables, covered or not."""
         return [harm for harm in self._harms if any(concerns(table, harm) for table in tables)]
 
-    def list_ambiguous_effects(self, table: Acceptance, kind: str) -> list[str]:
-        """Return the effects that a kind in a table fails to cover, because they have more lines than it has items."""
-        names = [
-            name_effect(effect.kind, effect.target)
-            for harm in self.list_concerned_harms(table)
-            for effect in harm.effects
-            if effect.kind == kind and not self._find_effect_cover(harm, effect)
-        ]
-        return sorted(set(names))
+    def list_uncovered_effects(self, table: Acceptance) -> list[EffectDifference]:
+        """Return the effects of a table's harms that no table covers."""
+        harms = [harm for harm in self.list_concerned_harms(table) if self.is_acceptable(harm)]
+        return [effect for harm in harms for effect in harm.effects if not self._find_effect_cover(harm, effect)]
 
     def choose_offered_outcome(self, harm: Harm) -> str:
         """Return the outcome for a harm's table; "" unless its cause is in the code or the file tries to accept it."""
@@ -108,7 +104,9 @@ class Coverage:
         items = Counter(_shorten(item) for item in (needed - written_items).elements())
         items["mail"] -= written_items["mail"]
         effects = sorted(item for item in items.elements() if item in wanted)
-        return Offer(table.task, table.outcome, tuple(effects), before, is_correction=bool(written_tables))
+        return Offer(
+            table.task, table.outcome, tuple(effects), before, _list_changes(harms), is_correction=bool(written_tables)
+        )
 
     def _choose_crashes(self, harms: Sequence[Harm]) -> tuple[str, ...]:
         """Return the `before` of a new table."""
@@ -119,8 +117,10 @@ class Coverage:
         is_lost_by_code = all(harm.is_in_code and harm.finding.outcome == LOST for harm in harms)
         # And `http` in an existing table would move on to the call that the new table leaves over.
         kinds = {effect.kind.value for harm in harms for effect in harm.effects} - {EffectKind.MAIL.value}
-        frees_a_kind = any(kinds.intersection(table.effects) for table in self._list_adding_tables(harms[0]))
-        return (ANY_CRASH,) if is_lost_by_code or (harms[0].is_repeat and frees_a_kind) else ()
+        written_tables = self._list_adding_tables(harms[0]) if harms[0].is_repeat else []
+        frees_a_kind = any(kinds.intersection(table.effects) for table in written_tables)
+        has_other_changes = any(table.changes for table in written_tables)
+        return (ANY_CRASH,) if is_lost_by_code or frees_a_kind or has_other_changes else ()
 
     def _list_adding_tables(self, harm: Harm) -> list[Acceptance]:
         return [table for table in self._tables if not table.before and concerns(table, harm)]
@@ -132,6 +132,7 @@ class Coverage:
 
     def _select_covering_tables(self, tables: Sequence[Acceptance], effect: EffectDifference) -> list[Acceptance]:
         """Return those of some tables that cover an effect when their items are added up."""
+        tables = [table for table in tables if _allows_changes(table, effect)]
         name = spell_item(effect.kind, effect.target)
         kind = effect.kind.value
         items = Counter(item for table in tables for item in table.effects)
@@ -172,6 +173,17 @@ def is_listed(kind: EffectKind, target: str, items: Iterable[str]) -> bool:
 def spell_item(kind: EffectKind, target: str) -> str:
     """Return an effect with its target, also for a mail. The blank after the kind stays if there is no target."""
     return f"{kind} {' '.join(target.split())}"
+
+
+def _allows_changes(table: Acceptance, effect: EffectDifference) -> bool:
+    return not table.changes or set(effect.changed) <= set(table.changes)
+
+
+def _list_changes(harms: Sequence[Harm]) -> tuple[str, ...]:
+    """Return the `changes` of a new table; none if its writes only add rows to their own tables."""
+    effects = [effect for harm in harms for effect in harm.effects]
+    changes = {name for effect in effects for name in effect.changed}
+    return () if changes <= {effect.target for effect in effects} else tuple(sorted(changes))
 
 
 def _shorten(item: str) -> str:

@@ -62,7 +62,7 @@ def _introduce(number: int, offer: Offer) -> str:
 
 def _write_table(offer: Offer) -> str:
     keys: dict[str, str | list[str]] = {"task": escape_literal(offer.task), "outcome": offer.outcome}
-    for key, effects in (("effects", offer.effects), ("before", offer.before)):
+    for key, effects in (("effects", offer.effects), ("changes", offer.changes), ("before", offer.before)):
         if effects:
             keys[key] = [escape_literal(effect) for effect in effects]
     keys["reason"] = ""

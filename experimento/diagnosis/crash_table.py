@@ -220,7 +220,9 @@ def _fold_harmless(rows: Sequence[CrashRow]) -> Item:
     steps = dict.fromkeys(_name_step(row) for row in rows)
     held = max(row.held for row in rows)
     delay = [_("el mensaje espera hasta {time}", time=spoken(held))] if held else []
-    return Item(_("sin daño"), [join(" · ", steps), *delay], Tone.GOOD)
+    remarks = dict.fromkeys(format_outcome(row) for row in rows if row.leftovers or row.needed_later_request)
+    details = [join(" · ", steps), *delay, *(Untrusted(remark, _LONGEST) for remark in remarks)]
+    return Item(_("sin daño"), details, Tone.GOOD)
 
 
 def _describe_crash(row: CrashRow) -> Item:

@@ -145,7 +145,14 @@ def _read_acceptances(system: System, deployment: Deployment) -> Iterator[Accept
         own = deployment._replace(expected=replace(deployment.expected, accepted=_list_accepted_outcomes([table])))
         risks = tuple(dict.fromkeys(diagnosis for diagnosis, _prediction in list_accepted_predictions(own)))
         yield Acceptance(
-            table.task, table.outcome, table.reason, table.effects, table.task in names, risks, before=table.before
+            table.task,
+            table.outcome,
+            table.reason,
+            table.effects,
+            table.task in names,
+            risks,
+            before=table.before,
+            changes=table.changes,
         )
 
 

@@ -43,6 +43,7 @@ class Acceptance:
     causes: tuple[Diagnosis, ...] = ()  # of their harm
     has_occurred: bool = False  # the task had this outcome, covered or not
     before: tuple[str, ...] = ()
+    changes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -100,7 +100,8 @@ SENTENCES = {
     "relay": N_("Las caídas del proceso que publica una tarea después de la respuesta, como el relay de un outbox."),
     "no_web_gap": N_(
         "Las caídas del servidor web: `{name}` no tiene, en todas las peticiones, dos efectos entre los que provocar "
-        "una. Una transacción, como la de un outbox, cuenta como uno solo: ocurre entera o no ocurre."
+        "una. Una transacción, como la de un outbox, cuenta como uno solo: ocurre entera o no ocurre. Los efectos de "
+        "`ignore_effects` no cuentan."
     ),
     "other_process": N_("Las caídas de `{name}`, y los efectos que tiene tras cada petición: {lines}."),
     "each_call": N_(

@@ -59,7 +59,9 @@ class RankedFinding:
         distinct: dict[EffectDifference, EffectDifference] = {}
         for harm in self.harms:
             for effect in harm.effects:
-                distinct.setdefault(replace(effect, count=0, expected=0, changed=()), effect)
+                key = replace(effect, count=0, expected=0, changed=())
+                first = distinct.get(key, effect)
+                distinct[key] = replace(first, changed=tuple(dict.fromkeys(first.changed + effect.changed)))
         return list(distinct.values())
 
     @property

@@ -1,27 +1,29 @@
 """Find the entries of an experiment file that match nothing, and the nearest thing that each could have meant."""
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from difflib import get_close_matches
 
 from celery_accounting.effects.record import EffectKind
 from comun.i18n.language import N_
 from experimento.causes.model import Fact
 from experimento.diagnosis.acceptance import Coverage, is_listed
-from experimento.diagnosis.harms import Harm, list_harms
+from experimento.diagnosis.harms import TWICE, Harm, list_harms
 from experimento.diagnosis.model import Acceptance, DiagnosisReport
 from experimento.journal.effects import EffectTail
-from experimento.proof.points import name_effect
+from experimento.proof.points import EffectDifference, name_effect
 from experimento.system.reading import System
 from experimento.system.schema import ANY_CRASH
 
 SENTENCES = {
     "unmatched": N_("En {key}, `{entry}` no coincide con nada."),
     "unmatched_near": N_("En {key}, `{entry}` no coincide con nada. Lo más parecido es `{nearest}`."),
-    "ambiguous_kind": N_(
+    "incomplete": N_("{key} no cubre su resultado, porque en `{list}` falta: {names}."),
+    "ambiguous": N_(
         "En {key}, `{entry}` vale por una sola línea de código, y el daño afecta a varias: {effects}. Escriba en su "
         "lugar el efecto que acepta, una vez por cada línea."
     ),
 }
+_MIN_SIMILARITY = 0.3  # from 0 to 1; a more distant name would mislead
 _Effects = Collection[tuple[EffectKind, str]]  # each with its target
 
 
@@ -79,10 +81,29 @@ def _check_table(table: Acceptance, report: DiagnosisReport, coverage: Coverage,
         yield from _check_items(key, gaps, seen)
     elif report.request_effects:
         yield from _check_items(key, [*table.effects, *gaps], seen)
+    yield from _explain_uncovered(key, table, coverage.list_uncovered_effects(table))
 
+
+def _explain_uncovered(key: str, table: Acceptance, uncovered: Sequence[EffectDifference]) -> Iterator[Fact]:
+    """Say why a table does not cover what it seems to name."""
     for item in dict.fromkeys(table.effects):
-        if names := coverage.list_ambiguous_effects(table, item):
-            yield Fact.of("ambiguous_kind", key=key, entry=item, effects=", ".join(f"`{name}`" for name in names))
+        effects = [effect for effect in uncovered if is_listed(effect.kind, effect.target, [item])]
+        other_changes = {name for effect in effects for name in effect.changed} - set(table.changes)
+        if table.changes and other_changes:
+            yield Fact.of("incomplete", key=key, list="changes", names=_quote(other_changes))
+        elif effects:
+            yield Fact.of("ambiguous", key=key, entry=item, effects=_quote_effects(effects))
+    unlisted = [effect for effect in uncovered if not is_listed(effect.kind, effect.target, table.effects)]
+    if unlisted and table.outcome != TWICE and not table.count:  # a repeat can be accepted one effect at a time
+        yield Fact.of("incomplete", key=key, list="effects", names=_quote_effects(unlisted))
+
+
+def _quote_effects(effects: Iterable[EffectDifference]) -> str:
+    return _quote({name_effect(effect.kind, effect.target) for effect in effects})
+
+
+def _quote(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in sorted(names))
 
 
 def _name_harm(harm: Harm, *, with_gap: bool) -> str:
@@ -101,7 +122,7 @@ def _describe(key: str, entry: str, candidates: Collection[str]) -> Fact:
     """Prefer a candidate that ends as the entry does: `shop.tasks.confirm` for `confirm`."""
     ending = entry.rpartition(" ")[2]
     longer_names = [name for name in candidates if name.endswith((f".{ending}", f"_{ending}"))]
-    nearest = get_close_matches(entry, longer_names or candidates, n=1, cutoff=0)
+    nearest = get_close_matches(entry, longer_names or candidates, n=1, cutoff=0 if longer_names else _MIN_SIMILARITY)
     if not nearest:
         return Fact.of("unmatched", key=key, entry=entry)
     return Fact.of("unmatched_near", key=key, entry=entry, nearest=nearest[0])

@@ -368,6 +368,8 @@ class Accept(Table):
     """The effects that it covers, each as a kind (`mail`) or a kind and a target (`sql shop_order`). Default: one."""
     before: Annotated[tuple[str, ...], AfterValidator(_spell_crashes)] = ()
     """Limits it to the crashes just before these effects, or `["*"]` for any. It then adds up with no other table."""
+    changes: tuple[str, ...] = ()
+    """Limits a repeated SQL write to these columns (`shop_order.note`), or to extra rows in these tables."""
 
     @field_validator("task", "reason")
     @classmethod

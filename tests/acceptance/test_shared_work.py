@@ -109,7 +109,7 @@ def test_only_the_crash_that_sends_a_mail_twice_is_blamed(mailroom, shape):
     assert harmed.outcome is CrashOutcome.EFFECT_TWICE
     assert harmed.point.effect.target == "mails"
     assert all(mailroom.count_mails(row) == 1 for row in rows if row.needed_later_request)
-    assert "sweeper" in shape or any(row.needed_later_request for row in rows)
+    assert shape in ("late", "own sweep") or any(row.needed_later_request for row in rows)
     assert not any(row.is_undecided or row.outcome is CrashOutcome.LOST for row in rows)
 
 

@@ -65,7 +65,7 @@ def judged(rows, *tables, **more):
 def read_tables(tmp_path, text):
     (tmp_path / "experiment.toml").write_text(f'name = "a"\n[put]\nurl = "http://localhost/"\n{text}\n')
     tables = read_system(tmp_path / "experiment.toml", {}.get).tables.accept
-    return [Acceptance(table.task, table.outcome, table.reason, table.effects, before=table.before) for table in tables]
+    return [Acceptance(**table.model_dump()) for table in tables]
 
 
 def list_printed_tables(diagnosis):

@@ -232,6 +232,30 @@ def test_removing_the_guard_of_an_accepted_mail_fails_again(tmp_path):
     assert choose_exit_code(judged([*guarded, crash(body, 2, repeated=body[:1])], *tables)) is Exit.NOT_MET
 
 
+def test_an_accepted_column_does_not_cover_another_that_the_same_line_changes(tmp_path):
+    def change(*columns):
+        (row,) = crash_and_rerun(write_body("work", SQL))
+        return [replace(row, effects=(replace(row.effects[0], changed=columns),))]
+
+    harmless = change("shop_order.note")
+    harmful = change("shop_order.note", "shop_order.total")
+    tables = paste(tmp_path, list_printed_tables(judged(harmless))[0])
+    assert choose_exit_code(judged(harmless, *tables)) is Exit.MET
+    diagnosis = judged(harmful, *tables)
+    assert choose_exit_code(diagnosis) is Exit.NOT_MET
+    (fact,) = check_effect_names(read_file(tmp_path, ""), diagnosis, ())
+    assert fact.values["names"] == "`shop_order.total`"
+    tables += paste(tmp_path, list_printed_tables(diagnosis)[0])
+    assert choose_exit_code(judged(harmful, *tables)) is Exit.MET
+
+
+def test_a_table_that_lists_half_of_a_loss_is_told_the_rest(tmp_path):
+    body = write_body("web", SQL, PUBLISH, MAIL)
+    diagnosis = judged([crash(body, 1, missing=body[1:])], accept(PUBLISH, task="web", outcome="lost"))
+    facts = tuple(check_effect_names(read_file(tmp_path, ""), diagnosis, ()))
+    assert "porque en `effects` falta: `mail`" in text_of(replace(diagnosis, unmatched=facts))
+
+
 def read_file(tmp_path, text):
     (tmp_path / "file.toml").write_text(f'name = "a"\n[put]\ntask = "work"\n[app]\n{text}\n')
     return read_system(tmp_path / "file.toml", {}.get)
