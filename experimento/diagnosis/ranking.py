@@ -235,4 +235,6 @@ def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:
     needs_kill = all(harm.trial is not Trial.DEPLOY for harm in finding.harms)
     is_client_told = all(harm.trial.hits_web for harm in finding.harms)
     cost = min((rank_kind(effect.kind) for effect in finding.effects), default=0)
+    if is_client_told:  # the later the crash, the less is missing, and the more stays behind half done
+        cost = len(finding.effects)
     return finding.severity, needs_kill, is_client_told, cost, -len(finding.harms)

@@ -103,6 +103,11 @@ def test_harm_without_a_crash_comes_first_then_losses_then_repeats_by_their_cost
     assert list_targets(diagnosis) == [[], [PUBLISH], [CHARGE], [MAIL], [SQL], [SUMMARY]]
 
 
+def test_a_saved_order_without_its_task_comes_before_an_index_without_its_order():
+    rows = crash_without_rerun(write_body("web", "file index", SQL, PUBLISH))
+    assert list_targets(judged(rows)) == [[PUBLISH], [SQL, PUBLISH]]
+
+
 def test_requests_that_failed_by_themselves_are_counted_in_the_first_finding():
     failure = harm("failed", cause=Diagnosis.PUBLISHED_BEFORE_COMMIT) | {"count": 4}
     baseline = CrashRow(BASELINE, CrashOutcome.FAILED, diagnoses=(failure,), uncrashed_requests=9)
