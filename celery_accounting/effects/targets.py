@@ -4,7 +4,8 @@ No pattern tells a user's name from the name of a route. So a part is kept only 
 calling code contains, and is otherwise replaced with `*`.
 
 A subdomain, a URL's first name and a file's extension often come from settings or from a library instead. They are
-also kept if they are common words, or if the experiment file names the target with them.
+also kept if they are common words, or if the experiment file names the target with them. A first name is
+kept too if a URL in the settings has it.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import sys
 from functools import lru_cache
 from hashlib import blake2b
 from pathlib import Path
+from types import ModuleType
 
 from celery_accounting.pause import NAMED_EFFECTS
 from celery_accounting.secret_patterns import find_anchor, find_secrets, find_tokens, replace_spans
@@ -48,8 +50,11 @@ _COMMON_URL_WORDS = frozenset(  # their plurals count too
     contact customer document email embedding event file graphql hook image intent internal invoice item job log login
     mail message metric notification notify oauth order pay payment payout product push query refund report rest rpc s3
     sandbox search send service session shipment sms staging status storage subscription task test token track
-    transaction transfer upload user webhook www""".split()  # noqa: SIM905 - a long list
+    transaction transfer upload user webhook www beacon collect heartbeat ping stat statistic
+    telemetry""".split()  # noqa: SIM905 - a long list
 )
+_SETTINGS = re.compile(r"(?:^|[._])(?:settings|config|conf|constants)(?:$|[._])")  # in a module's name
+_URL_PATH = re.compile(r"https?://[^/\s]+(/[\w./-]+)")
 _IP_ADDRESS = re.compile(r"[\d.]+(?::\d+)?|.*:.*:.*")
 
 
@@ -94,7 +99,7 @@ def _generalise_url(host: str, path: str, files: tuple[str, ...], *, is_named: b
     route = _find_route(path)
     if is_named:
         return mask(host + _generalise(path, files, route))
-    common_route = route if _is_common_in_urls(route) else ""
+    common_route = route if _is_common_in_urls(route) or _is_in_settings(route) else ""
     return mask(_generalise_host(host, files) + _generalise(path, files, common_route))
 
 
@@ -113,6 +118,22 @@ def _generalise_host(host: str, files: tuple[str, ...]) -> str:
 def _is_common_in_urls(name: str) -> bool:
     words = re.split("[_-]", name)
     return all(word in _COMMON_URL_WORDS or word.removesuffix("s") in _COMMON_URL_WORDS for word in words)
+
+
+def _is_in_settings(route: str) -> bool:
+    """Return whether a module of settings spells a route as part of a URL, which makes it code rather than a value."""
+    modules = [module for name, module in list(sys.modules.items()) if _SETTINGS.search(name)]
+    files = [str(vars(module).get("__file__")) for module in modules if type(module) is ModuleType]  # no lazy one loads
+    return any(route in _read_routes(file) for file in files if "-packages" not in file)
+
+
+@lru_cache(maxsize=256)
+def _read_routes(file: str) -> frozenset[str]:
+    try:
+        paths = _URL_PATH.findall(Path(file).read_text("utf-8", errors="replace"))
+    except OSError:
+        return frozenset()
+    return frozenset(map(_find_route, paths))
 
 
 def generalise_program(name: str, files: tuple[str, ...]) -> str:
