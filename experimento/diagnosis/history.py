@@ -55,6 +55,7 @@ def find_earlier_report(out: Path, report: DiagnosisReport) -> DiagnosisReport |
     A complete proof is preferred to a newer partial one.
     """
     reports = [other for _folder, other in _read_reports(out) if other.file == report.file and other.time < report.time]
+    reports = [other for other in reports if not _is_empty_proof(other)]
     reports.sort(key=lambda other: other.time, reverse=True)
     previous_settings = next((other.settings for other in reports if other.settings != report.settings), None)
     if previous_settings is None:
@@ -62,6 +63,11 @@ def find_earlier_report(out: Path, report: DiagnosisReport) -> DiagnosisReport |
     else:
         candidates = [other for other in reports if other.settings == previous_settings]
     return max(candidates, key=lambda other: (_has_faults(other), not other.is_partial), default=None)
+
+
+def _is_empty_proof(report: DiagnosisReport) -> bool:
+    """Return whether a proof followed no request at all, as when the application was not running."""
+    return report.is_proved and not report.crashes and all(proof.error for proof in report.proofs)
 
 
 def _has_faults(report: DiagnosisReport) -> bool:

@@ -299,11 +299,12 @@ def format_proof(proof: Proof) -> str:
     """Summarise one fault in a line."""
     if proof.error:
         return _("no se pudo hacer: {why}", why=clean(proof.error, 500))
-    return ", ".join(
+    counts = ", ".join(
         f"{_(COLUMNS[name]).lower()}: {count(number)}"
         for name in COUNTS
         if (number := proof.counts.get(name, 0)) or name == "accepted"
     )
+    return _("{counts}, rechazadas: {n}", counts=counts, n=count(proof.refused)) if proof.is_mostly_refused else counts
 
 
 def _list_notes(report: DiagnosisReport) -> list[str]:

@@ -43,6 +43,10 @@ NOTES = {
         "La respuesta espera a sus tareas, así que no se pueden pausar: se ha matado bajo carga, en un momento que "
         "depende del azar."
     ),
+    "mostly_refused": N_(
+        "La aplicación rechazó la mayoría de las peticiones de {faults} ({why}), así que esa carga prueba poco. "
+        "Mire el registro del servidor: puede ser un límite de peticiones."
+    ),
     "request_failed": N_("La petición no termina bien ni sin caídas, así que no se ha provocado ninguna."),
     "not_crashed": N_("No se probaron las caídas de {tasks}."),
     "not_planned": N_(

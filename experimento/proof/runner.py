@@ -72,6 +72,7 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
     history_folder = fault_history.create(settings.var_dir, system.file)
     with interrupt_on_signals(), lock_faults(history_folder):
         try:
+            _check_running(system)
             restarter = Restarter(system, history_folder, warn=echo)
             restarter.note_containers()
             line = GrowingLine()
@@ -90,6 +91,20 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
         if request.is_explicit or not has_table:
             runner = under_load.LoadRunner(system, settings, history_folder, folder)
             _kill_under_load(system, request, runner, results)
+
+
+def _check_running(system: System) -> None:
+    """Raise SuiteError if stopped processes leave the proof without a worker, or without its web server."""
+    running = under_load.list_running_processes(system)
+    stopped = [process.name for process in system.tables.process if process.name not in running]
+    if not stopped:
+        return
+    lacks_server = WEB_PROCESS in stopped and not is_serving(system)
+    if lacks_server or not find_instances(system):
+        names = ", ".join(f"`{name}`" for name in stopped)
+        raise SuiteError(
+            _("la aplicación no está en marcha: no se encuentra {names}. Arránquela y repita.", names=names)
+        )
 
 
 def _check_after_request(restarter: Restarter, request: ProofRequest) -> None:
@@ -133,6 +148,9 @@ def _kill_under_load(
         proof = runner.run(step, load)
         results.proofs.append(proof)
         echo(f"  {request.format_proof(proof)}")
+    if refused := [proof for proof in results.proofs if proof.is_mostly_refused]:
+        faults = ", ".join(f"`{proof.fault}`" for proof in refused)
+        results.notes.append(Fact.of("mostly_refused", faults=faults, why=refused[0].refusal))
 
 
 def _announce_plan(steps: Sequence[under_load.ProofStep], rate: float, seconds: float, settle: float) -> None:

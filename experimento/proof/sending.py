@@ -9,6 +9,7 @@ from experimento.runs.records import Record, RequestOutcome
 from experimento.system.answers import Answer, is_accepting
 from experimento.system.reading import System
 from experimento.system.refusal_reason import RefusalKind, RefusalReason, read_refusal
+from experimento.system.session import SetupFailed
 from experimento.workload.client import fetch_one_answer
 
 _GATEWAY_ERRORS = (502, 503, 504)  # a proxy's answers while its server starts
@@ -45,11 +46,25 @@ class Reply:
         self._tables = system.tables
         self._record = record
         self._answer = answer
+        self._step_refusal = system.session.refusal if record.code is None else None
 
     @classmethod
     def fetch(cls, system: System) -> "Reply":
-        """Send the experiment file's request, and wait for its response."""
-        return cls(system, *fetch_one_answer(system, system.tables.require.deadline))
+        """Send the experiment file's request, and wait for its response. Raises LockedOut if it cannot log in."""
+        try:
+            return cls(system, *fetch_one_answer(system, system.tables.require.deadline))
+        except SetupFailed as exc:
+            if refusal := system.session.refusal:
+                raise _make_lockout(refusal.message, refusal.reason) from exc
+            raise
+
+    @property
+    def is_answered(self) -> bool:
+        return self._record.code is not None or self._step_refusal is not None
+
+    @property
+    def is_accepted(self) -> bool:
+        return self._record.outcome is RequestOutcome.ACCEPTED and self._record.id is not None
 
     @property
     def looks_successful(self) -> bool:
@@ -63,6 +78,7 @@ class Reply:
         record = self._record
         if record.outcome is RequestOutcome.ACCEPTED and record.id is not None:
             return record.id
+        self._check_setup()
         self.check_words()
         why = record.reason or _("no lleva el id donde dice [request.id]")
         reason = self._read_reason()
@@ -77,7 +93,19 @@ class Reply:
             raise LockedOut(message)
         if record.code is None or record.code in _GATEWAY_ERRORS:
             raise Unreachable(message)
-        raise Refused(message)
+        if reason and reason.is_unexplained_error:
+            message = f"{message}. {reason.advise()}"
+        raise Refused(message.removesuffix("."))
+
+    def _check_setup(self) -> None:
+        """Raise Refused or LockedOut if the application itself refused a set-up step."""
+        if self._step_refusal is None:
+            return
+        message, reason = self._step_refusal
+        if reason.kind is RefusalKind.RATE_LIMIT or self._record.client_limit:
+            raise _make_lockout(message, reason)
+        if reason.status not in _GATEWAY_ERRORS:
+            raise Refused(message.removesuffix("."))
 
     def check_words(self) -> None:
         """Raise Refused or LockedOut if the response shows a known kind of refusal, whatever its status."""
@@ -87,12 +115,15 @@ class Reply:
         message = _("la aplicación no aceptó la petición: {why}", why=reason.describe())
         if reason.kind is RefusalKind.DUPLICATE:  # what it collides with may be a crash's leftover
             raise Refused(message)
-        message = f"{message}. {reason.advise()}"
-        if reason.kind is RefusalKind.RATE_LIMIT and reason.retry_after is not None:
-            raise RateLimited(message, reason.retry_after)
-        raise LockedOut(message)
+        raise _make_lockout(f"{message}. {reason.advise()}", reason)
 
     def _read_reason(self) -> RefusalReason | None:
         if not self._tables.put.url or self._record.code is None:
             return None
         return read_refusal(self._answer, time.time(), usual_redirect=self._tables.request.redirect)
+
+
+def _make_lockout(message: str, reason: RefusalReason) -> LockedOut:
+    if reason.kind is RefusalKind.RATE_LIMIT and reason.retry_after is not None:
+        return RateLimited(message, reason.retry_after)
+    return LockedOut(message)

@@ -26,7 +26,7 @@ from experimento.proof.points import (
     CrashRow,
 )
 from experimento.proof.probe import CONFIRMATION, DueDeliveries, Probe
-from experimento.proof.sending import Missed
+from experimento.proof.sending import Missed, Reply
 
 _ACK_TIMEOUT = 10.0  # seconds allowed for a worker to acknowledge; gevent in Celery 5.2 takes up to 2
 _BLOCKED = 0.5  # seconds of silence after which the tasks behind a pool's only slot are taken to be waiting for it
@@ -116,14 +116,12 @@ class TaskCrasher(Crasher):
 
     def _pause_at_reservation(self, point: CrashPoint, probe: Probe) -> PauseStatus:
         """Send the request, and wait until a worker has the point's message but has not given it to its pool."""
-        wanted = {"name": point.task, "attempt": point.attempt}
-        if point.call > 1:  # only when needed: with this key, an older celery_accounting pauses nothing
-            wanted["skip"] = point.call - 1
-        self._control.request(pause.RESERVED, **wanted)
+        self._request_reservation_pause(point)
+        reply = probe.send_untracked()
         try:
-            probe.send()
+            probe.track(reply)
         except Missed as exc:
-            if self._control.read_status(pause.RESERVED):
+            if self._control.read_status(pause.RESERVED) and self._is_caused_by_pause(point, probe, reply):
                 raise ResponseWaits(str(exc)) from exc
             raise
         status = self._wait_for_pause(pause.RESERVED, probe)
@@ -133,6 +131,30 @@ class TaskCrasher(Crasher):
         if judge and judge.is_crowded(probe):
             raise Missed(_("el servidor web atendió a otro cliente a la vez"))
         return status
+
+    def _request_reservation_pause(self, point: CrashPoint) -> None:
+        wanted = {"name": point.task, "attempt": point.attempt}
+        if point.call > 1:  # only when needed: with this key, an older celery_accounting pauses nothing
+            wanted["skip"] = point.call - 1
+        self._control.request(pause.RESERVED, **wanted)
+
+    def _is_caused_by_pause(self, point: CrashPoint, probe: Probe, reply: Reply) -> bool:
+        """Return whether a request failed because its response waited for the paused task.
+
+        An error may come from a view that gave up waiting, or from a refusal that published the task, for example to
+        mail the administrators. Only the first kind goes away without the pause, and comes back with it.
+        """
+        if not reply.is_answered:
+            return True
+        self._control.clear()
+        if Reply.fetch(self._system).is_accepted:
+            self._request_reservation_pause(point)
+            is_refused_again = not Reply.fetch(self._system).is_accepted
+            self._control.clear()
+            if is_refused_again and Reply.fetch(self._system).is_accepted:
+                return True
+        probe.follow(self._follower.request_seconds + CONFIRMATION)  # their tasks must not take the next pause
+        return False
 
     def _note_if_unwitnessed(self, point: CrashPoint, probe: Probe) -> None:
         """Remember that the witnesses do not cover a task, if they are satisfied before its first attempt."""

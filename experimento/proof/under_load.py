@@ -47,6 +47,12 @@ class Proof:
     counts: Mapping[str, int] = field(default_factory=dict)  # the number of requests for each key in COUNTS
     is_partial: bool = False  # a source of evidence was incomplete
     diagnoses: tuple[Mapping[str, Any], ...] = ()  # the findings, in their stored form
+    refused: int = 0  # the requests that the application answered and did not accept
+    refusal: str = ""  # the most frequent reason why a request was not accepted
+
+    @property
+    def is_mostly_refused(self) -> bool:
+        return self.refused > self.counts.get("accepted", 0)
 
     @property
     def findings(self) -> list[Finding]:
@@ -164,6 +170,7 @@ def summarize_proof(trial: Trial, played: FaultRun, folder: Path) -> Proof:
     if played.run is None or played.result is None:
         return Proof(trial, played.fault.name, error="; ".join(played.failed))
     accounting = played.result.summary["accounting"]
+    requests = played.result.summary["requests"]
     run_folder = Path(files.read_text(folder / played.fault.name / "folder"))
     outcomes = load_counts(accounting)
     duplicates = accounting["duplicated"]["count"]
@@ -181,6 +188,8 @@ def summarize_proof(trial: Trial, played: FaultRun, folder: Path) -> Proof:
         played.fault.name,
         report=(run_folder / "report.html").relative_to(folder).as_posix(),
         counts=counts,
+        refused=requests["refused"],
+        refusal=str(requests["reasons"][0]["reason"]) if requests["reasons"] else "",
         is_partial=accounting["partial"],
         diagnoses=tuple(to_document(finding) for finding in from_documents(accounting.get("diagnoses"))),
     )

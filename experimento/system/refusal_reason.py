@@ -20,11 +20,19 @@ _MAX_MESSAGES = 3
 _MAX_WORDS = 200  # characters that are shown
 _MAX_CLASSIFIED = 2_000  # characters that are searched for the kind
 _LONGEST_WAIT = 365 * 86_400.0  # seconds; a longer Retry-After is a mistake, such as a timestamp
+_DISGUISED_LIMITS = (403, 500, 503)  # a limiter answers 500 if its own page is broken
+_QUOTA_HEADERS = ("x-ratelimit-remaining", "x-rate-limit-remaining", "ratelimit-remaining")
 _SESSION_STATUSES = (401, 419, 440)  # a 403 may just as well be a missing permission
 
 _RATE_LIMIT = re.compile(
     r"rate[-_ ]?limit|throttled|too[_ ]many[_ ](?:\w+[_ ]){0,2}(?:requests|attempts)"
     r"|demasiad[oa]s (?:peticiones|solicitudes|intentos)",
+    re.IGNORECASE,
+)
+# The whole title of a limiter's page, apart from the site's name. "Too many requests? Read this" is an article.
+_LIMIT_TITLE = re.compile(
+    r"(?:^|[-|·] )(?:429\W+)?(?:too many requests|rate limit exceeded|demasiadas (?:peticiones|solicitudes))"
+    r"(?:$|[.:!]| [-|·])",
     re.IGNORECASE,
 )
 _SESSION = re.compile(
@@ -83,6 +91,20 @@ class RefusalReason:
     retry_after: float | None = None  # seconds
     is_sent_to_login: bool = False
 
+    @property
+    def is_lockout(self) -> bool:
+        """Whether the client was refused, whatever values it sent."""
+        return self.kind in (RefusalKind.SESSION, RefusalKind.RATE_LIMIT)
+
+    @property
+    def is_limit_page(self) -> bool:
+        """Whether it is a limiter's own page, and not just one that warns of a limit."""
+        return self.kind is RefusalKind.RATE_LIMIT and bool(_LIMIT_TITLE.search(self.words))
+
+    @property
+    def is_unexplained_error(self) -> bool:
+        return self.kind is RefusalKind.OTHER and self.status == HTTPStatus.INTERNAL_SERVER_ERROR
+
     def describe(self) -> str:
         """Return a phrase such as `rate limit (response 429, Retry-After: 30 s): "Too Many Requests"`."""
         text: str = _("respuesta {code}", code=self.status)
@@ -96,7 +118,9 @@ class RefusalReason:
         return _("{refusal}: «{words}»", refusal=text, words=self.words) if self.words else text
 
     def advise(self) -> str:
-        """Return a sentence that says what to do, or "" if the kind is not known."""
+        """Return a sentence that says what to do, or "" if nothing is known."""
+        if self.is_unexplained_error:
+            return _("Mire el registro del servidor. Si antes funcionaba, puede ser un límite de peticiones.")
         return _(_ADVICE[self.kind]) if self.kind in _ADVICE else ""
 
 
@@ -109,6 +133,9 @@ def read_refusal(answer: Answer, now: float, *, usual_redirect: str = "") -> Ref
     body = b"" if answer.code in REDIRECTS else answer.body  # it only repeats the address, which may hold a token
     texts = find_error_texts(body, has_error_status=has_error_status)
     errors = list(dict.fromkeys(filter(None, texts.errors)))
+    is_document = body.lstrip().startswith((b"{", b"["))  # its texts may be anyone's data
+    if not (has_error_status or is_document) and _LIMIT_TITLE.search(texts.summary):
+        errors = [texts.summary]
     # The title of an ordinary page may be about anything, such as "Duplicate an order".
     evidence = [*errors, texts.summary] if has_error_status else errors
     is_sent_to_login = _is_sent_to_login(answer, usual_redirect)
@@ -126,7 +153,9 @@ def read_refusal(answer: Answer, now: float, *, usual_redirect: str = "") -> Ref
 
 
 def _classify(answer: Answer, words: str) -> RefusalKind:
-    if answer.code == HTTPStatus.TOO_MANY_REQUESTS:
+    # The last request that a limiter allows also has no quota left, so the header alone is no refusal.
+    has_no_quota = any(get_header(answer.headers, name).strip() == "0" for name in _QUOTA_HEADERS)
+    if answer.code == HTTPStatus.TOO_MANY_REQUESTS or (has_no_quota and answer.code in _DISGUISED_LIMITS):
         return RefusalKind.RATE_LIMIT
     if _UNIQUE_VIOLATION.search(words):
         return RefusalKind.DUPLICATE

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from html.parser import HTMLParser
 from http import HTTPStatus
 from pathlib import Path
+from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from yarl import URL
@@ -33,6 +34,7 @@ from experimento.system import cookies
 from experimento.system.answers import Answer, extract_value, search_first_group
 from experimento.system.http_request import BuiltRequest, RequestTemplate, fill_placeholders, fill_url, get_header
 from experimento.system.http_tables import Capture, HttpRequest, Setup
+from experimento.system.refusal_reason import RefusalKind, RefusalReason, read_refusal
 
 
 def capture_value(source: Capture, answer: Answer, cookies: Mapping[str, str]) -> str:
@@ -83,6 +85,13 @@ class SetupFailed(ConfigurationError):
     """Raised when the service refuses a set-up step, or its response lacks a value to capture."""
 
 
+class StepRefusal(NamedTuple):
+    """A set-up step that the service answered, and did not accept."""
+
+    message: str
+    reason: RefusalReason
+
+
 @dataclass(slots=True)
 class Credentials:
     """The result of one pass through the set-up steps."""
@@ -119,6 +128,7 @@ class Session:
         """`secrets` are hidden from messages, like the values that the steps will obtain."""
         self.steps = steps
         self.credentials: Credentials | None = None if steps else Credentials()
+        self.refusal: StepRefusal | None = None  # what ended the last login
         self._folder = folder
         self._login: asyncio.Task[Credentials] | None = None
         self._finished = 0.0  # monotonic time at which the last login ended
@@ -206,6 +216,7 @@ class Session:
 
     async def _log_in(self) -> Credentials:
         credentials = Credentials()
+        self.refusal = None
         try:
             for number, step in enumerate(self.steps, 1):
                 await self.run_step(number, step, credentials)
@@ -235,27 +246,46 @@ class Session:
             raise (SetupFailed if isinstance(exc, ClientLimit) else HttpError)(label_error(exc)) from exc
         register(*credentials.jar.by_name().values())
         inspect(responses)
-        first = responses[0].status
-        last = responses[-1].status
-        if not ({r.status for r in responses} & set(step.status) if step.status else last < HTTPStatus.BAD_REQUEST):
-            if last >= HTTPStatus.INTERNAL_SERVER_ERROR:
-                raise HttpError(label_error(_("respuesta {code}", code=last)))
-            expected = ", ".join(map(str, step.status)) or "2xx"
-            why = _("responde {code} y se esperaba {expected}; revise sus credenciales",
-                    code=last if last >= HTTPStatus.BAD_REQUEST else first, expected=expected)  # fmt: skip
-            raise SetupFailed(label_error(why))
         answers = [Answer(response.status, response.body, response.headers) for response in reversed(responses)]
+        reason = read_refusal(answers[0], time.time())
+        if why := _explain_refused_step(step, responses, reason):
+            self.refusal = StepRefusal(label_error(why), reason)
+            is_down = responses[-1].status >= HTTPStatus.INTERNAL_SERVER_ERROR
+            raise (HttpError if is_down else SetupFailed)(self.refusal.message)
         for name, source in step.capture.items():
             value = next(
                 filter(None, (capture_value(source, answer, credentials.jar.by_name()) for answer in answers)), ""
             )
             if not value:
-                raise SetupFailed(
-                    label_error(_("la respuesta no lleva «{name}» donde dice «capture»", name=clean(name)))
-                )
+                why = _("la respuesta no lleva «{name}» donde dice «capture»", name=clean(name))
+                if reason.shows_error:
+                    why = joined(why, "; ", reason.describe())
+                self.refusal = StepRefusal(label_error(why), reason)
+                raise SetupFailed(self.refusal.message)
             credentials.values[name] = value
             register(value)
         return responses
+
+
+def _explain_refused_step(step: Setup, responses: Sequence[Response], reason: RefusalReason) -> str:
+    """Return why a step failed, with the service's own words, or "". `reason` describes its last response."""
+    statuses = [response.status for response in responses]
+    has_error = statuses[-1] >= HTTPStatus.BAD_REQUEST
+    is_expected = not set(statuses).isdisjoint(step.status) if step.status else not has_error
+    is_disguised_limit = reason.is_limit_page and statuses == [HTTPStatus.OK]
+    if is_expected and not is_disguised_limit:
+        return ""
+    if reason.kind is RefusalKind.RATE_LIMIT or reason.is_unexplained_error:
+        return joined(reason.describe(), ". ", reason.advise())
+    if reason.kind is RefusalKind.DUPLICATE or statuses[-1] >= HTTPStatus.INTERNAL_SERVER_ERROR:
+        return reason.describe()
+    why = _(
+        "responde {code} y se esperaba {expected}; revise sus credenciales",
+        code=statuses[-1] if has_error else statuses[0],
+        expected=", ".join(map(str, step.status)) or "2xx",
+    )
+    has_words = reason.shows_error or (has_error and reason.words)
+    return joined(why, "; ", reason.describe()) if has_words else why
 
 
 async def send_with_redirects(

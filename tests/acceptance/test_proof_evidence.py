@@ -137,3 +137,36 @@ def test_a_rate_limit_that_looks_like_an_error_is_not_blamed_on_the_crash_before
     done, report = shop.prove("--task", "web")
     rows = [(row.outcome, row.breaks_later_requests) for row in report.crashes]
     assert rows == [("unknown", False), ("lost", False)], done.stdout
+
+
+@pytest.mark.slow
+def test_a_refusal_that_publishes_the_task_is_not_a_response_that_waits(shop):
+    refusal = "if order.pk > 5: time.sleep(0.5); return HttpResponse(status=500)"
+    shop.start(write_view(*ORDER, refusal) | write_task(AWARD))
+    done, report = shop.prove("--task", "fulfil")
+    codes = [note.code for note in report.notes]
+    assert ("response_waits" in codes, "proof_aborted" in codes, report.proofs) == (False, True, ()), done.stdout
+    assert "puede ser un límite de peticiones" in " ".join(done.stdout.split())
+
+
+@pytest.mark.slow
+def test_a_view_that_gives_up_on_its_task_is_killed_under_load_and_its_refusals_are_noted(shop):
+    view = write_view(
+        "if Order.objects.count() >= 10: return HttpResponse(status=500)",
+        *ORDER,
+        "end = time.time() + 3",
+        "while not Award.objects.filter(order=order) and time.time() < end: time.sleep(0.05)",
+        "if time.time() >= end: return HttpResponse(status=500)",
+    )
+    shop.start(view | write_task(AWARD))
+    done, report = shop.prove("--task", "fulfil", "--duration", "4s", "--rate", "3/s")
+    assert {note.code for note in report.notes} >= {"response_waits", "mostly_refused"}, done.stdout
+
+
+@pytest.mark.slow
+def test_a_proof_says_that_the_application_is_not_running(shop):
+    shop.start(write_view(*ORDER) | write_task(AWARD))
+    shop.close()
+    done, report = shop.prove()
+    assert "la aplicación no está en marcha" in " ".join(done.stdout.split())
+    assert report.proofs == ()

@@ -291,3 +291,14 @@ def test_a_narrow_terminal_names_only_the_task_that_a_repeat_harmed():
 def test_a_proof_of_one_task_advises_the_whole_proof(more, is_only_omission):
     partial = replace(report((), kill()), notes=(Fact.of("not_crashed", tasks="`web`"), *more))
     assert ("sin `--task`" in text_of(partial)) == is_only_omission
+
+
+@pytest.mark.parametrize("proofs", [(), (Proof(Trial.BASELINE, "nothing", error="not ready"),)])
+def test_a_proof_of_a_stopped_application_is_never_the_earlier_report(tmp_path, proofs):
+    (tmp_path / "a").mkdir()
+    history.write_report(tmp_path / "a", replace(report((), *proofs), is_proved=True))
+    assert history.find_earlier_report(tmp_path, report((), kill(), late="True", time=2)) is None
+
+
+def test_a_load_that_was_mostly_refused_says_so():
+    assert "rechazadas: 72" in render.format_proof(replace(kill(accepted=3), refused=72))

@@ -116,3 +116,19 @@ def test_the_words_are_masked_escaped_and_short():
 @pytest.mark.parametrize("piece", ["<div class=error>", "[", '{"error":', "<![x"])
 def test_a_malformed_body_is_no_error(piece):
     assert read(400, piece * 900).kind is RefusalKind.OTHER
+
+
+@pytest.mark.parametrize(
+    ("status", "body", "remaining", "is_limit"),
+    [
+        (200, "<title>Too Many Requests - Forum</title>", "", True),
+        (200, "<h1>429 - Too Many Requests</h1>", "", True),
+        (200, "<title>Too many requests slow my site - Forum</title>", "", False),
+        (500, "", "0", True),
+        (500, "", "3", False),
+        (422, "", "0", False),  # the last request that the limit allows
+    ],
+)
+def test_a_rate_limit_is_recognised_without_its_status(status, body, remaining, is_limit):
+    reason = read(status, body, {"X-RateLimit-Remaining": remaining})
+    assert (reason.kind is RefusalKind.RATE_LIMIT) == is_limit
