@@ -3,6 +3,7 @@
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from http import HTTPStatus
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -12,7 +13,7 @@ from comun.config.durations import spoken
 from comun.config.settings import Settings
 from comun.consumers import describe_problems
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
-from comun.http.client import Response, parse_url
+from comun.http.client import REDIRECTS, Response, parse_url
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.installation import accounting_install_command, shell_join
@@ -25,10 +26,11 @@ from experimento.account.structure import collect_end_times
 from experimento.account.waiting import examine_queues
 from experimento.causes.catalogue import DIAGNOSES
 from experimento.causes.endings import describe_ending, describe_waits, format_outcome
+from experimento.cli.init_output import make_reporter
 from experimento.cli.vary_offer import list_offered_fields, offer_to_vary
 from experimento.discovery.redirect_pattern import build_pattern
 from experimento.discovery.redirects import read_redirect
-from experimento.discovery.repetition import advise_choosing_fields, list_likely_fields
+from experimento.discovery.repetition import advise_choosing_fields, list_likely_fields, warn_of_fixed_addresses
 from experimento.discovery.toml_text import format_value
 from experimento.exits import Exit
 from experimento.journal.tail import JournalEntry, JournalTail
@@ -52,7 +54,7 @@ from experimento.system.containers import describe_unreadable_journals
 from experimento.system.delivery import wait_for_delivery
 from experimento.system.http_request import get_header
 from experimento.system.reading import System, read_system
-from experimento.system.refusal_reason import RefusalKind, read_refusal
+from experimento.system.refusal_reason import RefusalKind, RefusalReason, read_refusal
 from experimento.system.scaffold import suggest_where
 from experimento.system.schema import Process
 from experimento.workload.client import fetch_one_answer
@@ -71,6 +73,7 @@ def check_experiment(file: Path, wait: float) -> Exit:
     all_passed = True
     has_warning = False
     system = read_system(file, suite.make_variable_lookup(settings))
+    warn_of_fixed_addresses(system, make_reporter())
     for passed, message in _run_checks(system, settings, wait):
         all_passed &= passed is not False
         has_warning |= passed is None
@@ -126,16 +129,10 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
     if record.outcome is not RequestOutcome.ACCEPTED or record.id is None:
         yield from _explain_refusal(system, record, response)
         return
-    if system.checks_status_only and not (system.tables.app or system.tables.witness):
-        reason = read_refusal(response, time.time())
-        if reason.shows_error:
-            yield (
-                None,
-                _(
-                    "La respuesta muestra un error, y el archivo la contará como éxito: {answer}",
-                    answer=reason.describe(),
-                ),
-            )
+    for passed, message in _check_unconfirmed_response(system, response):
+        yield passed, message
+        if passed is False:
+            return
     if system.tables.request.id is None and not system.tables.put.sends_id:  # a plain request: the response is all
         yield True, _("[put] {asked}: aceptada", asked=system.asked)
     else:
@@ -159,6 +156,35 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
         yield passed, f"[monitor] {message}"
 
 
+def _check_unconfirmed_response(system: System, response: Answer) -> Iterator[CheckResult]:
+    """Look for a refusal in a response that the file accepts, if no journal or witness will confirm its work."""
+    if system.tables.app or system.tables.witness:
+        return
+    if response.code in REDIRECTS and list_offered_fields(system):
+        yield (
+            None,
+            _(
+                "Nada confirma que la petición hiciera su trabajo. Un duplicado puede recibir esta misma redirección, "
+                "y contará como aceptado."
+            ),
+        )
+    reason = read_refusal(response, time.time())
+    if not (system.checks_status_only and reason.shows_error):
+        return
+    message = _("La respuesta muestra un error, y el archivo la contará como éxito: {answer}", answer=reason.describe())
+    is_deliberate = (response.code or 0) >= HTTPStatus.BAD_REQUEST  # the file lists that status
+    if reason.kind is RefusalKind.OTHER or is_deliberate:
+        yield None, message
+    else:
+        yield False, f"[put] {system.asked}: {reason.describe()}. {_advise_on_refusal(system, reason)}"
+
+
+def _advise_on_refusal(system: System, reason: RefusalReason) -> str:
+    if reason.kind is RefusalKind.DUPLICATE and (system.tables.put.vary or not list_likely_fields(system)):
+        return advise_choosing_fields(system)
+    return reason.advise()
+
+
 def _explain_refusal(system: System, record: Record, response: Answer) -> Iterator[CheckResult]:
     """Show why the request was not accepted, in the application's own words, and what to do about it."""
     why = record.reason or _("no lleva el id donde dice [request.id]")
@@ -169,11 +195,9 @@ def _explain_refusal(system: System, record: Record, response: Answer) -> Iterat
     if is_http and (reason.shows_error or is_page):
         answer = reason.words
     yield False, _("[put] {asked}: {why}. Respuesta: {answer}", asked=system.asked, why=why, answer=answer or "—")
-    if not is_http or (reason.kind is RefusalKind.OTHER and reason.retry_after is None):
+    advice = _advise_on_refusal(system, reason)
+    if not is_http or (not advice and reason.retry_after is None):
         return
-    advice = reason.advise()
-    if reason.kind is RefusalKind.DUPLICATE and (system.tables.put.vary or not list_likely_fields(system)):
-        advice = advise_choosing_fields(system)
     yield False, f"[put] {replace(reason, words='').describe()}. {advice}".strip()
 
 

@@ -13,6 +13,7 @@ from comun import files
 from comun.i18n.language import N_, _
 from experimento.causes.model import Fact
 from experimento.cli import localized
+from experimento.cli.init_output import make_reporter
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.load import select_typed_options
@@ -26,6 +27,7 @@ from experimento.diagnosis.ranking import list_places
 from experimento.diagnosis.risk_text import format_task_names
 from experimento.diagnosis.source import read_excerpts
 from experimento.diagnosis.unmatched import SeenEffects, check_effect_names
+from experimento.discovery.repetition import warn_of_fixed_addresses
 from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS, NOTHING, SandboxKind
 from experimento.faults.runner import make_unsupported_error
@@ -104,6 +106,7 @@ def command(
     if prove:
         recover(described)
         described = offer_to_vary(described) or described
+        warn_of_fixed_addresses(described, make_reporter())
     workers = read_current_workers(described)
     report = _inspect(described, workers, prove=prove)
     earlier = history.read_report(before) if before else history.find_earlier_report(out, report)

@@ -9,6 +9,7 @@ from comun.causes import Code
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.files import describe_error
 from comun.i18n.language import _
+from comun.installation import shell_join
 from experimento.account.brokers import snapshot
 from experimento.account.collect import AccountQuery, take_account
 from experimento.account.evidence import BrokerDetails, QueueWait
@@ -47,9 +48,7 @@ _MAX_NAMES = 5
 def read_current_workers(system: System) -> list[Worker]:
     """Return the running workers, or else the last recorded ones. Raises ConfigurationError without any record."""
     if system.tables.app is None:
-        raise ConfigurationError(
-            _("{file}: falta la tabla [app], que dice dónde están los diarios de la aplicación", file=system.file)
-        )
+        raise ConfigurationError(_explain_missing_app(system))
     recorded = read_workers(system.journals, list_containers(system))
     if any(process.exec for process in system.tables.process):
         recorded = drop_replaced_workers(recorded, system.journals)
@@ -221,3 +220,16 @@ def _read_expectations(system: System) -> Expected:
         consumer_timeout=app.consumer_timeout if app else CONSUMER_TIMEOUT,
         accepted=_list_accepted_outcomes(system.tables.accept),
     )
+
+
+def _explain_missing_app(system: System) -> str:
+    cause = _("{file}: falta la tabla [app], que dice dónde están los diarios de la aplicación", file=system.file)
+    if not system.tables.put.url:
+        return cause
+    advice = _(
+        "«init» la escribe cuando ve que la petición publica una tarea. Si faltaban los diarios, actívelos y repita "
+        "«init --curl» con --force. Si la petición solo funciona una vez, como un registro:"
+    )
+    arguments = shell_join("--vary", "auto", "--out", str(system.file))
+    command = _("python -m experimento init {arguments}", arguments=arguments)
+    return f"{cause}.\n{advice}\n  {command}"

@@ -160,7 +160,7 @@ class Browser:
             lines.append(capitalise_first(replace(reason, words="").describe()) + ".")
         if redirect and self.is_signed_out(response):
             lines.append(_("Parece una página de inicio de sesión."))
-        if reason.kind is RefusalKind.RATE_LIMIT:
+        if reason.kind is RefusalKind.RATE_LIMIT or reason.is_unexplained_error:
             lines.append(reason.advise())
         elif self.is_signed_out(response) and reason.kind is not RefusalKind.DUPLICATE:
             lines.append(self.advise_on_login())

@@ -34,6 +34,7 @@ from experimento.discovery.repetition import (
     choose_field_names,
     list_likely_fields,
     observe_attempt,
+    warn_of_fixed_addresses,
 )
 from experimento.discovery.reporter import Reporter
 from experimento.discovery.vault import Vault
@@ -117,7 +118,7 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
     try:
         attempt = _send_request(order, put, browser, observer, report)
         if attempt.match is None:  # with a task, any response is a success: a sign-up also leads to the login page
-            refuse_login(browser)
+            _refuse_lockout(browser, attempt.response)
     except RequestRefused as exc:
         if likely_fields and _may_be_duplicate(exc.reason):
             raise MayBeDuplicate(str(exc), likely_fields, has_secrets=has_secrets) from exc
@@ -188,6 +189,7 @@ def _send_request(
         value.text for value in put.values() if len(value.text) >= _DISTINCTIVE and value.place is not RequestPart.BODY
     ]
     if not order.vary:
+        warn_of_fixed_addresses(browser.build_system(put), report)
         observer.start()
         attempt = observe_attempt(observer, browser.send(put, ""), possible_ids, order.wait, report)
         _replace_fixed_id(put, attempt.match)
@@ -238,6 +240,13 @@ def _read_calls(commands: Sequence[str], environment: Mapping[str, str], folder:
         for upload in (upload for upload in call.uploads if "path" in upload):
             upload["path"] = machine.make_relative(Path(upload["path"]), folder)
     return calls
+
+
+def _refuse_lockout(browser: Browser, response: Response) -> None:
+    """Raise ConfigurationError if a status of success hides a missing session or a rate limit."""
+    refuse_login(browser)
+    if read_reason(response).is_limit_page:
+        raise browser.refusal(response)
 
 
 def refuse_login(browser: Browser) -> None:

@@ -43,6 +43,8 @@ def vary_file(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
         raise ConfigurationError(_("«{one}» necesita «{other}»", one="--vary", other="put.url"))
     editor = TomlEditor(text)
     names = choose_field_names(system, order.vary)
+    if system.tables.put.vary:
+        report.doing(_("--vary añade campos a los del archivo. Para quitar uno, bórrelo de «vary» en [put]."))
     if set(names) != set(system.tables.put.vary):
         editor.set_key("put", "vary", names)
         system = parse_system(editor.text, order.file, lookup)
@@ -59,10 +61,10 @@ def vary_file(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
     if first.match is None and not _fits_redirect(system, first):
         refuse_login(browser)
     if why := _explain_rejection(system, first):
-        raise repetition.make_error(why)
+        raise repetition.make_error(why, first.response)
     second = repetition.send(put, uuid.uuid4().hex)
     if why := _explain_rejection(system, second):
-        raise repetition.make_error(why)
+        raise repetition.make_error(why, second.response)
     repetition.compare(first, second)
 
     _update_response(editor, system, first, report)

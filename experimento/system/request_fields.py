@@ -29,6 +29,7 @@ from experimento.system.request_values import (
     rewrite_url,
     tokenise_json,
 )
+from experimento.system.shapes import MAIL_ADDRESS
 
 _JSON_TOKEN = compile_json_token(bare=PLACEHOLDER.pattern, skipped="NaN")
 _PROTOCOL_HEADER = re.compile(
@@ -36,6 +37,7 @@ _PROTOCOL_HEADER = re.compile(
     r"|cache-control|pragma|priority|dnt|te|x-requested-with",
     re.IGNORECASE,
 )
+_GRAPHQL_MUTATION = re.compile(r"^\s*mutation\b\s*\w*\s*[({]", re.MULTILINE)
 _WORD = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[^\W\d_A-Z]+")
 
 
@@ -53,8 +55,15 @@ class RequestField(NamedTuple):
         return [word.lower() for word in _WORD.findall(self.title)]
 
     @property
+    def has_inline_address(self) -> bool:
+        """Whether it is a GraphQL mutation with a mail address in its text."""
+        return bool(_GRAPHQL_MUTATION.search(self.text) and MAIL_ADDRESS.search(self.text))
+
+    @property
     def can_vary(self) -> bool:
         """Whether it has letters or digits, and no placeholder."""
+        if self.has_inline_address:  # only the address changes, so a selection such as `{id}` is no obstacle
+            return True
         is_template = PLACEHOLDER.search(self.text) or LITERAL.search(self.text)
         return bool(self.name) and not is_template and any(map(str.isalnum, self.text))
 
@@ -93,6 +102,12 @@ def format_names(fields: Iterable[RequestField]) -> str:
     return clean(", ".join(list_names(fields)), 600) or "—"
 
 
+def format_choices(fields: Iterable[RequestField]) -> str:
+    """Return the names to choose from. A segment of the path comes with its value, as in `path.2 (news)`."""
+    labels = (f"{field.name} ({field.text})" if field.place is RequestPart.PATH else field.name for field in fields)
+    return clean(", ".join(dict.fromkeys(labels)), 600) or "—"
+
+
 def rewrite_fields(table: HttpRequest, folder: Path, change: ChangeField) -> HttpRequest:
     """Offer each field to `change`, and return the table with its replacements."""
     return _FieldRewriter(change).rewrite_table(table, folder)
@@ -105,7 +120,7 @@ def _explain_unknown_field(name: str, fields: Sequence[RequestField]) -> str:
     spellings |= {field.name: field.name for field in fields}
     if nearest := get_close_matches(name, spellings, n=1):
         sentences.append(_("¿Será «{near}»?", near=clean(spellings[nearest[0]], 80)))
-    sentences.append(_("Sus campos son: {fields}.", fields=format_names(fields)))
+    sentences.append(_("Sus campos son: {fields}.", fields=format_choices(fields)))
     return " ".join(sentences)
 
 

@@ -10,7 +10,7 @@ MAIL_ADDRESS = re.compile(r"(?<![\w.+%-])\w(?:[\w.+%-]|(?<=\w)'){0,127}+@(?:[\w-
 UUID = re.compile(r"[\da-f]{8}-?[\da-f]{4}-?([1-8])[\da-f]{3}-?([89ab])[\da-f]{3}-?[\da-f]{12}", re.IGNORECASE)
 _DOMAIN = "example.com"  # RFC 2606. Some validators refuse `.test` and `.invalid`
 _RESERVED_DOMAIN = re.compile(r"(?:.+\.)?(?:example\.(?:com|net|org)|test|example|invalid|localhost)", re.IGNORECASE)
-_SHORTEST_MAILBOX = 4  # characters, if the domain is replaced
+_SHORTEST_MAILBOX = 4  # characters
 _HEXADECIMAL = re.compile(r"(?=.*\d)(?=.*[a-f])[\da-f]{8,}(?:-[\da-f]+)*", re.IGNORECASE)
 _NUMBER = re.compile(r"-?([1-9])\d*(?:\.\d+)?([eE][+-]?\d+)?")
 _FIXED_START = re.compile(
@@ -64,13 +64,20 @@ class Shape:
         return "".join(characters)
 
 
+def is_reserved_address(address: str) -> bool:
+    """Return whether a mail address has a domain that nobody can own."""
+    return bool(_RESERVED_DOMAIN.fullmatch(address.rpartition("@")[2]))
+
+
 def _list_address_alphabets(address: str) -> list[str]:
     """Move an address to a reserved domain. Its mailbox grows or shrinks to keep the total length."""
     mailbox, _at, domain = address.rpartition("@")
-    if not _RESERVED_DOMAIN.fullmatch(domain):
+    length = _SHORTEST_MAILBOX
+    if not is_reserved_address(address):
         length = max(len(mailbox) + len(domain) - len(_DOMAIN), _SHORTEST_MAILBOX)
-        mailbox = mailbox[:length].rstrip(".+-'%").ljust(length, "A" if mailbox.isupper() else "a")
+        mailbox = mailbox[:length].rstrip(".+-'%")
         domain = _DOMAIN
+    mailbox = mailbox.ljust(length, "A" if mailbox.isupper() else "a")
     return [*map(_choose_alphabet, mailbox), "@", *domain]
 
 

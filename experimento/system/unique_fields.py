@@ -32,13 +32,37 @@ _ENVELOPE = re.compile(
     r"|param|post|article|page|account|user|profile|signup)s?"
 )
 _UNIQUE_COLLECTION = re.compile(r"(?:coupon|voucher|code|slug|username)s?")
+_SLUG = re.compile(r"(?=.*[a-z])[a-z\d]+(?:-[a-z\d]+)+")
+_COLLECTION = re.compile(r"(?!(?:account|setting|task|job|action|(?:web)?hook)s$)[a-z_-]+s|page|post|article|blog|wiki")
+_ACTION = re.compile(
+    r"sign|log|login|signup|register|reset|forgot|change|confirm|verify|validate|(?:re)?send|create|add|update|edit"
+    r"|delete|remove|cancel|check|submit|upload|download|import|export|generate|run|start|stop|sync|refresh|request"
+    r"|invite|accept|approve|reject|(?:de)?activate|(?:un)?subscribe|publish|process|place|pay|apply|mark|set|get"
+    r"|save|search|bulk|batch|retry|notify|password|crear|enviar|iniciar|cerrar|cambiar|confirmar|recuperar"
+)
 _SHORTEST_ECHO = 3  # characters
 _DISTINCTIVE = 6  # characters
 
 
-def guess_unique_fields(fields: Sequence[RequestField], known_values: Collection[str] = ()) -> list[RequestField]:
+def guess_unique_fields(
+    fields: Sequence[RequestField], known_values: Collection[str] = (), method: str = ""
+) -> list[RequestField]:
     """Return the fields that an application probably accepts only once. `known_values`, as of a login, must exist."""
-    return [field for field in fields if field.text not in known_values and _looks_unique(field)]
+    segments = [field for field in fields if field.place is RequestPart.PATH]
+    slugs = [segment for segment in segments[-1:] if _is_new_slug(segment, method)]
+    return [field for field in fields if field.text not in known_values and (field in slugs or _looks_unique(field))]
+
+
+def _is_new_slug(segment: RequestField, method: str) -> bool:
+    """Return whether a path's last segment names what the request creates, as in `PUT /pages/my-first-post`."""
+    if method not in ("PUT", "POST") or not _COLLECTION.fullmatch(segment.title):
+        return False
+    if not _SLUG.fullmatch(segment.text) or UUID.fullmatch(segment.text):
+        return False
+    words = segment.text.split("-")
+    is_action = _ACTION.fullmatch(words[0]) or _ACTION.fullmatch(words[-1])
+    is_collection = method == "POST" and len(words) == 2 and segment.text.endswith("s")  # `/orders/line-items`
+    return not (is_action or is_collection)
 
 
 def is_credential(field: RequestField) -> bool:
@@ -88,7 +112,7 @@ def _looks_unique(field: RequestField) -> bool:
     if field.place is RequestPart.PATH:
         is_route = re.fullmatch(r"[a-z_-]+|\d+", field.text)
         return bool(_UNIQUE_COLLECTION.fullmatch(name)) and not is_route
-    return _has_unique_name(field)
+    return field.has_inline_address or _has_unique_name(field)
 
 
 def _has_unique_name(field: RequestField) -> bool:

@@ -15,7 +15,7 @@ from experimento.system.fresh_values import draw_value
 from experimento.system.http_tables import HttpRequest
 from experimento.system.request_fields import RequestField, list_fields, rewrite_fields, select_fields
 from experimento.system.request_values import RequestPart
-from experimento.system.shapes import MAIL_ADDRESS, Shape
+from experimento.system.shapes import MAIL_ADDRESS, Shape, is_reserved_address
 from experimento.system.unique_fields import is_credential, is_distinctive, repeats
 
 
@@ -37,6 +37,20 @@ def plan_variation(table: HttpRequest, names: Sequence[str], folder: Path) -> tu
     return rewrite_fields(table, folder, marker.mark_field), marker.variation
 
 
+def list_fixed_addresses(table: HttpRequest, names: Sequence[str], folder: Path) -> list[RequestField]:
+    """Return the fields that keep a mail address when `names` are varied. Without names, skip reserved domains."""
+    fields = list_fields(table, folder)
+    varied = _collect_addresses(select_fields(fields, names))
+    fixed = _collect_addresses(fields) - varied
+    if not names:
+        fixed = {address for address in fixed if not is_reserved_address(address)}
+    return [source for source in fields if fixed & _collect_addresses([source]) and not is_credential(source)]
+
+
+def _collect_addresses(fields: Sequence[RequestField]) -> set[str]:
+    return {address.lower() for source in fields for address in MAIL_ADDRESS.findall(source.text)}
+
+
 class _Marker:
     """Gives equal values the same placeholder."""
 
@@ -44,7 +58,7 @@ class _Marker:
         self.variation = Variation()
         self._placeholders: dict[str, str] = {}  # by sample; addresses are in lower case
         # In a text with addresses only they are varied, so no other domain can result.
-        self._addresses = {address.lower() for source in chosen for address in MAIL_ADDRESS.findall(source.text)}
+        self._addresses = _collect_addresses(chosen)
         self._sources: dict[str, list[RequestField]] = {}
         self._chosen = set(chosen)
         for source in chosen:

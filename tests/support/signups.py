@@ -46,6 +46,16 @@ def create_app(publish, received):
     def limit():
         return "<html><head><style>p {}</style></head><h1>Slow down</h1>", 429, {"Retry-After": "30"}
 
+    @app.post("/once/<refusal>")
+    def accept_once(refusal):
+        if claim([("once", request.full_path)]):
+            return {"id": publish("welcome")}
+        return {
+            "page": "<title>Too Many Requests - Forum</title>",
+            "error": ("Oops", 500),
+            "login": redirect("/login"),
+        }[refusal]
+
     @app.post("/api/items/<segment>")
     def record(segment):
         values = {"segment": segment, "header": request.headers.get("X-Item", "")}

@@ -10,6 +10,8 @@ import uuid
 
 import pytest
 
+from experimento.proof.sending import LockedOut, RateLimited, Refused, Reply
+from experimento.system.reading import read_system
 from tests.integration.experimento.discovery.test_init_curl import experimento, running
 from tests.support.accounted import ROOT
 from tests.support.flawed import flawed
@@ -119,3 +121,41 @@ def test_check_varies_the_fields_at_a_terminal_only_if_the_user_agrees(origin, t
     assert answer_at_terminal(tmp_path, b"\x04", "check") == 1
     assert answer_at_terminal(tmp_path, b"s\n", "check") == 0
     assert read_file(tmp_path)["put"]["vary"] == ["username", "email"]
+
+
+@pytest.mark.parametrize(
+    ("refusal", "words"),
+    [("page", "límite de peticiones"), ("error", "registro del servidor"), ("login", "sesión caducada")],
+)
+def test_the_fields_are_not_blamed_for_a_lockout(origin, tmp_path, refusal, words):
+    command = f"curl {origin}/once/{refusal} -d 'nick=marta&sender=ana@example.org'"
+    code, output = experimento(tmp_path, "init", *QUICK, "--vary=auto", "--curl", command)
+    assert (code, words in output, "no funciona dos veces" in output) == (64, True, False), output
+    assert output.index("sender no se varía") < output.index("Se envía dos veces")
+
+
+@pytest.mark.parametrize(
+    ("path", "error", "words"),
+    [
+        ("limited", RateLimited, "Retry-After: 30.*Slow down"),
+        ("once/page?setup", LockedOut, "límite de peticiones.*Too Many"),
+        ("once/error?setup", Refused, "Oops.*registro del servidor"),
+    ],
+)
+def test_the_proof_quotes_a_refused_setup_step(origin, tmp_path, path, error, words):
+    step = f"[[setup]]\nmethod = 'POST'\nurl = '{origin}/{path}'\n"
+    file = tmp_path / "a.toml"
+    file.write_text(f"name = 'a'\nput.url = '{origin}/signup'\n{step}{step}")
+    with pytest.raises(error, match=rf"^\[\[setup.*{words}"):
+        Reply.fetch(read_system(file, {}.get)).read_id()
+
+
+@pytest.mark.parametrize(
+    ("duplicate", "exit_code", "words"), [("form", 1, "duplicada"), ("silent", 0, "Nada confirma")]
+)
+def test_a_file_that_was_written_from_a_duplicate_shows_the_way_out(origin, tmp_path, duplicate, exit_code, words):
+    experimento(tmp_path, "init", *QUICK, "--curl", sign_up(origin, f"duplicate={duplicate}"))
+    code, output = experimento(tmp_path, "check")
+    assert (code, words in output) == (exit_code, True), output
+    _code, output = experimento(tmp_path, "diagnose", "--experiment", "experiment.toml", "--prove")
+    assert "init --vary auto" in output.partition("falta la tabla [app]")[2]

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from comun.errors import ConfigurationError
-from experimento.discovery.repetition import choose_field_names
+from comun.inputs.variables import escape_literal
+from experimento.discovery.repetition import advise_choosing_fields, choose_field_names, list_likely_fields
 from experimento.system import fresh_values
 from experimento.system.http_request import RequestTemplate
 from experimento.system.reading import parse_system
@@ -39,7 +40,8 @@ def parse(text):
         ("marta.ga@gmail.com", r"[a-z]{6}@example\.com"),  # the cut leaves no dot at the end
         ("ana@example.com.co", r"[a-z]{6}@example\.com"),
         ("ana@notexample.com", r"[a-z]{6}@example\.com"),
-        ("ana@shop.test", r"[a-z]{3}@shop\.test"),
+        ("ana@shop.test", r"[a-z]{4}@shop\.test"),
+        ("a@example.org", r"[a-z]{4}@example\.org"),
         ('"Ana" <ana@b.co>, o\'neil@c.co', r'"Ana" <\w+@example\.com>, [\w\']+@example\.com'),
         ("https://shop.test/hook1", r"https://shop\.test/[a-z]{4}\d"),
         ("9f86d081884c7d65", "[0-9a-f]{16}"),
@@ -102,3 +104,37 @@ def test_auto_leaves_the_account_that_logs_in_and_the_tokens():
     form = "form = { email = 'ana@shop.test', slug = 'news', csrf_code = 'x1' }"
     system = parse(f"{form}\n[[setup]]\nurl = '{URL}'\nform.login = 'ana@shop.test'")
     assert choose_field_names(system, ["auto"]) == ["slug"]
+
+
+def test_chosen_fields_are_added_to_those_of_the_file():
+    system = parse("vary = ['email']\nform = { email = 'ana@shop.test', a = 'x', b = 'y' }")
+    assert choose_field_names(system, ["a, b"]) == ["email", "a", "b"]
+    assert "path.3 (users)" in advise_choosing_fields(system)
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "names"),
+    [
+        ("PUT", "pages/my-first-post", ["path.2"]),
+        ("POST", "api/articles/hello-world/", ["path.3"]),
+        ("GET", "pages/my-first-post", []),
+        ("POST", "pages/my-first-post/comments", []),
+        ("POST", "sign-up", []),
+        ("POST", "users/reset-password", []),
+        ("POST", "orders/line-items", []),
+        ("POST", "api/purchase-order", []),
+    ],
+)
+def test_auto_tells_a_slug_from_a_route(method, path, names):
+    text = f"name = 'a'\nput.method = '{method}'\nput.url = 'http://shop.test/{path}'"
+    assert [field.name for field in list_likely_fields(parse_system(text, Path("a.toml"), {}.get))] == names
+
+
+@pytest.mark.parametrize("selection", ["{ id }", "{id}"])
+def test_auto_varies_only_the_address_in_a_graphql_mutation(selection):
+    query = f'mutation {{ signUp(email: "marta@example.org") {selection} }}'
+    body = escape_literal(json.dumps({"query": query}))
+    assert choose_field_names(parse(f"body = {json.dumps(body)}"), ["auto"]) == ["query"]
+    sent = json.loads(build(body, "query").body)["query"]
+    assert sent != query
+    assert re.sub(r"\w+@", "marta@", sent) == query
