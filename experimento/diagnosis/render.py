@@ -171,7 +171,12 @@ def _build_changes(report: DiagnosisReport) -> Iterator[Block]:
     patch = describe_patch(report, format_setting)
     for instruction, code in patch.snippets:
         yield from (Paragraph([quote(instruction)]), Code(code))
-    yield Paragraph([*map(quote, patch.notes)])
+    if _needs_other_settings(report):
+        yield Paragraph([*map(quote, patch.notes)])
+
+
+def _needs_other_settings(report: DiagnosisReport) -> bool:
+    return bool(report.patch.snippets) or any(not risk.is_tradeoff for risk in report.risks)
 
 
 def _choose_next_step(report: DiagnosisReport) -> str:
@@ -269,6 +274,8 @@ def _build_limits(report: DiagnosisReport) -> Document:
     ]
     items = [quote(explain_risk(verdict.risk)) for verdict in limits if verdict.risk]
     items += label_texts((_("Con los ajustes nuevos"), text) for text in describe_patch(report, format_setting).prices)
+    if not _needs_other_settings(report):  # they explain the present values
+        items += map(quote, describe_patch(report, format_setting).notes)
     remedies = [
         Item(verdict.diagnosis.title, label_texts([*_list_evidence(report, verdict), *_list_remedies(report, verdict)]))
         for verdict in limits
