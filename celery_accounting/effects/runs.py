@@ -62,10 +62,14 @@ RUNS = Runs()
 
 def get_thread_run() -> Run | None:
     """Return the run that started this thread."""
+    return getattr(get_thread(), THREAD_RUN, None)
+
+
+def get_thread() -> object:
+    """Return the current `Thread`; None if `threading` does not know it."""
     threading: Any = sys.modules["threading"]
     # `current_thread()` would register a greenlet as a thread.
-    thread = threading._active.get(threading.get_ident())
-    return getattr(thread, THREAD_RUN, None)
+    return threading._active.get(threading.get_ident())
 
 
 def _is_in_event_loop() -> bool:

@@ -9,7 +9,7 @@ from typing import Any
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.recorder import trace_call
 from celery_accounting.effects.runs import THREAD_RUN, current_run, get_thread_run
-from celery_accounting.effects.trail import call_with_trail
+from celery_accounting.effects.trail import add_thread, call_with_trail
 
 
 def watch_threads(module: Any) -> None:
@@ -29,6 +29,7 @@ def _inherit_run(thread: Any) -> None:
     run = current_run.get() or get_thread_run()
     if run:
         setattr(thread, THREAD_RUN, run)
+        add_thread(thread, trace_call())
 
 
 def _submit(submit: Callable[..., Any], executor: Any, /, *args: Any, **kwargs: Any) -> Any:

@@ -19,10 +19,11 @@ from celery_accounting.effects.modules import (
     is_application,
     is_entry_point,
 )
-from celery_accounting.effects.runs import Run
+from celery_accounting.effects.runs import Run, get_thread, get_thread_run
 
 OVERRIDDEN_METHODS = ("save", "apply_async")  # the line that calls them says more than their `super()` line
 _MAX_END_LINES = 64  # kept at each end of a trail, which a coroutine that starts itself again would grow for ever
+_THREAD_TRAIL = "_celery_accounting_trail"  # an attribute of a thread
 _ANY_ARGUMENTS = CO_VARARGS | CO_VARKEYWORDS
 _WRAPPED_NAMES = frozenset(("f", "fn", "fun", "func", "function", "view", "view_func", "wrapped"))
 
@@ -87,7 +88,7 @@ class Trail(NamedTuple):
 
     lines: tuple[Line, ...] = ()
     reaches_handler: bool = False  # it ends at a task's function or at a view
-    is_detached: bool = False  # it crosses the start of a coroutine, which may outlive its request and serve others
+    is_detached: bool = False  # it crosses the start of a coroutine or a thread, which may outlive its request
 
     def choose_stack(self) -> tuple[str, ...]:
         """Return the application's lines, or else an installed package's, or else the framework's."""
@@ -133,6 +134,11 @@ def add_coroutine(coroutine: object, trail: Trail) -> None:
         _coroutine_trails.setdefault(coroutine, trail)
 
 
+def add_thread(thread: object, trail: Trail) -> None:
+    """Remember where a task starts a thread."""
+    setattr(thread, _THREAD_TRAIL, trail._replace(is_detached=True))
+
+
 def read_trail(innermost: FrameType, run: Run, scheduled: dict[FrameType, Trail]) -> Trail:
     """Walk outwards from a frame. `scheduled` has the frames that run a callback, each with the trail that added it."""
     continuations = {**_find_running_coroutine(), **scheduled}
@@ -159,6 +165,8 @@ def read_trail(innermost: FrameType, run: Run, scheduled: dict[FrameType, Trail]
             return _join(lines, continuations[frame])
         callee = code
         frame = frame.f_back or find_awaiting_frame(frame)
+    if get_thread_run() is run and any(line.author is Author.APPLICATION for line in lines):
+        return _join(lines, getattr(get_thread(), _THREAD_TRAIL, Trail()))
     return Trail(tuple(lines))
 
 

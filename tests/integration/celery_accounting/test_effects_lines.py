@@ -85,6 +85,7 @@ async def serve_asgi():
 """
 TASKS = """
 import asyncio, celery
+from multiprocessing.dummy import Pool
 from asgiref.sync import async_to_sync, sync_to_async
 from tests.support.effects_app import app, follow
 class Base(celery.Task):
@@ -112,6 +113,7 @@ def work():
     helper(20)  # second
     async_to_sync(notify)()  # async_to_sync
     asyncio.run(notify())  # run
+    with Pool(1) as pool: pool.map(helper, [0])  # pool
 """
 
 
@@ -166,7 +168,7 @@ def test_every_effect_of_a_view_has_its_line(bench, serve):
 def test_a_tasks_own_line_is_in_neither_its_decorator_nor_its_base_class(bench):
     bench.start_worker("--pool", "solo", app="jobs")
     sent = bench.client.send_task("work", ignore_result=True)
-    wait_until(lambda: len(bench.read_effects(sent.id)) == 6, 60)
+    wait_until(lambda: len(bench.read_effects(sent.id)) == 7, 60)
     effects = bench.read_effects(sent.id)
     assert list_labels(bench, effects) == [
         ("direct", ""),
@@ -174,6 +176,7 @@ def test_a_tasks_own_line_is_in_neither_its_decorator_nor_its_base_class(bench):
         ("helper", "second"),
         ("notify", "async_to_sync"),
         ("notify", "run"),
+        ("helper", "pool"),
         ("helper", ""),
     ]
     assert effects[1].site != effects[2].site
