@@ -20,6 +20,8 @@ class Site(NamedTuple):
 
 
 class OwnedEffect(NamedTuple):
+    """An effect, and the part of the application that had it."""
+
     owner: str  # a task's name, WEB or RELAY
     effect: Effect
 
