@@ -165,7 +165,7 @@ def read_trail(innermost: FrameType, run: Run, scheduled: dict[FrameType, Trail]
             return _join(lines, continuations[frame])
         callee = code
         frame = frame.f_back or find_awaiting_frame(frame)
-    if get_thread_run() is run and any(line.author is Author.APPLICATION for line in lines):
+    if run.task and get_thread_run() is run and any(line.author is Author.APPLICATION for line in lines):
         return _join(lines, getattr(get_thread(), _THREAD_TRAIL, Trail()))
     return Trail(tuple(lines))
 
