@@ -10,7 +10,8 @@ MAIL_ADDRESS = re.compile(r"(?<![\w.+%-])\w(?:[\w.+%-]|(?<=\w)'){0,127}+@(?:[\w-
 UUID = re.compile(r"[\da-f]{8}-?[\da-f]{4}-?([1-8])[\da-f]{3}-?([89ab])[\da-f]{3}-?[\da-f]{12}", re.IGNORECASE)
 _DOMAIN = "example.com"  # RFC 2606. Some validators refuse `.test` and `.invalid`
 _RESERVED_DOMAIN = re.compile(r"(?:.+\.)?(?:example\.(?:com|net|org)|test|example|invalid|localhost)", re.IGNORECASE)
-_SHORTEST_MAILBOX = 4  # characters
+_SHORTEST_MAILBOX = 3  # characters; a shorter one has too few values
+_SHORTEST_MOVED_MAILBOX = 4
 _HEXADECIMAL = re.compile(r"(?=.*\d)(?=.*[a-f])[\da-f]{8,}(?:-[\da-f]+)*", re.IGNORECASE)
 _NUMBER = re.compile(r"-?([1-9])\d*(?:\.\d+)?([eE][+-]?\d+)?")
 _FIXED_START = re.compile(
@@ -74,7 +75,7 @@ def _list_address_alphabets(address: str) -> list[str]:
     mailbox, _at, domain = address.rpartition("@")
     length = _SHORTEST_MAILBOX
     if not is_reserved_address(address):
-        length = max(len(mailbox) + len(domain) - len(_DOMAIN), _SHORTEST_MAILBOX)
+        length = max(len(mailbox) + len(domain) - len(_DOMAIN), _SHORTEST_MOVED_MAILBOX)
         mailbox = mailbox[:length].rstrip(".+-'%")
         domain = _DOMAIN
     mailbox = mailbox.ljust(length, "A" if mailbox.isupper() else "a")

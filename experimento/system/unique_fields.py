@@ -32,6 +32,8 @@ _ENVELOPE = re.compile(
     r"|param|post|article|page|account|user|profile|signup)s?"
 )
 _UNIQUE_COLLECTION = re.compile(r"(?:coupon|voucher|code|slug|username)s?")
+_PASSWORD = re.compile(r"passw|contrase", re.IGNORECASE)
+_ACCOUNT_NAME = re.compile(r"(?:u|local|short|display|public|member|profile)?[-_]?name|alias|pseudo", re.IGNORECASE)
 _SLUG = re.compile(r"(?=.*[a-z])[a-z\d]+(?:-[a-z\d]+)+")
 _COLLECTION = re.compile(r"(?!(?:account|setting|task|job|action|(?:web)?hook)s$)[a-z_-]+s|page|post|article|blog|wiki")
 _ACTION = re.compile(
@@ -50,7 +52,16 @@ def guess_unique_fields(
     """Return the fields that an application probably accepts only once. `known_values`, as of a login, must exist."""
     segments = [field for field in fields if field.place is RequestPart.PATH]
     slugs = [segment for segment in segments[-1:] if _is_new_slug(segment, method)]
-    return [field for field in fields if field.text not in known_values and (field in slugs or _looks_unique(field))]
+    is_sign_up = any(_PASSWORD.search(field.title) for field in fields)
+    account_names = [field for field in fields if is_sign_up and _may_name_account(field)]
+    likely = [field for field in fields if field in slugs or field in account_names or _looks_unique(field)]
+    return [field for field in likely if field.text not in known_values]
+
+
+def _may_name_account(field: RequestField) -> bool:
+    last_key = field.title.rpartition(".")[2]
+    is_one_word = bool(re.fullmatch(r"[\w.-]+", field.text))
+    return field.place is not RequestPart.PATH and is_one_word and bool(_ACCOUNT_NAME.fullmatch(last_key))
 
 
 def _is_new_slug(segment: RequestField, method: str) -> bool:

@@ -40,8 +40,8 @@ def parse(text):
         ("marta.ga@gmail.com", r"[a-z]{6}@example\.com"),  # the cut leaves no dot at the end
         ("ana@example.com.co", r"[a-z]{6}@example\.com"),
         ("ana@notexample.com", r"[a-z]{6}@example\.com"),
-        ("ana@shop.test", r"[a-z]{4}@shop\.test"),
-        ("a@example.org", r"[a-z]{4}@example\.org"),
+        ("ana@shop.test", r"[a-z]{3}@shop\.test"),
+        ("a@example.org", r"[a-z]{3}@example\.org"),
         ('"Ana" <ana@b.co>, o\'neil@c.co', r'"Ana" <\w+@example\.com>, [\w\']+@example\.com'),
         ("https://shop.test/hook1", r"https://shop\.test/[a-z]{4}\d"),
         ("9f86d081884c7d65", "[0-9a-f]{16}"),
@@ -138,3 +138,9 @@ def test_auto_varies_only_the_address_in_a_graphql_mutation(selection):
     sent = json.loads(build(body, "query").body)["query"]
     assert sent != query
     assert re.sub(r"\w+@", "marta@", sent) == query
+
+
+@pytest.mark.parametrize(("secret", "names"), [("password1", ["localname"]), ("note", [])])
+def test_auto_takes_a_one_word_name_beside_a_password_for_the_users(secret, names):
+    system = parse(f"form = {{ localname = 'ana', firstName = 'Ana', company_name = 'acme', {secret} = 'x' }}")
+    assert [field.name for field in list_likely_fields(system)] == names
