@@ -46,5 +46,5 @@ def produce(code: str, variables: Mapping[str, str], directory: Path) -> Any:
 
 
 def events(journal: Path) -> list[Event]:
-    """Return all events that are in a journal by now."""
-    return [parse(line) for path in sorted(journal.glob("*.tsv")) for line in path.read_text().splitlines()]
+    """Return all events that are in a journal by now, except one that is being written."""
+    return [parse(line) for path in sorted(journal.glob("*.tsv")) for line in path.read_text().split("\n")[:-1]]

@@ -167,7 +167,7 @@ class Bench:
 
     def read(self):
         paths = self.journal.glob(f"*{record.SUFFIX}")
-        return [record.parse(line) for path in paths for line in path.read_bytes().splitlines()]
+        return [record.parse(line) for path in paths for line in path.read_bytes().split(b"\n")[:-1]]
 
     def read_effects(self, task):
         return [effect for one in self.read() if one.task == task and one.has_ended for effect in one.effects]

@@ -131,7 +131,6 @@ class _Proof:
         # These describe the latest request.
         self._operations = []
         self._order = {}
-        self._task_id = ""
 
     def has_matching_baselines(self):
         """Like the real proof, skip the first request, and go on until two have the same effects."""
@@ -147,14 +146,13 @@ class _Proof:
         self._bench.lease.write_text(f"{ROWS_PREFIX}{self._salt}\n{time.time():.0f}")
         self._operations = []
         self._order = self._web.place_order(json.dumps(request))
-        self._task_id = str(uuid.uuid4())
 
     def run_task(self, *, is_repeat=False, **tracing):
         """Deliver the order's task, and return when its lines began. Only a repeat may fail, on a constraint."""
         options = {"is_autocommit": self._case.is_autocommit, "has_colleague": self._case.variant is Variant.COLLEAGUE}
-        sent = self._bench.client.send_task(_TASK, [self._module, self._order, options], tracing, task_id=self._task_id)
+        # A repeat gets its own id, or the client could answer it with the first run's result.
+        sent = self._bench.client.send_task(_TASK, [self._module, self._order, options], tracing)
         answer = sent.get(timeout=60, interval=0.01)
-        sent.forget()  # the repeat has the same id
         self._operations += [entry.operation for entry in self._tail.read() if entry.operation.has_ended]
         error = answer["error"]
         if "Deadlock found" in error:
