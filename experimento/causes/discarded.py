@@ -54,7 +54,10 @@ REFUSED_SERIALIZER = Cause(
     [ACCEPT_CONTENT],
     evidence={"accepts": N_("Su `accept_content` es {types}.")},
     settings={
-        "serializer": N_("Se publica con `{serializer}`, que no está en el `accept_content` del trabajador."),
+        "serializer": N_(
+            "Se publica con `{serializer}`, que no está en el `accept_content` del trabajador. Si nada publica esa "
+            "tarea, póngala en `[app] ignore`."
+        ),
         "publisher_serializer": N_(
             "En {publishers} se publica con `{serializer}`, que no está en el `accept_content` del trabajador."
         ),
@@ -101,7 +104,9 @@ def _predict_unregistered(deployment: Deployment) -> Iterator[Prediction]:
 def _predict_refused_serializer(deployment: Deployment) -> Iterator[Prediction]:
     for worker, name, task in deployment.list_tasks():
         if _refuses(worker, task.serializer):
-            yield Prediction(Fact.of("serializer", serializer=task.serializer), worker, name)
+            # A library may register a task that the application never publishes.
+            is_unused = name in deployment.expected.ignored and all(name not in beat.sent for beat in deployment.beats)
+            yield Prediction(Fact.of("serializer", serializer=task.serializer), worker, name, is_tradeoff=is_unused)
         for serializer in (other for other in _CONTENT_TYPES if other != task.serializer):
             publishers = [
                 publisher for publisher in deployment.publishers if publisher.serializers.get(name) == serializer

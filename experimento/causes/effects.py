@@ -10,8 +10,8 @@ OUTBOX = Advice(
     "outbox",
     N_(
         "Use un outbox: guarde la tarea en una tabla, en la misma transacción que sus datos, y deje que otro proceso "
-        "la publique y la marque después. `on_commit` no basta, porque la caída puede llegar justo tras el commit "
-        "(docs/es/remedies.md)."
+        "la publique y la marque después. `on_commit` no basta, porque la caída puede llegar justo tras el commit. "
+        "Pase a esa tarea cualquier correo o llamada (docs/es/remedies.md)."
     ),
     N_("Una tabla y un proceso más. La tarea llega algo más tarde y a veces dos veces, así que debe ser idempotente."),
 )

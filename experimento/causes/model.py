@@ -138,6 +138,7 @@ class Expected:
     consumer_timeout: float = CONSUMER_TIMEOUT
     long_hold: float = LONG_HOLD  # a delay after a crash that is acceptable whatever the deadline
     accepted: Collection[tuple[str, str]] = ()  # the task and the outcome of each `[[accept]]`
+    ignored: Collection[str] = ()  # the tasks that belong to no request
 
 
 class Deployment(NamedTuple):

@@ -26,6 +26,9 @@ def build_offer(number: int, offer: Offer) -> Document:
 def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]:
     effects = f" ({clean(', '.join(table.effects), 500)})" if table.effects else ""
     yield f"`{clean(table.task, 200)}` · `{table.outcome}`{effects}: {clean(table.reason, 500).rstrip('.')}."
+    for key, names in (("before", table.before), ("changes", table.changes)):
+        if names:
+            yield f"`{key}`: {clean(', '.join(names), 500)}."
     if table.count:
         yield ngettext("Cubre {n} caso.", "Cubre {n} casos.", table.count, n=count(table.count))
     left = {

@@ -14,8 +14,8 @@ from experimento.causes.findings import format_count, format_fact
 from experimento.diagnosis.acceptance_text import build_offer
 from experimento.diagnosis.harms import LATE, Harm
 from experimento.diagnosis.model import DiagnosisReport, RiskState
-from experimento.diagnosis.ranking import RankedFinding, list_leftovers, rank_kind
-from experimento.diagnosis.risk_text import STATES, explain_risk, is_patched, label_texts, quote
+from experimento.diagnosis.ranking import RankedFinding, list_leftovers, rank_effect
+from experimento.diagnosis.risk_text import STATES, explain_risk, format_task_names, is_patched, label_texts, quote
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.output.document import (
     Bullets,
@@ -104,6 +104,9 @@ class _FindingWriter:
         title: list[Text] = [Styled(_(STATES[finding.state]), bold=True), " · ", causes]
         if finding.offer and not finding.harms[0].trial.hits_web:
             title.append(quote(f": `{clean(finding.offer.task, 200)}`"))
+        risk = finding.verdicts[0].risk
+        if self._report.is_proved and risk and risk.tasks and not (finding.harms or self._is_patched(finding)):
+            title.append(quote(f": {format_task_names(risk.tasks)}"))
         return [f"{number}. ", title] if self._report.is_proved else title
 
     def _list_source(self, places: Sequence[str], context: int = 2) -> list[Listing]:
@@ -228,7 +231,7 @@ def _summarize_effects(finding: RankedFinding, limit: int) -> list[str]:
     """Give a line to each of the `limit` worst targets of a task, and name the others without their source lines."""
     direct = [effect for effect in finding.effects if not _is_only_a_consequence(effect, finding.harms)]
     groups = _group_alike(direct or finding.effects)
-    worst = sorted(groups, key=lambda group: rank_kind(group[0].kind))[:limit]
+    worst = sorted(groups, key=lambda group: rank_effect(group[0]))[:limit]
     lines = [_format_alike(group) for group in groups if group in worst]
     others = [effect for effect in finding.effects if not any(effect in group for group in worst)]
     if names := dict.fromkeys(describe_effect(effect.kind, effect.target) for effect in others):

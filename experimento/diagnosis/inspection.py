@@ -219,6 +219,7 @@ def _read_expectations(system: System) -> Expected:
         queues=[put.queue] if put.task else [],
         consumer_timeout=app.consumer_timeout if app else CONSUMER_TIMEOUT,
         accepted=_list_accepted_outcomes(system.tables.accept),
+        ignored=app.ignore if app else (),
     )
 
 

@@ -1,5 +1,6 @@
 """Group the risks and harms of a diagnosis into one finding for each thing to fix, and put the worst first."""
 
+import re
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -17,6 +18,7 @@ from experimento.diagnosis.model import DiagnosisReport, RiskState, RiskVerdict,
 from experimento.proof.points import EffectDifference, RequestEffect, list_lines, name_effect
 
 _COSTLIEST_FIRST = (EffectKind.HTTP, EffectKind.MAIL, EffectKind.PUBLISH, EffectKind.SQL, EffectKind.REDIS)
+_PAYMENT = re.compile(r"charge|pay(?!load)|card|billing|refund|transfer|pago|cobro", re.IGNORECASE)
 _UNACKNOWLEDGED = (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD)  # one change of the settings removes both
 
 
@@ -125,9 +127,11 @@ def list_places(report: DiagnosisReport) -> list[str]:
     return list(dict.fromkeys(places))
 
 
-def rank_kind(kind: EffectKind) -> int:
-    """Return a sort key for a kind of effect. What has reached other people is the hardest to undo."""
-    return _COSTLIEST_FIRST.index(kind) if kind in _COSTLIEST_FIRST else len(_COSTLIEST_FIRST)
+def rank_effect(effect: EffectDifference) -> int:
+    """Return a sort key. What has reached other people is the hardest to undo, above all if it moves money."""
+    if effect.kind is EffectKind.HTTP and _PAYMENT.search(effect.target):
+        return -1
+    return _COSTLIEST_FIRST.index(effect.kind) if effect.kind in _COSTLIEST_FIRST else len(_COSTLIEST_FIRST)
 
 
 def _split_repeat(harm: Harm) -> Iterator[Harm]:
@@ -234,7 +238,7 @@ def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:
     """Within a severity, put first what an ordinary deploy causes, and last what the client gets an error for."""
     needs_kill = all(harm.trial is not Trial.DEPLOY for harm in finding.harms)
     is_client_told = all(harm.trial.hits_web for harm in finding.harms)
-    cost = min((rank_kind(effect.kind) for effect in finding.effects), default=0)
+    cost = min(map(rank_effect, finding.effects), default=0)
     if is_client_told:  # the later the crash, the less is missing, and the more stays behind half done
         cost = len(finding.effects)
     return finding.severity, needs_kill, is_client_told, cost, -len(finding.harms)

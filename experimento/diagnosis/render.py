@@ -190,7 +190,7 @@ def _choose_next_step(report: DiagnosisReport) -> str:
     without_omissions = replace(report, notes=tuple(note for note in report.notes if note.code != "not_crashed"))
     if code is Exit.INCONCLUSIVE and choose_exit_code(without_omissions) is Exit.MET:
         return _("Para probar la petición entera, repita `diagnose --prove` sin `--task`.")
-    if code is Exit.INCONCLUSIVE:
+    if code is Exit.INCONCLUSIVE or any(note.code == "proof_aborted" for note in report.notes):
         return _("Resuelva las notas y las caídas sin decidir de este informe, y repita el diagnóstico.")
     return _("Haga los cambios, reinicie la aplicación y repita `diagnose --prove`.")
 

@@ -96,11 +96,11 @@ def paste(tmp_path, text):
 
 
 def test_harm_without_a_crash_comes_first_then_losses_then_repeats_by_their_cost():
-    repeats = crash_and_rerun(write_body("work", SUMMARY, SQL, MAIL, CHARGE))
+    repeats = crash_and_rerun(write_body("work", SUMMARY, SQL, MAIL, PING, CHARGE))
     losses = crash_without_rerun(write_body("web", SQL, PUBLISH))
     diagnosis = judged([*repeats, *losses], risks=(OPEN,))
     assert rank_findings(diagnosis)[0].places == ["views.py:9", "views.py:8"]
-    assert list_targets(diagnosis) == [[], [PUBLISH], [CHARGE], [MAIL], [SQL], [SUMMARY]]
+    assert list_targets(diagnosis) == [[], [PUBLISH], [CHARGE], [PING], [MAIL], [SQL], [SUMMARY]]
 
 
 def test_a_saved_order_without_its_task_comes_before_an_index_without_its_order():

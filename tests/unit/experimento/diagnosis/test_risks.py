@@ -90,3 +90,7 @@ def test_a_task_that_overrides_the_application_is_named_alone():
 def test_settings_that_differ_between_workers_are_all_shown():
     settings = collect_settings([worker(), worker(visibility_timeout=3600.0)], append_only=False)
     assert (settings["visibility_timeout"], settings["appendonly"]) == ("3600 / 60", "no")
+
+
+def test_the_serializer_of_an_ignored_task_is_only_a_limit():
+    assert causes(worker(replace(LATE, serializer="pickle")), expected=replace(EXPECTED, ignored=["work"])) == []
