@@ -54,7 +54,7 @@ _COMMON_URL_WORDS = frozenset(  # their plurals count too
     telemetry""".split()  # noqa: SIM905 - a long list
 )
 _SETTINGS = re.compile(r"(?:^|[._])(?:settings|config|conf|constants)(?:$|[._])")  # in a module's name
-_URL_PATH = re.compile(r"https?://[^/\s]+(/[\w./-]+)")
+_URL_PATH = re.compile(r"""(?:https?://[^/\s]+|[}"'])(/[\w./-]+)""")  # also as in `f"{HOST}/v1/debits"`
 _IP_ADDRESS = re.compile(r"[\d.]+(?::\d+)?|.*:.*:.*")
 
 

@@ -14,7 +14,7 @@ from experimento.causes.findings import format_count, format_fact
 from experimento.diagnosis.acceptance_text import build_offer
 from experimento.diagnosis.harms import LATE, Harm
 from experimento.diagnosis.model import DiagnosisReport, RiskState
-from experimento.diagnosis.ranking import RankedFinding, list_leftovers, rank_effect
+from experimento.diagnosis.ranking import RankedFinding, Severity, list_leftovers, rank_effect
 from experimento.diagnosis.risk_text import STATES, explain_risk, format_task_names, is_patched, label_texts, quote
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.output.document import (
@@ -97,6 +97,9 @@ class _FindingWriter:
         children += label_texts(
             (_("Remedio"), text) for text in self._list_remedy_texts(number, finding, is_brief=is_brief)
         )
+        if is_brief and self._report.crashes and finding.severity is Severity.PREDICTED:
+            # No crash showed the harm, so the remedy may cost more than it saves, as accepting pickle does.
+            children += label_texts((_("Precio"), remedy.price) for remedy in self._list_remedies(finding))
         return Item(self._make_title(number, finding), children, _choose_tone(finding))
 
     def _make_title(self, number: int, finding: RankedFinding) -> Text:
@@ -170,6 +173,10 @@ def _explain(finding: RankedFinding) -> list[Text]:
         sentences.append(explain_risk(risk))
     sentences += _describe_consequences(crashed)
     sentences += _describe_gaps(finding)
+    if lock := finding.lock:
+        sentences.append(
+            _("Queda puesta la clave de `{target}`, {lines}.", target=lock.target, lines=_format_lines(lock))
+        )
     sentences += _list_evidence(finding, crashed)
     return [quote(" ".join(dict.fromkeys(sentences)))] if sentences else []
 

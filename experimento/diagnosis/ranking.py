@@ -43,6 +43,7 @@ class RankedFinding:
     verdicts: Sequence[RiskVerdict]  # usually one
     harms: Sequence[Harm] = ()  # none if only the settings or the records show it
     offer: Offer | None = None  # the table that accepts it
+    lock: RequestEffect | None = None  # the key in Redis that stops a second run
 
     @property
     def severity(self) -> Severity:
@@ -69,7 +70,7 @@ class RankedFinding:
     @property
     def paths(self) -> list[list[str]]:
         """The calls to look at, the most telling first, each as its lines from the outside in. A setting has none."""
-        paths = []
+        paths = [list_lines(self.lock)] if self.lock else []
         for verdict in self.verdicts:
             if verdict.risk and verdict.diagnosis.cause.is_observed:
                 paths += [[str(verdict.risk.fact.values.get(name, "?"))] for name in ("where", "written")]
@@ -105,7 +106,7 @@ def rank_findings(report: DiagnosisReport) -> list[RankedFinding]:
         verdict = _find_verdict(harm, verdicts, report)
         pieces.append(_Piece(verdict, harm, _choose_keys(harm, verdict, harms, coverage)))
 
-    findings = [_merge_pieces(group, coverage) for group in _connect(pieces)]
+    findings = [_merge_pieces(group, coverage, report) for group in _connect(pieces)]
     for verdict in verdicts:
         if not verdict.findings and not any(piece.verdict is verdict for piece in pieces):
             findings.append(RankedFinding([verdict]))
@@ -214,12 +215,21 @@ def _connect(pieces: Sequence[_Piece]) -> Iterable[list[_Piece]]:
     return groups.values()
 
 
-def _merge_pieces(pieces: Sequence[_Piece], coverage: Coverage) -> RankedFinding:
+def _merge_pieces(pieces: Sequence[_Piece], coverage: Coverage, report: DiagnosisReport) -> RankedFinding:
     distinct_verdicts = {id(piece.verdict): piece.verdict for piece in pieces}
     verdicts = sorted(distinct_verdicts.values(), key=lambda verdict: list(Diagnosis).index(verdict.diagnosis))
     harms = [piece.harm for piece in pieces]
     is_offered = bool(coverage.choose_offered_outcome(harms[0])) and not verdicts[0].diagnosis.cause.is_observed
-    return RankedFinding(verdicts, harms, coverage.make_offer(harms) if is_offered else None)
+    offer = coverage.make_offer(harms) if is_offered else None
+    return RankedFinding(verdicts, harms, offer, _find_lock(harms[0], report))
+
+
+def _find_lock(harm: Harm, report: DiagnosisReport) -> RequestEffect | None:
+    """Return the lock that a harm is blamed on. A plain write to a cache is not among the request's effects."""
+    if harm.finding.remedy.value != OUTLAST_LOCK.code:
+        return None
+    first = next((effect for effect in report.request_effects if effect.task == harm.task), None)
+    return first if first and first.kind is EffectKind.REDIS else None
 
 
 def _rate_harm(harm: Harm) -> Severity:

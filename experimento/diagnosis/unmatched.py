@@ -19,8 +19,8 @@ SENTENCES = {
     "unmatched_near": N_("En {key}, `{entry}` no coincide con nada. Lo más parecido es `{nearest}`."),
     "incomplete": N_("{key} no cubre su resultado, porque en `{list}` falta: {names}."),
     "ambiguous": N_(
-        "En {key}, `{entry}` vale por una sola línea de código, y el daño afecta a varias: {effects}. Escriba en su "
-        "lugar el efecto que acepta, una vez por cada línea."
+        "En {key}, `{entry}` vale por una sola línea de código, y el daño afecta a varias: {effects}. Corrija las "
+        "líneas nuevas, o escriba cada efecto con su destino, una vez por cada línea."
     ),
 }
 _MIN_SIMILARITY = 0.3  # from 0 to 1; a more distant name would mislead

@@ -74,7 +74,8 @@ _TITLES = {
 _ADVICE = {
     RefusalKind.DUPLICATE: N_("Repita `init` con `--vary auto`, para que cada petición lleve valores nuevos."),
     RefusalKind.SESSION: N_(
-        "Copie la petición otra vez y repita `init`, o añada un paso [[setup]] que renueve la sesión."
+        "Copie la petición otra vez. Si ya tiene el archivo del experimento, ponga la cookie o el token nuevos en su "
+        "`env_file`, o añada un paso [[setup]] que renueve la sesión."
     ),
     RefusalKind.RATE_LIMIT: N_("Desactive o suba ese límite en la aplicación mientras la prueba."),
 }

@@ -3,12 +3,16 @@
 import sys
 from types import ModuleType
 
-from celery_accounting.effects.targets import name_request
+import pytest
+
+from celery_accounting.effects.targets import _generalise_url, name_request
 
 
-def test_a_route_is_kept_only_if_a_url_in_the_settings_has_it(tmp_path, monkeypatch):
+@pytest.mark.parametrize("start", ['"https://bank.test', 'f"{BANK}', 'BANK + "'])
+def test_a_route_is_kept_only_if_a_url_in_the_settings_has_it(tmp_path, monkeypatch, start):
+    _generalise_url.cache_clear()
     source = tmp_path / "base.py"
-    source.write_text('CARD_URL = "https://bank.test/v1/authorisations"\nADMINS = ["garcia"]\n')
+    source.write_text(f'CARD_URL = {start}/v1/authorisations"\nADMINS = ["garcia"]\n')
     settings = ModuleType("shop.settings.base")
     settings.__file__ = str(source)
     monkeypatch.setitem(sys.modules, settings.__name__, settings)

@@ -150,7 +150,10 @@ def test_a_spare_file_and_the_column_with_its_name_have_one_remedy():
 def test_a_stale_lock_is_one_finding_with_its_own_remedy():
     body = write_body("work", "redis SET lock:*", SQL, MAIL)
     rows = [crash(body, 1, missing=body[1:], follows_lock=True), crash(body, 2, missing=body[2:])]
-    (finding,) = rank_findings(judged(rows))
+    diagnosis = judged(rows, request_effects=tuple(body))
+    (finding,) = rank_findings(diagnosis)
+    assert finding.places[0] == "work.py:1"
+    assert "`SET lock:*`, work.py:1" in text_of(diagnosis)
     assert {harm.finding.remedy for harm in finding.harms} == {Remedy.OUTLAST_LOCK}
 
 
