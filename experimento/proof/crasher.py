@@ -182,7 +182,7 @@ class Crasher(ABC):
         probe.read()
         if row.effects and not row.is_void and judge.list_taken_over(probe):
             row = replace(judge_again(), seconds=row.seconds, sent_at=row.sent_at)
-            row = replace(row, needed_later_request=has_left_work and not has_missing(row.effects))
+            row = replace(row, needed_later_request=has_left_work and not row.effects)
         if not failed:
             return row
         for request in failed:
