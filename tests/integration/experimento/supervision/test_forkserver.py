@@ -25,7 +25,9 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere each 
 
 PROGRAM = """
 import os, signal, sys
-print(*sys.argv[1:], os.environ["WORD"], os.getsid(0) == os.getpid(), "json" in sys.modules, flush=True)
+words = (*sys.argv[1:], os.environ["WORD"], os.getsid(0) == os.getpid(), "json" in sys.modules)
+sys.stdout.write(" ".join(map(str, words)) + "\\n")
+sys.stdout.flush()
 if sys.argv[1] == "stay":
     signal.pause()
 sys.exit(int(sys.argv[1]))
