@@ -2,8 +2,8 @@
 
 `runner` is the entry point, and `table` leads through these stages:
 
-1. `follower` sends requests without a crash. A `probe` follows each one in the journals.
-2. `planning` chooses the crash `points`, from the table of `steps` and the kinds of fault in `causes.trials`.
+1. `follower` sends requests without a crash, and keeps some as `baselines`. A `probe` follows each one in the journals.
+2. `planning` chooses the crash `points`, from the `steps`, the `gaps` and the kinds of fault in `causes.trials`.
 3. The `crasher` of each kind, in `kinds/`, pauses a request at a point and injects its fault.
 4. `actors` and `sharing` select the request's own effects, by the `patterns` of its usual work.
 5. `effects`, `comparison` and `rows` find what differs, and `outcome` and `explanation` judge the request.

@@ -1,113 +1,38 @@
-"""Record the effects of the proof's requests, find the gaps between them, and compare a crashed request."""
+"""Collect a crashed request's effects, wait for those that may still come, and compare them with the baselines'."""
 
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 from functools import cache
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
 
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
 from celery_accounting.event import Event, Kind
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState, is_final_failure
 from experimento.journal.worker_records import read_beats
-from experimento.proof.actors import Actors, WebHabits
+from experimento.proof.actors import Actors
+from experimento.proof.baselines import Baseline, count_started, learn_web_habits
 from experimento.proof.comparison import Reference
+from experimento.proof.gaps import GapFinder
 from experimento.proof.outcome import NO_CRASH, Crash
 from experimento.proof.patterns import Patterns
-from experimento.proof.points import Deviation, Doubt, EffectDifference, NextEffect, RequestEffect
+from experimento.proof.points import Deviation, Doubt, EffectDifference, RequestEffect
 from experimento.proof.probe import Probe
-from experimento.proof.recording import WEB, OwnedEffect, Recording
+from experimento.proof.recording import (
+    WEB,
+    OwnedEffect,
+    Recording,
+    is_cache,
+    list_effects,
+    list_publications,
+    select_outside_tasks,
+)
 from experimento.proof.sharing import Act, Attribution, Share
 from experimento.system.reading import System
 
 _QUIET = 0.3  # seconds without an event after which no further task is expected
 _T = TypeVar("_T")
-
-
-class Baseline(NamedTuple):
-    """A request without a crash, followed while the agent recorded."""
-
-    probe: Probe
-    web_processes: Collection[str]  # the web server's process ids
-    foreign_sites: Collection[str] = ()  # the sites that the web server also has while the proof sends nothing
-
-    @property
-    def web_operations(self) -> list[Operation]:
-        return [self.probe.operations[position] for position in self._locate_web_operations()]
-
-    @property
-    def early_sites(self) -> list[str]:
-        """The sites of the web server's effects before its response, in order and without writes to a cache."""
-        early = self.probe.operations[: self.probe.operations_before_response]
-        effects = _list_effects(
-            operation for operation in early if operation.has_ended and self._is_from_web(operation)
-        )
-        return [effect.site for effect in effects if effect.action is not Action.CACHE]
-
-    @property
-    def late_sites(self) -> set[str]:
-        """The sites of the web server's effects after its response."""
-        positions = self._locate_web_operations()
-        late = [self.probe.operations[index] for index in positions if index >= self.probe.operations_before_response]
-        return {effect.site for effect in _list_effects(late)}
-
-    @property
-    def web_sites(self) -> set[str]:
-        return {effect.site for effect in _list_effects(self.web_operations)}
-
-    @property
-    def recording(self) -> Recording:
-        tasks = self.probe.own_tasks
-        web_positions = set(self._locate_web_operations())
-        effects = []
-        for position, operation in enumerate(self.probe.operations):
-            owner = WEB if position in web_positions else tasks.get(operation.task)
-            if operation.has_ended and owner is not None:
-                effects += [OwnedEffect(owner, effect) for effect in operation.effects]
-        return Recording(effects, _count_started(self.probe, tasks))
-
-    def count_siblings(self) -> Counter[str]:
-        """Count, by name, the tasks without the request's id that the web server has published, however late."""
-        first_tasks = {event.task: event.name for event in self.probe.events if not event.parent}
-        first_names = Counter(first_tasks.values())
-        names_with_request_id = first_names - Counter(sibling.name for sibling in self.probe.siblings)
-        publications = _list_publications(self.web_operations)
-        published = Counter(effect.target for effect in publications if effect.target in first_names)
-        return published - names_with_request_id
-
-    def _locate_web_operations(self) -> Iterator[int]:
-        """Yield the positions of the request's web operations.
-
-        Once its first effect comes again after the response, the sites that it has had are another client's.
-        """
-        first_sites = self.early_sites[:1]
-        own_sites: set[str] = set()
-        has_other_request = False
-        for position, operation in enumerate(self.probe.operations):
-            if not self._is_from_web(operation):
-                continue
-            sites = {effect.site for effect in operation.effects}
-            if position >= self.probe.operations_before_response and not sites.isdisjoint(first_sites):
-                has_other_request = True
-            if has_other_request and sites <= own_sites:
-                continue
-            if operation.has_ended:
-                own_sites |= sites
-            yield position
-
-    def _is_from_web(self, operation: Operation) -> bool:
-        if operation.task or operation.process not in self.web_processes:
-            return False
-        return not any(effect.site in self.foreign_sites for effect in operation.effects)
-
-
-class _CompletedOperation(NamedTuple):
-    """The start and end records of an operation that changed something."""
-
-    start: Operation
-    end: Operation
-    occurrence: int  # 1 for its site's first operation in the run, 2 for the second, and so on
 
 
 class EffectJudge:
@@ -124,11 +49,11 @@ class EffectJudge:
         ignored_tasks = app.ignore if app else ()
         recordings = [self._drop_unrecorded_tasks(baseline.recording) for baseline in baselines]
         self._reference = Reference(recordings, ignored_tasks)
-        self._is_stable = cache(self._reference.is_stable)
+        self.gaps = GapFinder(self._baseline, self._reference)
         self._web_sites = {site for baseline in baselines for site in baseline.web_sites}
         self._usual_runs = _count_runs(self._baseline.probe, self._baseline.probe.own_tasks)
         self._journals = system.journals
-        self._web_habits = _learn_web_habits(baselines)
+        self._web_habits = learn_web_habits(baselines)
         self._patterns = Patterns(recordings)
         self._later_tasks: set[str] = set()  # the ids of the tasks of the requests that were sent after a crash
         self._answered_rows: set[str] = set()  # the rows that the compared requests added, if they got a response
@@ -171,7 +96,7 @@ class EffectJudge:
 
     def find_idle_early_task(self, probe: Probe) -> str:
         """Return the name of a task that was published before its commit and had none of its effects, or ""."""
-        early = _list_publications(operation for operation in probe.operations if operation.uncommitted)
+        early = list_publications(operation for operation in probe.operations if operation.uncommitted)
         active_tasks = {operation.name for operation in probe.operations if operation.has_ended and operation.effects}
         idle_tasks = {site.owner for site in self._reference.effects} - active_tasks
         return next((effect.target for effect in early if effect.target in idle_tasks), "")
@@ -184,76 +109,7 @@ class EffectJudge:
 
     def is_web_effect(self, effect: Effect) -> bool:
         """Return whether the web server has this effect equally often in every request."""
-        return effect.site in self._web_sites and self._is_stable(WEB, effect.site)
-
-    def list_task_gaps(self, run: Delivery) -> list[NextEffect]:
-        """Return the effects to crash a task before. Skip its first, and Celery's own publications for a canvas."""
-        probe = self._baseline.probe
-        has_canvas = any(event.kind == Kind.EXPECTS and event.task == run.task for event in probe.events)
-
-        def is_gap(operation: Operation, earlier: Sequence[Operation]) -> bool:
-            effect = operation.effects[0]
-            is_published_by_celery = has_canvas and effect.kind is EffectKind.PUBLISH and not effect.is_by_application
-            return bool(earlier) and not is_published_by_celery
-
-        return self._list_gaps(run.name, _select_run_operations(probe, run), is_gap)
-
-    def list_web_gaps(self) -> list[NextEffect]:
-        """Return the effects before which the web server is to be crashed: those after a change or the response."""
-        probe = self._baseline.probe
-
-        def is_gap(operation: Operation, earlier: Sequence[Operation]) -> bool:
-            if _is_cache(operation):
-                return False
-            is_after_response = probe.operations.index(operation) >= probe.operations_before_response
-            return is_after_response or not all(map(_is_cache, earlier))
-
-        return self._list_gaps(WEB, self._baseline.web_operations, is_gap)
-
-    def _list_gaps(
-        self, owner: str, records: Sequence[Operation], is_gap: Callable[[Operation, Sequence[Operation]], bool]
-    ) -> list[NextEffect]:
-        """Return the effects to crash before. `is_gap` gets an operation and the operations completed before it.
-
-        Only the sites that every request has equally often count. Of a site that repeats, as in a loop, only the first
-        and the last occurrence count.
-        """
-        completed = [
-            operation
-            for operation in _pair_starts_with_ends(records)
-            if self._is_stable(owner, operation.end.effects[0].site)
-        ]
-        sites = [operation.start.effects[0].site for operation in completed]
-        gaps = []
-        for index in _list_first_and_last_indexes(sites):
-            earlier = [operation.end for operation in completed[:index]]
-            if is_gap(completed[index].start, earlier):
-                gaps.append(self._describe_gap(completed[index], earlier))
-        return gaps
-
-    def _describe_gap(self, operation: _CompletedOperation, earlier: Sequence[Operation]) -> NextEffect:
-        effect = operation.start.effects[0]
-        records = (operation.start, operation.end)  # the end lacks a first statement that changed no row
-        return NextEffect(
-            effect.kind,
-            effect.target,
-            effect.where,
-            effect.site,
-            follows_lock=bool(earlier) and all(map(_sets_key, earlier)),
-            occurrence=operation.occurrence,
-            number=len(earlier) + 1,
-            follows_early_publication=any(commits_after_publication(record, earlier) for record in records),
-            caller=self._reference.find_caller(effect),
-            own_line=effect.own_line,
-        )
-
-    def has_recorded_up_to(self, probe: Probe, gap: NextEffect) -> bool:
-        """Return whether a paused web request recorded every effect before a gap. A late agent misses early ones."""
-        ends = [operation for operation in self._baseline.web_operations if operation.has_ended]
-        usual_sites = [operation.effects[0].site for operation in ends if operation.effects]
-        stable_sites = [site for site in usual_sites if self._is_stable(WEB, site)]
-        recorded_sites = {effect.site for effect in _list_effects(_select_outside_tasks(probe))}
-        return recorded_sites.issuperset(stable_sites[: gap.number - 1])
+        return effect.site in self._web_sites and self._reference.is_stable(WEB, effect.site)
 
     def compare(self, probe: Probe, crash: Crash, *, with_relayed: bool = False) -> list[EffectDifference]:
         """Return how a request's effects differ from those of the request without a crash.
@@ -354,7 +210,7 @@ class EffectJudge:
         first_tasks = {event.task for event in events if event.kind == Kind.RECEIVED and event.parent not in ids}
         published_by_web = [
             effect
-            for effect in _list_publications(_select_outside_tasks(probe))
+            for effect in list_publications(select_outside_tasks(probe.operations))
             if effect.target in self._recorded_task_names and effect.site in self._web_sites
         ]
         return len(first_tasks) > len(published_by_web)
@@ -385,7 +241,7 @@ class EffectJudge:
 
     def _make_recording(self, probe: Probe, actors: Actors, share: Share) -> Recording:
         replaced_runs = Counter({name: self._usual_runs[name] for name in share.taken_over})
-        task_counts = _count_started(probe, actors.tasks) | replaced_runs
+        task_counts = count_started(probe, actors.tasks) | replaced_runs
         interrupted = [*_list_interrupted(probe, actors), *share.doubts]
         return self._drop_unrecorded_tasks(Recording(share.effects, task_counts, interrupted))
 
@@ -430,26 +286,9 @@ def has_missing(differences: Iterable[EffectDifference]) -> bool:
     return any(difference.deviation is Deviation.MISSING for difference in differences)
 
 
-def commits_after_publication(operation: Operation, earlier: Iterable[Operation]) -> bool:
-    """Return whether an operation commits a write that was pending when one of the `earlier` published a task.
-
-    Tables are compared, not sites: an ORM's change is made on one line, and its statement is sent from another.
-    """
-    pending_tables: set[str] = set()
-    for other in earlier:
-        pending_tables -= _list_tables(other)
-        if other.uncommitted:
-            pending_tables.add(other.uncommitted.target)
-    return not pending_tables.isdisjoint(_list_tables(operation))
-
-
-def _list_tables(operation: Operation) -> set[str]:
-    return {effect.target for effect in operation.effects if effect.kind is EffectKind.SQL}
-
-
 def suggests_relay(operations: Iterable[Operation]) -> bool:
     """Return whether a request wrote to something that is named like an outbox."""
-    return any("outbox" in effect.target.lower() for effect in _list_effects(operations))
+    return any("outbox" in effect.target.lower() for effect in list_effects(operations))
 
 
 def _explain_if_shared(difference: EffectDifference, share: Share) -> EffectDifference:
@@ -466,16 +305,6 @@ def _reuse_until_news(probe: Probe, compute: Callable[[], _T]) -> Callable[[], _
     return lambda: compute_once(len(probe.operations) + len(probe.new_events))
 
 
-def _learn_web_habits(baselines: Sequence[Baseline]) -> WebHabits:
-    counts = Counter[str]()
-    for baseline in baselines:
-        counts |= Counter(baseline.web_sites)  # including the sites that changed nothing
-        counts |= Counter(effect.site for owner, effect in baseline.recording.effects if owner == WEB)
-    early_counts = [Counter(baseline.early_sites) for baseline in baselines]
-    early_sites = [site for site in early_counts[-1] if all(early[site] == counts[site] for early in early_counts)]
-    return WebHabits(counts, early_sites)
-
-
 def _list_interrupted(probe: Probe, actors: Actors) -> list[OwnedEffect]:
     """Return the first effect of each of the request's operations that began and never ended."""
     unended: dict[tuple[str, int], OwnedEffect] = {}
@@ -484,67 +313,10 @@ def _list_interrupted(probe: Probe, actors: Actors) -> list[OwnedEffect]:
         actor = actors.identify(position)
         if operation.has_ended:
             unended.pop(key, None)
-        elif actor.party.is_request and not _is_cache(operation):
+        elif actor.party.is_request and not is_cache(operation):
             unended[key] = OwnedEffect(actor.owner, operation.effects[0])
     return list(unended.values())
 
 
-def _count_started(probe: Probe, tasks: Mapping[str, str]) -> Counter[str]:
-    """Count, by name, those of the tasks that have started."""
-    started = {event.task for event in probe.new_events if event.kind == Kind.STARTED}
-    return Counter(name for task, name in tasks.items() if task in started)
-
-
-def _select_run_operations(probe: Probe, run: Delivery) -> list[Operation]:
-    """Return the operations of one attempt of a task."""
-    operations = [operation for operation in probe.operations if operation.task == run.task]
-    # No earlier attempt is missing here, since each has at least published its retry.
-    run_ids = list(dict.fromkeys(operation.run for operation in operations))
-    attempt_ids = run_ids[run.attempt - 1 : run.attempt]
-    return [operation for operation in operations if operation.run in attempt_ids]
-
-
-def _pair_starts_with_ends(records: Sequence[Operation]) -> Iterator[_CompletedOperation]:
-    """Pair the start of each operation with its end. One that changed nothing is counted, but not yielded."""
-    starts = [record for record in records if record.effects and not record.has_ended]
-    ends = {(record.process, record.number): record for record in records if record.effects and record.has_ended}
-    occurrences = Counter[str]()
-    for start in starts:
-        site = start.effects[0].site
-        occurrences[site] += 1
-        if end := ends.get((start.process, start.number)):
-            yield _CompletedOperation(start, end, occurrences[site])
-
-
-def _list_first_and_last_indexes(sites: Sequence[str]) -> list[int]:
-    """Return where each site occurs first and last: `a a a b` gives 0, 2 and 3."""
-    last_indexes = {site: index for index, site in enumerate(sites)}
-    first_indexes = [sites.index(site) for site in last_indexes]
-    return sorted({*first_indexes, *last_indexes.values()})
-
-
-def _select_outside_tasks(probe: Probe) -> list[Operation]:
-    return [operation for operation in probe.operations if not operation.task]
-
-
-def _list_effects(operations: Iterable[Operation]) -> list[Effect]:
-    return [effect for operation in operations for effect in operation.effects]
-
-
-def _list_publications(operations: Iterable[Operation]) -> list[Effect]:
-    """Return the publications of tasks that these operations completed."""
-    effects = _list_effects(operation for operation in operations if operation.has_ended)
-    return [effect for effect in effects if effect.kind is EffectKind.PUBLISH]
-
-
 def _count_runs(probe: Probe, tasks: Collection[str]) -> Counter[str]:
     return Counter(event.name for event in probe.new_events if event.kind == Kind.STARTED and event.task in tasks)
-
-
-def _sets_key(operation: Operation) -> bool:
-    return all(effect.kind is EffectKind.REDIS and "SET" in effect.target.split()[0] for effect in operation.effects)
-
-
-def _is_cache(operation: Operation) -> bool:
-    """Return whether an operation has no effect other than writes to a cache."""
-    return all(effect.action is Action.CACHE for effect in operation.effects)

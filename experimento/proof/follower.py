@@ -2,23 +2,20 @@
 
 import math
 import time
-from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from typing import NamedTuple, TypeVar
 
-from celery_accounting.effects.record import Action, Effect, Operation
-from celery_accounting.event import CHORD_UNLOCK, Kind
 from comun.config.settings import Settings
 from comun.i18n.language import _
 from experimento.journal.trace import Trace
-from experimento.journal.worker_records import read_beats
 from experimento.processes.find import find_instances
 from experimento.processes.instance import BROKER, Instance
 from experimento.processes.services import RELAY_PROCESS, WEB_PROCESS, find_services
 from experimento.processes.waiting import READY
-from experimento.proof.effects import Baseline, EffectJudge, suggests_relay
+from experimento.proof.baselines import Baseline, BaselineSearch
+from experimento.proof.effects import EffectJudge, suggests_relay
 from experimento.proof.explanation import make_row
 from experimento.proof.outcome import NO_CRASH
 from experimento.proof.planning import plan_crashes, plan_web_crashes
@@ -26,19 +23,18 @@ from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRo
 from experimento.proof.probe import CONFIRMATION, Probe, WaitListener
 from experimento.proof.sending import LockedOut, Missed, RateLimited, Refused, Unreachable
 from experimento.proof.siblings import Siblings
+from experimento.proof.trailing import TrailingWork
 from experimento.proof.uncrashed import UncrashedRequest, UncrashedRequests
 from experimento.system.application import ApplicationEvidence
 from experimento.system.reading import System
 
 _MAX_BASELINES = 8  # the most requests to send in search of two with the same effects
-_MAX_CROWDED = 3  # if more baselines look like two overlapping requests, that is how the request is
 MAX_HARMED = 10  # requests in a row that may fail by themselves, once another has ended well
 _MAX_FIRST_HARMED = 4  # the same, while none has ended well
 _MAX_FAILURES = 2  # the application counts as broken after this many requests go wrong for no known reason
 _MAX_REFUSALS = 3  # the proof ends after this many refusals in a row
 _LONGEST_RETRY_AFTER = 60.0  # seconds of a rate limit that the proof waits out
 _RETRY_AFTER_MARGIN = 1.0  # seconds; servers round the header down
-_MIN_REQUESTS = 6  # with fewer, a task may be as frequent as the requests by chance
 _RETRY_INTERVAL = 0.5  # seconds between two requests to a web server that is starting
 _T = TypeVar("_T")
 
@@ -54,65 +50,6 @@ class CrashPlan(NamedTuple):
         return frozenset(point.task for point in self.points)
 
 
-class _BaselineSearch:
-    """Collects recorded requests until two in a row have the same effects."""
-
-    def __init__(self, siblings: Siblings) -> None:
-        self._siblings = siblings
-        self._recorded: list[Baseline] = []
-        self._usable: list[Baseline] = []
-        self._crowded = 0  # how many requests were skipped because of another client
-        self._warm_processes: set[str] | None = None  # the web processes that have served a request; None at first
-
-    def add(self, baseline: Baseline) -> None:
-        """Add a request. Skip each process's first request: it fills caches, and the agent may load midway."""
-        if self._crowded < _MAX_CROWDED and self._is_crowded(baseline):
-            self._crowded += 1
-            return
-        self._recorded.append(baseline)
-        if self._learn_missed_siblings():
-            self._usable = []  # they lack those siblings
-        elif self._warm_processes is None:
-            self._warm_processes = set(baseline.web_processes)
-        elif self._warm_processes.issuperset(baseline.web_processes):
-            self._usable.append(baseline)
-        else:
-            self._warm_processes.update(baseline.web_processes)
-
-    @property
-    def has_matching_pair(self) -> bool:
-        if len(self._usable) < 2:
-            return False
-        previous, last = self._usable[-2:]
-        return previous.recording.count_sites() == last.recording.count_sites()
-
-    def choose_baselines(self) -> list[Baseline]:
-        """Return the matching pair, or else all the usable requests, or else the last request."""
-        if self.has_matching_pair:
-            return self._usable[-2:]
-        return self._usable or self._recorded[-1:]
-
-    def _is_crowded(self, baseline: Baseline) -> bool:
-        """Return whether another client's request seems to overlap this one: it begins twice, and has extra tasks."""
-        sites = baseline.early_sites
-        begins_twice = bool(sites) and sites.count(sites[0]) > 1
-        return begins_twice and bool(baseline.count_siblings() - self._siblings.expected)
-
-    def _learn_missed_siblings(self) -> bool:
-        """Expect the siblings that the web server published in both last requests, and return whether any is new.
-
-        Without recorded effects, a second call of one task just after the response is taken for another client's.
-        """
-        if len(self._recorded) < 2:
-            return False
-        previous, last = self._recorded[-2:]
-        published = previous.count_siblings() & last.count_siblings()
-        if published <= self._siblings.expected:
-            return False
-        self._siblings.expected |= published
-        return True
-
-
 class Follower:
     """What a proof knows about the application's request. Methods raise SuiteError if the proof cannot go on."""
 
@@ -123,14 +60,11 @@ class Follower:
         self._journals, _query = self._evidence.question((), 0.0)  # kept, so that each account reads only new lines
         self._siblings = Siblings(excluded=set(self._journals.ignore), earlier=set())
         self._worker_table_names: set[str] = set()  # the `[[process]]` tables that ran a task of the request
-        self._service_names: dict[str, str] = {}  # process id → the name of its `[[process]]` table
         self._task_names = {hop.task for hop in system.tables.hop}
-        # This probe sends nothing, and sees everything that happens during the proof.
-        self._observer = Probe(self._evidence, self._journals, Siblings(excluded=set(), earlier=set()), on_wait)
-        self._request_count = 0  # how many requests the application has accepted
+        observer = Probe(self._evidence, self._journals, Siblings(excluded=set(), earlier=set()), on_wait)
+        self.trailing = TrailingWork(system, observer, self._siblings, self._journals.ignore)
         self._expects_late_effects = False  # the web server may have effects after its response
         self._lateness = 0.0  # extra seconds to wait for those late effects
-        self._foreign_sites: set[str] = set()  # those that the web server also has while the proof sends nothing
         self._on_request: Callable[[], object] = lambda: None
         self._lockout: LockedOut | None = None
         self._refusals = 0  # how many requests in a row that were meant for a crash have been refused
@@ -164,7 +98,7 @@ class Follower:
             probe.close()
             self._task_names |= probe.names
             if probe.id:
-                self._request_count += 1
+                self.trailing.request_count += 1
             if probe.id or probe.was_crashed:
                 self._refusals = 0
 
@@ -251,7 +185,7 @@ class Follower:
         services = find_services(self.system)
         self._on_request = on_request
         self._expects_late_effects = bool(services)
-        search = _BaselineSearch(self._siblings)
+        search = BaselineSearch(self._siblings)
         self._uncompared.clear()  # nothing was recorded of them
         for _request in range(_MAX_BASELINES):
             row, probe = self._follow_recorded_request(services)
@@ -265,7 +199,7 @@ class Follower:
         baselines = search.choose_baselines()
         judge = self._set_up_judge(baselines)
         self._compare_earlier_requests(judge)
-        web_points = plan_web_crashes(self.web, judge.list_web_gaps())
+        web_points = plan_web_crashes(self.web, judge.gaps.list_web_gaps())
         task_points = self._plan_task_crashes(baselines[-1].probe)
         return CrashPlan(baseline_row, web_points + task_points)
 
@@ -292,63 +226,6 @@ class Follower:
         time.sleep(seconds)
         request, _probe = self._follow_once()
         return request.has_ended_well
-
-    def list_trailing_tasks(self) -> set[str]:
-        """Return the names of the tasks that were published about once per request, however late."""
-        if self._request_count < _MIN_REQUESTS or self.system.tables.put.task:
-            return set()
-        self._observer.read()
-        beats = {beat.process for beat in read_beats(self.system.journals)}
-        counts = Counter[str]()
-        for event in self._observer.new_events:
-            is_retry = event.task == event.parent
-            if event.kind == Kind.PUBLISHED and event.process not in beats and not is_retry:
-                counts[event.name] += 1
-        unrelated = {*self._journals.ignore, *self._siblings.foreign, *self._siblings.relays, CHORD_UNLOCK}
-        return {name for name, count in counts.items() if self._is_about_once_per_request(count)} - unrelated
-
-    def list_trailing_effects(self) -> list[tuple[str, Effect]]:
-        """Return the effects outside tasks that came about once per request and were not compared.
-
-        Each comes with the name of its `[[process]]`.
-        """
-        if not (self.judge and self.web) or self._request_count < _MIN_REQUESTS:
-            return []
-        self._observer.read()
-        operations = [
-            operation for operation in self._observer.operations if operation.has_ended and not operation.task
-        ]
-        self._map_processes_to_services(operations)
-        first_effects: dict[str, Effect] = {}
-        processes_by_site = defaultdict(list)  # one entry per occurrence
-        for operation in operations:
-            for effect in operation.effects:
-                is_work = effect.is_by_application and effect.action is not Action.CACHE
-                if is_work and effect.site not in self._foreign_sites:
-                    first_effects.setdefault(effect.site, effect)
-                    processes_by_site[effect.site].append(operation.process)
-
-        trailing = []
-        for site, effect in first_effects.items():
-            processes = processes_by_site[site]
-            if self.judge.is_web_effect(effect) or not self._is_about_once_per_request(len(processes)):
-                continue
-            if name := self._choose_service(processes):
-                trailing.append((name, effect))
-        return trailing
-
-    def _is_about_once_per_request(self, count: int) -> bool:
-        return self._request_count / 2 < count < self._request_count * 2
-
-    def _choose_service(self, process_ids: Sequence[str]) -> str:
-        """Return the name of the service that runs these processes, preferring the web server; "" if unknown."""
-        names = {self._service_names[process] for process in process_ids if process in self._service_names}
-        if self.web in names:
-            return self.web
-        if names:
-            return min(names)
-        # An unknown process is taken for the web server's, unless it could be a relay.
-        return "" if self.has_relay else self.web
 
     def _follow_recorded_request(self, services: Sequence[Instance]) -> tuple[CrashRow, Probe]:
         """Follow a request. If it suggests a relay or is the first to end well, learn the tasks and follow another."""
@@ -431,8 +308,8 @@ class Follower:
         # A late effect that a baseline has seen takes no longer than this. What goes on afterwards is not the proof's.
         longest_delay = time.time() - self._evidence.started
         delays = self._measure_delays(baselines, longest_delay)
-        self._foreign_sites = {site for site, delay in delays.items() if delay > longest_delay}
-        baselines = [baseline._replace(foreign_sites=self._foreign_sites) for baseline in baselines]
+        self.trailing.foreign_sites = {site for site, delay in delays.items() if delay > longest_delay}
+        baselines = [baseline._replace(foreign_sites=self.trailing.foreign_sites) for baseline in baselines]
         self.judge = EffectJudge(self.system, baselines, web=self.web, followed=followed)
         self._expects_late_effects = any(baseline.late_sites for baseline in baselines)
         self._lateness = max((delay for delay in delays.values() if delay <= longest_delay), default=0.0)
@@ -468,25 +345,11 @@ class Follower:
 
     def _make_baseline(self, probe: Probe, services: Sequence[Instance]) -> Baseline:
         """Pair a request with the web server's processes, and identify that server if it is still unknown."""
-        names = self._map_processes_to_services(probe.operations) if services else {}
+        names = self.trailing.map_processes_to_services(probe.operations) if services else {}
         if not self.web:
             self.web = _identify_web_server(probe, names)
         web_processes = {process for process, name in names.items() if name == self.web}
         return Baseline(probe, web_processes)
-
-    def _map_processes_to_services(self, operations: Sequence[Operation]) -> dict[str, str]:
-        """Return and remember the `[[process]]` name, by process id, of each living process with non-task effects."""
-        processes = dict.fromkeys(operation.process for operation in operations if not operation.task)
-        if not processes:
-            return {}
-        services = find_services(self.system)  # each time, since a server may have forked
-        names: dict[str, str] = {}
-        for process in processes:
-            for service in services:
-                if service.has(process):
-                    names.setdefault(process, service.process.name)
-        self._service_names |= names
-        return names
 
     def _plan_task_crashes(self, probe: Probe) -> list[CrashPoint]:
         """Return the crashes of a request's tasks, without relays and the siblings that other requests lack."""
@@ -500,7 +363,7 @@ class Follower:
             for worker in instance.workers
         }
         has_broker = any(process.name == BROKER for process in self.system.tables.process)
-        list_gaps = self.judge.list_task_gaps if self.judge else lambda _run: ()
+        list_gaps = self.judge.gaps.list_task_gaps if self.judge else lambda _run: ()
         points = plan_crashes(events, workers, has_broker=has_broker, list_gaps=list_gaps)
         self._worker_table_names = {point.process for point in points}
         return points

@@ -2,10 +2,10 @@
 
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from celery_accounting.effects.record import Action, Effect, EffectKind
+from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
 
 WEB = ""  # the owner of the web server's effects
 RELAY = "\0"  # the owner of what another process does after a crash. Its effects can only make up for missing ones
@@ -91,3 +91,22 @@ def _sets_only_timestamps(effect: Effect) -> bool:
     if effect.changes is None:
         return not effect.values
     return all(row.before and row.after is not None and not any(row.after.values()) for row in effect.changes)
+
+
+def list_effects(operations: Iterable[Operation]) -> list[Effect]:
+    return [effect for operation in operations for effect in operation.effects]
+
+
+def list_publications(operations: Iterable[Operation]) -> list[Effect]:
+    """Return the publications of tasks that these operations completed."""
+    effects = list_effects(operation for operation in operations if operation.has_ended)
+    return [effect for effect in effects if effect.kind is EffectKind.PUBLISH]
+
+
+def is_cache(operation: Operation) -> bool:
+    """Return whether an operation has no effect other than writes to a cache."""
+    return all(effect.action is Action.CACHE for effect in operation.effects)
+
+
+def select_outside_tasks(operations: Iterable[Operation]) -> list[Operation]:
+    return [operation for operation in operations if not operation.task]

@@ -71,7 +71,7 @@ class CrashStep(StrEnum):
     QUEUED = StepSpec("queued", N_("en la cola"), pause.RESERVED, lambda _run: 0)
     RESERVED = StepSpec("reserved", N_("reservada"), pause.RESERVED, lambda _run: 10)
     STARTED = StepSpec("started", N_("empezada"), pause.STARTED, lambda _run: 20)
-    # Before each effect of its body but the first. `proof.effects` finds those places.
+    # Before each effect of its body but the first. `proof.gaps` finds those places.
     EFFECT = StepSpec("effect", N_("entre dos efectos"), pause.EFFECT, lambda _run: 25)
     FINISHED = StepSpec(
         "finished",

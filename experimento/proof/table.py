@@ -92,7 +92,7 @@ class CrashTable:
             self._results.notes.append(Fact("response_waits"))
             return False
         finally:
-            self._results.task_names = self._follower.task_names | self._follower.list_trailing_tasks()
+            self._results.task_names = self._follower.task_names | self._follower.trailing.list_tasks()
             self._note_trailing_effects()
             self._restore_processes()
 
@@ -285,7 +285,7 @@ class CrashTable:
         """
         results = self._results
         source_lines_by_service: dict[str, list[str]] = {}
-        for name, effect in self._follower.list_trailing_effects():
+        for name, effect in self._follower.trailing.list_effects(self._follower.judge, self._follower.web):
             if name == self._follower.web:
                 results.add_note_once(_describe_late_effect(effect))
             else:

@@ -138,7 +138,7 @@ class WebKiller(Crasher):
     def _kill_paused_server(self, point: CrashPoint, probe: Probe) -> None:
         server = self._find_paused_server(point)
         # Each of the server's processes may load the agent only during its first request.
-        if not self._judge.has_recorded_up_to(probe, cast("NextEffect", point.effect)):
+        if not self._judge.gaps.has_recorded_up_to(probe, cast("NextEffect", point.effect)):
             raise Unrecorded(_("el servidor web no registró los efectos anteriores a este"))
         probe.mark_crash()
         if self._judge.is_crowded(probe):

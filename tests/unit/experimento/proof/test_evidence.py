@@ -4,7 +4,7 @@ import pytest
 
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
 from experimento.causes.trials import Trial
-from experimento.proof.effects import commits_after_publication
+from experimento.proof.gaps import commits_after_publication
 from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow
 from experimento.proof.recording import WEB, OwnedEffect, Recording
 from experimento.proof.sending import LockedOut, RateLimited, Refused, Reply, Unreachable

@@ -1,0 +1,150 @@
+"""Find the operations of a baseline at which a fault is injected."""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cache
+from typing import NamedTuple
+
+from celery_accounting.effects.record import EffectKind, Operation
+from celery_accounting.event import Kind
+from experimento.journal.deliveries import Delivery
+from experimento.proof.baselines import Baseline
+from experimento.proof.comparison import Reference
+from experimento.proof.points import NextEffect
+from experimento.proof.probe import Probe
+from experimento.proof.recording import WEB, is_cache, list_effects, select_outside_tasks
+
+
+class _CompletedOperation(NamedTuple):
+    """The start and end records of an operation that changed something."""
+
+    start: Operation
+    end: Operation
+    occurrence: int  # 1 for its site's first operation in the run, 2 for the second, and so on
+
+
+class GapFinder:
+    """The places in one recorded request that every request has."""
+
+    def __init__(self, baseline: Baseline, reference: Reference) -> None:
+        self._baseline = baseline
+        self._reference = reference
+        self._is_stable = cache(reference.is_stable)
+
+    def list_task_gaps(self, run: Delivery) -> list[NextEffect]:
+        """Return the effects to crash a task before. Skip its first, and Celery's own publications for a canvas."""
+        probe = self._baseline.probe
+        has_canvas = any(event.kind == Kind.EXPECTS and event.task == run.task for event in probe.events)
+
+        def is_gap(operation: Operation, earlier: Sequence[Operation]) -> bool:
+            effect = operation.effects[0]
+            is_published_by_celery = has_canvas and effect.kind is EffectKind.PUBLISH and not effect.is_by_application
+            return bool(earlier) and not is_published_by_celery
+
+        return self._list_gaps(run.name, _select_run_operations(probe, run), is_gap)
+
+    def list_web_gaps(self) -> list[NextEffect]:
+        """Return the effects before which the web server is to be crashed: those after a change or the response."""
+        probe = self._baseline.probe
+
+        def is_gap(operation: Operation, earlier: Sequence[Operation]) -> bool:
+            if is_cache(operation):
+                return False
+            is_after_response = probe.operations.index(operation) >= probe.operations_before_response
+            return is_after_response or not all(map(is_cache, earlier))
+
+        return self._list_gaps(WEB, self._baseline.web_operations, is_gap)
+
+    def _list_gaps(
+        self, owner: str, records: Sequence[Operation], is_gap: Callable[[Operation, Sequence[Operation]], bool]
+    ) -> list[NextEffect]:
+        """Return the effects to crash before. `is_gap` gets an operation and the operations completed before it.
+
+        Only the sites that every request has equally often count. Of a site that repeats, as in a loop, only the first
+        and the last occurrence count.
+        """
+        completed = [
+            operation
+            for operation in _pair_starts_with_ends(records)
+            if self._is_stable(owner, operation.end.effects[0].site)
+        ]
+        sites = [operation.start.effects[0].site for operation in completed]
+        gaps = []
+        for index in _list_first_and_last_indexes(sites):
+            earlier = [operation.end for operation in completed[:index]]
+            if is_gap(completed[index].start, earlier):
+                gaps.append(self._describe_gap(completed[index], earlier))
+        return gaps
+
+    def _describe_gap(self, operation: _CompletedOperation, earlier: Sequence[Operation]) -> NextEffect:
+        effect = operation.start.effects[0]
+        records = (operation.start, operation.end)  # the end lacks a first statement that changed no row
+        return NextEffect(
+            effect.kind,
+            effect.target,
+            effect.where,
+            effect.site,
+            follows_lock=bool(earlier) and all(map(_sets_key, earlier)),
+            occurrence=operation.occurrence,
+            number=len(earlier) + 1,
+            follows_early_publication=any(commits_after_publication(record, earlier) for record in records),
+            caller=self._reference.find_caller(effect),
+            own_line=effect.own_line,
+        )
+
+    def has_recorded_up_to(self, probe: Probe, gap: NextEffect) -> bool:
+        """Return whether a paused web request recorded every effect before a gap. A late agent misses early ones."""
+        ends = [operation for operation in self._baseline.web_operations if operation.has_ended]
+        usual_sites = [operation.effects[0].site for operation in ends if operation.effects]
+        stable_sites = [site for site in usual_sites if self._is_stable(WEB, site)]
+        recorded_sites = {effect.site for effect in list_effects(select_outside_tasks(probe.operations))}
+        return recorded_sites.issuperset(stable_sites[: gap.number - 1])
+
+
+def commits_after_publication(operation: Operation, earlier: Iterable[Operation]) -> bool:
+    """Return whether an operation commits a write that was pending when one of the `earlier` published a task.
+
+    Tables are compared, not sites: an ORM's change is made on one line, and its statement is sent from another.
+    """
+    pending_tables: set[str] = set()
+    for other in earlier:
+        pending_tables -= _list_tables(other)
+        if other.uncommitted:
+            pending_tables.add(other.uncommitted.target)
+    return not pending_tables.isdisjoint(_list_tables(operation))
+
+
+def _list_tables(operation: Operation) -> set[str]:
+    return {effect.target for effect in operation.effects if effect.kind is EffectKind.SQL}
+
+
+def _select_run_operations(probe: Probe, run: Delivery) -> list[Operation]:
+    """Return the operations of one attempt of a task."""
+    operations = [operation for operation in probe.operations if operation.task == run.task]
+    # No earlier attempt is missing here, since each has at least published its retry.
+    run_ids = list(dict.fromkeys(operation.run for operation in operations))
+    attempt_ids = run_ids[run.attempt - 1 : run.attempt]
+    return [operation for operation in operations if operation.run in attempt_ids]
+
+
+def _pair_starts_with_ends(records: Sequence[Operation]) -> Iterator[_CompletedOperation]:
+    """Pair the start of each operation with its end. One that changed nothing is counted, but not yielded."""
+    starts = [record for record in records if record.effects and not record.has_ended]
+    ends = {(record.process, record.number): record for record in records if record.effects and record.has_ended}
+    occurrences = Counter[str]()
+    for start in starts:
+        site = start.effects[0].site
+        occurrences[site] += 1
+        if end := ends.get((start.process, start.number)):
+            yield _CompletedOperation(start, end, occurrences[site])
+
+
+def _list_first_and_last_indexes(sites: Sequence[str]) -> list[int]:
+    """Return where each site occurs first and last: `a a a b` gives 0, 2 and 3."""
+    last_indexes = {site: index for index, site in enumerate(sites)}
+    first_indexes = [sites.index(site) for site in last_indexes]
+    return sorted({*first_indexes, *last_indexes.values()})
+
+
+def _sets_key(operation: Operation) -> bool:
+    return all(effect.kind is EffectKind.REDIS and "SET" in effect.target.split()[0] for effect in operation.effects)
