@@ -1,12 +1,16 @@
 """Ask the user yes or no."""
 
 import os
+import select
 import sys
+import time
 
 import click
 
 from comun.config.settings import variable
 from comun.i18n.language import _
+
+_KEY_POLL_INTERVAL = 0.05  # seconds
 
 
 def is_attended() -> bool:
@@ -19,7 +23,24 @@ def is_attended() -> bool:
         return True
 
 
-def ask_yes_or_no(question: str) -> bool:
-    """The default is no. Raises click.Abort on Ctrl-C or at the end of the input."""
-    answer: str = click.prompt(" ".join((question, _("[s/N]"))), default="n", show_default=False)
+def ask_yes_or_no(question: str, *, timeout: float | None = None) -> bool:
+    """The default is no, also after `timeout` seconds. Raises click.Abort on Ctrl-C or at the end of the input."""
+    click.echo(" ".join((question, _("[s/N]"))) + ": ", nl=False)
+    if timeout is not None and not _wait_for_input(timeout):
+        click.echo("n")
+        return False
+    answer: str = click.prompt("", default="n", show_default=False, prompt_suffix="")
     return answer.strip().lower() in _("s si sí").split()
+
+
+def _wait_for_input(seconds: float) -> bool:
+    """Return whether the user answers in time."""
+    if sys.platform == "win32":  # there, `select` takes only sockets
+        import msvcrt  # noqa: PLC0415
+
+        deadline = time.monotonic() + seconds
+        while not msvcrt.kbhit() and time.monotonic() < deadline:
+            time.sleep(_KEY_POLL_INTERVAL)
+        return bool(msvcrt.kbhit())
+    readable, _writable, _failed = select.select([sys.stdin], [], [], seconds)
+    return bool(readable)

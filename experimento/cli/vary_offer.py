@@ -19,6 +19,8 @@ from experimento.system.reading import System, read_system
 from experimento.system.request_fields import RequestField, format_names
 from experimento.system.suite import make_variable_lookup
 
+_ANSWER_TIMEOUT = 30.0  # seconds; a script may run at a terminal that nobody watches
+
 
 def list_offered_fields(system: System) -> list[RequestField]:
     """Return a file's likely fields, unless it already says what to vary."""
@@ -70,7 +72,7 @@ def _ask_to_vary(fields: Sequence[RequestField]) -> bool:
     names = format_names(fields)
     make_reporter().missing(_("Puede que la aplicación acepte solo una vez cada valor de: {fields}.", fields=names))
     try:
-        return is_attended() and ask_yes_or_no(_("¿Variarlos, y probarlo con dos peticiones?"))
+        return is_attended() and ask_yes_or_no(_("¿Variarlos, y probarlo con dos peticiones?"), timeout=_ANSWER_TIMEOUT)
     except click.Abort as exc:
         if not isinstance(exc.__context__, EOFError):
             raise
