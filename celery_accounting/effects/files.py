@@ -37,9 +37,16 @@ class _OpenCall(NamedTuple):
     instruction: int
 
 
+class _Opening(NamedTuple):
+    """The opening of a file for writing."""
+
+    effect: Effect
+    run: Run | None  # the run whose own code opened it; None for an import
+
+
 _temporary: set[str] = set()  # the files and directories that `tempfile` made
-_opened: dict[str, Effect] = {}  # the files opened for writing since a run last started
-_held: dict[int, tuple[os.stat_result, Effect]] = {}  # the files that stay open across runs, by descriptor
+_opened: dict[str, _Opening] = {}  # the files opened for writing since a run last started
+_held: dict[int, tuple[os.stat_result, _Opening]] = {}  # the files that stay open across runs, by descriptor
 _latest_open: ContextVar[_OpenCall | None] = ContextVar("latest_open", default=None)
 
 
@@ -70,11 +77,16 @@ def _on_open_for_writing(path: str, mode: str | None, flags: int) -> Intent | No
     caller = Caller(origin, RECORDER.read_digests())
     effect = _make_effect(caller, path, _judge_open(path, flags), is_append=bool(flags & os.O_APPEND))
     if len(_opened) < _MAX_OPENED:
-        _opened[path] = effect
+        _opened[path] = _Opening(effect, None if origin.is_background else _find_only_run())
     if origin.is_background:
         _watch_new_file(path, flags)
         return None
     return _make_intent([effect], partial(_can_open, path, flags))
+
+
+def _find_only_run() -> Run | None:
+    runs = RUNS.find()
+    return runs[0] if len(runs) == 1 else None
 
 
 def _on_rename(source: Any, destination: Any, source_directory: int, destination_directory: int) -> Intent | None:
@@ -132,31 +144,33 @@ def watch_held_files(run: Run) -> None:
     """Arrange to record, when a run ends, its writes to files that were open before it began."""
     if _opened:
         _update_held_files()
-    for descriptor, (held_info, effect) in list(_held.items()):
+    for descriptor, (held_info, opening) in list(_held.items()):
         info = _stat(descriptor)
         if info and os.path.samestat(info, held_info):
-            run.at_end[descriptor] = partial(_check_held_file, run, descriptor, info, effect)
+            is_another_runs = opening.run is not run and opening.run in RUNS.running
+            check = _check_if_still_open if is_another_runs else _check_held_file
+            run.at_end[descriptor] = partial(check, run, descriptor, info, opening.effect)
         else:  # it has been closed
             _held.pop(descriptor, None)
 
 
 def _update_held_files() -> None:
     """Move the files that are still open from `_opened` to `_held`, except stdout and stderr. Drop the rest."""
-    effect_by_inode = {}
+    opening_by_inode = {}
     while _opened:
-        path, effect = _opened.popitem()
+        path, (effect, run) = _opened.popitem()
         if info := _stat(path):
             unsure_write = Effect(effect.kind, effect.target, effect.stack[:1], Action.UNSURE)
-            effect_by_inode[info.st_dev, info.st_ino] = unsure_write
-    if not effect_by_inode:
+            opening_by_inode[info.st_dev, info.st_ino] = _Opening(unsure_write, run)
+    if not opening_by_inode:
         return
     for descriptor in _STDOUT_AND_STDERR:
         if info := _stat(descriptor):
-            effect_by_inode.pop((info.st_dev, info.st_ino), None)
+            opening_by_inode.pop((info.st_dev, info.st_ino), None)
     for descriptor in _list_descriptors():
         info = _stat(descriptor)
-        if info and (info.st_dev, info.st_ino) in effect_by_inode:
-            _held[descriptor] = (info, effect_by_inode[info.st_dev, info.st_ino])
+        if info and (info.st_dev, info.st_ino) in opening_by_inode:
+            _held[descriptor] = (info, opening_by_inode[info.st_dev, info.st_ino])
 
 
 def _list_descriptors() -> list[int]:
@@ -173,6 +187,13 @@ def _check_held_file(run: Run, descriptor: int, before: os.stat_result, effect: 
         RECORDER.note(effect, run)
 
 
+def _check_if_still_open(run: Run, descriptor: int, before: os.stat_result, effect: Effect) -> None:
+    """Check a file that a concurrent task opened. If it is closed by now, it was only that task's."""
+    after = _stat(descriptor)
+    if after and os.path.samestat(before, after):
+        _check_held_file(run, descriptor, before, effect)
+
+
 def _watch_new_file(path: str, flags: int) -> None:
     """Check a file when the running tasks end. A module that a task imports may keep it open."""
     info = None if flags & os.O_TRUNC else _stat(path)
@@ -187,9 +208,9 @@ def _check_new_file(run: Run, path: str, initial_size: int) -> None:
     info = _stat(path)
     if not info or info.st_size == initial_size:
         return
-    for held_info, effect in list(_held.values()):
+    for held_info, opening in list(_held.values()):
         if os.path.samestat(held_info, info):
-            RECORDER.note(effect, run)
+            RECORDER.note(opening.effect, run)
 
 
 def _describe_changes(changes: list[tuple[str, Action]], will_succeed: Callable[[], bool]) -> Intent | None:

@@ -75,6 +75,24 @@ def test_the_oldest_python_and_celery_record_the_same(bench, old_python, pool):
     check_pool(bench, pool, old_python)
 
 
+def test_a_file_that_a_concurrent_task_opens_and_closes_is_only_its_effect(bench):
+    bench.start_worker("-P", "threads", "-c", "2")
+    body = """
+if not os.path.exists("a.txt"):
+    with open("a.txt", "a") as file:
+        both.wait(60)
+        file.write("a")
+else:
+    both.wait(60)
+both.wait(60)
+"""
+    module = bench.write(body, SETUP + "both = threading.Barrier(2)")
+    writer = bench.send(module)
+    wait_until((bench.folder / "a.txt").exists, 60)
+    bystander = bench.send(module)
+    assert [summarise(bench.finish(sent)[1]) for sent in (writer, bystander)] == ["file add", ""]
+
+
 def test_a_thread_of_no_task_is_unseen_in_each_task_that_it_may_serve(bench):
     bench.start_worker("-P", "threads", "-c", "2")
     body = "both.wait(20); jobs.put(1); jobs.join(); both.wait(20)"
