@@ -16,9 +16,10 @@ from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-from celery_accounting import pause
+from celery_accounting import faults, pause
 from celery_accounting.effects import loaded_files
 from celery_accounting.effects.digests import Digests
+from celery_accounting.effects.injection import Injection, find_injection
 from celery_accounting.effects.origin import Origin, find_origin
 from celery_accounting.effects.record import SUFFIX, Action, Effect, EffectKind, Operation, compose
 from celery_accounting.effects.runs import OUTSIDE_TASKS, RUNS, Run, current_run
@@ -43,6 +44,9 @@ Conclude = Callable[[Any, "BaseException | None"], Sequence[Effect]]
 
 in_watched_call: ContextVar[bool] = ContextVar("in_watched_call", default=False)
 """Whether a watched call is in progress. The sockets and drivers that it uses are then not reported."""
+
+current_injection: ContextVar[Injection | None] = ContextVar("current_injection", default=None)
+"""The fault of the watched call in progress, for the layer below it that talks to the server."""
 
 
 class Intent(NamedTuple):
@@ -77,7 +81,8 @@ class Caller(NamedTuple):
 class OpenOperation:
     """An operation whose start record is written."""
 
-    def __init__(self, number: int, run: Run, intent: Intent) -> None:
+    def __init__(self, number: int, run: Run, intent: Intent, injection: Injection | None) -> None:
+        self.injection = injection  # the fault that its watcher has to inject
         self._number = number
         self._run = run
         self._intent = intent
@@ -88,6 +93,8 @@ class OpenOperation:
         if self._has_ended:
             return
         self._has_ended = True
+        if self.injection:
+            self.injection.close()
         effect, conclude, uncommitted = self._intent
         effects = guard(conclude, result, error) if conclude else [effect]
         if effects is None:  # `conclude` failed
@@ -114,6 +121,7 @@ class _Paths(NamedTuple):
     sources: str
     lease: str
     pause_request: str
+    fault_request: str
 
 
 class Recorder:
@@ -170,7 +178,7 @@ class Recorder:
         number = next(self._numbers)
         run.last_effect = intent.effect
         guard(self.write, number, run, [intent.effect], intent.uncommitted, has_ended=False)
-        return OpenOperation(number, run, intent)
+        return OpenOperation(number, run, intent, guard(self._find_injection, intent.effect, run, number))
 
     def record(self, intent: Intent | None) -> None:
         """Write both records of an operation whose end cannot be seen."""
@@ -280,6 +288,11 @@ class Recorder:
         if is_requested:
             self._pauses.pause_before_effect(run.task, effect.site)
 
+    def _find_injection(self, effect: Effect, run: Run, number: int) -> Injection | None:
+        if not (os.access(self._get_paths().fault_request, os.F_OK) and self._stat_lease()):
+            return None
+        return find_injection(self.folder, run, effect.site, self.process, number)
+
     def _limit_size(self, path: str) -> None:
         """Remove the file if it is too large and no proof is reading it."""
         with suppress(FileNotFoundError):
@@ -311,6 +324,7 @@ class Recorder:
                 sources=str(folder / f"{host}{loaded_files.SUFFIX}"),
                 lease=str(folder / pause.LEASE),
                 pause_request=str(pause.get_path(folder, pause.EFFECT, "request")),
+                fault_request=str(pause.get_path(folder, faults.FAULT, "request")),
             )
         return self._paths[key]
 

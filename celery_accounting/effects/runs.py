@@ -20,6 +20,7 @@ class Run:
         self.id = os.urandom(6).hex() if task else ""
         self.read_paths: set[str] = set()  # the files that it has opened for reading
         self.last_effect: object = None  # the first effect of its latest operation
+        self.fault_matches = 0  # how many of its operations had the site of the requested fault
         self.row_memory: Any = None  # its `RequestMemory`, once it has observed rows
         self.at_end: dict[object, Callable[[], None]] = {}  # callbacks that record its last effects
 

@@ -45,7 +45,7 @@ def plan_crashes(
 
 def plan_web_crashes(process: str, gaps: Sequence[NextEffect]) -> list[CrashPoint]:
     """Return the crashes of the web server's `[[process]]`, before each of these effects."""
-    trials = [trial for trial in Trial if trial.hits_web]
+    trials = [trial for trial in Trial if trial.hits_web and trial.is_crash]
     points = []
     for gap in gaps:
         points += [CrashPoint(process, CrashStep.EFFECT, trial, process=process, effect=gap) for trial in trials]
@@ -126,7 +126,7 @@ def _list_task_trials(situation: Situation) -> Iterator[Trial]:
     """Yield the kinds of fault that can hit a task in this situation."""
     for trial in Trial:
         steps = [CrashStep(code) for code in trial.spec.steps]  # raises ValueError for a misspelled code
-        if situation.step in steps and not trial.hits_web and trial.spec.is_possible(situation):
+        if situation.step in steps and trial.is_crash and not trial.hits_web and trial.spec.is_possible(situation):
             yield trial
 
 

@@ -54,6 +54,7 @@ OUTCOME_TITLES = {
     CrashOutcome.RAN_TWICE: N_("ejecutada dos veces"),
     CrashOutcome.UNKNOWN: N_("desconocido"),
     CrashOutcome.HELD: N_("retenida"),
+    CrashOutcome.NOTED: N_("nota"),
     CrashOutcome.ONCE: N_("una sola vez"),
 }
 
