@@ -5,8 +5,8 @@ They are in the journal's folder, and count only under the opt-in and the lease 
 - `pause-fault.request` holds a `FaultRequest`. A task's fault hits only that task and its descendants. A web
   server's fault hits only the request whose `HEADER` has the token.
 - `pause-fault.log` gets one `FaultEvent` for each thing that an agent does about it.
-- `pause-rerun.request` holds the id of the task that was last paused as `reserved`. Its worker then
-  publishes the same message again, once.
+- `pause-rerun.request` holds `{"task": ID}`, for the task that was last paused as `reserved`. Its worker claims
+  the file, and publishes the same message again, once.
 """
 
 from __future__ import annotations
