@@ -71,7 +71,7 @@ class EffectKind(_StrEnum):
     # The target is the masked path: `invoices/*.pdf`. Audit events replace a watcher.
     FILE = "file"
     # The target is the task's name.
-    PUBLISH = "publish", {"kombu.messaging": "celery.watch_producer"}
+    PUBLISH = "publish", {"kombu.messaging": "celery.watch_producer", "amqp.channel": "celery.watch_amqp"}
 
     # The unseen kinds: the agent knows that something was used, but not what that changed.
     DRIVER = "driver"  # the module of a driver that is not watched, such as `psycopg2`
