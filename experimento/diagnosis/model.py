@@ -58,17 +58,24 @@ class DiagnosisReport:
     risks: tuple[Risk, ...]
     notes: tuple[Fact, ...] = ()  # limits of the evidence; `risk_text.NOTES` has the sentences
     proofs: tuple[Proof, ...] = ()
-    is_proved: bool = False  # made with `--prove`
+    is_proved: bool = False  # made with `--prove` or `--errors`
     version: int = VERSION
     patch: Patch = field(default_factory=Patch)
     unexamined: tuple[Fact, ...] = ()  # `patch_text.SENTENCES` has the sentences
     names: Mapping[str, str] = field(default_factory=dict)  # the application's spelling of settings, where it differs
-    crashes: tuple[CrashRow, ...] = ()
+    crashes: tuple[CrashRow, ...] = ()  # also the injected errors
     acceptances: tuple[Acceptance, ...] = ()
     effects: int = 0  # that the agent recorded in one request
     request_effects: tuple[RequestEffect, ...] = ()  # the same effects in order, to draw the request
     sources: tuple[SourceExcerpt, ...] = ()  # the application's code around the lines of the findings
     unmatched: tuple[Fact, ...] = ()  # the file's entries that match nothing; `unmatched.SENTENCES` has the sentences
+    with_errors: bool = False  # its proof was asked to make effects fail
+    is_errors_only: bool = False  # made with `--errors` and without `--prove`
+    hanging_calls: tuple[RequestEffect, ...] = ()  # the calls with no timeout, in tasks with no time limit
+
+    @property
+    def with_crashes(self) -> bool:
+        return self.is_proved and not self.is_errors_only
 
     @property
     def accepted_causes(self) -> set[Diagnosis]:
@@ -128,7 +135,7 @@ def judge_risks(report: DiagnosisReport) -> list[RiskVerdict]:
     for risk in report.risks:
         matches = [pair for pair in unmatched if choose_risk(pair[1], report.risks) is risk]
         unmatched = [pair for pair in unmatched if pair not in matches]
-        state = judge_untriggered_cause(report, risk.diagnosis) if report.is_proved else RiskState.PREDICTED
+        state = judge_untriggered_cause(report, risk.diagnosis) if report.with_crashes else RiskState.PREDICTED
         state = RiskState.OBSERVED if risk.diagnosis.cause.is_observed else state
         verdicts.append(RiskVerdict(risk.diagnosis, RiskState.DEMONSTRATED if matches else state, risk, matches))
     verdicts += _judge_unpredicted(unmatched)

@@ -29,10 +29,10 @@ from experimento.diagnosis.model import (
 from experimento.diagnosis.patch_text import describe_patch
 from experimento.diagnosis.ranking import RankedFinding, rank_findings
 from experimento.diagnosis.risk_text import (
-    NOTES,
     STATES,
     explain_risk,
     explain_test_outcome,
+    format_note,
     format_setting,
     format_task_names,
     is_patched,
@@ -316,7 +316,7 @@ def format_proof(proof: Proof) -> str:
 
 def _list_notes(report: DiagnosisReport) -> list[str]:
     errors = [f"`{proof.fault}`: {format_proof(proof)}" for proof in report.proofs if proof.error]
-    return [*(format_setting(note, NOTES) for note in report.notes), *errors]
+    return [*(format_note(report, note) for note in report.notes), *errors]
 
 
 def _describe_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> VerdictText:

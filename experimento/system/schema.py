@@ -98,6 +98,8 @@ class Application(Table):
     """Tasks that belong to no request, such as Celery beat tasks."""
     ignore_effects: Effects = ()
     """Effects that the proof does not compare, each as a kind and a target (`sql audit`), or a whole kind."""
+    errors: bool = False
+    """Whether `diagnose --prove` also makes each effect fail, as `--errors` does."""
     longest: Time = 600.0
     """Maximum duration of a task."""
     consumer_timeout: Time = 1800.0
