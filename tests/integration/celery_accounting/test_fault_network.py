@@ -25,7 +25,7 @@ def attempt(call):
         return call(*json.loads(pathlib.Path("arguments").read_text()))
     except Exception as exc:
         error, chain = exc, []
-    while error:
+    while error and not isinstance(error, ssl.SSLWantReadError):  # anyio waits for TLS data inside its handler
         chain.append(f"{type(error).__module__}.{type(error).__name__}")
         error = error.__cause__ or error.__context__
     return chain
@@ -111,7 +111,9 @@ def cut_answer(target, request_end, *, is_silent=False):
                         server.sendall(data)
                     elif not sent.lower().endswith(request_end):
                         self.request.sendall(data)
-                    elif not is_silent:
+                    else:
+                        if is_silent:
+                            self.request.recv(1)  # until the client gives up
                         return
 
     with socketserver.TCPServer(("127.0.0.1", 0), Relay) as proxy:
@@ -159,7 +161,7 @@ def test_a_lost_answer_looks_like_one_that_a_proxy_drops(bench, client, scheme, 
 def test_a_caller_with_a_timeout_gets_it_without_waiting(bench, client):
     case = Case(bench, CLIENTS[client], bench.constants["URL"], LONG)
     chain, effects = case.fail("answer_lost")
-    assert "builtins.TimeoutError" in chain
+    assert {"builtins.TimeoutError", "socket.timeout"} & set(chain)  # the second is Python 3.9's
     assert effects == case.effects
 
 

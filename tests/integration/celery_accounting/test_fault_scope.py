@@ -43,6 +43,11 @@ def send(bench, name, *arguments, path="/", **options):
     return bench.client.send_task(name, [bench.constants["URL"] + path, *arguments], **options)
 
 
+def start(bench, name, *arguments, **options):
+    """Send a task and return its id. An unread result would look for the stopped backend when it is collected."""
+    return send(bench, name, *arguments, ignore_result=True, **options).id
+
+
 def record_effect(bench, name, *arguments, **options):
     sent = send(bench, name, *arguments, **options)
     sent.get(60)
@@ -79,7 +84,7 @@ def test_a_retry_runs_at_once_and_passes(bench, task, call, delay):
 @pytest.mark.parametrize("way", ["retry", "enqueue"])
 def test_a_permanent_fault_ends_after_so_many_runs(bench, task, way):
     bench.request_fault(task, record_effect(bench, "charge").site, is_permanent=True)
-    send(bench, "charge", way, task_id=task)
+    start(bench, "charge", way, task_id=task)
     wait_until(lambda: bench.calls, 120)
     assert list_kinds(bench) == ["injected", "hurried"] * faults.MAX_ATTEMPTS + ["passed"]
 
@@ -120,15 +125,15 @@ def test_a_damaged_request_does_nothing(bench, task, damage):
 def test_reminders_and_the_retries_of_other_tasks_keep_their_delay(bench, task):
     bench.request_fault(task, "")
     bench.calls.clear()
-    other = send(bench, "charge", path="/status/500")
+    other = start(bench, "charge", path="/status/500")
     send(bench, "remind", task_id=task).get(60)
-    wait_until(lambda: count_events(bench, other.id, "received") == 2, 60)
+    wait_until(lambda: count_events(bench, other, "received") == 2, 60)
     assert (list_kinds(bench), len(bench.calls)) == ([], 1)
 
 
 def test_an_endless_retry_is_hurried_only_so_often(bench, task):
     bench.request_fault(task, "")
-    send(bench, "charge", path="/status/500", task_id=task)
+    start(bench, "charge", path="/status/500", task_id=task)
     wait_until(lambda: count_events(bench, task, "retried") > MAX_HURRIED, 120)
     assert list_kinds(bench) == ["hurried"] * MAX_HURRIED
     assert {path.stat().st_mode & 0o777 for path in bench.journal.glob("pause-fault.[hl]*")} == {0o600}
@@ -139,7 +144,7 @@ def test_a_held_message_is_published_again_on_request(bench, task, options):
     bench.calls.clear()
     pause.get_path(bench.journal, pause.RESERVED, "request").write_text('{"name": "loop"}')
     successor = bench.client.signature("backoff", [bench.constants["URL"] + "/next"], immutable=True)
-    send(bench, "loop", 1, task_id=task, queue="other", chain=[successor], **options)
+    start(bench, "loop", 1, task_id=task, queue="other", chain=[successor], **options)
     claim = pause.get_path(bench.journal, pause.RESERVED, "claim")
     wait_until(claim.exists, 60)
     claim.unlink()
