@@ -131,6 +131,10 @@ def describe_noted_error(row: CrashRow) -> str:
             return ngettext("se rinde tras {n} intento", "se rinde tras {n} intentos", attempts, n=count(attempts))
         case ErrorResult(ErrorOutcome.RECORDED):
             return _("el código captura el error y registra el fallo")
+    return _describe_visible_failure(row)
+
+
+def _describe_visible_failure(row: CrashRow) -> str:
     if not row.effects:
         return _("informa de un fallo, aunque todos sus efectos ocurrieron")
     if row.point.trial.hits_web:
