@@ -24,7 +24,7 @@ from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.inspection import inspect_settings, read_current_workers
 from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_code
 from experimento.diagnosis.ranking import list_places
-from experimento.diagnosis.risk_text import format_task_names
+from experimento.diagnosis.risk_text import format_proof, format_task_names
 from experimento.diagnosis.source import read_excerpts
 from experimento.diagnosis.unmatched import SeenEffects, check_effect_names
 from experimento.discovery.repetition import warn_of_fixed_addresses
@@ -160,7 +160,7 @@ def command(
         return _add_sources(described, replace(proved, unmatched=unmatched))
 
     request = ProofRequest(
-        rate, seconds, is_explicit, causes, max(map(float, holds), default=0.0), render.format_proof, tasks,
+        rate, seconds, is_explicit, causes, max(map(float, holds), default=0.0), format_proof, tasks,
         on_request=inspect_again,
         on_row=lambda: _save(add_results(Fact("interrupted")), earlier, folder),  # in case this process is killed
         with_crashes=prove,

@@ -7,6 +7,7 @@ from enum import Enum
 from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.findings import OUTCOMES, RETRIED, Finding
 from experimento.causes.model import Fact
+from experimento.causes.trials import Trial
 from experimento.diagnosis.patch import Patch
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.exits import Exit
@@ -14,7 +15,9 @@ from experimento.proof.points import CrashRow, RequestEffect
 from experimento.proof.under_load import Proof, summarize_crashes
 
 VERSION = 1
+ENDED_EARLY = ("interrupted", "proof_aborted", "application_broken")  # notes
 UNCRASHED = ("not_crashed", "not_planned")  # the notes that list tasks
+NO_WEB_ERRORS = frozenset({"unmarked_web", "no_web_errors"})  # in `unexamined`
 ENDED_UNCOMMITTED = "ended_uncommitted"  # in `unexamined`: only ended processes published a task before its commit
 
 
@@ -44,6 +47,12 @@ class Acceptance:
     has_occurred: bool = False  # the task had this outcome, covered or not
     before: tuple[str, ...] = ()
     changes: tuple[str, ...] = ()
+    errors: tuple[str, ...] = ()  # the effects that fail; a table without them is about crashes
+
+    @property
+    def gaps(self) -> tuple[str, ...]:
+        """The effects at which its faults come. A table that names any adds up with no other."""
+        return self.errors or self.before
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +87,25 @@ class DiagnosisReport:
         return self.is_proved and not self.is_errors_only
 
     @property
+    def crash_rows(self) -> list[CrashRow]:
+        """The crashes, and the request without a fault."""
+        return [row for row in self.crashes if not row.point.fault]
+
+    @property
+    def error_rows(self) -> list[CrashRow]:
+        return [row for row in self.crashes if row.point.fault]
+
+    def has_tried_all(self, table: Acceptance) -> bool:
+        """Return whether the proof made every fault that a table could cover."""
+        if self.is_partial:
+            return False
+        if not table.errors:
+            return len(self.crash_rows) > 1
+        has_omissions = any(fact.code in (*NO_WEB_ERRORS, "uninjectable") for fact in self.unexamined)
+        tried_tasks = {row.point.task for row in self.error_rows}
+        return table.task in tried_tasks if has_omissions else bool(tried_tasks)
+
+    @property
     def accepted_causes(self) -> set[Diagnosis]:
         """The causes of the accepted risks and of the accepted harm."""
         return {cause for table in self.acceptances for cause in (*table.risks, *table.causes)}
@@ -94,9 +122,7 @@ class DiagnosisReport:
     @property
     def is_partial(self) -> bool:
         """Whether its proof ended early, or left out a task."""
-        return any(
-            note.code in ("interrupted", "proof_aborted", "application_broken", *UNCRASHED) for note in self.notes
-        )
+        return any(note.code in (*ENDED_EARLY, *UNCRASHED) for note in self.notes)
 
 
 class RiskState(Enum):
@@ -183,7 +209,10 @@ def _list_findings(proof: Proof) -> list[Finding]:
 
 def judge_untriggered_cause(report: DiagnosisReport, diagnosis: Diagnosis) -> RiskState:
     """Return the state of a cause for which no fault produced a finding."""
-    proofs = [proof for proof in report.all_proofs if proof.trial is diagnosis.cause.trial and not proof.error]
+    trials = [diagnosis.cause.trial]
+    if diagnosis.cause.trial.spec.is_error:  # a view has the same causes as a task
+        trials = [trial for trial in Trial if trial.spec.is_error]
+    proofs = [proof for proof in report.all_proofs if proof.trial in trials and not proof.error]
     if not proofs:
         return RiskState.UNTRIED
     return RiskState.UNDECIDED if any(_is_undecided(proof, diagnosis) for proof in proofs) else RiskState.NOT_SEEN

@@ -19,6 +19,7 @@ from experimento.output.document import (
     Text,
     Untrusted,
 )
+from experimento.proof.under_load import COUNTS, Proof
 
 _LONGEST = 4_000  # characters of a sentence
 NOTES = {
@@ -113,6 +114,15 @@ STATES = {
     RiskState.PREDICTED: N_("Riesgo"),
     RiskState.NOT_SEEN: N_("No visto"),
 }
+COLUMNS = {
+    "accepted": N_("Aceptadas"),
+    "done": N_("Hechas"),
+    "failed": N_("Fallidas"),
+    "lost": N_("Perdidas"),
+    "duplicated": N_("Duplicadas"),
+    "pending": N_("En curso"),
+    "unknown": N_("Sin saberse"),
+}
 _MAX_NAMES = 5  # tasks named per risk
 
 
@@ -173,3 +183,15 @@ def explain_test_outcome(report: DiagnosisReport, risk: Risk, state: RiskState) 
     if faults or report.is_interrupted:  # the file may well have the process
         return _("No se pudo inyectar {faults}.", faults=faults) if faults else _(NOTES["interrupted"])
     return _(trial.spec.untried_hint)
+
+
+def format_proof(proof: Proof) -> str:
+    """Summarise one fault in a line."""
+    if proof.error:
+        return _("no se pudo hacer: {why}", why=clean(proof.error, 500))
+    counts = ", ".join(
+        f"{_(COLUMNS[name]).lower()}: {count(number)}"
+        for name in COUNTS
+        if (number := proof.counts.get(name, 0)) or name == "accepted"
+    )
+    return _("{counts}, rechazadas: {n}", counts=counts, n=count(proof.refused)) if proof.is_mostly_refused else counts
