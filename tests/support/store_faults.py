@@ -4,11 +4,14 @@ import re
 import select
 import socket
 import socketserver
+import sys
 import textwrap
 import threading
 import uuid
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
+
+from tests.support.packaging import UV, run
 
 # `attempt(function)` returns a call's result, or its exception and the chain of causes.
 ATTEMPT = """
@@ -30,10 +33,9 @@ class _Relay(socketserver.BaseRequestHandler):
     def handle(self):
         with suppress(OSError), socket.create_connection(("127.0.0.1", self.server.target)) as upstream:
             peers = {self.request: upstream, upstream: self.request}
-            for peer in peers:
-                peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             poller = select.poll()
             for peer in peers:
+                peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 poller.register(peer, select.POLLIN)
             while True:
                 source = upstream if poller.poll()[0][0] == upstream.fileno() else self.request
@@ -84,6 +86,13 @@ def cutting_proxy(target):
             yield proxy
         finally:
             proxy.shutdown()
+
+
+def install_packages(bench, *requirements):
+    """Give the bench's later processes these packages, in place of the environment's."""
+    folder = bench.folder / "site-packages"
+    run(UV, "pip", "install", "--python", sys.executable, "--target", folder, *requirements)
+    bench.variables["PYTHONPATH"] += f":{folder}"
 
 
 class Outcome(NamedTuple):

@@ -6,9 +6,10 @@ from urllib.parse import urlsplit
 import kombu
 import pytest
 
+from tests.support import tls
 from tests.support.effects_bench import open_bench, summarise
 from tests.support.rabbitmq import rabbitmq
-from tests.support.store_faults import Case, cutting_proxy
+from tests.support.store_faults import Case, cutting_proxy, install_packages
 
 FAULTS = ["refused", "answer_lost"]
 CLIENT = """
@@ -51,19 +52,47 @@ def proxy(bench):
         yield proxy
 
 
-def make_case(bench, call, library="redis"):
-    setup = CLIENT.replace("redis", library)
+def make_case(bench, call, setup=CLIENT):
     return Case(bench, f"return attempt(lambda: {call})", setup, lambda: int(bench.redis.getdel("n") or 0))
 
 
 @pytest.mark.parametrize("call", INCREMENTS)
 @pytest.mark.parametrize("library", ["redis", pytest.param("valkey", marks=pytest.mark.elsewhere)])
 def test_each_attempt_fails_as_after_a_real_cut_and_counts_if_it_was_applied(bench, proxy, library, call):
-    case = make_case(bench, call, library)
+    check_increments(make_case(bench, call, CLIENT.replace("redis", library)), proxy)
+
+
+def check_increments(case, proxy):
     for fault in FAULTS:
         for is_permanent in (False, True):
             outcome = case.inject_like_proxy(proxy, b"INCR", fault, is_permanent=is_permanent)
             assert outcome.effects == case.clean.effects[:1] * outcome.stored
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("version", "pool"), [(4, "solo"), (5, "threads"), (6, "prefork"), (7, "solo"), (8, "gevent")])
+def test_other_clients_and_pools_fail_as_after_a_real_cut(tmp_path, version, pool):
+    with open_bench(tmp_path) as bench, cutting_proxy(urlsplit(bench.constants["REDIS"]).port) as proxy:
+        bench.constants["PROXY"] = proxy.port
+        old_celery = ["celery==5.3.*", "kombu==5.3.*"] if version < 6 else []  # kombu 5.7 needs redis-py 6.1
+        install_packages(bench, f"redis=={version}.*", *old_celery)
+        bench.start_worker("-P", pool, "-c", "1")
+        for call in INCREMENTS:
+            check_increments(make_case(bench, call), proxy)
+        case = Broker(bench, bench.variables["BROKER_URL"], proxy).make_case("publish()")
+        outcome = case.inject_like_proxy(proxy, b"marked", "answer_lost")
+        assert outcome.stored == len(outcome.effects) == 2
+
+
+@pytest.mark.elsewhere
+@pytest.mark.parametrize("call", ["client.incr('n')", "in_loop(lambda client: client.incr('n'))"])
+def test_an_encrypted_connection_is_cut_too(bench, proxy, tmp_path, call):
+    certificate, key = tls.certificate(tmp_path)
+    with tls.ended_here(certificate, key, proxy.target) as port:
+        setup = CLIENT.replace("PROXY", f"{port}, ssl=True, ssl_ca_certs={str(certificate)!r}")
+        outcome = make_case(bench, call, setup).inject("answer_lost", is_permanent=True)
+    assert outcome.result[0].startswith("redis.exceptions.ConnectionError")
+    assert outcome.stored == len(outcome.effects) == 3
 
 
 @pytest.mark.usefixtures("proxy")

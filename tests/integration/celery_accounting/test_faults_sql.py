@@ -10,7 +10,7 @@ import sqlalchemy
 from tests.support.effects_bench import open_bench
 from tests.support.mariadb import mariadb
 from tests.support.postgres import postgres
-from tests.support.store_faults import Case, CuttingProxy, cutting_proxy
+from tests.support.store_faults import Case, CuttingProxy, cutting_proxy, install_packages
 
 # Each library gives `write()` in autocommit mode, `commit()` of two rows, and `recover()`.
 LIBRARIES = {
@@ -47,13 +47,15 @@ import asyncio, sqlalchemy
 from sqlalchemy.ext.asyncio import create_async_engine
 async def add(rows, **options):
     async with create_async_engine(DATABASE, poolclass=sqlalchemy.NullPool, **options).begin() as connection:
-        for _ in range(rows): await connection.exec_driver_sql("INSERT INTO item (n) VALUES (1)")
+        for _ in range(rows):
+            await connection.execute(sqlalchemy.text("INSERT INTO item (n) VALUES (length(:w))"), {"w": "marked"})
 def write(): asyncio.run(add(1, isolation_level="AUTOCOMMIT"))
 def commit(): asyncio.run(add(2))
 """
 TRIGGERS = {"write": b"INSERT INTO item", "commit": b"(?<!AUTO)COMMIT(?!TED)"}
 FAULTS = ["refused", "answer_lost"]
 POSTGRES = "postgresql+psycopg"
+PACKAGES = {"mysql+mysqldb": "mysqlclient", "postgresql+asyncpg": "asyncpg"}  # the environment lacks them
 
 
 class Server(NamedTuple):
@@ -72,6 +74,7 @@ class Server(NamedTuple):
         POSTGRES,
         pytest.param("postgresql+psycopg2", marks=pytest.mark.elsewhere),
         pytest.param("mysql+pymysql", marks=pytest.mark.elsewhere),
+        pytest.param("mysql+mysqldb", marks=pytest.mark.slow),  # it needs a compiler and MariaDB's headers
     ],
 )
 def server(request, tmp_path_factory):
@@ -81,20 +84,21 @@ def server(request, tmp_path_factory):
         cutting_proxy(database.port) as proxy,
         open_bench(tmp_path_factory.mktemp("server")) as bench,
     ):
-        url = sqlalchemy.make_url(database.create_database()).set(drivername=request.param)
-        options = {"ssl_disabled": True} if is_mysql else {}  # the proxy has to read the statements
+        url = sqlalchemy.make_url(database.create_database()).set(drivername="mysql+pymysql" if is_mysql else POSTGRES)
+        options = {"ssl_disabled": True} if "pymysql" in request.param else {}  # the proxy reads the statements
         engine = sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool, connect_args=options)
         with engine.begin() as connection:
             connection.exec_driver_sql("CREATE TABLE item (id SERIAL PRIMARY KEY, n INTEGER)")
-        bench.constants |= {"DATABASE": str(url.set(port=proxy.port)), "OPTIONS": options}
+        bench.constants |= {"DATABASE": str(url.set(drivername=request.param, port=proxy.port)), "OPTIONS": options}
+        if request.param in PACKAGES:
+            install_packages(bench, PACKAGES[request.param])
         bench.start_worker("-P", "solo")
         yield Server(bench, proxy, engine)
 
 
 def assert_record_is_true(outcome):
-    assert [(effect.action, effect.rows, len(effect.changes)) for effect in outcome.effects] == [
-        ("add", 1, 1)
-    ] * outcome.stored
+    recorded = [(effect.action, effect.rows, len(effect.changes)) for effect in outcome.effects]
+    assert recorded == [("add", 1, 1)] * outcome.stored
 
 
 @pytest.mark.parametrize("fault", FAULTS)
@@ -150,10 +154,14 @@ def test_a_two_phase_commit_is_left_alone(server):
 
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("call", TRIGGERS)
-@pytest.mark.parametrize("server", [POSTGRES], indirect=True)
+@pytest.mark.parametrize(
+    "server", [POSTGRES, pytest.param("postgresql+asyncpg", marks=pytest.mark.slow)], indirect=True
+)
 def test_an_asyncio_engine_gets_the_error_of_a_real_cut(server, call, fault):
-    case = Case(server.bench, f"return [attempt({call}) for _ in range(2)]", ASYNCIO, server.drain)
-    assert_record_is_true(case.inject_like_proxy(server.proxy, TRIGGERS[call], fault))
+    # After an injected cut, asyncpg's chain has a fourth link: the BrokenPipeError of its send.
+    case = Case(server.bench, f"return attempt({call})[:3], attempt({call})", ASYNCIO, server.drain)
+    trigger = b"marked" if call == "write" else TRIGGERS[call]  # asyncpg sends the text first, only to prepare it
+    assert_record_is_true(case.inject_like_proxy(server.proxy, trigger, fault))
 
 
 # With the file `locked`, a real reader holds the database during the first attempt.
