@@ -145,7 +145,7 @@ def _select_effects(harm: Harm, row: CrashRow, losing_tasks: set[str]) -> list[E
     """Return the effects of a row that one of its harms accounts for."""
     cause = harm.finding.diagnosis
     if harm.is_repeat:
-        return [effect for effect in row.effects if effect.deviation is Deviation.REPEATED and effect.task == harm.task]
+        return _select_repeats(harm, row)
     if cause is Diagnosis.OTHER_CONTENT:
         return [effect for effect in row.effects if effect.deviation is Deviation.ALTERED]
     if harm.finding.outcome == INCOMPLETE:
@@ -158,3 +158,13 @@ def _select_effects(harm: Harm, row: CrashRow, losing_tasks: set[str]) -> list[E
 
     missing = [effect for effect in row.effects if effect.deviation is Deviation.MISSING]
     return [effect for effect in missing if find_loser(effect) == harm.task]
+
+
+def _select_repeats(harm: Harm, row: CrashRow) -> list[EffectDifference]:
+    """Return a task's repeated effects. After an error, each has its own finding, with its own remedy."""
+    repeats = [effect for effect in row.effects if effect.deviation is Deviation.REPEATED and effect.task == harm.task]
+    if not harm.is_error:
+        return repeats
+    facts = [fact.values for fact in harm.finding.evidence if fact.code == "effect_repeated"]
+    named = {(fact.get("kind"), fact.get("target")) for fact in facts}
+    return [effect for effect in repeats if (effect.kind.value, effect.target) in named] or repeats

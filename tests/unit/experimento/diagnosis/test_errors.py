@@ -8,7 +8,8 @@ import pytest
 
 from celery_accounting.faults import Fault
 from comun.errors import ConfigurationError
-from experimento.causes.catalogue import Diagnosis
+from experimento.causes.catalogue import Diagnosis, Remedy
+from experimento.causes.findings import to_document
 from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis import history, render
@@ -91,6 +92,17 @@ def test_the_errors_that_repeat_one_charge_are_one_finding_that_names_both_lines
     assert list_places(diagnosis) == ["work.py:1", "work.py:2", "work.py:3"]
     assert "si falla: correo, work.py:3" in flatten(diagnosis)
     assert "bank.test/charges dos veces, work.py:1" in flatten(diagnosis)
+
+
+def test_each_effect_that_one_retry_repeats_keeps_its_own_remedy():
+    row = fail(3, ErrorOutcome.REPEATED, repeated=[BODY[0], BODY[2]])
+    remedies = [Remedy("keep_key"), Remedy("task_per_effect")]
+    documents = []
+    for effect, remedy in zip(row.effects, remedies, strict=True):
+        fact = Fact.of("effect_repeated", kind=effect.kind.value, target=effect.target)
+        documents.append(to_document(replace(row.findings[0], remedy=remedy, evidence=(fact,))))
+    findings = rank_findings(judge_errors([replace(row, diagnoses=tuple(documents))]))
+    assert [part.finding.remedy for finding in findings for part in finding.harms] == remedies
 
 
 def test_each_swallowed_line_is_a_finding_and_a_stuck_task_is_one():
