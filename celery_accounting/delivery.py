@@ -43,6 +43,7 @@ def describe(consumer: Any) -> dict[str, Any]:
         "node": consumer.hostname,
         "can_pause": allows_pauses(),
         "records_effects": records_effects(),
+        "injects_errors": records_effects(),
         "versions": {"celery": celery.__version__, "kombu": kombu.__version__, "python": platform.python_version()},
         "transport": transport,
         "broker_url": without_secrets(app.conf.broker_read_url),

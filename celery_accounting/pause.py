@@ -27,6 +27,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, NamedTuple, Protocol
 
+from celery_accounting.faults import RERUN
 from celery_accounting.identity import carried_by
 
 RESERVED = "reserved"  # the worker has the message, and has not given it to its pool
@@ -41,11 +42,21 @@ ROWS_PREFIX = "rows-"  # begins the lease of a suite that can read observed rows
 NAMED_EFFECTS = "pause.named"
 LEASE_SECONDS = 5.0
 _POLL = 0.02  # seconds
+_DELIVERY_HEADERS = ("compression", "x-death", "x-first-death", "x-last-death", "x-delivery-count")
+_KEPT_PROPERTIES = ("correlation_id", "reply_to", "priority", "delivery_mode")
 
 
 def get_path(folder: Path, step: str, kind: str) -> Path:
     """Return the path of a step's `request`, `claim` or `status`."""
     return folder / f"pause-{step}.{kind}"
+
+
+def is_leased(folder: Path) -> bool:
+    """Return whether the suite has touched the lease in the last few seconds."""
+    with suppress(OSError):
+        touched_at = (folder / LEASE).stat().st_mtime
+        return abs(time.time() - touched_at) < LEASE_SECONDS
+    return False
 
 
 class Writer(Protocol):
@@ -169,6 +180,8 @@ class Pauses:
                 consumer.timer.call_after(_POLL, poll, (status,))
             if not is_paused:
                 release()
+            if is_followed and self._try_claim(RERUN, {"task": request.id}):
+                _publish_again(consumer.app, request.message)
 
         self._held = request  # a later hold takes over the status file
         request.execute_using_pool = defer
@@ -263,11 +276,7 @@ class Pauses:
         return False
 
     def _is_leased(self) -> bool:
-        """Return whether the suite has touched the lease in the last few seconds."""
-        with suppress(OSError):
-            touched_at = (self._journal.folder / LEASE).stat().st_mtime
-            return abs(time.time() - touched_at) < LEASE_SECONDS
-        return False
+        return is_leased(self._journal.folder)
 
     def _write_status(self, step: str, status: dict[str, Any]) -> None:
         """Replace a step's status file atomically."""
@@ -284,6 +293,26 @@ class Pauses:
 
 
 PAUSES = Pauses()
+
+
+def _publish_again(app: Any, message: Any) -> None:
+    """Publish a received message by the same route, as a first attempt that is due now."""
+    from kombu.serialization import registry  # noqa: PLC0415
+
+    first_attempt = {"retries": 0, "eta": None, "expires": None}
+    # kombu has decompressed the body, and RabbitMQ's own headers describe the earlier delivery.
+    headers = {name: value for name, value in message.headers.items() if not name.startswith(_DELIVERY_HEADERS)}
+    if "id" in headers:
+        headers.update(first_attempt)
+        content = {name: getattr(message, name) for name in ("body", "content_type", "content_encoding")}
+    else:  # protocol 1
+        content = {"body": message.payload | first_attempt, "serializer": registry.type_to_name[message.content_type]}
+    properties = {name: message.properties[name] for name in _KEPT_PROPERTIES if name in message.properties}
+    exchange = message.delivery_info.get("exchange") or ""
+    routing_key = message.delivery_info["routing_key"]
+    with app.connection_for_write() as connection:
+        producer = connection.Producer()
+        producer.publish(exchange=exchange, routing_key=routing_key, headers=headers, **content, **properties)
 
 
 def _get_attempt(request: Any) -> int:

@@ -4,17 +4,27 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping
+from functools import partial
 from inspect import unwrap
 from typing import Any
 
-from celery_accounting.effects import files, sessions
+from celery_accounting.effects import cuts, files, sessions
 from celery_accounting.effects.modules import add_package, get_package
 from celery_accounting.effects.patching import watch_before, watch_call, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_accounting.effects.recorder import RECORDER, Intent, guard, locate_call, mark_unsure, was_never_sent
+from celery_accounting.effects.recorder import (
+    RECORDER,
+    Intent,
+    current_injection,
+    guard,
+    locate_call,
+    mark_unsure,
+    was_never_sent,
+)
 from celery_accounting.effects.runs import RUNS, Run, current_run
 from celery_accounting.effects.transactions import find_uncommitted
 from celery_accounting.effects.web import watch_constructor
+from celery_accounting.faults import Fault
 
 _HEADERS_INDEX = 8  # the position of `headers` among the arguments of `Producer.publish` after the body
 
@@ -36,6 +46,13 @@ def watch_tracer(module: Any) -> None:
 def watch_producer(module: Any) -> None:
     """Watch kombu, so that a publication lies between `before_task_publish` and `after_task_publish`."""
     watch_call(module.Producer, "publish", _describe_publication)
+    wrap(module.Producer, "_publish", _spare_consumers)
+
+
+def watch_amqp(module: Any) -> None:
+    """Inject the faults of a publication to RabbitMQ. The module `redis` does so for Redis."""
+    wrap(module.Channel, "basic_publish", partial(_publish_on_channel, is_confirmed=False))
+    wrap(module.Channel, "basic_publish_confirm", partial(_publish_on_channel, is_confirmed=True))
 
 
 def _mark_as_worker(*_args: Any, **_kwargs: Any) -> None:
@@ -122,7 +139,9 @@ def _describe_publication(_producer: Any, body: Any = None, *args: Any, **option
     if not origin.is_canvas:
         effect = origin.locate(effect)
 
-    def conclude(_result: Any, error: BaseException | None) -> list[Effect]:
+    def conclude(result: Any, error: BaseException | None) -> list[Effect]:
+        if isinstance(result, cuts.Attempts):
+            return [copy for attempt in _list_publications(result) for copy in conclude(None, attempt.error)]
         if error is None:
             return [effect]
         if was_never_sent(error) or type(error).__name__ == "EncodeError":
@@ -131,6 +150,48 @@ def _describe_publication(_producer: Any, body: Any = None, *args: Any, **option
 
     uncommitted = find_uncommitted() or guard(sessions.find_unflushed)
     return Intent(effect, conclude, uncommitted)
+
+
+def _list_publications(attempts: cuts.Attempts) -> list[cuts.Attempt]:
+    """Return one attempt for each time that a task was published. On Redis, a publication has one for each queue."""
+    unanswered = [attempt for attempt in attempts.sent if attempt.is_answer_lost or attempt.error]
+    answered = [attempt for attempt in attempts.sent if attempt not in unanswered]
+    return unanswered + answered[:1]
+
+
+def _spare_consumers(publish: Callable[..., Any], producer: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Inject no fault on a connection that also consumes, such as the worker's own: kombu would close it."""
+    if current_injection.get() and guard(_has_consumers, producer):
+        current_injection.set(None)  # until the watched call ends
+    return publish(producer, *args, **kwargs)
+
+
+def _has_consumers(producer: Any) -> bool:
+    driver_connection = getattr(producer.connection, "_connection", None)
+    channels = getattr(driver_connection, "channels", None) or ()
+    if isinstance(channels, Mapping):  # py-amqp
+        return any(getattr(channel, "callbacks", None) for channel in channels.values())
+    return any(getattr(channel, "_consumers", None) for channel in channels)
+
+
+def _publish_on_channel(
+    publish: Callable[..., Any], channel: Any, /, *args: Any, is_confirmed: bool, **kwargs: Any
+) -> Any:
+    """Make one of kombu's attempts, with its fault. Without `confirm_publish`, there is no answer to lose."""
+    call = partial(publish, channel, *args, **kwargs)
+    injection = cuts.get_injection(EffectKind.PUBLISH)
+    if not injection or (injection.fault is Fault.ANSWER_LOST and not is_confirmed):
+        return call()
+    connection = channel.connection
+    socket = getattr(getattr(connection, "_transport", None), "sock", None)
+    if cuts.find_descriptor(socket) is None:
+        return call()
+    fault = injection.take()
+    result = cuts.track_attempts(injection).send(call, fault)
+    if not fault:
+        return result
+    cuts.cut(cuts.find_descriptor(socket))
+    return connection.drain_events()  # it raises the client's error
 
 
 def _describe_other_message() -> Intent | None:

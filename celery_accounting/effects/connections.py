@@ -15,6 +15,7 @@ from inspect import iscoroutinefunction
 from typing import Any
 
 from celery_accounting.effects import drivers, sql
+from celery_accounting.effects.drivers import is_mysql, unwrap
 from celery_accounting.effects.patching import call_watched, wrap
 from celery_accounting.effects.record import EffectKind, Obstacle
 from celery_accounting.effects.recorder import RECORDER, describe_unseen, guard, in_watched_call, locate_call
@@ -44,7 +45,7 @@ _watched_classes: list[type] = []
 
 def track(handle: Any) -> Connection:
     """Return the recorder's state for a driver's connection, or for a proxy of one. Create it on first use."""
-    raw_connection = _unwrap(handle)
+    raw_connection = unwrap(handle)
     key = id(raw_connection)
     if key not in _connections:
         _connections[key] = Connection()
@@ -65,7 +66,7 @@ def require_unshared(handle: Any) -> Any:
 
     A `creator` may return the connection in use, or one of its own pool. Raises UnreadableError then.
     """
-    raw_connection = _unwrap(handle)
+    raw_connection = unwrap(handle)
     is_proxy = hasattr(type(raw_connection), "__getattr__") or "pool" in type(handle).__module__
     is_in_use = id(raw_connection) in _connections
     if is_proxy and not is_in_use:
@@ -78,7 +79,7 @@ def require_unshared(handle: Any) -> Any:
 def forget(handle: Any) -> None:
     """Drop the state of a connection that is about to be closed."""
     discard_writes(handle)
-    _drop(id(_unwrap(handle)))
+    _drop(id(unwrap(handle)))
 
 
 def discard_writes(handle: Any) -> None:
@@ -87,7 +88,7 @@ def discard_writes(handle: Any) -> None:
     if not connection:
         return
     check_missed_end(handle)
-    has_watcher = any(isinstance(layer, tuple(_watched_classes)) for layer in (handle, _unwrap(handle)))
+    has_watcher = any(isinstance(layer, tuple(_watched_classes)) for layer in (handle, unwrap(handle)))
     can_commit_unnoticed = not has_watcher and _is_in_transaction(handle) is None
     if connection.transaction.writes and can_commit_unnoticed:
         _report_unseen(handle)
@@ -118,8 +119,8 @@ def begin_statement(handle: Any, text: object, *, is_orm_autocommit: bool) -> bo
     autocommit = getattr(handle, "autocommit", None)
     if isinstance(autocommit, bool):
         return autocommit
-    if _is_mysql(handle):
-        return bool(_unwrap(handle).get_autocommit())
+    if is_mysql(handle):
+        return bool(unwrap(handle).get_autocommit())
     return is_orm_autocommit
 
 
@@ -128,23 +129,16 @@ def _drop(key: int) -> None:
         connection.close()
 
 
-def _unwrap(handle: Any) -> Any:
-    """Return the driver's connection behind SQLAlchemy's asyncio adapter or a tracer's proxy."""
-    if hasattr(type(handle), "driver_connection"):
-        handle = handle.driver_connection
-    return getattr(handle, "__wrapped__", handle)
-
-
 def _find_tracked(handle: Any) -> Connection | None:
     """Return the state of a connection; None if no ORM uses it, or if an outer wrapper is recording this call."""
     if in_watched_call.get():
         return None
-    return _connections.get(id(_unwrap(handle)))
+    return _connections.get(id(unwrap(handle)))
 
 
 def _is_in_transaction(handle: Any) -> bool | None:
     """Return whether the driver is in a transaction, without asking the server; None if it cannot tell."""
-    raw_connection = _unwrap(handle)
+    raw_connection = unwrap(handle)
     if getattr(raw_connection, "closed", False):
         return None
     if type(raw_connection).__module__ == "sqlite3":
@@ -153,26 +147,22 @@ def _is_in_transaction(handle: Any) -> bool | None:
     return _IS_OPEN_BY_STATUS.get(getattr(info, "transaction_status", -1))
 
 
-def _is_mysql(handle: Any) -> bool:
-    return hasattr(type(_unwrap(handle)), "get_autocommit")
-
-
 def _commits_implicitly(handle: Any, text: object) -> bool:
-    if not isinstance(text, str) or not _is_mysql(handle):
+    if not isinstance(text, str) or not is_mysql(handle):
         return False
     match = _IMPLICIT_COMMIT.match(text)
     if match and match["switch"]:
-        return not _unwrap(handle).get_autocommit()
+        return not unwrap(handle).get_autocommit()
     return bool(match)
 
 
 def _record_commit(handle: Any) -> None:
     """Record a commit that the coming call will make."""
-    track(handle).commit(lambda: None, handle)
+    track(handle).commit(lambda: None, handle, can_inject=False)
 
 
 def _report_unseen(handle: Any) -> None:
-    driver = type(_unwrap(handle)).__module__.partition(".")[0]
+    driver = type(unwrap(handle)).__module__.partition(".")[0]
     RECORDER.record(describe_unseen(EffectKind.DRIVER, driver, locate_call()))
 
 
@@ -217,15 +207,16 @@ def watch_cursor_class(cursor_class: type) -> None:
 
 
 def _commit(commit: Callable[..., Any], handle: Any, /, *args: Any, **kwargs: Any) -> Any:
-    return _run_commit(handle, partial(commit, handle, *args, **kwargs))
+    is_two_phase = getattr(commit, "__name__", "") == "tpc_commit"
+    return _run_commit(handle, partial(commit, handle, *args, **kwargs), can_inject=not is_two_phase)
 
 
-def _run_commit(handle: Any, commit: Callable[[], Any]) -> Any:
+def _run_commit(handle: Any, commit: Callable[[], Any], *, can_inject: bool = True) -> Any:
     connection = guard(_find_tracked, handle)
     if not connection:
         return commit()
     try:
-        return connection.commit(commit, handle)
+        return connection.commit(commit, handle, can_inject=can_inject)
     except Exception:
         if guard(_is_in_transaction, handle):  # the driver refused the call, so the writes may commit later
             guard(_report_unseen, handle)

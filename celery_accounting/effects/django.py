@@ -103,7 +103,8 @@ def _run_statement(
     raw_connection = cursor.db.connection
     connection = connections.track(raw_connection)
     autocommits = bool(guard(connections.begin_statement, raw_connection, text, is_orm_autocommit=cursor.db.autocommit))
-    backend = Backend(cursor.db.vendor, raw_connection, partial(_connect_again, cursor.db), statement_count)
+    connect = partial(_connect_again, cursor.db)
+    backend = Backend(cursor.db.vendor, raw_connection, connect, statement_count, cursor.db.wrap_database_errors)
     return connection.execute(
         send, cursor.cursor, text, parameters, is_many=is_many, autocommits=autocommits, backend=backend
     )
@@ -118,7 +119,8 @@ def _commit(commit: Callable[..., Any], database: Any) -> Any:
     if is_watched(database.connection):
         return commit(database)
     guard(connections.check_missed_end, database.connection)
-    return connections.track(database.connection).commit(partial(commit, database), database.connection)
+    connection = connections.track(database.connection)
+    return connection.commit(partial(commit, database), database.connection, database.wrap_database_errors)
 
 
 def _check_attribute(cursor: Any, name: str) -> Intent | None:

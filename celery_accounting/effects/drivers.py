@@ -121,6 +121,17 @@ def _is_open(reference: Callable[[], Any]) -> bool:
     return connection is not None and not getattr(connection, "closed", False)
 
 
+def unwrap(handle: Any) -> Any:
+    """Return the driver's connection behind SQLAlchemy's asyncio adapter or a tracer's proxy."""
+    if hasattr(type(handle), "driver_connection"):
+        handle = handle.driver_connection
+    return getattr(handle, "__wrapped__", handle)
+
+
+def is_mysql(handle: Any) -> bool:
+    return hasattr(type(unwrap(handle)), "get_autocommit")
+
+
 def is_transient(database: Any) -> bool:
     """Return whether an SQLite database is in memory or temporary."""
     name = os.fsdecode(database) if isinstance(database, (str, bytes, os.PathLike)) else ""

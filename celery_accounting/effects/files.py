@@ -5,6 +5,7 @@ An event comes before its call, and there is none after it. So whether the call 
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import sys
@@ -16,15 +17,19 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 from celery_accounting.effects import loaded_files
+from celery_accounting.effects.injection import Injection
 from celery_accounting.effects.origin import find_calling_frame
 from celery_accounting.effects.record import SUFFIX, Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Caller, Intent, locate_call
 from celery_accounting.effects.runs import RUNS, Run
 from celery_accounting.effects.targets import name_file
+from celery_accounting.faults import FAULT, Fault
 
 _WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _NOT_FILES = ("/proc/", "/sys/", "/dev/fd/", "/dev/std")
 _DESCRIPTORS = "/proc/self/fd" if sys.platform == "linux" else "/dev/fd"
+_NEEDING_SPACE = ("open", "os.rename", "os.link", "os.symlink")  # audit events
+_FAULT_FILES = f"{os.sep}pause-{FAULT}."
 _STDOUT_AND_STDERR = (1, 2)
 _MAX_OPENED = 1_024  # paths that are remembered until the next run starts
 
@@ -140,6 +145,21 @@ AUDITED: dict[str, Callable[..., Any]] = {
 }
 
 
+def take_disk_error(injection: Injection, intent: Intent, event: str, arguments: tuple[Any, ...]) -> OSError | None:
+    """Return the error of a full disk, if an audited call has to fail.
+
+    It comes from `open`, as on a disk with no room for another file. To fail at `write`, as a disk without free blocks
+    does, the file would first have to be created or emptied, and a refused operation must change nothing.
+    """
+    if injection.fault is not Fault.REFUSED or event not in _NEEDING_SPACE or intent.effect.action is Action.REMOVE:
+        return None
+    would_succeed = intent.conclude and intent.conclude(None, None)
+    if not would_succeed or not injection.take():
+        return None
+    destination = None if event == "open" else os.fspath(arguments[1])
+    return OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), os.fspath(arguments[0]), None, destination)
+
+
 def watch_held_files(run: Run) -> None:
     """Arrange to record, when a run ends, its writes to files that were open before it began."""
     if _opened:
@@ -228,8 +248,8 @@ def _describe_changes(changes: list[tuple[str, Action]], will_succeed: Callable[
 def _make_intent(effects: list[Effect], will_succeed: Callable[[], bool]) -> Intent:
     """Return an intent whose effects count only if the coming call is predicted to succeed."""
 
-    def conclude(_result: Any, _error: BaseException | None) -> list[Effect]:
-        return effects if will_succeed() else []
+    def conclude(_result: Any, error: BaseException | None) -> list[Effect]:
+        return effects if not error and will_succeed() else []
 
     return Intent(effects[0], conclude)
 
@@ -271,7 +291,7 @@ def is_exempt(path: str) -> bool:
     """Return whether an absolute path is temporary, a device, bytecode or the agent's own."""
     if path.startswith(_NOT_FILES) or path.endswith((SUFFIX, loaded_files.SUFFIX, ".pyc")) or "\0" in path:
         return True
-    if _is_temporary(path):
+    if _FAULT_FILES in path or _is_temporary(path):
         return True
     info = _stat(path)
     return info is not None and stat.S_ISCHR(info.st_mode)

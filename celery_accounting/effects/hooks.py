@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from importlib import import_module
 from types import ModuleType
 from typing import Any
 
-from celery_accounting.effects import drivers, files, loaded_files, processes, sockets
+from celery_accounting.effects import drivers, files, loaded_files, marking, processes, sockets
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import RECORDER, guard, make_unseen
 
@@ -47,6 +48,15 @@ _UNSEEN_WATCHERS = {
 # These record effects. They are merged last, so a new kind takes over a driver that was unseen.
 _EFFECT_WATCHERS = {name: watcher for kind in EffectKind for name, watcher in kind.watchers.items()}
 _WATCHERS = _CONTEXT_WATCHERS | _UNSEEN_WATCHERS | _EFFECT_WATCHERS
+# These serve `diagnose --errors`. They come after a module's other watcher, so their wrappers are the outer ones.
+_FAULT_WATCHERS: dict[str, tuple[str, ...]] = {
+    "celery.app.base": ("lineage.watch_application",),
+    "celery.app.trace": ("lineage.watch_tracer", "hangs.watch_tracer"),
+    "celery.concurrency.base": ("hangs.watch_pool",),
+    "httpcore": ("http_faults.watch_httpcore",),
+    **dict.fromkeys(marking.WSGI_CLASSES, ("marking.watch_wsgi",)),
+    **dict.fromkeys(marking.ASGI_CLASSES, ("marking.watch_asgi",)),
+}
 
 _AUDITED: dict[str, Callable[..., Any]] = {
     **files.AUDITED,
@@ -61,7 +71,7 @@ class _Finder:
     """An import hook that lets the other finders find a watched module, and wraps its loader."""
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
-        if name not in _WATCHERS:
+        if name not in _WATCHERS and name not in _FAULT_WATCHERS:
             return None
         later_finders = sys.meta_path[sys.meta_path.index(self) + 1 :]
         for finder in later_finders:
@@ -101,7 +111,7 @@ def install_hooks(journal: Any = None) -> None:
     sys.meta_path.insert(0, _FINDER)
     loaded_files.note_start()
     sys.addaudithook(_audit)
-    imported_names = [name for name in _WATCHERS if sys.modules.get(name)]
+    imported_names = [name for name in _WATCHERS | _FAULT_WATCHERS if sys.modules.get(name)]
     for name in imported_names:
         _watch(name, sys.modules[name])
     if journal:  # the `.pth` file did not run, so the application has already started
@@ -109,23 +119,44 @@ def install_hooks(journal: Any = None) -> None:
 
 
 def _watch(name: str, module: ModuleType) -> None:
-    """Pass a library's module to its watcher, once. If that fails, report the library as unseen."""
+    """Pass a library's module to its watchers, once. If that fails, report the library as unseen."""
     watched_spec = vars(module).get("_celery_accounting")
     if watched_spec is not None and watched_spec is module.__spec__:
         return  # another import hook found it twice
     vars(module)["_celery_accounting"] = module.__spec__
-    watcher_name, _dot, function_name = _WATCHERS[name].partition(".")
     try:
-        watcher = import_module(f"{__package__}.{watcher_name}")
-        getattr(watcher, function_name)(module)
+        if name in _WATCHERS:
+            _call_watcher(_WATCHERS[name], module)
     except Exception:  # noqa: BLE001 - a version that the agent does not know
         library = name.partition(".")[0]
         guard(RECORDER.add_blind_spot, name, make_unseen(EffectKind.DRIVER, library))
 
+    for watcher in _FAULT_WATCHERS.get(name, ()):
+        with suppress(Exception):  # its effects are still recorded, and the log shows that no fault was injected
+            _call_watcher(watcher, module)
+
+
+def _call_watcher(watcher: str, module: ModuleType) -> None:
+    watcher_name, _dot, function_name = watcher.partition(".")
+    getattr(import_module(f"{__package__}.{watcher_name}"), function_name)(module)
+
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
-    """Pass one of Python's audit events to its handler, and record the operation that it returns."""
+    """Pass one of Python's audit events to its handler, and record the operation that it returns.
+
+    An exception from here aborts the audited call, which is how a connection or a file is made to fail.
+    """
     if event not in _AUDITED:
         return
-    if intent := guard(_AUDITED[event], *arguments):
-        RECORDER.record(intent)
+    if event == "socket.connect":
+        sockets.raise_if_refused(arguments[1])
+    intent = guard(_AUDITED[event], *arguments)
+    operation = RECORDER.begin(intent)
+    if not intent or not operation:
+        return
+    error = None
+    if operation.injection:
+        error = guard(files.take_disk_error, operation.injection, intent, event, arguments)
+    operation.end(error=error)
+    if error:
+        raise error

@@ -1,4 +1,4 @@
-"""Record the HTTP calls that may change something.
+"""Record the HTTP calls that may change something. During a proof, also the reads that can hang.
 
 This watches httpx and `http.client`, which requests, urllib3 and boto3 use.
 """
@@ -6,12 +6,17 @@ This watches httpx and `http.client`, which requests, urllib3 and boto3 use.
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Callable
+from functools import partial
 from hashlib import blake2b
 from typing import Any
 from urllib.parse import unquote_plus
 
 from celery_accounting.effects.digests import make_unknown
+from celery_accounting.effects.hangs import find_unlimited_run
+from celery_accounting.effects.http_faults import block_request, has_read_timeout, lose_response
+from celery_accounting.effects.modules import get_module_name
 from celery_accounting.effects.patching import watch_before, watch_call, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import (
@@ -23,7 +28,7 @@ from celery_accounting.effects.recorder import (
     mark_unsure,
     was_never_sent,
 )
-from celery_accounting.effects.runs import current_run
+from celery_accounting.effects.runs import Run, current_run
 from celery_accounting.effects.targets import name_request
 
 _READS = frozenset(("GET", "HEAD", "OPTIONS", "TRACE", "CONNECT", "PROPFIND", "REPORT", "SEARCH", "QUERY"))
@@ -37,13 +42,15 @@ _NO_RESPONSE = 0  # in place of a status
 _SUCCESSES = range(1, 400)
 _REFUSALS = frozenset((307, 308, *range(400, 500)))  # the first two ask to send the request elsewhere
 _MAX_BODY = 262_144  # bytes that are searched for times; the rest is compared as it is
+_MAX_CLIENT_FRAMES = 24  # searched for urllib3's pool, above a call of `putrequest`
 _CALL = "_accounting_call"  # the attribute of a connection that holds its current `_Call`
 
 
 class _Call:
     """One request, as it is being written."""
 
-    def __init__(self, caller: Caller, method: str, host: str, path: str) -> None:
+    def __init__(self, caller: Caller, method: str, host: str, path: str, *, can_hang: bool) -> None:
+        self._can_hang = can_hang
         self._caller = caller
         self._method = method
         self._host = host
@@ -85,7 +92,14 @@ class _Call:
             return effects if status in _SUCCESSES else mark_unsure(effects)
 
         preview = self._caller.make_effect(EffectKind.HTTP, self._target, self._action)
-        return Intent(preview, conclude)
+        return Intent(preview._replace(can_hang=self._can_hang), conclude)
+
+    def note_hanging_read(self, run: Run) -> None:
+        """Record that this read has no timeout, once for each site and run."""
+        effect = self._caller.make_effect(EffectKind.HTTP, self._target, Action.CACHE)
+        if effect.site not in run.hanging_reads:
+            run.hanging_reads.add(effect.site)
+            RECORDER.note_read(effect._replace(can_hang=True), run)
 
     @property
     def _action(self) -> Action:
@@ -111,7 +125,7 @@ class _Call:
             item = digests.identify_content(self._method, url, body)
         effect = self._caller.make_effect(EffectKind.HTTP, self._target, self._action, item, values)
         content = digests.describe_words(url.replace("/", " "), text)
-        return effect._replace(content=content)
+        return effect._replace(content=content, can_hang=self._can_hang)
 
     def _decode_body(self) -> str:
         """Return the body as text, without URL encoding and without the random multipart boundary."""
@@ -128,19 +142,25 @@ def _decode(value: Any) -> str:
     return value.decode("latin-1") if isinstance(value, bytes) else str(value)
 
 
-def _start_call(method: Any, host: str, port: int | None, path: str) -> _Call | None:
+def _start_call(method: Any, host: str, port: int | None, path: str, has_timeout: Callable[[], bool]) -> _Call | None:
     """Return a new call, or None if the request only reads or does not count as an effect."""
     method = _decode(method).upper()
-    if method in _READS:
+    unlimited_run = find_unlimited_run()
+    can_hang = unlimited_run is not None and not has_timeout()
+    if method in _READS and not can_hang:
         return None
     caller = RECORDER.find_caller()
     if not caller:
         return None
     if url := _ABSOLUTE_URL.match(path):  # the request goes through a proxy
-        return _Call(caller, method, url["host"], url["path"])
-    if port not in _DEFAULT_PORTS:
+        host, path = url.group("host", "path")
+    elif port not in _DEFAULT_PORTS:
         host = f"{host}:{port}"
-    return _Call(caller, method, host, path)
+    call = _Call(caller, method, host, path, can_hang=can_hang)
+    if unlimited_run and method in _READS:
+        call.note_hanging_read(unlimited_run)
+        return None
+    return call
 
 
 def watch_http_client(module: Any) -> None:
@@ -156,11 +176,38 @@ def watch_http_client(module: Any) -> None:
 def _note_request(connection: Any, method: Any, url: Any, *_args: Any, **_kwargs: Any) -> None:
     """Attach a new call to a connection, in place of its previous one."""
     _end_unanswered_call(connection)
+    has_timeout = partial(_will_time_out, connection)
     if connection._tunnel_host:
-        call = _start_call(method, connection._tunnel_host, connection._tunnel_port, _decode(url))
+        call = _start_call(method, connection._tunnel_host, connection._tunnel_port, _decode(url), has_timeout)
     else:
-        call = _start_call(method, connection.host, connection.port, _decode(url))
+        call = _start_call(method, connection.host, connection.port, _decode(url), has_timeout)
     setattr(connection, _CALL, call)
+
+
+def _will_time_out(connection: Any) -> bool:
+    """Return whether a connection's socket will have a timeout while it waits for the response."""
+    if timeouts := _find_urllib3_timeouts():
+        timeout = timeouts.read_timeout
+    elif connection.sock:
+        timeout = connection.sock.gettimeout()
+    else:
+        timeout = connection.timeout
+    is_default = timeout is not None and not isinstance(timeout, (int, float))
+    if is_default:
+        timeout = sys.modules["socket"].getdefaulttimeout()
+    return timeout is not None
+
+
+def _find_urllib3_timeouts() -> Any:
+    """Return the `Timeout` of the call that urllib3 is making. Its socket gets the read timeout only after sending."""
+    frame = sys._getframe()
+    for _depth in range(_MAX_CLIENT_FRAMES):
+        if frame.f_code.co_name == "_make_request" and get_module_name(frame).endswith("urllib3.connectionpool"):
+            return frame.f_locals.get("timeout_obj")
+        if not frame.f_back:
+            break
+        frame = frame.f_back
+    return None
 
 
 def _note_header(connection: Any, header: Any, *values: Any) -> None:
@@ -200,6 +247,8 @@ def _end_headers(end_headers: Callable[..., Any], connection: Any, /, *args: Any
     if not operation:
         return end_headers(connection, *args, **kwargs)
     try:
+        if operation.injection:
+            block_request(connection, operation.injection)
         result = end_headers(connection, *args, **kwargs)
     except BaseException as exc:
         if connection.sock is None and isinstance(exc, Exception):  # it never connected
@@ -220,6 +269,8 @@ def _get_response(get_response: Callable[..., Any], connection: Any, /, *args: A
         return get_response(connection, *args, **kwargs)
     response = None
     try:
+        if call.operation.injection:
+            lose_response(connection, call.operation.injection)
         response = get_response(connection, *args, **kwargs)
         return response
     finally:
@@ -235,7 +286,7 @@ def watch_httpx(module: Any) -> None:
 
 def _describe_httpx(_transport: Any, request: Any) -> Intent | None:
     url = request.url
-    call = _start_call(request.method, url.host, url.port, _decode(url.raw_path))
+    call = _start_call(request.method, url.host, url.port, _decode(url.raw_path), partial(has_read_timeout, request))
     if not call:
         return None
     for name, value in request.headers.raw:

@@ -9,7 +9,7 @@ from itertools import islice
 from types import CodeType, FunctionType
 from typing import Any, TypeVar
 
-from celery_accounting.effects.recorder import RECORDER, Intent, guard, in_watched_call
+from celery_accounting.effects.recorder import RECORDER, Intent, current_injection, guard, in_watched_call
 
 _Result = TypeVar("_Result")
 
@@ -38,6 +38,9 @@ def watch_call(owner: Any, name: str, describe: Callable[..., Intent | None]) ->
         operation = RECORDER.begin(intent)
         was_in_watched_call = in_watched_call.get()
         in_watched_call.set(True)
+        outer_injection = current_injection.get()
+        if operation:
+            current_injection.set(operation.injection)
         try:
             result = await original(*args, **kwargs)
         except BaseException as exc:
@@ -47,6 +50,7 @@ def watch_call(owner: Any, name: str, describe: Callable[..., Intent | None]) ->
         finally:
             # `reset` would fail for an abandoned coroutine, which is closed in another context.
             in_watched_call.set(was_in_watched_call)
+            current_injection.set(outer_injection)
         if operation:
             operation.end(result)
         return result
@@ -79,6 +83,7 @@ def call_watched(intent: Intent | None, function: Callable[..., _Result], /, *ar
     """
     operation = RECORDER.begin(intent)
     token = in_watched_call.set(True)
+    injection_token = current_injection.set(operation.injection if operation else current_injection.get())
     try:
         result = function(*args, **kwargs)
     except BaseException as exc:
@@ -87,6 +92,7 @@ def call_watched(intent: Intent | None, function: Callable[..., _Result], /, *ar
         raise
     finally:
         in_watched_call.reset(token)
+        current_injection.reset(injection_token)
     if operation:
         operation.end(result)
     return result

@@ -71,7 +71,7 @@ class EffectKind(_StrEnum):
     # The target is the masked path: `invoices/*.pdf`. Audit events replace a watcher.
     FILE = "file"
     # The target is the task's name.
-    PUBLISH = "publish", {"kombu.messaging": "celery.watch_producer"}
+    PUBLISH = "publish", {"kombu.messaging": "celery.watch_producer", "amqp.channel": "celery.watch_amqp"}
 
     # The unseen kinds: the agent knows that something was used, but not what that changed.
     DRIVER = "driver"  # the module of a driver that is not watched, such as `psycopg2`
@@ -145,6 +145,8 @@ class Effect(NamedTuple):
     own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
     is_indirect: bool = False  # only libraries were running: `stack` has their lines, or those that awaited them
     is_new: bool = False  # a file that did not exist before, and is not opened to append
+    can_hang: bool = False  # a mail or an HTTP call with no timeout, in a task with no time limit
+    expiry: float = 0.0  # the seconds after which a key that it sets in Redis expires; 0 if it does not
 
     @property
     def is_by_application(self) -> bool:
@@ -231,6 +233,8 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
     own_line: str = "",
     is_indirect: object = False,
     is_new: object = False,
+    can_hang: object = False,
+    expiry: float = 0.0,
 ) -> Effect:
     row_changes = None if changes is None else tuple(_parse_row_change(RowChange(*change)) for change in changes)
     return Effect(
@@ -247,6 +251,8 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
         own_line=str(own_line),
         is_indirect=bool(is_indirect),
         is_new=bool(is_new),
+        can_hang=bool(can_hang),
+        expiry=float(expiry),
     )
 
 

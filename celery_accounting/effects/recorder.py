@@ -16,9 +16,10 @@ from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-from celery_accounting import pause
+from celery_accounting import faults, pause
 from celery_accounting.effects import loaded_files
 from celery_accounting.effects.digests import Digests
+from celery_accounting.effects.injection import APPEND_FLAGS, ActiveFault, Injection, find_injection, read_fault
 from celery_accounting.effects.origin import Origin, find_origin
 from celery_accounting.effects.record import SUFFIX, Action, Effect, EffectKind, Operation, compose
 from celery_accounting.effects.runs import OUTSIDE_TASKS, RUNS, Run, current_run
@@ -31,9 +32,6 @@ AGENT = "celery_accounting"  # the target of an unseen effect that stands for wh
 _SIZE_CHECK_INTERVAL = 64  # operations between two checks of the file's size
 _MAX_CAUSES = 8  # exceptions of a chain that are examined
 _SIGNALS = () if os.name == "nt" else range(1, 32)
-_FLAGS = os.O_WRONLY | os.O_APPEND | os.O_CREAT
-for _flag in ("O_NOFOLLOW", "O_NONBLOCK", "O_BINARY"):
-    _FLAGS |= getattr(os, _flag, 0)
 _NO_DIGESTS = Digests(b"")
 # These methods of a framework's cache implement locks and counters, so they count as real writes.
 _COMPARED_CACHE_METHODS = ("add", "incr", "decr", "incr_version", "decr_version", "inc", "dec")
@@ -43,6 +41,9 @@ Conclude = Callable[[Any, "BaseException | None"], Sequence[Effect]]
 
 in_watched_call: ContextVar[bool] = ContextVar("in_watched_call", default=False)
 """Whether a watched call is in progress. The sockets and drivers that it uses are then not reported."""
+
+current_injection: ContextVar[Injection | None] = ContextVar("current_injection", default=None)
+"""The fault of the watched call in progress, for the layer below it that talks to the server."""
 
 
 class Intent(NamedTuple):
@@ -77,7 +78,8 @@ class Caller(NamedTuple):
 class OpenOperation:
     """An operation whose start record is written."""
 
-    def __init__(self, number: int, run: Run, intent: Intent) -> None:
+    def __init__(self, number: int, run: Run, intent: Intent, injection: Injection | None) -> None:
+        self.injection = injection  # the fault that its watcher has to inject
         self._number = number
         self._run = run
         self._intent = intent
@@ -88,6 +90,9 @@ class OpenOperation:
         if self._has_ended:
             return
         self._has_ended = True
+        if self.injection:
+            self.injection.close()
+            result, error = self.injection.true_outcome or (result, error)
         effect, conclude, uncommitted = self._intent
         effects = guard(conclude, result, error) if conclude else [effect]
         if effects is None:  # `conclude` failed
@@ -114,6 +119,7 @@ class _Paths(NamedTuple):
     sources: str
     lease: str
     pause_request: str
+    fault_request: str
 
 
 class Recorder:
@@ -159,6 +165,15 @@ class Recorder:
         self._cached_digests = (version, digests)
         return digests
 
+    def is_version_2_wanted(self) -> bool:
+        """Return whether a proof is in progress whose suite reads every field of an effect."""
+        return self.read_digests().lease.startswith(pause.ROWS_PREFIX.encode())
+
+    def read_fault(self) -> ActiveFault | None:
+        """Return the fault that the suite is requesting."""
+        paths = self._get_paths()
+        return read_fault(paths.folder) if os.access(paths.fault_request, os.F_OK) else None
+
     def begin(self, intent: Intent | None) -> OpenOperation | None:
         """Pause if the suite asks for that, and write an operation's start record."""
         if not intent:
@@ -170,7 +185,7 @@ class Recorder:
         number = next(self._numbers)
         run.last_effect = intent.effect
         guard(self.write, number, run, [intent.effect], intent.uncommitted, has_ended=False)
-        return OpenOperation(number, run, intent)
+        return OpenOperation(number, run, intent, guard(self._find_injection, intent.effect, run, number))
 
     def record(self, intent: Intent | None) -> None:
         """Write both records of an operation whose end cannot be seen."""
@@ -185,6 +200,15 @@ class Recorder:
         number = next(self._numbers)
         self.write(number, run, [effect], has_ended=False)
         self.write(number, run, [effect], has_ended=True)
+
+    def note_read(self, effect: Effect, run: Run) -> None:
+        """Record a call that changes nothing, and is never made to fail."""
+        # The suite counts a site's occurrences by its start records, and a write may share this site.
+        self._pause_before(effect, run)
+        number = next(self._numbers)
+        self._find_injection(effect, run, number)
+        self.write(number, run, [effect], has_ended=False)
+        self.write(number, run, [], has_ended=True)
 
     def add_blind_spot(self, key: object, effect: Effect, is_open: Callable[[], bool] = lambda: True) -> None:
         """Record an unseen effect in the running tasks, and in every later run while `is_open()` holds."""
@@ -244,7 +268,7 @@ class Recorder:
             if is_ours and not is_removed and previous.path == path:
                 return previous.descriptor
 
-        descriptor = os.open(path, _FLAGS, 0o600)
+        descriptor = os.open(path, APPEND_FLAGS, 0o600)
         info = os.fstat(descriptor)
         if is_ours:  # keep the old number, which another thread may be about to write to
             os.dup2(descriptor, previous.descriptor, inheritable=False)
@@ -280,6 +304,10 @@ class Recorder:
         if is_requested:
             self._pauses.pause_before_effect(run.task, effect.site)
 
+    def _find_injection(self, effect: Effect, run: Run, number: int) -> Injection | None:
+        active = self.read_fault()
+        return find_injection(active, run, effect.site, self.process, number) if active else None
+
     def _limit_size(self, path: str) -> None:
         """Remove the file if it is too large and no proof is reading it."""
         with suppress(FileNotFoundError):
@@ -311,6 +339,7 @@ class Recorder:
                 sources=str(folder / f"{host}{loaded_files.SUFFIX}"),
                 lease=str(folder / pause.LEASE),
                 pause_request=str(pause.get_path(folder, pause.EFFECT, "request")),
+                fault_request=str(pause.get_path(folder, faults.FAULT, "request")),
             )
         return self._paths[key]
 

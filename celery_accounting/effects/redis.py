@@ -1,17 +1,34 @@
-"""Record the writes of redis-py and valkey-py. A pipeline is one operation, and an unknown command is `UNSURE`."""
+"""Record the writes of redis-py and valkey-py. A pipeline is one operation, and an unknown command is `UNSURE`.
+
+A fault cuts the connection during one attempt, below the client's `Retry`.
+"""
 
 from __future__ import annotations
 
+import math
 import sys
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from inspect import iscoroutinefunction
 from itertools import dropwhile, takewhile
 from types import FrameType
 from typing import Any
 
+from celery_accounting.effects import cuts
+from celery_accounting.effects.injection import Injection
 from celery_accounting.effects.modules import get_module_name
-from celery_accounting.effects.patching import watch_call
+from celery_accounting.effects.patching import watch_call, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_accounting.effects.recorder import RECORDER, Caller, Intent, in_watched_call, mark_unsure, was_never_sent
+from celery_accounting.effects.recorder import (
+    RECORDER,
+    Caller,
+    Intent,
+    current_injection,
+    in_watched_call,
+    mark_unsure,
+    was_never_sent,
+)
 from celery_accounting.effects.targets import generalise_key
 
 _READS = frozenset(
@@ -43,6 +60,16 @@ _SCRIPTS = ("EVAL", "EVALSHA", "FCALL")
 _ZADD_OPTIONS = ("NX", "XX", "GT", "LT", "CH", "INCR")
 _SET_COMPARISONS = ("IFEQ", "IFNE")  # a value follows these options
 _TTL = "\0ttl"  # stands for a key's expiry, as if it were a field
+# A command that sets an expiry → the option of `SET` that has the same unit.
+_EXPIRY_OPTIONS = {
+    "SETEX": "EX",
+    "PSETEX": "PX",
+    "EXPIRE": "EX",
+    "PEXPIRE": "PX",
+    "EXPIREAT": "EXAT",
+    "PEXPIREAT": "PXAT",
+}
+_PUBLICATIONS = frozenset(("LPUSH", "PUBLISH"))  # kombu's other commands only declare and look up queues
 # After one of these errors, no command has run.
 _ABORT_ERRORS = frozenset(("WatchError", "ExecAbortError", "NoScriptError", "DataError", "AuthenticationError"))
 
@@ -54,6 +81,73 @@ def watch(module: Any) -> None:
     watch_call(client_class, "execute_command", _describe_command)
     watch_call(module.Pipeline, "immediate_execute_command", _describe_command)
     watch_call(module.Pipeline, "execute", _describe_pipeline)
+    if hasattr(client_class, "_send_command_parse_response"):  # since redis-py 4
+        attempt = _attempt_async if iscoroutinefunction(client_class.execute_command) else _attempt
+        wrap(client_class, "_send_command_parse_response", attempt)
+        wrap(module.Pipeline, "_execute_transaction", attempt)
+        wrap(module.Pipeline, "_execute_pipeline", attempt)
+
+
+def _attempt(send: Callable[..., Any], client: Any, connection: Any, request: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Make one attempt, with its fault if it has one. `request` is a command's name, or a pipeline's commands."""
+    call = partial(send, client, connection, request, *args, **kwargs)
+    injection = _find_injection(request)
+    if not injection:
+        return call()
+    connection.connect()  # a retry begins disconnected
+    if _find_descriptor(connection) is None:
+        return call()
+    fault = injection.take()
+    was_watching = getattr(client, "watching", False)
+    result = cuts.track_attempts(injection).send(call, fault)
+    if not fault:
+        return result
+    connection.connect()  # some errors disconnect
+    _cut(client, connection, was_watching=was_watching)
+    return connection.read_response()  # it raises the client's error
+
+
+async def _attempt_async(
+    send: Callable[..., Any], client: Any, connection: Any, request: Any, /, *args: Any, **kwargs: Any
+) -> Any:
+    call = partial(send, client, connection, request, *args, **kwargs)
+    injection = _find_injection(request)
+    if not injection:
+        return await call()
+    await connection.connect()
+    if _find_descriptor(connection) is None:
+        return await call()
+    fault = injection.take()
+    was_watching = getattr(client, "watching", False)
+    result = await cuts.track_attempts(injection).send_async(call, fault)
+    if not fault:
+        return result
+    await connection.connect()
+    _cut(client, connection, was_watching=was_watching)
+    return await connection.read_response()
+
+
+def _find_injection(request: Any) -> Injection | None:
+    """Return the fault of an attempt that carries the application's write, or the task that it publishes."""
+    if not current_injection.get():
+        return None
+    is_pipeline = isinstance(request, (list, tuple))
+    first_words = [command[0] for command, _options in request] if is_pipeline else [request]
+    names = set(map(_name_command, first_words))
+    if publication := cuts.get_injection(EffectKind.PUBLISH):
+        return publication if names & _PUBLICATIONS else None
+    return cuts.get_injection(EffectKind.REDIS) if names - _READS else None
+
+
+def _find_descriptor(connection: Any) -> int | None:
+    connection = getattr(connection, "_conn", connection)  # client-side caching wraps it
+    return cuts.find_descriptor(getattr(connection, "_sock", None) or getattr(connection, "_writer", None))
+
+
+def _cut(client: Any, connection: Any, *, was_watching: bool) -> None:
+    if was_watching:  # only the answer to `EXEC` ends a `WATCH`. Without it, the client raises WatchError
+        client.watching = True
+    cuts.cut(_find_descriptor(connection))
 
 
 def _describe_command(_client: Any, *command: Any, **_options: Any) -> Intent | None:
@@ -69,7 +163,7 @@ def _describe_commands(commands: Sequence[Sequence[Any]], *, is_pipeline: bool) 
     """Describe the writes among some commands as one operation; None if they only read."""
     if in_watched_call.get():  # Celery is publishing a task
         return None
-    names = [_decode(command[0]).upper().partition(" ")[0] for command in commands]
+    names = [_name_command(command[0]) for command in commands]
     if _READS.issuperset(names):
         return None
     caller = RECORDER.find_caller()
@@ -84,6 +178,9 @@ def _describe_commands(commands: Sequence[Sequence[Any]], *, is_pipeline: bool) 
             if _may_have_written(error, can_fail_midway=can_fail_midway):
                 return mark_unsure(effects)
             return []
+        is_lock_script = names[0] in _SCRIPTS and effects[0].action in (Action.SET, Action.REMOVE)
+        if is_lock_script and result == 0:  # the caller does not hold the lock
+            return []
         replies = result if is_pipeline else [result]
         return [
             effect
@@ -91,7 +188,7 @@ def _describe_commands(commands: Sequence[Sequence[Any]], *, is_pipeline: bool) 
             if _has_changed(names[index], commands[index], replies[index])
         ]
 
-    return Intent(effects[0], conclude)
+    return Intent(effects[0], partial(cuts.conclude_attempts, conclude))
 
 
 def _may_have_written(error: BaseException, *, can_fail_midway: bool) -> bool:
@@ -134,6 +231,7 @@ def _read_options(name: str, operands: Sequence[Any]) -> set[str]:
 def _describe_write(caller: Caller, name: str, arguments: Sequence[Any]) -> Effect:
     """Return the effect of one command that writes."""
     key, operands = _split_key(name, arguments)
+    expiry = _read_expiry(name, operands) if caller.digests else 0.0
     if lock_method := _find_lock_method():
         action = Action.REMOVE if lock_method == "do_release" else Action.SET
         operands = ()  # a lock's token is random, so it is not compared
@@ -156,7 +254,28 @@ def _describe_write(caller: Caller, name: str, arguments: Sequence[Any]) -> Effe
     masked_name = name if name.replace(".", "").isalpha() else "*"
     masked_key = generalise_key(_decode(key), caller.origin.files)
     target = f"{masked_name} {masked_key}".strip()
-    return caller.make_effect(EffectKind.REDIS, target, action, item, values)
+    effect = caller.make_effect(EffectKind.REDIS, target, action, item, values)
+    return effect._replace(expiry=expiry) if expiry else effect
+
+
+def _read_expiry(name: str, operands: Sequence[Any]) -> float:
+    """Return the seconds after which a command makes its key expire; 0 if it does not."""
+    if name in _EXPIRY_OPTIONS:
+        options: Sequence[Any] = (_EXPIRY_OPTIONS[name], *operands[:1])
+    elif name == "SET":  # value option ...
+        options = operands[1:]
+    elif name == "GETEX":
+        options = operands
+    else:
+        return 0.0
+    words = [_decode(word).upper() for word in options]
+    for option, amount in zip(words, words[1:]):
+        if option in _EXPIRY_OPTIONS.values() and amount.isdecimal():
+            seconds = float(amount) / (1000 if option.startswith("P") else 1)
+            if option.endswith("AT"):
+                seconds -= time.time()
+            return seconds if 0 < seconds < math.inf else 0.0
+    return 0.0
 
 
 def _split_key(name: str, arguments: Sequence[Any]) -> tuple[Any, Sequence[Any]]:
@@ -208,6 +327,10 @@ def _find_lock_method() -> str:
             return frame.f_code.co_name
         frame = frame.f_back
     return ""
+
+
+def _name_command(first_word: Any) -> str:
+    return _decode(first_word).upper().partition(" ")[0]
 
 
 def _decode(word: Any) -> str:

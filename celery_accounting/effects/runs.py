@@ -20,6 +20,9 @@ class Run:
         self.id = os.urandom(6).hex() if task else ""
         self.read_paths: set[str] = set()  # the files that it has opened for reading
         self.last_effect: object = None  # the first effect of its latest operation
+        self.fault_tallies: dict[str, Any] = {}  # its `FaultTally` for each token
+        self.is_unlimited = False  # it is known to have no time limit that its pool enforces
+        self.hanging_reads: set[str] = set()  # the sites of its HTTP reads that have no timeout
         self.row_memory: Any = None  # its `RequestMemory`, once it has observed rows
         self.at_end: dict[object, Callable[[], None]] = {}  # callbacks that record its last effects
 
@@ -36,6 +39,7 @@ class Runs:
     def __init__(self) -> None:
         self.running: dict[Run, None] = {}  # an ordered set
         self.is_worker = False
+        self.pool: Any = None  # the worker's pool; unknown in a child that was spawned instead of forked
 
     def find(self) -> list[Run]:
         """Return the runs that the calling code may belong to: usually one, and none in an idle worker.

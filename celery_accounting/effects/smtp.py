@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import email
 import re
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from celery_accounting.effects.patching import ignore_call, watch_before, watch_call
+from celery_accounting.effects.hangs import find_unlimited_run
+from celery_accounting.effects.patching import ignore_call, watch_before, watch_call, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_accounting.effects.recorder import RECORDER, Intent, mark_unsure
+from celery_accounting.effects.recorder import RECORDER, Intent, current_injection, mark_unsure
+from celery_accounting.effects.sockets import DeadSocket
 from celery_accounting.effects.targets import mask
+from celery_accounting.faults import Fault
 
 _SUBJECT = re.compile(rb"^subject:(.*(?:\n[ \t].*)*)", re.IGNORECASE | re.MULTILINE)  # with its folded lines
 _END_OF_HEADERS = re.compile(rb"\r?\n\r?\n")
@@ -31,7 +35,29 @@ def watch(module: Any) -> None:
     watch_before(module.SMTP, "rcpt", _add_recipient)
     watch_before(module.SMTP, "docmd", _describe_command)
     ignore_call(module.SMTP, "send")  # so that the watcher of sockets need not read the stack
+    wrap(module.SMTP, "data", _send_data)
     watch_call(module.SMTP, "data", _describe_mail)
+
+
+def _send_data(send_data: Callable[..., Any], client: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Send a mail. A fault cuts the connection before the `DATA` command, or before the server's last reply."""
+    injection = current_injection.get()
+    if not injection or not injection.site.startswith(EffectKind.MAIL):
+        return send_data(client, *args, **kwargs)
+    if injection.fault is Fault.REFUSED and injection.take():
+        injection.true_outcome = ((_FIRST_REFUSAL, b""), None)
+        _cut_connection(client, times_out=False)
+    reply = send_data(client, *args, **kwargs)
+    if injection.fault is Fault.ANSWER_LOST and injection.take():
+        injection.true_outcome = (reply, None)
+        _cut_connection(client, times_out=client.sock.gettimeout() is not None)
+        return client.getreply()
+    return reply
+
+
+def _cut_connection(client: Any, *, times_out: bool) -> None:
+    client.close()
+    client.sock = DeadSocket(times_out=times_out)
 
 
 def _clear_recipients(client: Any, *_args: Any, **_kwargs: Any) -> None:
@@ -59,6 +85,8 @@ def _describe_mail(client: Any, msg: Any) -> Intent | None:
     subject = _read_subject(message)
     item = caller.digests.identify_content(recipients, subject)
     effect = caller.make_effect(EffectKind.MAIL, _name_server(client), Action.ADD, item)
+    if find_unlimited_run():
+        effect = effect._replace(can_hang=client.sock.gettimeout() is None)
     if caller.digests:
         content = caller.digests.describe_words(recipients, subject, *_read_texts(message))
         effect = effect._replace(content=content)

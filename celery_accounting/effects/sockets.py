@@ -1,9 +1,13 @@
-"""Report sends on outbound sockets as unseen, unless a watched library makes them."""
+"""Report sends on outbound sockets as unseen, unless a watched library makes them. Break sockets for a fault."""
 
 from __future__ import annotations
 
+import errno
 import os
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any
 
 from celery_accounting.effects.coroutines import watch_loop
@@ -29,10 +33,56 @@ CLASSES = {
     "gevent.ssl": ("SSLSocket", "send write"),
     "OpenSSL.SSL": ("Connection", "send sendall write"),
 }
+INSTANT = 0.001  # seconds: the timeout that replaces the application's, so that nobody waits
 _DNS_PORT = 53
 _CACHE_READS = ("get", "get_many", "has_key", "has", "close")
 
 _outbound: dict[int, tuple[int, Any]] = {}  # by descriptor: the inode, since numbers are reused, and the peer
+_is_refusing: ContextVar[bool] = ContextVar("is_refusing", default=False)
+
+
+class DeadSocket:
+    """Replaces a socket that a fault has cut. What is sent is lost, and a read gets `answer` and the end, or times out.
+
+    It reads from a real socket, so that the errors are Python's own and a client can poll it.
+    """
+
+    def __init__(self, *, answer: bytes = b"", times_out: bool = False) -> None:
+        self._socket, self._peer = sys.modules["socket"].socketpair()
+        if times_out:
+            self._socket.settimeout(INSTANT)
+        else:
+            self._peer.sendall(answer)
+            self._peer.close()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._socket, name)
+
+    def sendall(self, _data: object) -> None:
+        """Discard the data."""
+
+    def close(self) -> None:
+        self._socket.close()
+        self._peer.close()
+
+
+@contextmanager
+def refuse_connections() -> Iterator[None]:
+    """Make the calling code find every port closed. Other threads and coroutines still connect."""
+    _is_refusing.set(True)
+    try:
+        yield
+    finally:
+        _is_refusing.set(False)
+
+
+def raise_if_refused(address: Any = None) -> None:
+    if _is_refusing.get() and not _is_dns(address):
+        raise make_refusal()
+
+
+def make_refusal() -> ConnectionRefusedError:
+    return ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
 
 
 def watch(module: Any) -> None:
@@ -93,13 +143,16 @@ AUDITED: dict[str, Callable[..., Any]] = {
 
 def _describe_send(address: Any) -> Intent | None:
     """Report a send to an address as unseen, unless it is only a read or is recorded elsewhere."""
-    is_dns = isinstance(address, tuple) and address[1:2] == (_DNS_PORT,)
-    if address is None or is_dns:
+    if address is None or _is_dns(address):
         return None
     origin = locate_call()
     if origin.is_private or origin.is_watched or origin.is_callback or origin.cache_method in _CACHE_READS:
         return None
     return describe_unseen(EffectKind.CONNECTION, _name_peer(address), origin)
+
+
+def _is_dns(address: Any) -> bool:
+    return isinstance(address, tuple) and address[1:2] == (_DNS_PORT,)
 
 
 def _name_peer(address: Any) -> str:
@@ -119,6 +172,7 @@ def _read_inode(descriptor: int) -> int:
 
 
 async def _connect_with_uvloop(connect: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    raise_if_refused()  # uvloop has no audit event
     transport, protocol = await connect(*args, **kwargs)
     RECORDER.record(guard(_add_transport, transport))
     return transport, protocol

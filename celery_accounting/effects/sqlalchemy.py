@@ -119,13 +119,14 @@ def _commit(commit: Callable[..., Any], dialect: Any, proxy: Any, /, *args: Any,
 
 def _commit_prepared(commit: Callable[..., Any], dialect: Any, connection: Any, /, *args: Any, **kwargs: Any) -> Any:
     """Run and record the second phase of a two-phase commit."""
-    return _run_commit(partial(commit, dialect, connection, *args, **kwargs), _unwrap(connection.connection))
+    raw_connection = _unwrap(connection.connection)
+    return _run_commit(partial(commit, dialect, connection, *args, **kwargs), raw_connection, can_inject=False)
 
 
-def _run_commit(commit: Callable[[], Any], raw_connection: Any) -> Any:
+def _run_commit(commit: Callable[[], Any], raw_connection: Any, *, can_inject: bool = True) -> Any:
     if is_watched(raw_connection):
         return commit()
-    return connections.track(raw_connection).commit(commit, raw_connection)
+    return connections.track(raw_connection).commit(commit, raw_connection, can_inject=can_inject)
 
 
 def _roll_back(roll_back: Callable[..., Any], dialect: Any, proxy: Any, /, *args: Any, **kwargs: Any) -> Any:

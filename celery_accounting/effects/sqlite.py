@@ -6,7 +6,7 @@ Its classes are written in C and cannot be patched, so `connect` creates subclas
 from __future__ import annotations
 
 import sys
-from _sqlite3 import Connection, Cursor, ProgrammingError
+from _sqlite3 import Connection, Cursor, OperationalError, ProgrammingError
 from collections import deque
 from collections.abc import Callable
 from contextlib import closing, suppress
@@ -14,6 +14,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
+from celery_accounting.effects.cuts import get_injection
 from celery_accounting.effects.drivers import is_transient
 from celery_accounting.effects.origin import carried_origin
 from celery_accounting.effects.patching import call_watched, make_watched_class, wrap
@@ -27,9 +28,12 @@ from celery_accounting.effects.transactions import (
     open_writes,
 )
 from celery_accounting.effects.writes import UNKNOWN_ROWS, Write, prepare_statement
+from celery_accounting.faults import Fault
 
 _LEGACY = -1  # `sqlite3.LEGACY_TRANSACTION_CONTROL`, the only mode before Python 3.12
 _FACTORY_INDEX = 5  # the position of `factory` among the arguments of `connect`
+_BUSY = (5, "SQLITE_BUSY", "database is locked")
+_FULL = (13, "SQLITE_FULL", "database or disk is full")
 
 
 def watch(module: Any) -> None:
@@ -108,7 +112,7 @@ class _Connection(Connection):
 
     def __exit__(self, *error: Any) -> Any:
         if error[0] is None:
-            return _commit(self, partial(super().__exit__, *error))
+            return _commit(self, partial(super().__exit__, *error), rolls_back_on_error=True)
         try:
             return super().__exit__(*error)
         finally:
@@ -279,7 +283,7 @@ def _run_write(cursor: _Cursor, send: Callable[[], Any], write: Write, *, is_scr
     make_reader = partial(SqliteReader, connection, write.statement.name, transaction)
     run = partial(write.run, send_and_fetch, make_reader, count_rows)
     if autocommits:
-        return call_watched(guard(write.make_intent, conclude), run)
+        return call_watched(guard(write.make_intent, conclude), _write_or_refuse, run)
 
     def keep_effects(error: BaseException | None = None) -> None:
         connection._accounting_transaction.add(conclude(None, error))
@@ -293,7 +297,13 @@ def _run_write(cursor: _Cursor, send: Callable[[], Any], write: Write, *, is_scr
     return result
 
 
-def _commit(connection: Any, commit: Callable[[], Any], *, is_ignored_in_autocommit: bool = False) -> Any:
+def _commit(
+    connection: Any,
+    commit: Callable[[], Any],
+    *,
+    is_ignored_in_autocommit: bool = False,
+    rolls_back_on_error: bool = False,
+) -> Any:
     """Call `commit`, and record the transaction's writes as one operation.
 
     With `autocommit=True`, sqlite3 ignores the method `commit()`, but not a `COMMIT` statement.
@@ -304,6 +314,8 @@ def _commit(connection: Any, commit: Callable[[], Any], *, is_ignored_in_autocom
         if is_ignored_in_autocommit and _is_autocommit_mode(connection):
             return call_watched(None, commit)
         intent = transaction.describe_commit(may_have_committed=lambda _error: False)
+        if intent:
+            commit = partial(_commit_or_refuse, connection, commit, rolls_back_on_error=rolls_back_on_error)
         result = call_watched(intent, commit)
     except BaseException:
         # Keep the writes if the transaction is still open, as when the database is busy.
@@ -312,6 +324,44 @@ def _commit(connection: Any, commit: Callable[[], Any], *, is_ignored_in_autocom
         raise
     transaction.clear()
     return result
+
+
+def _write_or_refuse(run: Callable[[], Any]) -> Any:
+    if _take_refusal():
+        raise _make_error(*_BUSY)
+    return run()
+
+
+def _commit_or_refuse(connection: Any, commit: Callable[[], Any], *, rolls_back_on_error: bool) -> Any:
+    """Commit, or fail as when a reader holds the database: the transaction then stays open.
+
+    No reader can block a commit in WAL mode. There the disk is full instead, and SQLite rolls back.
+    """
+    if not _take_refusal():
+        return commit()
+    with closing(Cursor(connection)) as cursor:
+        (journal_mode,) = cursor.execute("PRAGMA journal_mode").fetchone()
+        is_wal = journal_mode in ("wal", b"wal")
+        if rolls_back_on_error:
+            Connection.rollback(connection)
+            _note_rollback(connection)
+        elif is_wal and connection.in_transaction:
+            cursor.execute("ROLLBACK")
+    raise _make_error(*(_FULL if is_wal else _BUSY))
+
+
+def _take_refusal() -> bool:
+    """Return whether the operation in progress has to fail. SQLite has no answer to lose."""
+    injection = get_injection(EffectKind.SQL)
+    return bool(injection and injection.fault is Fault.REFUSED and injection.take())
+
+
+def _make_error(code: int, name: str, message: str) -> Exception:
+    error = OperationalError(message)
+    has_error_codes = sys.version_info >= (3, 11)
+    if has_error_codes:
+        vars(error).update(sqlite_errorcode=code, sqlite_errorname=name)
+    return error
 
 
 def _note_statement_end(connection: Any) -> None:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, NamedTuple
 
+from celery_accounting.effects.cuts import conclude_attempts
 from celery_accounting.effects.patching import call_watched
 from celery_accounting.effects.record import Effect, Obstacle
 from celery_accounting.effects.recorder import (
@@ -19,6 +21,7 @@ from celery_accounting.effects.rows.mysql import MysqlReader, SecondConnection
 from celery_accounting.effects.rows.postgres import PostgresReader
 from celery_accounting.effects.rows.reader import Reader, UnreadableError
 from celery_accounting.effects.sql import PLAIN_READ, Statement, Verb
+from celery_accounting.effects.sql_faults import Cutter
 from celery_accounting.effects.writes import UNKNOWN_ROWS, prepare_statement
 
 _FAILED_TRANSACTION = 3  # libpq's PQTRANS_INERROR: a commit then rolls back
@@ -114,16 +117,17 @@ class Transaction:
                 return writes
             return mark_unsure(writes) if may_have_committed(error) else []
 
-        return Intent(writes[0], conclude)
+        return Intent(writes[0], partial(conclude_attempts, conclude))
 
 
 class Backend(NamedTuple):
-    """What the reading of rows needs to know about a connection."""
+    """What the reading of rows and the faults need to know about a connection."""
 
     vendor: str  # as Django and SQLAlchemy name it
     raw_connection: Any
     connect: Callable[[], Any]  # opens another connection with the same settings
     statement_count: int = 1  # how many statements the driver sends for the call
+    translation: AbstractContextManager[Any] | None = None  # converts the driver's errors, if the call does so
 
 
 class Connection:
@@ -132,6 +136,7 @@ class Connection:
     def __init__(self) -> None:
         self.transaction = Transaction()
         self._second_connection = SecondConnection()
+        self._cutter = Cutter()
 
     def close(self) -> None:
         """Forget the uncommitted writes, and close the connection that read their rows, if there is one."""
@@ -153,16 +158,19 @@ class Connection:
         prepared = guard(prepare_statement, text, parameters, is_many=is_many)
         statement, write = prepared or (PLAIN_READ, None)
         if statement.verb is Verb.COMMIT:
-            return self.commit(lambda: send(parameters), getattr(cursor, "connection", None))
+            return self.commit(lambda: send(parameters), getattr(cursor, "connection", None), backend.translation)
         if not write:
             result = call_watched(None, send, parameters)
             if statement.verb not in (Verb.READ, Verb.WRITE):
                 self.transaction.apply_control(statement)
             return result
+        was_cut = self._cutter.is_cut(backend.raw_connection)
 
         def conclude(_result: Any, error: BaseException | None) -> list[Effect]:
             if error is None:
                 return write.describe(_count_rows(statement, cursor))
+            if was_cut:
+                return []
             if is_many or _is_lost_connection(error):  # some rows may have been written
                 return mark_unsure(write.describe(UNKNOWN_ROWS))
             return []
@@ -170,20 +178,35 @@ class Connection:
         is_committed = autocommits and not self.transaction.is_explicit
 
         def run() -> Any:
+            if was_cut:  # no rows can be read
+                return send(write.parameters)
             make_reader = partial(self._make_reader, backend, cursor, statement.name, is_committed=is_committed)
             return write.run(partial(send, write.parameters), make_reader, partial(_count_rows, statement, cursor))
 
         if is_committed:
-            intent = guard(write.make_intent, conclude)
-            return call_watched(intent, run)
+            intent = guard(write.make_intent, partial(conclude_attempts, conclude))
+            return call_watched(intent, self._cutter.send, run, backend.raw_connection, backend.translation)
         result = call_watched(None, run)
         guard(lambda: self.transaction.add(conclude(result, error=None)))
         return result
 
-    def commit(self, commit: Callable[[], Any], raw_connection: Any) -> Any:
-        """Call `commit`, and record the transaction's writes as one operation."""
+    def commit(
+        self,
+        commit: Callable[[], Any],
+        raw_connection: Any,
+        translation: AbstractContextManager[Any] | None = None,
+        *,
+        can_inject: bool = True,
+    ) -> Any:
+        """Call `commit`, and record the transaction's writes as one operation.
+
+        `can_inject` is false if another call does the real commit, or if the transaction is prepared:
+        it would keep its locks after a cut.
+        """
         try:
             intent = guard(self._describe_commit, raw_connection)
+            if intent and can_inject:
+                return call_watched(intent, self._cutter.send, commit, raw_connection, translation, is_commit=True)
             return call_watched(intent, commit)
         finally:
             self.transaction.clear()

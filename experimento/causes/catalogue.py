@@ -15,6 +15,7 @@ from experimento.causes import (
     discarded,
     duplicates,
     effects,
+    errors,
     held,
     misconfigured,
     model,
@@ -66,6 +67,11 @@ class Diagnosis(Enum):
     HALF_DONE = effects.HALF_DONE
     SPLIT_REQUEST = effects.SPLIT_REQUEST
     BREAKS_LATER_REQUESTS = effects.BREAKS_LATER_REQUESTS
+    RETRY_REPEATS = errors.RETRY_REPEATS
+    ERROR_SWALLOWED = errors.ERROR_SWALLOWED
+    RETRY_SKIPS = errors.RETRY_SKIPS
+    STUCK_AFTER_ERROR = errors.STUCK_AFTER_ERROR
+    ERROR_HALF_DONE = errors.ERROR_HALF_DONE
     UNCOUNTED_REPEAT = crashed.UNCOUNTED_REPEAT
     OTHER_CONTENT = crashed.OTHER_CONTENT
     PUBLISHED_TWICE = duplicates.PUBLISHED_TWICE

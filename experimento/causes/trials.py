@@ -50,6 +50,7 @@ class TrialSpec(NamedTuple):
     steps: tuple[str, ...]  # the codes of the `CrashStep`s at which it is injected
     is_possible: Callable[[Situation], bool] = lambda _situation: True
     cost: Cost = Cost()
+    is_error: bool = False  # an effect fails, and no process is harmed
     is_kill: bool = False  # the process that `title` names gets SIGKILL without warning
     needs_restart: bool = False
     is_batched: bool = False  # its crashes are made together, and share one wait of `[require] deadline`
@@ -63,6 +64,24 @@ class Trial(Enum):
     _spec: TrialSpec
 
     BASELINE = TrialSpec(code="baseline", title="", victim=Victim.NOTHING, fault_name="nothing", steps=())
+    WEB_ERROR = TrialSpec(
+        code="web_error",
+        title=N_("error"),
+        victim=Victim.WEB,
+        fault_name="{process}-errors",
+        steps=("effect",),
+        cost=Cost(seconds=1.0),
+        is_error=True,
+    )
+    TASK_ERROR = TrialSpec(
+        code="task_error",
+        title=N_("error"),
+        victim=Victim.TASK,
+        fault_name="{process}-errors",
+        steps=("effect",),
+        cost=Cost(seconds=1.0),
+        is_error=True,
+    )
     CHILD_KILL = TrialSpec(
         code="child_kill",
         title=N_("proceso del pool"),
@@ -135,6 +154,10 @@ class Trial(Enum):
     @property
     def is_fault(self) -> bool:
         return self.spec.victim is not Victim.NOTHING
+
+    @property
+    def is_crash(self) -> bool:
+        return self.is_fault and not self.spec.is_error
 
     @property
     def hits_web(self) -> bool:

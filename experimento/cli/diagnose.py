@@ -24,7 +24,7 @@ from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.inspection import inspect_settings, read_current_workers
 from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_code
 from experimento.diagnosis.ranking import list_places
-from experimento.diagnosis.risk_text import format_task_names
+from experimento.diagnosis.risk_text import format_proof, format_task_names
 from experimento.diagnosis.source import read_excerpts
 from experimento.diagnosis.unmatched import SeenEffects, check_effect_names
 from experimento.discovery.repetition import warn_of_fixed_addresses
@@ -44,9 +44,9 @@ from experimento.system.reading import System
 @localized.command(
     help=N_("""Lista los riesgos de los ajustes de una aplicación de Celery, con su remedio y su precio.
 
-    Sin --prove solo lee los diarios y el broker. Con --prove provoca una caída en cada paso de cada tarea de una
-    petición, con kill -9 a los procesos que nombra el archivo: no lo use en producción. Tras cambiar un ajuste,
-    muestra el antes y el después.
+    Por omisión solo lee los diarios y el broker. Con --prove provoca una caída en cada paso de cada tarea de una
+    petición, con kill -9 a los procesos que nombra el archivo. Con --errors hace fallar cada efecto de esa
+    petición. No use ninguna de las dos en producción. Tras cambiar un ajuste, muestra el antes y el después.
 
     Códigos de salida: 0 sin riesgos, 1 con algún riesgo, 2 si falta evidencia.
 
@@ -54,16 +54,22 @@ from experimento.system.reading import System
     Ejemplos:
       python -m experimento diagnose --experiment experiment.toml
       python -m experimento diagnose --experiment experiment.toml --prove
+      python -m experimento diagnose --experiment experiment.toml --errors
     """)
 )
 @system_options.application
 @localized.option("--prove", is_flag=True, help=N_("Provoca una caída en cada paso de una petición."))
 @localized.option(
+    "--errors/--no-errors",
+    default=None,
+    help=N_("Hace fallar cada efecto de una petición. Con --prove, por omisión decide «errors» en [app]."),
+)
+@localized.option(
     "--task",
     "tasks",
     multiple=True,
     metavar=N_("NOMBRE"),
-    help=N_("Con --prove: provoca solo las caídas de esta tarea. Puede repetirse."),
+    help=N_("Con --prove o --errors: prueba solo esta tarea. Puede repetirse."),
 )
 @localized.option(
     "--rate",
@@ -92,6 +98,7 @@ def command(
     *,
     described: System | None,
     prove: bool,
+    errors: bool | None,
     tasks: tuple[str, ...],
     rate: float,
     seconds: float | None,
@@ -100,18 +107,19 @@ def command(
 ) -> Exit:
     if described is None or described.is_suite:
         raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init --curl» lo escribe."))
-    for name in () if prove else select_typed_options(ctx, ("tasks", "rate", "seconds")):
-        option = {"tasks": "task", "seconds": "duration"}.get(name, name)
-        raise click.UsageError(_("--{option} requiere --prove.", option=option))
-    if prove:
+    if not prove:
+        _refuse_proof_options(ctx, with_errors=bool(errors))
+    if prove or errors:
         recover(described)
         described = offer_to_vary(described) or described
         warn_of_fixed_addresses(described, make_reporter())
     workers = read_current_workers(described)
-    report = _inspect(described, workers, prove=prove)
+    app = described.tables.app
+    with_errors = bool(prove and app and app.errors) if errors is None else errors
+    report = _inspect(described, workers, with_crashes=prove, with_errors=with_errors)
     earlier = history.read_report(before) if before else history.find_earlier_report(out, report)
     folder = records.make_folder(out.resolve(), _("diagnostico"), datetime.now().astimezone(), is_run=False)
-    if not prove:
+    if not report.is_proved:
         report = _add_sources(described, report)
         _save(report, earlier, folder)
         _print(report, earlier, folder)
@@ -130,7 +138,7 @@ def command(
     def inspect_again() -> None:
         """Rebuild the report, since the request may have revealed an ETA, a publisher or an open transaction."""
         nonlocal report
-        report = _inspect(described, workers, prove=True, since=began)
+        report = _inspect(described, workers, with_crashes=prove, with_errors=with_errors, since=began)
 
     def add_results(*notes: Fact) -> DiagnosisReport:
         notes = (*report.notes, *results.list_notes(), *notes)
@@ -145,15 +153,18 @@ def command(
             unexamined=(*results.unexamined, *own),
             effects=results.effects,
             request_effects=tuple(results.request_effects),
+            hanging_calls=tuple(results.hanging_calls),
         )
         proved = apply_acceptances(proved)
         unmatched = (*report.unmatched, *check_effect_names(described, proved, seen_effects.read()))
         return _add_sources(described, replace(proved, unmatched=unmatched))
 
     request = ProofRequest(
-        rate, seconds, is_explicit, causes, max(map(float, holds), default=0.0), render.format_proof, tasks,
+        rate, seconds, is_explicit, causes, max(map(float, holds), default=0.0), format_proof, tasks,
         on_request=inspect_again,
         on_row=lambda: _save(add_results(Fact("interrupted")), earlier, folder),  # in case this process is killed
+        with_crashes=prove,
+        with_errors=with_errors,
     )  # fmt: skip
     initial_processes = set(under_load.list_restarted_processes(described))
     initially_running = under_load.list_running_processes(described)
@@ -172,13 +183,33 @@ def command(
     return choose_command_exit_code(report)
 
 
-def _inspect(system: System, workers: Sequence[Worker], *, prove: bool, since: float = inf) -> DiagnosisReport:
+def _refuse_proof_options(ctx: click.Context, *, with_errors: bool) -> None:
+    """Raise UsageError for an option that would do nothing without `--prove`."""
+    if select_typed_options(ctx, ("tasks",)) and not with_errors:
+        raise click.UsageError(_("--task requiere --prove o --errors."))
+    for name in select_typed_options(ctx, ("rate", "seconds")):
+        raise click.UsageError(_("--{option} requiere --prove.", option="duration" if name == "seconds" else name))
+
+
+def _inspect(
+    system: System, workers: Sequence[Worker], *, with_crashes: bool, with_errors: bool, since: float = inf
+) -> DiagnosisReport:
     report = inspect_settings(system, workers, since=since)
+    if not (with_crashes or with_errors):
+        return report
+    unexamined = list(report.unexamined)
+    if not with_crashes:
+        unexamined.append(Fact("no_crashes"))
+    if not with_errors:
+        unexamined.append(Fact("no_errors"))
     app = system.tables.app
-    ignored = [Fact.of("ignored_tasks", tasks=format_task_names(app.ignore))] if prove and app and app.ignore else []
-    if prove and app and app.ignore_effects:
-        ignored.append(Fact.of("ignored_effects", effects=format_task_names(app.ignore_effects)))
-    return replace(report, is_proved=prove, unexamined=(*report.unexamined, *ignored))
+    if app and app.ignore:
+        unexamined.append(Fact.of("ignored_tasks", tasks=format_task_names(app.ignore)))
+    if app and app.ignore_effects:
+        unexamined.append(Fact.of("ignored_effects", effects=format_task_names(app.ignore_effects)))
+    return replace(
+        report, is_proved=True, with_errors=with_errors, is_errors_only=not with_crashes, unexamined=tuple(unexamined)
+    )
 
 
 def _add_sources(system: System, report: DiagnosisReport) -> DiagnosisReport:

@@ -1,7 +1,8 @@
 """Set aside the harm that the experiment file's `[[accept]]` tables cover, and write the table that would cover more.
 
 An accepted finding moves from its row's `diagnoses` to its `accepted`, so no verdict counts it.
-The tables of one task add up, except that a table with `before` stands alone.
+The tables of one task add up, except that a table with `before` or `errors` stands alone.
+A table with `errors` covers only injected errors, and any other table only crashes.
 """
 
 from collections import Counter, defaultdict
@@ -37,6 +38,7 @@ class Offer(NamedTuple):
     before: tuple[str, ...]
     changes: tuple[str, ...]
     is_correction: bool  # it adds to a table of the file
+    errors: tuple[str, ...] = ()
 
 
 class Coverage:
@@ -94,9 +96,11 @@ class Coverage:
     def make_offer(self, harms: Sequence[Harm]) -> Offer:
         """Return the narrowest table that covers some harms, which have one task and one offered outcome."""
         first = harms[0]
-        before = self._choose_crashes(harms)
-        table = Acceptance(first.task, self.choose_offered_outcome(first), reason="", before=before)
-        written_tables = [] if before else self._list_adding_tables(first)
+        gaps = self._choose_gaps(harms)
+        before = () if first.is_error else gaps
+        errors = gaps if first.is_error else ()
+        table = Acceptance(first.task, self.choose_offered_outcome(first), reason="", before=before, errors=errors)
+        written_tables = [] if gaps else self._list_adding_tables(first)
         written_items = Counter(item for written in written_tables for item in written.effects)
         wanted = {name_effect(effect.kind, effect.target) for harm in harms for effect in harm.effects}
 
@@ -105,11 +109,17 @@ class Coverage:
         items["mail"] -= written_items["mail"]
         effects = sorted(item for item in items.elements() if item in wanted)
         return Offer(
-            table.task, table.outcome, tuple(effects), before, _list_changes(harms), is_correction=bool(written_tables)
+            table.task,
+            table.outcome,
+            tuple(effects),
+            before,
+            _list_changes(harms),
+            is_correction=bool(written_tables),
+            errors=errors,
         )
 
-    def _choose_crashes(self, harms: Sequence[Harm]) -> tuple[str, ...]:
-        """Return the `before` of a new table."""
+    def _choose_gaps(self, harms: Sequence[Harm]) -> tuple[str, ...]:
+        """Return the `before` or the `errors` of a new table."""
         gaps = [name_effect(harm.gap.kind, harm.gap.target) for harm in harms if harm.gap]
         if len(gaps) == len(harms):
             return tuple(dict.fromkeys(gaps))
@@ -123,10 +133,10 @@ class Coverage:
         return (ANY_CRASH,) if is_lost_by_code or frees_a_kind or has_other_changes else ()
 
     def _list_adding_tables(self, harm: Harm) -> list[Acceptance]:
-        return [table for table in self._tables if not table.before and concerns(table, harm)]
+        return [table for table in self._tables if not table.gaps and concerns(table, harm)]
 
     def _find_effect_cover(self, harm: Harm, effect: EffectDifference) -> list[Acceptance]:
-        groups = [[table] for table in self._tables if table.before and concerns(table, harm)]
+        groups = [[table] for table in self._tables if table.gaps and concerns(table, harm)]
         groups.append(self._list_adding_tables(harm))
         return [table for group in groups for table in self._select_covering_tables(group, effect)]
 
@@ -156,13 +166,15 @@ class Coverage:
 
 
 def concerns(table: Acceptance, harm: Harm) -> bool:
-    """Return whether a table names a harm's task, its outcome and its crash."""
+    """Return whether a table names a harm's task, its outcome and its crash or error."""
+    if bool(table.errors) != harm.is_error:
+        return False
     has_outcome = table.outcome == harm.finding.outcome or (table.outcome == LOST and harm.is_dropped)
     if not (harm.is_crash_outcome and table.task == harm.task and has_outcome):
         return False
-    if not table.before or ANY_CRASH in table.before:
+    if not table.gaps or ANY_CRASH in table.gaps:
         return True
-    return harm.gap is not None and is_listed(harm.gap.kind, harm.gap.target, table.before)
+    return harm.gap is not None and is_listed(harm.gap.kind, harm.gap.target, table.gaps)
 
 
 def is_listed(kind: EffectKind, target: str, items: Iterable[str]) -> bool:
@@ -251,7 +263,11 @@ def _list_hidden_doubts(row: CrashRow, harms: Sequence[Harm], accepted: Sequence
     lost_tasks = {harm.task for harm in harms if harm.finding in accepted and harm.is_loss}
     explained = {(effect.kind, effect.target) for harm in harms if harm.is_crash_outcome for effect in harm.effects}
 
+    has_given_up = row.point.is_permanent or bool(row.error and row.error.failure)
+
     def is_open(effect: EffectDifference) -> bool:
+        if has_given_up and effect.deviation in (Deviation.MISSING, Deviation.UNEXPECTED):
+            return False  # work that gives up omits effects, and its handler may add some
         if effect.deviation.is_harm:
             return (effect.kind, effect.target) not in explained
         if effect.deviation is Deviation.ALTERED:  # it has its own finding

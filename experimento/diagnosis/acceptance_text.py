@@ -26,7 +26,7 @@ def build_offer(number: int, offer: Offer) -> Document:
 def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]:
     effects = f" ({clean(', '.join(table.effects), 500)})" if table.effects else ""
     yield f"`{clean(table.task, 200)}` · `{table.outcome}`{effects}: {clean(table.reason, 500).rstrip('.')}."
-    for key, names in (("before", table.before), ("changes", table.changes)):
+    for key, names in (("before", table.before), ("errors", table.errors), ("changes", table.changes)):
         if names:
             yield f"`{key}`: {clean(', '.join(names), 500)}."
     if table.count:
@@ -40,7 +40,9 @@ def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]
         return
     if not table.is_known:
         yield _("Ningún trabajador tiene esa tarea, ni es un `[[process]]`: escriba su nombre completo.")
-    elif report.crashes[1:] and not report.is_partial:
+    elif report.has_tried_all(table) and table.errors:
+        yield _("Ningún error tuvo ese resultado: quizá la tabla ya sobra.")
+    elif report.has_tried_all(table):
         yield _("Ninguna caída tuvo ese resultado: quizá la tabla ya sobra.")
 
 
@@ -65,7 +67,8 @@ def _introduce(number: int, offer: Offer) -> str:
 
 def _write_table(offer: Offer) -> str:
     keys: dict[str, str | list[str]] = {"task": escape_literal(offer.task), "outcome": offer.outcome}
-    for key, effects in (("effects", offer.effects), ("changes", offer.changes), ("before", offer.before)):
+    lists = {"effects": offer.effects, "changes": offer.changes, "before": offer.before, "errors": offer.errors}
+    for key, effects in lists.items():
         if effects:
             keys[key] = [escape_literal(effect) for effect in effects]
     keys["reason"] = ""

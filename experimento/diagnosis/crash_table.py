@@ -13,6 +13,7 @@ from comun.text import clean
 from experimento.causes.catalogue import respell_settings
 from experimento.causes.findings import format_evidence, from_documents
 from experimento.causes.model import Fact
+from experimento.diagnosis.model import NO_WEB_ERRORS
 from experimento.output import junit
 from experimento.output.document import (
     Columns,
@@ -42,7 +43,7 @@ from experimento.proof.wording import (
     list_point_cells,
 )
 
-_LONGEST = 2_000  # characters of a cell
+LONGEST_CELL = 2_000  # characters of a cell
 _MAX_NAMED_CRASHES = 3  # that have no result for one reason
 
 
@@ -55,21 +56,32 @@ def summarize_crashes(rows: Sequence[CrashRow]) -> str:
 
 
 def describe_coverage(rows: Sequence[CrashRow], effects: int, unexamined: Sequence[Fact]) -> str:
-    """Say where a request with recorded effects was crashed; "" if its effects were not compared."""
+    """Say where a request with recorded effects was crashed or made to fail; "" if its effects were not compared."""
     made = [row.point for row in rows if row.was_made and row.is_compared]
     if not made:
         return ""
-    tasks = len({point.task for point in made if not point.trial.hits_web})
+    parts = []
+    if crashes := [point for point in made if not point.fault]:
+        values = {"n": count(len(crashes)), "where": _name_places(crashes)}
+        parts.append(ngettext("{n} caída en {where}", "{n} caídas en {where}", len(crashes), **values))
+    if errors := [point for point in made if point.fault]:
+        values = {"n": count(len(errors)), "where": _name_places(errors)}
+        parts.append(ngettext("{n} error en {where}", "{n} errores en {where}", len(errors), **values))
+    parts.append(ngettext("{n} efecto comparado", "{n} efectos comparados", effects, n=count(effects)))
+    codes = {fact.code for fact in unexamined}
+    if codes & {"no_web", "silent_web"}:
+        parts.append(_("servidor web sin examinar"))
+    elif codes & NO_WEB_ERRORS:
+        parts.append(_("errores del servidor web sin examinar"))
+    return "; ".join(parts)
+
+
+def _name_places(points: Sequence[CrashPoint]) -> str:
+    tasks = len({point.task for point in points if not point.trial.hits_web})
     places = [ngettext("{n} tarea", "{n} tareas", tasks, n=count(tasks))] if tasks else []
-    if any(point.trial.hits_web for point in made):
+    if any(point.trial.hits_web for point in points):
         places.append(_("el servidor web"))
-    where = _("{first} y {second}", first=places[0], second=places[1]) if len(places) > 1 else places[0]
-    parts = [
-        ngettext("{n} caída en {where}", "{n} caídas en {where}", len(made), n=count(len(made)), where=where),
-        ngettext("{n} efecto comparado", "{n} efectos comparados", effects, n=count(effects)),
-    ]
-    is_web_missing = any(fact.code in ("no_web", "silent_web") for fact in unexamined)
-    return "; ".join([*parts, _("servidor web sin examinar")] if is_web_missing else parts)
+    return _("{first} y {second}", first=places[0], second=places[1]) if len(places) > 1 else places[0]
 
 
 def name_altered(rows: Sequence[CrashRow]) -> str:
@@ -130,17 +142,17 @@ def tabulate_crashes(rows: Sequence[CrashRow], *, is_text: bool = False) -> Tabl
     cells: list[list[Text]] = []
     for row in rows:
         point = _list_short_cells(row.point) if is_text else map(Untrusted, list_point_cells(row.point))
-        cells.append([*point, _describe_outcome(row, "\n" if is_text else " "), _link_causes(row)])
+        cells.append([*point, describe_outcome(row, "\n" if is_text else " "), link_causes(row)])
     return Table((*_list_point_titles(), _("Resultado"), _("Causa")), cells, is_prose=True, is_boxed=True)
 
 
 def tabulate_notable_crashes(rows: Sequence[CrashRow]) -> Document:
     """Return a table that fits a narrow terminal. It leaves out the crashes that did no harm, and counts them."""
     cells: list[list[Text]] = []
-    for row in (row for row in rows if _choose_tone(row) is not Tone.GOOD):
-        outcome = _describe_outcome(row, is_whole=False)
-        cells.append([*_list_short_cells(row.point), Marked(_choose_tone(row), outcome)])
-    harmless = sum(_choose_tone(row) is Tone.GOOD for row in rows if row.point != BASELINE)
+    for row in (row for row in rows if choose_tone(row) is not Tone.GOOD):
+        outcome = describe_outcome(row, is_whole=False)
+        cells.append([*_list_short_cells(row.point), Marked(choose_tone(row), outcome)])
+    harmless = sum(choose_tone(row) is Tone.GOOD for row in rows if row.point != BASELINE)
     summary = ngettext("{n} caída no causó daño.", "{n} caídas no causaron daño.", harmless, n=count(harmless))
     table = Table((*_list_point_titles(), _("Resultado")), cells, is_prose=True)
     return [*([table] if cells else []), Paragraph([Marked(Tone.GOOD, summary)] if harmless else [])]
@@ -173,7 +185,7 @@ def draw_request(rows: Sequence[CrashRow], effects: Sequence[RequestEffect]) -> 
         Tone.NEUTRAL: _("resultado aceptado"),
         Tone.GOOD: _("sin daño"),
     }
-    tones = {_choose_tone(row) for own_rows in crashes.values() for row in own_rows}
+    tones = {choose_tone(row) for own_rows in crashes.values() for row in own_rows}
     keys = [Marked(tone, text) for tone, text in legend.items() if tone in tones]
     guide = _("Lea cada tarea de arriba abajo. Un punto es un efecto, y cada signo es una caída provocada ahí.")
     lines = [guide, join("\u2003", keys)]
@@ -186,7 +198,7 @@ def _list_steps(rows: Sequence[CrashRow], effects: Sequence[RequestEffect]) -> I
     positions += enumerate(effects)
     entries = [entry for _position, entry in sorted(positions, key=lambda pair: pair[0])]
     for is_harmless, group in groupby(
-        entries, lambda entry: isinstance(entry, CrashRow) and _choose_tone(entry) is Tone.GOOD
+        entries, lambda entry: isinstance(entry, CrashRow) and choose_tone(entry) is Tone.GOOD
     ):
         if is_harmless:
             yield _fold_harmless([entry for entry in group if isinstance(entry, CrashRow)])
@@ -194,7 +206,7 @@ def _list_steps(rows: Sequence[CrashRow], effects: Sequence[RequestEffect]) -> I
             yield from (
                 _describe_crash(entry)
                 if isinstance(entry, CrashRow)
-                else Item(Untrusted(format_effect(entry), _LONGEST))
+                else Item(Untrusted(format_effect(entry), LONGEST_CELL))
                 for entry in group
             )
 
@@ -221,39 +233,39 @@ def _fold_harmless(rows: Sequence[CrashRow]) -> Item:
     held = max(row.held for row in rows)
     delay = [_("el mensaje espera hasta {time}", time=spoken(held))] if held else []
     remarks = dict.fromkeys(format_outcome(row) for row in rows if row.leftovers or row.needed_later_request)
-    details = [join(" · ", steps), *delay, *(Untrusted(remark, _LONGEST) for remark in remarks)]
+    details = [join(" · ", steps), *delay, *(Untrusted(remark, LONGEST_CELL) for remark in remarks)]
     return Item(_("sin daño"), details, Tone.GOOD)
 
 
 def _describe_crash(row: CrashRow) -> Item:
     dead = _("muere el {process}", process=list_point_cells(row.point).victim)
     victim = f" · {dead}" if row.point.trial.spec.is_kill else ""
-    details: list[Text] = [Untrusted(text, _LONGEST) for text in (*list_main_differences(row), *_list_accepted(row))]
-    details += [[_("Causa"), ": ", causes]] if (causes := _link_causes(row)) else []
+    details: list[Text] = [Untrusted(text, LONGEST_CELL) for text in (*list_main_differences(row), *list_accepted(row))]
+    details += [[_("Causa"), ": ", causes]] if (causes := link_causes(row)) else []
     outcome = replace(row, effects=(), is_compared=row.is_only_in_records)  # the effects have their own lines
-    title = Styled(Untrusted(format_outcome(outcome), _LONGEST), bold=True)
-    return Item([title, f" · {_name_step(row)}{victim}"], details, _choose_tone(row))
+    title = Styled(Untrusted(format_outcome(outcome), LONGEST_CELL), bold=True)
+    return Item([title, f" · {_name_step(row)}{victim}"], details, choose_tone(row))
 
 
 def _name_step(row: CrashRow) -> str:
     return _("durante un despliegue") if row.point.step is CrashStep.RUNNING else _(row.point.step.spec.title)
 
 
-def _describe_outcome(row: CrashRow, separator: str = " ", *, is_whole: bool = True) -> Text:
+def describe_outcome(row: CrashRow, separator: str = " ", *, is_whole: bool = True) -> Text:
     """Return a crash's outcome: with its first few effects, or whole with `separator` between them."""
     lines = format_outcome(row, is_whole=is_whole).replace("\n", " ", 1).split("\n")
-    lines += [f"· {mark}" for mark in _list_accepted(row)]
-    return join(separator, (Untrusted(line, _LONGEST) for line in lines))
+    lines += [f"· {mark}" for mark in list_accepted(row)]
+    return join(separator, (Untrusted(line, LONGEST_CELL) for line in lines))
 
 
-def _link_causes(row: CrashRow) -> Text:
+def link_causes(row: CrashRow) -> Text:
     """Link to the element of the page that has the first cause's code as its id."""
     causes = list(dict.fromkeys(finding.diagnosis for finding in row.findings))
     titles = "; ".join(cause.title for cause in causes)
     return Styled(titles, link=f"#{causes[0].value}") if causes else ""
 
 
-def _choose_tone(row: CrashRow) -> Tone:
+def choose_tone(row: CrashRow) -> Tone:
     harms = {finding.outcome for finding in row.findings} - {"incomplete", "under_way"}
     if harms and not row.is_only_in_records:
         return Tone.BAD if harms & {"lost", "failed"} else Tone.BROKEN
@@ -267,7 +279,7 @@ def tabulate_changed_crashes(before: Sequence[CrashRow], after: Sequence[CrashRo
     earlier = {list_point_cells(row.point): format_outcome(row) for row in before}
     later = {list_point_cells(row.point): format_outcome(row) for row in after}
     rows: list[list[Text]] = [
-        [*map(Untrusted, point), Untrusted(earlier[point], _LONGEST), Untrusted(outcome, _LONGEST)]
+        [*map(Untrusted, point), Untrusted(earlier[point], LONGEST_CELL), Untrusted(outcome, LONGEST_CELL)]
         for point, outcome in later.items()
         if earlier.get(point, outcome) != outcome
     ]
@@ -275,18 +287,19 @@ def tabulate_changed_crashes(before: Sequence[CrashRow], after: Sequence[CrashRo
 
 
 def list_crash_cases(rows: Sequence[CrashRow], names: Mapping[str, str]) -> Iterator[junit.Case]:
-    """Yield a test case per crash: failed if it did harm, skipped if undecided. `names` respells the settings."""
+    """Yield a test case per row: failed if it did harm, skipped if undecided. `names` respells the settings."""
     for row in rows:
         details = [
             f"{finding.diagnosis.title}: {format_evidence(finding)} {respell_settings(finding.remedy.text, names)}"
             for finding in row.findings
         ]
+        effects = [format_difference(effect, is_error=bool(row.point.fault)) for effect in row.effects]
         yield junit.Case(
             format_point(row.point),
             "failure" if _is_harmful(row) else "skipped" if _is_undecided(row) else None,
             format_outcome(row),
-            "\n".join([*map(format_difference, row.effects), *details, clean(row.why, 300)]).strip(),
-            output="\n".join([clean(row.request), *_list_accepted(row)]),
+            "\n".join([*effects, *details, clean(row.why, 300)]).strip(),
+            output="\n".join([clean(row.request), *list_accepted(row)]),
             seconds=row.seconds,
         )
 
@@ -300,7 +313,7 @@ def _is_undecided(row: CrashRow) -> bool:
     return row.is_undecided or bool(row.accepted and row.findings)
 
 
-def _list_accepted(row: CrashRow) -> list[str]:
+def list_accepted(row: CrashRow) -> list[str]:
     """Mark each accepted finding with its reason; also with its task and cause, if the row has another finding."""
     marks = []
     for document, finding in zip(row.accepted, from_documents(row.accepted), strict=True):

@@ -11,7 +11,9 @@ from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
 from experimento.causes.catalogue import Remedy, respell_settings
 from experimento.causes.findings import format_count, format_fact
+from experimento.causes.trials import Trial
 from experimento.diagnosis.acceptance_text import build_offer
+from experimento.diagnosis.error_text import describe_error_consequences, list_error_lines, list_error_notes
 from experimento.diagnosis.harms import LATE, Harm
 from experimento.diagnosis.model import DiagnosisReport, RiskState
 from experimento.diagnosis.ranking import RankedFinding, Severity, list_leftovers, rank_effect
@@ -46,7 +48,7 @@ def build_findings(report: DiagnosisReport, findings: Sequence[RankedFinding], *
     numbered = list(enumerate(findings, start=1))
     sections = [writer.build_section(number, finding) for number, finding in numbered]
     items = [writer.build_item(number, finding, is_brief=is_brief) for number, finding in numbered]
-    for item in _list_harmless_items(report):
+    for item in (*_list_harmless_items(report), *list_error_notes(report, is_brief=is_brief)):
         items.append(item)
         sections.append(Section(item.text, [Bullets(item.children)], item.tone))
     title: list[Text] = [_("Qué puede salir mal")]
@@ -69,9 +71,10 @@ class _FindingWriter:
         remedies = [(_("Remedio"), _("Pegue las líneas de «Qué cambiar»."))] if self._is_patched(finding) else []
         for remedy in self._list_remedies(finding):
             remedies += [(_("Remedio"), self._format_remedy(remedy)), (_("Precio"), remedy.price)]
+        lines = [*list_error_lines(finding.harms, is_brief=False), *map(_format_alike, _group_alike(finding.effects))]
         blocks: Document = [
             Paragraph(_explain(finding)),
-            Bullets([quote(_format_alike(group)) for group in _group_alike(finding.effects)]),
+            Bullets([*map(quote, lines)]),
             *listings[:2],
             Paragraph(label_texts(remedies)),
             Details(_("Código de cada efecto"), [*listings[2:], *other_listings]),
@@ -91,7 +94,8 @@ class _FindingWriter:
             effects = _summarize_effects(finding, limit)
         else:
             effects = [_format_alike(group) for group in _group_alike(finding.effects)]
-        children += [Item(quote(effect), tone=Tone.NEUTRAL) for effect in effects]
+        lines = [*list_error_lines(finding.harms, is_brief=is_brief), *effects]
+        children += [Item(quote(line), tone=Tone.NEUTRAL) for line in lines]
         if not is_short:
             children += self._list_main_source(finding)
         children += label_texts(
@@ -105,7 +109,7 @@ class _FindingWriter:
     def _make_title(self, number: int, finding: RankedFinding) -> Text:
         causes = "; ".join(dict.fromkeys(verdict.diagnosis.title for verdict in finding.verdicts))
         title: list[Text] = [Styled(_(STATES[finding.state]), bold=True), " · ", causes]
-        if finding.offer and not finding.harms[0].trial.hits_web:
+        if finding.offer and finding.harms[0].trial is not Trial.WEB_KILL:  # that cause's title names the web server
             title.append(quote(f": `{clean(finding.offer.task, 200)}`"))
         risk = finding.verdicts[0].risk
         if self._report.is_proved and risk and risk.tasks and not (finding.harms or self._is_patched(finding)):
@@ -166,18 +170,20 @@ def _choose_tone(finding: RankedFinding) -> Tone:
 def _explain(finding: RankedFinding) -> list[Text]:
     """Say in one paragraph why a finding happens, and what it did to the requests."""
     uncrashed = [harm for harm in finding.harms if not harm.trial.is_fault]
-    crashed = [harm for harm in finding.harms if harm.trial.is_fault]
+    crashed = [harm for harm in finding.harms if harm.trial.is_crash]
+    failed = [harm for harm in finding.harms if harm.is_error]
     sentences = [*map(_describe_failure_without_crash, uncrashed), *_list_evidence(finding, uncrashed)]
     risk = finding.verdicts[0].risk
     if risk and not (risk.is_tradeoff and finding.effects):
         sentences.append(explain_risk(risk))
     sentences += _describe_consequences(crashed)
-    sentences += _describe_gaps(finding)
+    sentences += describe_error_consequences(failed)
+    sentences += [] if failed else _describe_gaps(finding)
     if lock := finding.lock:
         sentences.append(
             _("Queda puesta la clave de `{target}`, {lines}.", target=lock.target, lines=_format_lines(lock))
         )
-    sentences += _list_evidence(finding, crashed)
+    sentences += _list_evidence(finding, crashed + failed)
     return [quote(" ".join(dict.fromkeys(sentences)))] if sentences else []
 
 
@@ -228,7 +234,7 @@ def _list_evidence(finding: RankedFinding, harms: Sequence[Harm]) -> list[str]:
     sentences: dict[str, str] = {}
     for harm in harms:
         for fact in harm.finding.evidence:
-            is_listed = fact.code.startswith("effect_") and bool(harm.effects)
+            is_listed = fact.code == "error_injected" or (fact.code.startswith("effect_") and bool(harm.effects))
             if fact.code in _ERROR_FACTS or not (has_risk or is_listed):
                 sentences.setdefault(fact.code, format_fact(fact))
     return [sentence for sentence in sentences.values() if sentence]

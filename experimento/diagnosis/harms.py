@@ -9,7 +9,15 @@ from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import RETRIED, Finding
 from experimento.causes.trials import Trial
 from experimento.diagnosis.model import DiagnosisReport
-from experimento.proof.points import CrashPoint, CrashRow, Deviation, EffectDifference, NextEffect, RequestEffect
+from experimento.proof.points import (
+    CrashPoint,
+    CrashRow,
+    Deviation,
+    EffectDifference,
+    ErrorResult,
+    NextEffect,
+    RequestEffect,
+)
 from experimento.proof.steps import CrashStep
 from experimento.proof.under_load import Proof
 
@@ -34,19 +42,37 @@ _IN_CODE = (
     Diagnosis.STEP_UNSENT,
     Diagnosis.NOT_PUBLISHED,
     Diagnosis.NO_EFFECT,
+    Diagnosis.RETRY_REPEATS,
+    Diagnosis.ERROR_SWALLOWED,
+    Diagnosis.RETRY_SKIPS,
+    Diagnosis.STUCK_AFTER_ERROR,
+    Diagnosis.ERROR_HALF_DONE,
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Harm:
-    """One finding of one crash, or of one fault under load."""
+    """One finding of one crash, of one injected error, or of one fault under load."""
 
     finding: Finding
     task: str  # for a repeat, the task that has the effect; for a loss, the crashed task or an independent one
     trial: Trial
     row: CrashRow | None = None  # None under load
     effects: tuple[EffectDifference, ...] = ()  # those that are missing, repeated or doubtful
-    gap: NextEffect | RequestEffect | None = None  # the next effect, if the crash came between two
+    gap: NextEffect | RequestEffect | None = None  # the effect that a crash came just before, or the one that failed
+
+    @property
+    def is_error(self) -> bool:
+        return self.trial.spec.is_error
+
+    @property
+    def error(self) -> ErrorResult | None:
+        return self.row.error if self.row else None
+
+    @property
+    def left(self) -> tuple[RequestEffect, ...]:
+        """What stays of the work that an error left unfinished."""
+        return self.error.left if self.error and self.is_loss else ()
 
     @property
     def is_repeat(self) -> bool:
@@ -119,7 +145,7 @@ def _select_effects(harm: Harm, row: CrashRow, losing_tasks: set[str]) -> list[E
     """Return the effects of a row that one of its harms accounts for."""
     cause = harm.finding.diagnosis
     if harm.is_repeat:
-        return [effect for effect in row.effects if effect.deviation is Deviation.REPEATED and effect.task == harm.task]
+        return _select_repeats(harm, row)
     if cause is Diagnosis.OTHER_CONTENT:
         return [effect for effect in row.effects if effect.deviation is Deviation.ALTERED]
     if harm.finding.outcome == INCOMPLETE:
@@ -132,3 +158,13 @@ def _select_effects(harm: Harm, row: CrashRow, losing_tasks: set[str]) -> list[E
 
     missing = [effect for effect in row.effects if effect.deviation is Deviation.MISSING]
     return [effect for effect in missing if find_loser(effect) == harm.task]
+
+
+def _select_repeats(harm: Harm, row: CrashRow) -> list[EffectDifference]:
+    """Return a task's repeated effects. After an error, each has its own finding, with its own remedy."""
+    repeats = [effect for effect in row.effects if effect.deviation is Deviation.REPEATED and effect.task == harm.task]
+    if not harm.is_error:
+        return repeats
+    facts = [fact.values for fact in harm.finding.evidence if fact.code == "effect_repeated"]
+    named = {(fact.get("kind"), fact.get("target")) for fact in facts}
+    return [effect for effect in repeats if (effect.kind.value, effect.target) in named] or repeats

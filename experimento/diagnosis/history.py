@@ -52,22 +52,32 @@ def find_earlier_report(out: Path, report: DiagnosisReport) -> DiagnosisReport |
     """Return the last diagnosis of the same file before its settings changed, preferring one that ran faults.
 
     If the settings never changed, a proved diagnosis is compared with the previous proved one: the code may differ.
-    A complete proof is preferred to a newer partial one.
+    A complete proof is preferred to a newer partial one, and one with the same kind of faults to one without.
     """
     reports = [other for _folder, other in _read_reports(out) if other.file == report.file and other.time < report.time]
     reports = [other for other in reports if not _is_empty_proof(other)]
     reports.sort(key=lambda other: other.time, reverse=True)
     previous_settings = next((other.settings for other in reports if other.settings != report.settings), None)
     if previous_settings is None:
-        candidates = [other for other in reports if report.is_proved and _has_faults(other)]
+        candidates = [other for other in reports if _shares_faults(report, other)]
     else:
         candidates = [other for other in reports if other.settings == previous_settings]
-    return max(candidates, key=lambda other: (_has_faults(other), not other.is_partial), default=None)
+    return max(
+        candidates,
+        key=lambda other: (_shares_faults(report, other), _has_faults(other), not other.is_partial),
+        default=None,
+    )
 
 
 def _is_empty_proof(report: DiagnosisReport) -> bool:
     """Return whether a proof followed no request at all, as when the application was not running."""
     return report.is_proved and not report.crashes and all(proof.error for proof in report.proofs)
+
+
+def _shares_faults(report: DiagnosisReport, earlier: DiagnosisReport) -> bool:
+    """Return whether both have crashes, or both have errors."""
+    is_shared = (report.with_crashes and earlier.with_crashes) or (report.with_errors and earlier.with_errors)
+    return is_shared and _has_faults(earlier)
 
 
 def _has_faults(report: DiagnosisReport) -> bool:

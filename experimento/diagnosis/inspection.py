@@ -152,12 +152,13 @@ def _read_acceptances(system: System, deployment: Deployment) -> Iterator[Accept
             risks,
             before=table.before,
             changes=table.changes,
+            errors=table.errors,
         )
 
 
 def _list_accepted_outcomes(tables: Sequence[Accept]) -> set[tuple[str, str]]:
-    """Return the task and outcome of the tables that also accept a risk of the settings: those without `before`."""
-    return {(table.task, table.outcome) for table in tables if not table.before}
+    """Return the task and outcome of the tables that also accept a risk of the settings."""
+    return {(table.task, table.outcome) for table in tables if not (table.before or table.errors)}
 
 
 def _examine_queues(system: System, workers: Sequence[Worker]) -> Mapping[str, QueueWait]:

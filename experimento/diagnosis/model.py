@@ -7,6 +7,7 @@ from enum import Enum
 from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.findings import OUTCOMES, RETRIED, Finding
 from experimento.causes.model import Fact
+from experimento.causes.trials import Trial
 from experimento.diagnosis.patch import Patch
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.exits import Exit
@@ -14,7 +15,9 @@ from experimento.proof.points import CrashRow, RequestEffect
 from experimento.proof.under_load import Proof, summarize_crashes
 
 VERSION = 1
+ENDED_EARLY = ("interrupted", "proof_aborted", "application_broken")  # notes
 UNCRASHED = ("not_crashed", "not_planned")  # the notes that list tasks
+NO_WEB_ERRORS = frozenset({"unmarked_web", "no_web_errors"})  # in `unexamined`
 ENDED_UNCOMMITTED = "ended_uncommitted"  # in `unexamined`: only ended processes published a task before its commit
 
 
@@ -44,6 +47,12 @@ class Acceptance:
     has_occurred: bool = False  # the task had this outcome, covered or not
     before: tuple[str, ...] = ()
     changes: tuple[str, ...] = ()
+    errors: tuple[str, ...] = ()  # the effects that fail; a table without them is about crashes
+
+    @property
+    def gaps(self) -> tuple[str, ...]:
+        """The effects at which its faults come. A table that names any adds up with no other."""
+        return self.errors or self.before
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,17 +67,43 @@ class DiagnosisReport:
     risks: tuple[Risk, ...]
     notes: tuple[Fact, ...] = ()  # limits of the evidence; `risk_text.NOTES` has the sentences
     proofs: tuple[Proof, ...] = ()
-    is_proved: bool = False  # made with `--prove`
+    is_proved: bool = False  # made with `--prove` or `--errors`
     version: int = VERSION
     patch: Patch = field(default_factory=Patch)
     unexamined: tuple[Fact, ...] = ()  # `patch_text.SENTENCES` has the sentences
     names: Mapping[str, str] = field(default_factory=dict)  # the application's spelling of settings, where it differs
-    crashes: tuple[CrashRow, ...] = ()
+    crashes: tuple[CrashRow, ...] = ()  # also the injected errors
     acceptances: tuple[Acceptance, ...] = ()
     effects: int = 0  # that the agent recorded in one request
     request_effects: tuple[RequestEffect, ...] = ()  # the same effects in order, to draw the request
     sources: tuple[SourceExcerpt, ...] = ()  # the application's code around the lines of the findings
     unmatched: tuple[Fact, ...] = ()  # the file's entries that match nothing; `unmatched.SENTENCES` has the sentences
+    with_errors: bool = False  # its proof was asked to make effects fail
+    is_errors_only: bool = False  # made with `--errors` and without `--prove`
+    hanging_calls: tuple[RequestEffect, ...] = ()  # the calls with no timeout, in tasks with no time limit
+
+    @property
+    def with_crashes(self) -> bool:
+        return self.is_proved and not self.is_errors_only
+
+    @property
+    def crash_rows(self) -> list[CrashRow]:
+        """The crashes, and the request without a fault."""
+        return [row for row in self.crashes if not row.point.fault]
+
+    @property
+    def error_rows(self) -> list[CrashRow]:
+        return [row for row in self.crashes if row.point.fault]
+
+    def has_tried_all(self, table: Acceptance) -> bool:
+        """Return whether the proof made every fault that a table could cover."""
+        if self.is_partial:
+            return False
+        if not table.errors:
+            return len(self.crash_rows) > 1
+        has_omissions = any(fact.code in (*NO_WEB_ERRORS, "uninjectable") for fact in self.unexamined)
+        tried_tasks = {row.point.task for row in self.error_rows}
+        return table.task in tried_tasks if has_omissions else bool(tried_tasks)
 
     @property
     def accepted_causes(self) -> set[Diagnosis]:
@@ -87,9 +122,7 @@ class DiagnosisReport:
     @property
     def is_partial(self) -> bool:
         """Whether its proof ended early, or left out a task."""
-        return any(
-            note.code in ("interrupted", "proof_aborted", "application_broken", *UNCRASHED) for note in self.notes
-        )
+        return any(note.code in (*ENDED_EARLY, *UNCRASHED) for note in self.notes)
 
 
 class RiskState(Enum):
@@ -128,7 +161,7 @@ def judge_risks(report: DiagnosisReport) -> list[RiskVerdict]:
     for risk in report.risks:
         matches = [pair for pair in unmatched if choose_risk(pair[1], report.risks) is risk]
         unmatched = [pair for pair in unmatched if pair not in matches]
-        state = judge_untriggered_cause(report, risk.diagnosis) if report.is_proved else RiskState.PREDICTED
+        state = judge_untriggered_cause(report, risk.diagnosis) if report.with_crashes else RiskState.PREDICTED
         state = RiskState.OBSERVED if risk.diagnosis.cause.is_observed else state
         verdicts.append(RiskVerdict(risk.diagnosis, RiskState.DEMONSTRATED if matches else state, risk, matches))
     verdicts += _judge_unpredicted(unmatched)
@@ -176,7 +209,10 @@ def _list_findings(proof: Proof) -> list[Finding]:
 
 def judge_untriggered_cause(report: DiagnosisReport, diagnosis: Diagnosis) -> RiskState:
     """Return the state of a cause for which no fault produced a finding."""
-    proofs = [proof for proof in report.all_proofs if proof.trial is diagnosis.cause.trial and not proof.error]
+    trials = [diagnosis.cause.trial]
+    if diagnosis.cause.trial.spec.is_error:  # a view has the same causes as a task
+        trials = [trial for trial in Trial if trial.spec.is_error]
+    proofs = [proof for proof in report.all_proofs if proof.trial in trials and not proof.error]
     if not proofs:
         return RiskState.UNTRIED
     return RiskState.UNDECIDED if any(_is_undecided(proof, diagnosis) for proof in proofs) else RiskState.NOT_SEEN

@@ -81,6 +81,21 @@ SENTENCES = {
         "Los caminos del código que esta petición no recorre, las peticiones simultáneas, el contenido de los "
         "archivos, y los valores que cambian en cada petición."
     ),
+    "no_errors": N_(
+        "Lo que hace el código cuando un efecto falla, como un reintento tras un timeout. Añada `--errors`, o ponga "
+        "`errors = true` en `[app]`."
+    ),
+    "no_crashes": N_("Las caídas de los procesos. Añada `--prove` para provocarlas."),
+    "unmarked_web": N_(
+        "Los errores del servidor web: `{name}` no reconoció la petición de la prueba. Hacen falta celery_accounting "
+        "1.8 o posterior, un framework que este conozca, un `[put]` por HTTP, y que ningún proxy quite la cabecera "
+        "`X-Celery-Accounting-Fault`."
+    ),
+    "uninjectable": N_("Los errores de los efectos que el agente no puede hacer fallar: {lines}."),
+    "no_web_errors": N_(
+        "Los errores del servidor web, que no registró ningún efecto. Necesita un `[[process]]` con su `start`, y "
+        "celery_accounting 1.8 o posterior."
+    ),
     "no_effects": N_(
         "Las caídas entre dos efectos, y las del servidor web: algún trabajador no registra sus efectos. Hace falta "
         "celery_accounting 1.7 o posterior, sin `CELERY_ACCOUNTING_EFFECTS=0`."
@@ -135,6 +150,13 @@ SENTENCES = {
         "El clúster de RabbitMQ, sus políticas y las colas quorum. Se supone un `consumer_timeout` de {timeout}."
     ),
 }
+_SENTENCES_WITHOUT_CRASHES = {
+    "ignored_tasks": N_("Los errores de las tareas de `[app] ignore`: {tasks}."),
+    "follows_crash": N_("La primera petición tras el error «{point}», que salió mal cada vez: {why}"),
+    "relay": N_("Los errores del proceso que publica una tarea después de la respuesta, como el relay de un outbox."),
+    "other_process": N_("Los errores de `{name}`, y los efectos que tiene tras cada petición: {lines}."),
+}
+_ONLY_ABOUT_CRASHES = ("no_effects", "no_web", "silent_web", "no_web_gap")  # "no_crashes" includes them
 
 _NEGLIGIBLE_HOLD = 10  # seconds
 FactFormatter = Callable[[Fact, Mapping[str, str]], str]
@@ -157,8 +179,15 @@ def describe_patch(report: DiagnosisReport, format_fact: FactFormatter) -> Patch
         [(format_fact(snippet.place, SENTENCES), "\n".join(snippet.lines)) for snippet in patch.snippets],
         [respell_settings(note, report.names) for note in notes],
         [format_fact(price, SETTINGS) for price in patch.prices],
-        [format_fact(fact, SENTENCES) for fact in report.unexamined],
+        _describe_unexamined(report, format_fact),
     )
+
+
+def _describe_unexamined(report: DiagnosisReport, format_fact: FactFormatter) -> list[str]:
+    if not report.is_errors_only:
+        return [format_fact(fact, SENTENCES) for fact in report.unexamined]
+    sentences = SENTENCES | _SENTENCES_WITHOUT_CRASHES
+    return [format_fact(fact, sentences) for fact in report.unexamined if fact.code not in _ONLY_ABOUT_CRASHES]
 
 
 def _is_negligible_hold(note: Fact) -> bool:

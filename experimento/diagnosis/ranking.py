@@ -27,6 +27,9 @@ class Severity(IntEnum):
 
     FAILS_WITHOUT_CRASH = auto()  # requests of the proof went wrong by themselves
     NEEDS_NO_CRASH = auto()  # such as a task that was seen to be published before its commit
+    ERROR_REPEATS_CHARGE = auto()  # these three take a single error, which is more common than a crash
+    ERROR_LOSES_WORK = auto()
+    ERROR_REPEATS_WORK = auto()
     BREAKS_LATER_REQUESTS = auto()
     LOSES_WORK = auto()
     REPEATS_WORK = auto()
@@ -79,6 +82,9 @@ class RankedFinding:
                 paths += map(list_lines, harm.effects)
             elif harm.gap and (harm.is_in_code or harm.finding.diagnosis is Diagnosis.BREAKS_LATER_REQUESTS):
                 paths.append(list_lines(harm.gap))
+        for harm in self.harms:
+            if harm.is_error and harm.gap:
+                paths += [*map(list_lines, harm.left), list_lines(harm.gap)]
         return [path for path in paths if path not in ([], ["?"])]
 
     @property
@@ -130,9 +136,13 @@ def list_places(report: DiagnosisReport) -> list[str]:
 
 def rank_effect(effect: EffectDifference) -> int:
     """Return a sort key. What has reached other people is the hardest to undo, above all if it moves money."""
-    if effect.kind is EffectKind.HTTP and _PAYMENT.search(effect.target):
+    if _is_payment(effect):
         return -1
     return _COSTLIEST_FIRST.index(effect.kind) if effect.kind in _COSTLIEST_FIRST else len(_COSTLIEST_FIRST)
+
+
+def _is_payment(effect: EffectDifference) -> bool:
+    return effect.kind is EffectKind.HTTP and bool(_PAYMENT.search(effect.target))
 
 
 def _split_repeat(harm: Harm) -> Iterator[Harm]:
@@ -174,9 +184,10 @@ def _choose_keys(harm: Harm, verdict: RiskVerdict, harms: Sequence[Harm], covera
     outcome = coverage.choose_offered_outcome(harm)
     if not outcome or verdict.diagnosis.cause.is_observed:
         return {_UNACKNOWLEDGED if verdict.diagnosis in _UNACKNOWLEDGED else id(verdict)}
-    peers = [peer for peer in harms if peer.task == harm.task and peer.finding.outcome == harm.finding.outcome]
+    same_kind = [peer for peer in harms if peer.is_error == harm.is_error]
+    peers = [peer for peer in same_kind if peer.task == harm.task and peer.finding.outcome == harm.finding.outcome]
     keys = _list_repeat_keys(harm, peers) if harm.is_repeat else _list_loss_keys(harm, peers)
-    return {(harm.task, outcome, key) for key in keys}
+    return {(harm.task, outcome, harm.is_error, key) for key in keys}
 
 
 def _list_repeat_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
@@ -193,8 +204,11 @@ def _list_repeat_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
 
 
 def _list_loss_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
-    """Losses go together if they have one remedy."""
-    yield harm.finding.remedy
+    """Losses go together if they have one remedy. Each line that swallows an error needs its own."""
+    if not harm.is_error:
+        yield harm.finding.remedy
+    elif harm.finding.diagnosis is not Diagnosis.ERROR_SWALLOWED:
+        yield harm.finding.diagnosis
     if harm.gap and all(peer.gap for peer in peers):
         yield name_effect(harm.gap.kind, harm.gap.target)
     else:
@@ -237,11 +251,19 @@ def _rate_harm(harm: Harm) -> Severity:
         return Severity.UNDECIDED
     if not harm.trial.is_fault:
         return Severity.FAILS_WITHOUT_CRASH
+    if harm.is_error and harm.row and not harm.row.point.is_permanent:
+        return _rate_single_error(harm)
     if harm.finding.diagnosis is Diagnosis.BREAKS_LATER_REQUESTS:
         return Severity.BREAKS_LATER_REQUESTS
     if harm.is_loss:
         return Severity.ONLY_IN_RECORDS if harm.row and harm.row.is_only_in_records else Severity.LOSES_WORK
     return Severity.REPEATS_WORK if harm.is_repeat else Severity.DELAYS_WORK
+
+
+def _rate_single_error(harm: Harm) -> Severity:
+    if not harm.is_repeat:
+        return Severity.ERROR_LOSES_WORK
+    return Severity.ERROR_REPEATS_CHARGE if any(map(_is_payment, harm.effects)) else Severity.ERROR_REPEATS_WORK
 
 
 def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:

@@ -1,6 +1,6 @@
-"""Build the document of a diagnosis and of its comparison with an earlier one, and render it in each format."""
+"""Build the document of a diagnosis, and render it in each format."""
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import NamedTuple
@@ -8,31 +8,31 @@ from typing import NamedTuple
 from rich.console import Console
 
 from comun.i18n.figures import count
-from comun.i18n.language import N_, _, ngettext
+from comun.i18n.language import _, ngettext
 from comun.text import clean
-from experimento.causes.catalogue import Diagnosis, respell_settings
+from experimento.causes.catalogue import respell_settings
 from experimento.causes.findings import Finding, format_count, format_evidence, format_versions
-from experimento.diagnosis import crash_table, history, unmatched
+from experimento.diagnosis import crash_table, error_text, history, unmatched
 from experimento.diagnosis.acceptance_text import build_offer, describe_acceptances
+from experimento.diagnosis.before_after import build_comparison, format_time, make_table
 from experimento.diagnosis.findings_text import build_findings
 from experimento.diagnosis.model import (
-    ENDED_UNCOMMITTED,
-    UNCRASHED,
     DiagnosisReport,
     RiskState,
     RiskVerdict,
     choose_exit_code,
     judge_risks,
-    judge_untriggered_cause,
     select_reported_verdicts,
 )
 from experimento.diagnosis.patch_text import describe_patch
 from experimento.diagnosis.ranking import RankedFinding, rank_findings
 from experimento.diagnosis.risk_text import (
-    NOTES,
+    COLUMNS,
     STATES,
     explain_risk,
     explain_test_outcome,
+    format_note,
+    format_proof,
     format_setting,
     format_task_names,
     is_patched,
@@ -61,20 +61,11 @@ from experimento.output.document import (
     Untrusted,
 )
 from experimento.proof.points import BASELINE, CrashOutcome, Deviation
-from experimento.proof.under_load import COUNTS, Proof
-from experimento.proof.wording import ABSENT
+from experimento.proof.under_load import COUNTS
+from experimento.proof.wording import format_effect
 from experimento.reports import page
 
 _TONES = {Exit.MET: Tone.GOOD, Exit.NOT_MET: Tone.BAD, Exit.INCONCLUSIVE: Tone.UNSURE}
-COLUMNS = {
-    "accepted": N_("Aceptadas"),
-    "done": N_("Hechas"),
-    "failed": N_("Fallidas"),
-    "lost": N_("Perdidas"),
-    "duplicated": N_("Duplicadas"),
-    "pending": N_("En curso"),
-    "unknown": N_("Sin saberse"),
-}
 _SEEN = (RiskState.DEMONSTRATED, RiskState.OBSERVED)
 
 
@@ -94,7 +85,7 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
     findings = rank_findings(report)
     counts = _tabulate_faults(report)
     faults = Section(_("Peticiones durante cada fallo"), [counts] if counts.rows else [])
-    settings = _make_table((_("Ajuste"), _("Valor")), report.settings.items())
+    settings = make_table((_("Ajuste"), _("Valor")), report.settings.items())
     unexamined = Bullets([*map(quote, describe_patch(report, format_setting).unexamined)])
     background = [
         Section(_("Detalle de cada riesgo"), list(_build_details(report, is_brief=is_brief))),
@@ -106,7 +97,8 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
     return [
         _build_answer(report, advice),
         *_build_crashes(report, is_brief=is_brief),
-        *([_build_comparison(before, report, is_brief=is_brief)] if before else []),
+        *error_text.build_errors(report.error_rows, is_brief=is_brief),
+        *([build_comparison(before, report, is_brief=is_brief)] if before else []),
         OnPage([faults], [] if before else [faults]),  # the comparison has the same figures
         *([] if ends_with_findings else background),
         Section(_("No se examinó"), [unexamined]),
@@ -135,7 +127,7 @@ def render_text(
 def render_page(report: DiagnosisReport, before: DiagnosisReport | None) -> str:
     """Return the self-contained HTML page."""
     kind = _("Diagnóstico de una aplicación de Celery")
-    name = f"{clean(report.name)} · {_format_time(report)}"
+    name = f"{clean(report.name)} · {format_time(report)}"
     return page.render_page(build_document(report, before, is_brief=False), kind, name)
 
 
@@ -183,16 +175,28 @@ def _choose_next_step(report: DiagnosisReport) -> str:
     code = choose_exit_code(report)
     if not report.is_proved and code is not Exit.INCONCLUSIVE:
         return _advise_proof(code)
+    command = _spell_command(report)
     if code is Exit.MET:
-        return _("Ejecute `diagnose --prove` en la CI de la aplicación, para detectar el cambio que traiga un riesgo.")
+        return _(
+            "Ejecute `{command}` en la CI de la aplicación, para detectar el cambio que traiga un riesgo.",
+            command=command,
+        )
     if any(note.code == "restart_differs" for note in report.notes):
-        return _("Los ajustes cambiaron al reiniciar el trabajador. Repita `diagnose --prove` antes de pegar nada.")
+        return _(
+            "Los ajustes cambiaron al reiniciar el trabajador. Repita `{command}` antes de pegar nada.", command=command
+        )
     without_omissions = replace(report, notes=tuple(note for note in report.notes if note.code != "not_crashed"))
     if code is Exit.INCONCLUSIVE and choose_exit_code(without_omissions) is Exit.MET:
-        return _("Para probar la petición entera, repita `diagnose --prove` sin `--task`.")
+        return _("Para probar la petición entera, repita `{command}` sin `--task`.", command=command)
     if code is Exit.INCONCLUSIVE or any(note.code == "proof_aborted" for note in report.notes):
-        return _("Resuelva las notas y las caídas sin decidir de este informe, y repita el diagnóstico.")
-    return _("Haga los cambios, reinicie la aplicación y repita `diagnose --prove`.")
+        return _("Resuelva las notas y los resultados sin decidir de este informe, y repita el diagnóstico.")
+    return _("Haga los cambios, reinicie la aplicación y repita `{command}`.", command=command)
+
+
+def _spell_command(report: DiagnosisReport) -> str:
+    if report.is_errors_only:
+        return "diagnose --errors"
+    return "diagnose --prove --errors" if report.with_errors else "diagnose --prove"
 
 
 def _advise_proof(code: Exit) -> str:
@@ -206,7 +210,8 @@ def _advise_proof(code: Exit) -> str:
 
 def _build_crashes(report: DiagnosisReport, *, is_brief: bool) -> Document:
     """Return the request as a drawing for the page, and as a table for the text formats."""
-    if not (rows := report.crashes):
+    rows = report.crash_rows
+    if report.is_errors_only or not rows:
         return []
     table = crash_table.tabulate_crashes(rows)
     remarks = Paragraph([*map(quote, _list_crash_remarks(report))], Emphasis.NOTE)
@@ -220,15 +225,6 @@ def _build_crashes(report: DiagnosisReport, *, is_brief: bool) -> Document:
     return [Section(crash_table.summarize_crashes(rows), [OnPage(on_page, as_text)])]
 
 
-def _build_comparison(before: DiagnosisReport, report: DiagnosisReport, *, is_brief: bool) -> Section:
-    tables: list[Block] = [*_tabulate_changes(before, report)]
-    if (crashes := crash_table.tabulate_changed_crashes(before.crashes, report.crashes)).rows:
-        folded = Details(_("Caídas cuyo resultado cambió"), [crashes])
-        tables.append(OnPage([folded], [] if is_brief else [crashes]))
-    title = _("Antes y después · comparado con el diagnóstico del {time}", time=_format_time(before))
-    return Section(title, tables or [Paragraph([_("No cambió nada.")])])
-
-
 def _build_details(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Section]:
     """Yield a section of details for each risk. The first section of each cause has the cause's code as its anchor."""
     anchors = set()
@@ -238,7 +234,9 @@ def _build_details(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Secti
         prices = remedies[1::2]
         has_patch = is_patched(report, verdict)
         # The findings already name the effects, and give each remedy that is not a text to paste.
-        omitted = [finding for _proof, finding in verdict.findings if _names_effects(finding)]
+        omitted = [
+            finding for proof, finding in verdict.findings if proof.trial.spec.is_error or _names_effects(finding)
+        ]
         rows = [*_list_evidence(report, verdict, omitted), *(remedies if has_patch and not is_brief else prices)]
         link = Paragraph([Styled(_("Documentación de Celery"), link=cause.link)] if cause.link else [], Emphasis.NOTE)
         yield Section(
@@ -292,6 +290,9 @@ def render_junit(report: DiagnosisReport) -> str:
         cases.append(junit.Case(entry.title, "failure" if verdict.counts else "skipped", entry.label, details))
     cases += [junit.Case(note, "skipped", note) for note in _list_notes(report)]
     cases += [junit.Case(f"[[accept]] {line}") for line in describe_acceptances(report)]
+    cases += [
+        junit.Case(f"{format_effect(call)}: {error_text.describe_hanging_call()}") for call in report.hanging_calls
+    ]
     if not any(case.result for case in cases):
         is_met = choose_exit_code(report) is Exit.MET
         cases.append(junit.Case(format_headline(report), None if is_met else "skipped"))
@@ -299,24 +300,12 @@ def render_junit(report: DiagnosisReport) -> str:
 
 
 def _list_crash_remarks(report: DiagnosisReport) -> list[str]:
-    return crash_table.list_remarks(report.crashes, report.settings.get("worker_pool", ""))
-
-
-def format_proof(proof: Proof) -> str:
-    """Summarise one fault in a line."""
-    if proof.error:
-        return _("no se pudo hacer: {why}", why=clean(proof.error, 500))
-    counts = ", ".join(
-        f"{_(COLUMNS[name]).lower()}: {count(number)}"
-        for name in COUNTS
-        if (number := proof.counts.get(name, 0)) or name == "accepted"
-    )
-    return _("{counts}, rechazadas: {n}", counts=counts, n=count(proof.refused)) if proof.is_mostly_refused else counts
+    return crash_table.list_remarks(report.crash_rows, report.settings.get("worker_pool", ""))
 
 
 def _list_notes(report: DiagnosisReport) -> list[str]:
     errors = [f"`{proof.fault}`: {format_proof(proof)}" for proof in report.proofs if proof.error]
-    return [*(format_setting(note, NOTES) for note in report.notes), *errors]
+    return [*(format_note(report, note) for note in report.notes), *errors]
 
 
 def _describe_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> VerdictText:
@@ -369,48 +358,6 @@ def _tabulate_faults(report: DiagnosisReport) -> Table:
     return Table((_("Fallo"), *(_(COLUMNS[name]) for name in names)), rows, is_boxed=True)
 
 
-def _tabulate_changes(before: DiagnosisReport, after: DiagnosisReport) -> list[Table]:
-    """Return the changed settings, the state of each risk, and the effect of each fault, before and after."""
-    sides = (_("Antes"), _("Después"))
-    settings = [
-        (name, *values)
-        for name in {**before.settings, **after.settings}
-        if len(set(values := [report.settings.get(name, ABSENT) for report in (before, after)])) > 1
-    ]
-    relevant_verdicts = [verdict for report in (before, after) for verdict in judge_risks(report) if verdict.counts]
-    predicted = {verdict.diagnosis for verdict in relevant_verdicts if verdict.risk and not verdict.risk.is_tradeoff}
-    risks = [
-        (cause.title, *(_format_state(report, cause, was_predicted=cause in predicted) for report in (before, after)))
-        for cause in dict.fromkeys(verdict.diagnosis for verdict in relevant_verdicts)
-    ]
-    lines = [{proof.fault: format_proof(proof) for proof in report.proofs} for report in (before, after)]
-    faults = [(fault, *(side.get(fault, ABSENT) for side in lines)) for fault in lines[1] | lines[0]]
-    tables = ((_("Ajuste"), settings), (_("Riesgo"), risks), (_("Fallo"), faults))
-    return [_make_table((title, *sides), rows) for title, rows in tables if rows]
-
-
-def _make_table(titles: Sequence[str], rows: Iterable[Iterable[str]]) -> Table:
-    return Table(titles, [[*map(Untrusted, row)] for row in rows], is_prose=True, is_boxed=True)
-
-
-def _format_state(report: DiagnosisReport, cause: Diagnosis, *, was_predicted: bool) -> str:
-    """Return the worst state of a cause. The settings rule it out only if it `was_predicted` from settings."""
-    verdicts = [verdict for verdict in judge_risks(report) if verdict.diagnosis is cause]
-    if relevant_verdicts := [verdict for verdict in verdicts if verdict.counts]:
-        return _(STATES[relevant_verdicts[0].state])
-    if cause in report.accepted_causes:
-        return _("Aceptado")
-    if cause.cause.is_observed and any(fact.code == ENDED_UNCOMMITTED for fact in report.unexamined):
-        return _(STATES[RiskState.UNTRIED])
-    if was_predicted and (verdicts or all(note.code in UNCRASHED for note in report.notes)):
-        return _("Solo un límite") if verdicts else _("Sin riesgo")
-    return _(STATES[judge_untriggered_cause(report, cause)])
-
-
-def _format_time(report: DiagnosisReport) -> str:
-    return f"{datetime.fromtimestamp(report.time).astimezone():%Y-%m-%d %H:%M:%S}"
-
-
 def format_headline(report: DiagnosisReport) -> str:
     """Return the verdict and, if effects were compared, what was tried."""
     tried = crash_table.describe_coverage(report.crashes, report.effects, report.unexamined)
@@ -424,7 +371,7 @@ def _format_verdict(report: DiagnosisReport) -> str:
         altered = crash_table.name_altered(report.crashes)
         return f"{verdict}; {altered}" if altered else verdict
     used_tables = [acceptance for acceptance in report.acceptances if acceptance.count or acceptance.risks]
-    accepted = {(acceptance.task, acceptance.outcome, acceptance.before) for acceptance in used_tables}
+    accepted = {(table.task, table.outcome, table.before, table.errors) for table in used_tables}
     if accepted and not verdicts:
         return ngettext(
             "Ningún riesgo, salvo {n} resultado aceptado",

@@ -19,6 +19,7 @@ from experimento.output.document import (
     Text,
     Untrusted,
 )
+from experimento.proof.under_load import COUNTS, Proof
 
 _LONGEST = 4_000  # characters of a sentence
 NOTES = {
@@ -78,9 +79,33 @@ NOTES = {
         "Algunas líneas de efectos están dañadas o son de un celery_accounting más nuevo, así que pueden faltar "
         "efectos. Instale el de esta versión y repita la prueba."
     ),
+    "no_injection": N_(
+        "No se han examinado los errores, porque {node} no puede hacer fallar sus efectos. Necesita celery_accounting "
+        "1.8 o posterior, sin `CELERY_ACCOUNTING_EFFECTS=0`, y `CELERY_ACCOUNTING_PAUSES=1` o un `start` en su "
+        "`[[process]]`."
+    ),
     "proof_aborted": N_("La prueba no pudo seguir: {why}"),
     "interrupted": N_("La prueba se interrumpió antes de terminar, o aún sigue en marcha."),
 }
+_NOTES_WITHOUT_CRASHES = {
+    "no_worker_process": N_("Ningún `[[process]]` del archivo es un trabajador en marcha."),
+    "no_pauses": NOTES["no_injection"],
+    "response_waits": N_("La respuesta espera a sus tareas, así que no se pueden pausar para hacerlas fallar."),
+    "request_failed": N_("La petición sale mal por sí sola, así que no se ha provocado ningún error."),
+    "not_crashed": N_("No se probaron los errores de {tasks}."),
+    "not_planned": N_(
+        "Sin ningún error, porque no todas las peticiones la ejecutan a tiempo: {tasks}. Pruébela con una petición "
+        "que lo haga, o póngala en `[app] ignore` si no es de esta."
+    ),
+    "restart_differs": N_(
+        "Al reiniciarse, un trabajador volvió con otros ajustes ({settings}): su `start` o su código no son aquellos "
+        "con los que se arrancó. Los riesgos son de los ajustes anteriores, y los errores de los nuevos."
+    ),
+}
+_BROKEN_BY_ERROR = N_(
+    "Tras un error, las peticiones salen mal por sí solas, así que la prueba no siguió. Repare los datos que dejó, y "
+    "repita la prueba."
+)
 STATES = {
     RiskState.DEMONSTRATED: N_("Demostrado"),
     RiskState.OBSERVED: N_("Observado"),
@@ -88,6 +113,15 @@ STATES = {
     RiskState.UNTRIED: N_("Sin probar"),
     RiskState.PREDICTED: N_("Riesgo"),
     RiskState.NOT_SEEN: N_("No visto"),
+}
+COLUMNS = {
+    "accepted": N_("Aceptadas"),
+    "done": N_("Hechas"),
+    "failed": N_("Fallidas"),
+    "lost": N_("Perdidas"),
+    "duplicated": N_("Duplicadas"),
+    "pending": N_("En curso"),
+    "unknown": N_("Sin saberse"),
 }
 _MAX_NAMES = 5  # tasks named per risk
 
@@ -109,6 +143,14 @@ def is_patched(report: DiagnosisReport, verdict: RiskVerdict) -> bool:
 
 def explain_risk(risk: Risk) -> str:
     return format_setting(risk.fact, SETTINGS)
+
+
+def format_note(report: DiagnosisReport, note: Fact) -> str:
+    """Return a note's sentence, which speaks of crashes only if the report has them."""
+    sentences = NOTES | (_NOTES_WITHOUT_CRASHES if report.is_errors_only else {})
+    if report.is_errors_only or any(row.breaks_later_requests and row.point.fault for row in report.crashes):
+        sentences["application_broken"] = _BROKEN_BY_ERROR
+    return format_setting(note, sentences)
 
 
 def format_setting(fact: Fact, sentences: Mapping[str, str]) -> str:
@@ -141,3 +183,15 @@ def explain_test_outcome(report: DiagnosisReport, risk: Risk, state: RiskState) 
     if faults or report.is_interrupted:  # the file may well have the process
         return _("No se pudo inyectar {faults}.", faults=faults) if faults else _(NOTES["interrupted"])
     return _(trial.spec.untried_hint)
+
+
+def format_proof(proof: Proof) -> str:
+    """Summarise one fault in a line."""
+    if proof.error:
+        return _("no se pudo hacer: {why}", why=clean(proof.error, 500))
+    counts = ", ".join(
+        f"{_(COLUMNS[name]).lower()}: {count(number)}"
+        for name in COUNTS
+        if (number := proof.counts.get(name, 0)) or name == "accepted"
+    )
+    return _("{counts}, rechazadas: {n}", counts=counts, n=count(proof.refused)) if proof.is_mostly_refused else counts

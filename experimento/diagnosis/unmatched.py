@@ -66,13 +66,14 @@ def check_effect_names(system: System, report: DiagnosisReport, seen: _Effects) 
 
 
 def _check_table(table: Acceptance, report: DiagnosisReport, coverage: Coverage, seen: _Effects) -> Iterator[Fact]:
-    """After a partial proof, report only the effects that the request does not have at all."""
+    """Unless all its faults were made, report only the effects that the request does not have at all."""
     key = f"`[[accept]]` ({table.task}, {table.outcome})"
-    is_whole = len(report.crashes) > 1 and not report.is_partial
+    is_whole = report.has_tried_all(table)
     harms = coverage.list_concerned_harms(table)
-    gaps = [item for item in table.before if item != ANY_CRASH]
+    gaps = [item for item in table.gaps if item != ANY_CRASH]
     if is_whole and not harms and not table.risks:
-        open_harms = [harm for harm in list_harms(report) if coverage.is_acceptable(harm)]
+        same_kind = [harm for harm in list_harms(report) if harm.is_error == bool(table.errors)]
+        open_harms = [harm for harm in same_kind if coverage.is_acceptable(harm)]
         entry = ", ".join([table.task, table.outcome, *gaps])
         yield _describe("`[[accept]]`", entry, {_name_harm(harm, with_gap=bool(gaps)) for harm in open_harms})
     elif is_whole and report.request_effects:

@@ -78,7 +78,9 @@ class Draft:
         local = {worker.key: LocalProcess.of(worker.pid) for worker in workers if worker.is_alive}
         app = self._find_broker(workers, [*local.values(), *self.server], broker, options)
         self.lines += toml_text.format_table(
-            "[app]", {**app, "journals": journals[0] if len(journals) == 1 else journals}
+            "[app]",
+            {**app, "journals": journals[0] if len(journals) == 1 else journals, "errors": True},
+            {"errors": _("«diagnose --prove» también hace fallar cada efecto, salvo con --no-errors.")},
         )
         self.add_hops(trace, whole)
         self._add_witness(trace, workers, local)

@@ -97,6 +97,7 @@ class Worker:
     stopping: Number | None = None  # when a signal told it to shut down
     can_pause: bool | None = None  # None: its celery_accounting has no pauses, and does not record `stopping`
     records_effects: bool = False
+    injects_errors: bool = False  # false also for an agent before 1.8
     # Recorded from celery_accounting 1.6 on. The defaults predict no risk, so check `configuration` first.
     configuration: Configuration | None = None
     has_event_loop: bool | None = None

@@ -8,9 +8,11 @@ from functools import partial
 from typing import NamedTuple
 
 from celery_accounting.event import Event
+from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
+from experimento.causes.model import Fact
 from experimento.processes.restarter import Restarter
 from experimento.proof.effects import has_missing
 from experimento.proof.explanation import blame_later_failure
@@ -30,6 +32,14 @@ CrashRequest = Callable[[Probe], Callable[[], CrashRow]]
 
 class Unrecorded(Missed):
     """Raised when the request was not recorded from its beginning, or not apart from another client's."""
+
+
+class NotInjectable(SuiteError):
+    """Raised when the agent cannot make an effect fail. Without a `limit`, no such fault exists."""
+
+    def __init__(self, limit: Fact | None) -> None:
+        super().__init__(limit.code if limit else "")
+        self.limit = limit
 
 
 @dataclass
@@ -93,6 +103,10 @@ class Crasher(ABC):
     def introduce(self, point: CrashPoint) -> str:
         """Return a message to print before a crash's line of progress, or ""."""
         return ""
+
+    def plan_follow_up(self, point: CrashPoint) -> CrashPoint | None:
+        """Return a further fault that the outcome at a point calls for."""
+        return None
 
     @abstractmethod
     def crash(self, point: CrashPoint) -> CrashRow:

@@ -14,6 +14,7 @@ from experimento.journal.worker_records import read_beats
 from experimento.proof.actors import Actors
 from experimento.proof.baselines import Baseline, count_started, learn_web_habits
 from experimento.proof.comparison import Reference
+from experimento.proof.content import list_changed_fields
 from experimento.proof.gaps import GapFinder
 from experimento.proof.outcome import NO_CRASH, Crash
 from experimento.proof.patterns import Patterns
@@ -106,6 +107,21 @@ class EffectJudge:
         failures = [event for event in probe.new_events if is_final_failure(event)]
         tasks = self._identify_actors(probe, with_relayed=True).tasks if failures else {}
         return [event for event in failures if event.task in tasks]
+
+    def is_usual(self, owned: OwnedEffect) -> bool:
+        """Return whether the requests without a fault have an effect, and store the same constants with it."""
+        usual = [recording.select_site(owned.site) for recording in self._reference.recordings]
+        return any(usual) and not list_changed_fields(usual, [owned.effect])
+
+    def list_hanging_calls(self) -> list[RequestEffect]:
+        """Return the calls without a timeout, in tasks without a time limit."""
+        probe = self._baseline.probe
+        tasks = probe.own_tasks
+        calls = []
+        for operation in probe.operations:
+            if operation.task in tasks and not operation.has_ended:
+                calls += [OwnedEffect(operation.name, effect) for effect in operation.effects if effect.can_hang]
+        return self.describe_effects(calls)
 
     def is_web_effect(self, effect: Effect) -> bool:
         """Return whether the web server has this effect equally often in every request."""

@@ -60,7 +60,7 @@ def make_row(crash: Crash, aftermath: Aftermath, request: str, *, tolerated_hold
 def blame_later_failure(row: CrashRow, why: str) -> CrashRow:
     """Add to a row that the requests after its crash failed, although they were not crashed."""
     evidence = Fact.of("later_failed", why=mask(why).rstrip("."))
-    finding = _make_finding(row.point.task, effects.BREAKS_LATER_REQUESTS.blame(evidence), Outcome.FAILED)
+    finding = make_finding(row.point.task, effects.BREAKS_LATER_REQUESTS.blame(evidence), Outcome.FAILED)
     return replace(
         row,
         outcome=choose_worst([row.outcome, CrashOutcome.FAILED]),
@@ -98,7 +98,7 @@ def _explain_crashed_branch(crash: Crash, aftermath: Aftermath, outcome: CrashOu
     """Return the cause of the crashed branch's outcome. A rule for crashes takes precedence over the account."""
     task_name = crash.point.task
     if outcome is CrashOutcome.RAN_TWICE and not aftermath.is_decided:
-        return [_make_finding(task_name, UNCOUNTED_REPEAT.blame(Fact("uncounted")), Outcome.INCOMPLETE)]
+        return [make_finding(task_name, UNCOUNTED_REPEAT.blame(Fact("uncounted")), Outcome.INCOMPLETE)]
     harm = _FINDING_OUTCOMES.get(outcome)
     if harm is None:
         has_survived_crash = bool(crash.task) and outcome is not CrashOutcome.UNKNOWN
@@ -106,8 +106,8 @@ def _explain_crashed_branch(crash: Crash, aftermath: Aftermath, outcome: CrashOu
     if crash.task:
         case = find_crash_cause(_collect_facts(crash, aftermath), harm)
         if case:
-            return [_make_finding(task_name, case, harm)]
-    return aftermath.findings or [_make_finding(task_name, UNDECIDED.blame(), harm)]
+            return [make_finding(task_name, case, harm)]
+    return aftermath.findings or [make_finding(task_name, UNDECIDED.blame(), harm)]
 
 
 def _explain_other_branches(crash: Crash, aftermath: Aftermath) -> Iterator[Finding]:
@@ -115,13 +115,13 @@ def _explain_other_branches(crash: Crash, aftermath: Aftermath) -> Iterator[Find
     for branch in aftermath.others:
         if branch.harm in _FINDING_OUTCOMES:
             harm = _FINDING_OUTCOMES[branch.harm]
-            yield from branch.findings or [_make_finding(crash.point.task, UNDECIDED.blame(), harm)]
+            yield from branch.findings or [make_finding(crash.point.task, UNDECIDED.blame(), harm)]
 
 
 def _explain_hold(crash: Crash, tolerated_hold: float) -> list[Finding]:
     harmful_hold = crash.held if crash.held > tolerated_hold else 0.0
     cases = explain_hold(crash.worker, crash.time / SECOND, held=harmful_hold, is_stranded=crash.is_stranded)
-    return [_make_finding(crash.point.task, case, Outcome.UNDER_WAY) for case in cases]
+    return [make_finding(crash.point.task, case, Outcome.UNDER_WAY) for case in cases]
 
 
 def _explain_deploy(crash: Crash, findings: Sequence[Finding]) -> list[Finding]:
@@ -132,7 +132,7 @@ def _explain_deploy(crash: Crash, findings: Sequence[Finding]) -> list[Finding]:
     case = crash.deploy.blame(crash.worker, was_interrupted=not crash.has_returned)
     if not case:
         return []
-    return [_make_finding(crash.point.task, case, Outcome(harms[0].outcome))]
+    return [make_finding(crash.point.task, case, Outcome(harms[0].outcome))]
 
 
 def explain_effects(point: CrashPoint, aftermath: Aftermath, *, is_loss_explained: bool) -> list[Finding]:
@@ -159,7 +159,7 @@ def _explain_missing(point: CrashPoint, missing: Sequence[EffectDifference]) -> 
     else:
         remedy = effects.advise_on_loss(missing[0].kind, is_web=is_web)
     case = cause.blame(*describe_differences(missing), remedy=remedy)
-    return _make_finding(point.task, case, Outcome.LOST)
+    return make_finding(point.task, case, Outcome.LOST)
 
 
 def _explain_repeats(repeats: Sequence[EffectDifference]) -> Iterator[Finding]:
@@ -170,7 +170,7 @@ def _explain_repeats(repeats: Sequence[EffectDifference]) -> Iterator[Finding]:
         groups.setdefault((repeat.task, remedy), []).append(repeat)
     for (task_name, remedy), group in groups.items():
         case = NOT_IDEMPOTENT.blame(*describe_differences(group), remedy=remedy)
-        yield _make_finding(task_name, case, Outcome.EFFECT_TWICE)
+        yield make_finding(task_name, case, Outcome.EFFECT_TWICE)
 
 
 def _explain_doubts(point: CrashPoint, doubts: Sequence[EffectDifference]) -> Iterator[Finding]:
@@ -180,7 +180,7 @@ def _explain_doubts(point: CrashPoint, doubts: Sequence[EffectDifference]) -> It
     for cause, group in ((OTHER_CONTENT, altered), (UNCOUNTED_REPEAT, uncounted)):
         if group:
             case = cause.blame(*describe_differences(group))
-            yield _make_finding(point.task, case, Outcome.INCOMPLETE)
+            yield make_finding(point.task, case, Outcome.INCOMPLETE)
 
 
 def describe_differences(differences: Sequence[EffectDifference]) -> Iterator[Fact]:
@@ -223,7 +223,7 @@ def _find_rerun_error(crash: Crash, aftermath: Aftermath) -> str:
     return ""
 
 
-def _make_finding(task_name: str, case: Case, outcome: Outcome) -> Finding:
+def make_finding(task_name: str, case: Case, outcome: Outcome) -> Finding:
     return Finding(
         diagnosis=DIAGNOSES[case.cause.code],
         outcome=outcome.value,

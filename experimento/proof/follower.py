@@ -18,7 +18,7 @@ from experimento.proof.baselines import Baseline, BaselineSearch
 from experimento.proof.effects import EffectJudge, suggests_relay
 from experimento.proof.explanation import make_row
 from experimento.proof.outcome import NO_CRASH
-from experimento.proof.planning import plan_crashes, plan_web_crashes
+from experimento.proof.planning import plan_crashes, plan_web_crashes, plan_web_errors
 from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, Deviation
 from experimento.proof.probe import CONFIRMATION, Probe, WaitListener
 from experimento.proof.sending import LockedOut, Missed, RateLimited, Refused, Unreachable
@@ -200,6 +200,7 @@ class Follower:
         judge = self._set_up_judge(baselines)
         self._compare_earlier_requests(judge)
         web_points = plan_web_crashes(self.web, judge.gaps.list_web_gaps())
+        web_points += plan_web_errors(self.web, judge.gaps.list_error_targets(None))
         task_points = self._plan_task_crashes(baselines[-1].probe)
         return CrashPlan(baseline_row, web_points + task_points)
 
@@ -364,7 +365,10 @@ class Follower:
         }
         has_broker = any(process.name == BROKER for process in self.system.tables.process)
         list_gaps = self.judge.gaps.list_task_gaps if self.judge else lambda _run: ()
-        points = plan_crashes(events, workers, has_broker=has_broker, list_gaps=list_gaps)
+        list_targets = self.judge.gaps.list_error_targets if self.judge else lambda _run: ()
+        points = plan_crashes(
+            events, workers, has_broker=has_broker, list_gaps=list_gaps, list_error_targets=list_targets
+        )
         self._worker_table_names = {point.process for point in points}
         return points
 

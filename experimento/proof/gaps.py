@@ -55,6 +55,18 @@ class GapFinder:
 
         return self._list_gaps(WEB, self._baseline.web_operations, is_gap)
 
+    def list_error_targets(self, run: Delivery | None) -> list[NextEffect]:
+        """Return the effects to fail in a run, or else in the web server. In a loop, the last turn fails."""
+
+        def is_target(operation: Operation, _earlier: Sequence[Operation]) -> bool:
+            effect = operation.effects[0]
+            is_retry = effect.kind is EffectKind.PUBLISH and effect.target == operation.name
+            return bool(effect.where) and not is_cache(operation) and not is_retry
+
+        records = _select_run_operations(self._baseline.probe, run) if run else self._baseline.web_operations
+        targets = self._list_gaps(run.name if run else WEB, records, is_target)
+        return list({target.site: target for target in targets}.values())
+
     def _list_gaps(
         self, owner: str, records: Sequence[Operation], is_gap: Callable[[Operation, Sequence[Operation]], bool]
     ) -> list[NextEffect]:

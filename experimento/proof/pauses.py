@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
-from celery_accounting import pause
+from celery_accounting import faults, pause
 from celery_accounting.effects.digests import Digests
 from celery_accounting.effects.record import SUFFIX as EFFECTS_SUFFIX
 from celery_accounting.effects.targets import hash_effect_name
@@ -21,7 +21,7 @@ from comun import files
 from experimento.journal.containers import find_record_files
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import Worker
-from experimento.proof.points import NextEffect
+from experimento.proof.points import CrashPoint, NextEffect
 
 _RENEWAL = pause.LEASE_SECONDS / 10
 _READABLE = 0o644  # pause requests only name a task; only the application's user can enter the lease's folder
@@ -85,6 +85,28 @@ class PauseControl:
         """Ask for a pause before an effect of the task with this id. An empty `task` means a web request."""
         token = secrets.token_hex(8)  # a process counts the occurrences anew for each token
         self.request(pause.EFFECT, task=task, site=effect.site, occurrence=effect.occurrence, token=token)
+
+    def request_fault(self, task: str, point: CrashPoint) -> str:
+        """Ask for a point's effect to fail, and return the token. Without an effect, retries are only hurried."""
+        request = faults.FaultRequest(
+            token=secrets.token_hex(8),
+            task=task,
+            site=point.effect.site if point.effect else "",
+            occurrence=point.effect.occurrence if point.effect else 1,
+            fault=point.fault or faults.Fault.REFUSED,
+            is_permanent=point.is_permanent,
+        )
+        self.request(faults.FAULT, **request._asdict())
+        return request.token
+
+    def read_fault_log(self, token: str) -> list[faults.FaultEvent]:
+        """Return what the agents have done so far about a fault."""
+        events = []
+        for folder in self._folders:
+            with suppress(OSError, ValueError):  # the last line may be incomplete
+                for line in files.read_text(pause.get_path(folder, faults.FAULT, "log")).splitlines():
+                    events.append(faults.parse_event(line.encode()))
+        return [event for event in events if event.token == token]
 
     def read_status(self, step: str) -> PauseStatus | None:
         """Return the status of a step's pause; None until a task has reached it."""

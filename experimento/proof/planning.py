@@ -1,9 +1,12 @@
 """Choose the crashes to make, and their order, from a request without a crash."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
+from celery_accounting.effects.record import EffectKind
 from celery_accounting.event import Event
+from celery_accounting.faults import Fault
 from experimento.causes.trials import Situation, Trial
 from experimento.journal.deliveries import Deliveries, Delivery
 from experimento.journal.workers import Worker
@@ -27,6 +30,7 @@ def plan_crashes(
     *,
     has_broker: bool,
     list_gaps: Callable[[Delivery], Sequence[NextEffect]] = lambda _run: (),
+    list_error_targets: Callable[[Delivery], Sequence[NextEffect]] = lambda _run: (),
 ) -> list[CrashPoint]:
     """Return the crashes for a request with these events, in the order of its tasks and their steps.
 
@@ -40,16 +44,31 @@ def plan_crashes(
             for step, effect in _list_places(RunShape.of(run, events), list_gaps(run)):
                 trials = _list_task_trials(Situation(step, is_prefork, has_broker))
                 points += [CrashPoint(name, step, trial, attempt, process, call, effect) for trial in trials]
+            place = CrashPoint(name, CrashStep.EFFECT, Trial.TASK_ERROR, attempt, process, call)
+            points += _plan_errors(place, list_error_targets(run))
     return points
 
 
 def plan_web_crashes(process: str, gaps: Sequence[NextEffect]) -> list[CrashPoint]:
     """Return the crashes of the web server's `[[process]]`, before each of these effects."""
-    trials = [trial for trial in Trial if trial.hits_web]
+    trials = [trial for trial in Trial if trial.hits_web and trial.is_crash]
     points = []
     for gap in gaps:
         points += [CrashPoint(process, CrashStep.EFFECT, trial, process=process, effect=gap) for trial in trials]
     return points
+
+
+def plan_web_errors(process: str, targets: Sequence[NextEffect]) -> list[CrashPoint]:
+    return list(_plan_errors(CrashPoint(process, CrashStep.EFFECT, Trial.WEB_ERROR, process=process), targets))
+
+
+def _plan_errors(place: CrashPoint, targets: Sequence[NextEffect]) -> Iterator[CrashPoint]:
+    for target in targets:
+        yield replace(place, effect=target, fault=Fault.REFUSED)
+        if target.kind.is_seen and target.kind is not EffectKind.FILE:
+            yield replace(place, effect=target, fault=Fault.ANSWER_LOST)
+        if target.kind is EffectKind.HTTP:
+            yield replace(place, effect=target, fault=Fault.UNAVAILABLE)
 
 
 def order_crashes(points: Sequence[CrashPoint]) -> list[CrashPoint]:
@@ -126,7 +145,7 @@ def _list_task_trials(situation: Situation) -> Iterator[Trial]:
     """Yield the kinds of fault that can hit a task in this situation."""
     for trial in Trial:
         steps = [CrashStep(code) for code in trial.spec.steps]  # raises ValueError for a misspelled code
-        if situation.step in steps and not trial.hits_web and trial.spec.is_possible(situation):
+        if situation.step in steps and trial.is_crash and not trial.hits_web and trial.spec.is_possible(situation):
             yield trial
 
 

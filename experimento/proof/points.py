@@ -6,6 +6,7 @@ from enum import StrEnum
 from typing import Any
 
 from celery_accounting.effects.record import EffectKind
+from celery_accounting.faults import Fault
 from experimento.causes.findings import Finding, from_documents
 from experimento.causes.trials import Trial
 from experimento.proof.steps import CrashStep
@@ -20,7 +21,24 @@ class CrashOutcome(StrEnum):
     RAN_TWICE = "ran_twice"  # a task's body ran twice; harmless only if the agent or a witness counted one effect
     UNKNOWN = "unknown"
     HELD = "held"  # done once, after the visibility timeout
+    NOTED = "noted"  # an injected error had an outcome that is worth knowing, and is no harm
     ONCE = "once"
+
+
+class ErrorOutcome(StrEnum):
+    """What an injected error led to. The first that fits decides."""
+
+    RECOVERED = "recovered"  # the request has each effect once
+    REPEATED = "repeated"  # a retry repeated an effect
+    SWALLOWED = "swallowed"  # the task or the view reported success, and an effect never happened
+    SKIPPED = "skipped"  # the same, but it was a retry that reported success, without trying that effect
+    STUCK = "stuck"  # the task gave up and left a lock or a state, and running it again did not finish the work
+    HALF_DONE = "half_done"  # a single error left some effects without the others, and nothing retried
+    RECORDED = "recorded"  # the code caught the error and stored the failure
+    FAILED = "failed"  # a single error made it fail visibly, with all its effects or none
+    GAVE_UP = "gave_up"  # it retried a permanent error, and then failed visibly
+    ENDLESS = "endless"  # it was still retrying when the fault reached its limit
+    UNDECIDED = "undecided"
 
 
 def choose_worst(outcomes: Iterable[CrashOutcome]) -> CrashOutcome:
@@ -106,8 +124,20 @@ class RequestEffect:
 
 
 @dataclass(frozen=True, slots=True)
+class ErrorResult:
+    """What an application did about an injected error."""
+
+    outcome: ErrorOutcome
+    attempts: int = 1  # how many were made to fail
+    skipped_wait: float = 0.0  # the sum of the delays of the retries that were brought forward
+    failure: str = ""  # the task's final exception, or the status of the view's error; empty after a success
+    left: tuple[RequestEffect, ...] = ()  # what stays of unfinished work: a lock, a state, a charge
+    rerun_at: float = 0.0  # when the proof ran the task again to see if it was stuck, in epoch seconds; 0 if never
+
+
+@dataclass(frozen=True, slots=True)
 class CrashPoint:
-    """One crash to make."""
+    """One crash to make, or one error to inject."""
 
     task: str  # the task's name; in a crash of the web server, the name of that `[[process]]`
     step: CrashStep
@@ -115,7 +145,9 @@ class CrashPoint:
     attempt: int = 1  # above 1, a retry
     process: str = ""  # the name of the `[[process]]` table that runs it; empty if the file has none
     call: int = 1  # which task to crash, if the request publishes several independent ones with this name
-    effect: NextEffect | None = None  # the effect to crash before; set only at the step EFFECT
+    effect: NextEffect | None = None  # the effect to crash before, or to fail; set only at the step EFFECT
+    fault: Fault | None = None  # how that effect fails; None for a crash
+    is_permanent: bool = False  # it fails on every attempt
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,6 +173,7 @@ class CrashRow:
     uncrashed_requests: int = 0  # in the row of BASELINE: how many requests were followed without a crash
     leftovers: tuple[RequestEffect, ...] = ()  # the new files that are all that a request without a response left
     needed_later_request: bool = False  # its work stayed undone until the task of the next request did it
+    error: ErrorResult | None = None  # set if the point's `fault` was injected
 
     @property
     def findings(self) -> list[Finding]:

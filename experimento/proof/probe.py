@@ -105,10 +105,10 @@ class Probe:
         self._find_journal_id()
         self._select_events()
 
-    def send_untracked(self) -> Reply:
+    def send_untracked(self, headers: Mapping[str, str] | None = None) -> Reply:
         """Send the request and wait for its response, without reading any journal. Any thread may call this."""
         self.sent_at = time.time()
-        return Reply.fetch(self._system)
+        return Reply.fetch(self._system.with_headers(headers) if headers else self._system)
 
     def discover_siblings(self) -> None:
         """Wait for siblings that are not expected yet, and exclude those that do not end, such as a reminder."""

@@ -24,6 +24,8 @@ class ProofRequest(NamedTuple):
     tasks: Collection[str] = ()  # the tasks to crash, by full name or dotted suffix; empty means all
     on_request: Callable[[], object] = lambda: None  # called when the request has been followed without a crash
     on_row: Callable[[], object] = lambda: None  # called when a row has been added to the results
+    with_crashes: bool = True
+    with_errors: bool = False
 
 
 @dataclass
@@ -37,6 +39,7 @@ class ProofResults:
     unexamined: list[Fact] = field(default_factory=list)
     effects: int = 0  # how many effects one request has; 0 if they were not recorded
     request_effects: Sequence[RequestEffect] = ()
+    hanging_calls: Sequence[RequestEffect] = ()  # the calls with no timeout, in tasks with no time limit
     task_names: Collection[str] = ()  # all the request's tasks
     planned: frozenset[str] = frozenset()  # the names of the tasks that can be crashed
 

@@ -88,7 +88,7 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
         except (SuiteError, OSError) as exc:
             results.add_note_once(Fact.of("proof_aborted", why=str(exc)))  # restoring may have added this note
             return
-        if request.is_explicit or not has_table:
+        if request.with_crashes and (request.is_explicit or not has_table):
             runner = under_load.LoadRunner(system, settings, history_folder, folder)
             _kill_under_load(system, request, runner, results)
 

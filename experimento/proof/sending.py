@@ -73,6 +73,13 @@ class Reply:
             return self._record.outcome is RequestOutcome.ACCEPTED
         return is_accepting(self._record.code, self._tables.request)
 
+    @property
+    def failure(self) -> str:
+        """The error that the client got; empty after a success."""
+        if self.looks_successful:
+            return ""
+        return f"HTTP {self._record.code}" if self._record.code else self._record.reason or self._record.outcome.value
+
     def read_id(self) -> str:
         """Return the id of an accepted request. Raises Unreachable, Refused or LockedOut."""
         record = self._record

@@ -17,7 +17,7 @@ from experimento.output.terminal import GrowingLine, echo
 from experimento.processes.instance import Instance, list_workers
 from experimento.processes.restarter import Restarter
 from experimento.processes.services import find_services, has_pauses_enabled
-from experimento.proof.crasher import CrashContext, Crasher
+from experimento.proof.crasher import CrashContext, Crasher, NotInjectable
 from experimento.proof.estimate import Forecast
 from experimento.proof.follower import CrashPlan, Follower
 from experimento.proof.kinds import load_crasher
@@ -100,6 +100,12 @@ class CrashTable:
         """Enable pauses, record the effects and make the crashes. Return False to fall back on kills under load."""
         self._enable_pauses()
         workers = list_workers(self._follower.list_instances())
+        incapable = [worker for worker in workers if not worker.injects_errors]
+        if incapable and self._request.with_errors:
+            self._results.notes += [Fact.of("no_injection", node=worker.node) for worker in incapable]
+            self._request = self._request._replace(with_errors=False)
+            if not self._request.with_crashes:
+                return True
         unpausable = [worker for worker in workers if not worker.can_pause]
         if unpausable and plan.points:
             self._results.notes += [Fact.of("no_pauses", node=worker.node) for worker in unpausable]
@@ -111,7 +117,7 @@ class CrashTable:
             if workers and all(worker.records_effects for worker in workers):
                 plan = self._replan_with_effects(control)
             self._record_plan(plan)
-            if plan.points:
+            if self._results.points:
                 self._make_crashes(control)
         return True
 
@@ -153,6 +159,7 @@ class CrashTable:
         if not plan.points:
             results.notes.append(Fact("request_failed"))
             return
+        plan = plan._replace(points=[point for point in plan.points if self._is_wanted(point)])
         results.planned = plan.task_names
         web = self._follower.web
         if web in self._request.tasks and web not in plan.task_names:
@@ -167,12 +174,17 @@ class CrashTable:
             return
         results.effects = judge.effect_count
         results.request_effects = judge.list_effects()
+        if self._request.with_errors:
+            results.hanging_calls = judge.list_hanging_calls()
         if judge.has_guessed_sql:
             results.unexamined.append(Fact("no_rows"))
         if reason := self._explain_uncrashed_web(plan):
             results.unexamined.append(reason)
         if self._follower.has_relay:
             results.unexamined.append(Fact("relay"))
+
+    def _is_wanted(self, point: CrashPoint) -> bool:
+        return self._request.with_errors if point.fault else self._request.with_crashes
 
     def _explain_uncrashed_web(self, plan: CrashPlan) -> Fact | None:
         """Return why the plan has no crash of the web server; None if it has one, or the request is only a task."""
@@ -198,12 +210,22 @@ class CrashTable:
 
         sharing_by_row = {}  # what was known about shared work when each row was made, by its position
         for number, point in enumerate(points, start=1):
-            sharing_by_row[len(results.rows)] = self._get_known_sharing()
+            sharing = self._get_known_sharing()
             crasher = crashers[point.trial]
             if introduction := crasher.introduce(point):
                 echo(introduction)
             self._progress_line.add(f"[{number}/{len(points)}] {format_point(point)}:")
-            row = self._make_crash(crasher, point)
+            try:
+                row = self._make_crash(crasher, point)
+            except NotInjectable as exc:
+                self._progress_line.end(_("no puede fallar así"))
+                if exc.limit and exc.limit not in results.unexamined:
+                    results.unexamined.append(exc.limit)
+                continue
+            if follow_up := crasher.plan_follow_up(point):
+                points.insert(number, follow_up)  # the loop takes it next
+                results.points.insert(results.points.index(point) + 1, follow_up)
+            sharing_by_row[len(results.rows)] = sharing
             results.rows.append(row)
             self._report_row(row)
 

@@ -56,63 +56,17 @@ class PausedTask(NamedTuple):
         )
 
 
-class TaskCrasher(Crasher):
-    """The base of the faults that hit a paused task. A subclass implements `inject`."""
-
-    resumes_task = False  # `inject` lets the task's body run
-    drops_queued_messages = False  # a task may then vanish without any event
-
-    def check_possible(self, point: CrashPoint, instances: Sequence[Instance]) -> None:
-        """Raise Missed if the fault cannot be injected. This is called before the request is sent."""
-
-    @abstractmethod
-    def inject(self, paused: PausedTask) -> tuple[Crash, DueDeliveries]:
-        """Inject the fault, and return what it did and which deliveries must follow. Raises Missed if it cannot.
-
-        The caller then ends the pause, and starts whatever the restarter has ended.
-        """
+class TaskHolder(Crasher):
+    """Holds a task before it starts, to make sure that it is the proof's own."""
 
     def crash(self, point: CrashPoint) -> CrashRow:
         if not point.process:
             return CrashRow(point, CrashOutcome.UNKNOWN, why=_("ningún [[process]] del archivo es su trabajador"))
         return self._crash_with_retries(point, partial(self._crash_request, point))
 
+    @abstractmethod
     def _crash_request(self, point: CrashPoint, probe: Probe) -> Callable[[], CrashRow]:
-        """Send one request, crash it, and restart what died. Return the function that judges it. Raises Missed."""
-        instances = self._follower.list_instances()
-        self.check_possible(point, instances)
-        try:
-            paused = self._pause_task(point, probe, instances)
-            crash, due_deliveries = self.inject(paused)
-        finally:
-            self._control.clear()
-        self._restarter.start_all()
-        self._restart_dead_workers(instances)
-        return partial(self._judge_crash, crash, due_deliveries, probe)
-
-    def _judge_crash(self, crash: Crash, due_deliveries: DueDeliveries, probe: Probe) -> CrashRow:
-        """Wait for a crashed request to come to rest, and return its row."""
-        aftermath = probe.wait_for_aftermath(crash, due_deliveries)
-        aftermath = self._discount_witnesses(crash, probe, aftermath)
-        aftermath = self._compare_effects(crash, probe, aftermath)
-        if aftermath.taken_over and self._system.tables.witness:  # they may have been asked before that work was done
-            recounted = self._discount_witnesses(crash, probe, probe.wait_for_aftermath(crash, due_deliveries))
-            aftermath = replace(recounted, differences=aftermath.differences, taken_over=aftermath.taken_over)
-        return make_row(crash, aftermath, probe.id, tolerated_hold=self._context.tolerated_hold)
-
-    def _pause_task(self, point: CrashPoint, probe: Probe, instances: Sequence[Instance]) -> PausedTask:
-        """Send the request, and bring its task to the point of the crash. Raises Missed."""
-        reserved = self._pause_at_reservation(point, probe)
-        instance, worker = _find_worker(instances, reserved.process)
-        crash = Crash(point, reserved.task, worker)
-        self._wait_for_other_tasks(crash, probe, has_started=False)
-        if probe.siblings or self.drops_queued_messages:
-            self._note_if_unwitnessed(point, probe)
-        status = self._advance_to_step(crash, probe)
-        probe.read()
-        self._check_no_failure(probe)
-        other_instances = [other for other in instances if other is not instance]
-        return PausedTask(crash, status, probe, instance, other_instances)
+        """Send one request and inject the fault. Return the function that judges it. Raises Missed."""
 
     def _pause_at_reservation(self, point: CrashPoint, probe: Probe) -> PauseStatus:
         """Send the request, and wait until a worker has the point's message but has not given it to its pool."""
@@ -155,6 +109,74 @@ class TaskCrasher(Crasher):
                 return True
         probe.follow(self._follower.request_seconds + CONFIRMATION)  # their tasks must not take the next pause
         return False
+
+    def _wait_for_pause(self, step: str, probe: Probe) -> PauseStatus:
+        """Wait until a task pauses at a step. Raises Missed if the request ends or stalls first."""
+
+        def has_request_ended() -> bool:
+            if not probe.events or probe.trace.unfinished:
+                return False
+            is_final = probe.silence > CONFIRMATION or bool(self._list_failures(probe))
+            return is_final and not probe.list_open_tasks()
+
+        probe.wait(lambda: self._control.read_status(step) or has_request_ended())
+        if status := self._control.read_status(step):
+            return status
+        raise Missed(_("la petición no llegó a este paso en un trabajador del archivo"))
+
+
+class TaskCrasher(TaskHolder):
+    """The base of the faults that hit a paused task. A subclass implements `inject`."""
+
+    resumes_task = False  # `inject` lets the task's body run
+    drops_queued_messages = False  # a task may then vanish without any event
+
+    def check_possible(self, point: CrashPoint, instances: Sequence[Instance]) -> None:
+        """Raise Missed if the fault cannot be injected. This is called before the request is sent."""
+
+    @abstractmethod
+    def inject(self, paused: PausedTask) -> tuple[Crash, DueDeliveries]:
+        """Inject the fault, and return what it did and which deliveries must follow. Raises Missed if it cannot.
+
+        The caller then ends the pause, and starts whatever the restarter has ended.
+        """
+
+    def _crash_request(self, point: CrashPoint, probe: Probe) -> Callable[[], CrashRow]:
+        """Send one request, crash it, and restart what died. Return the function that judges it. Raises Missed."""
+        instances = self._follower.list_instances()
+        self.check_possible(point, instances)
+        try:
+            paused = self._pause_task(point, probe, instances)
+            crash, due_deliveries = self.inject(paused)
+        finally:
+            self._control.clear()
+        self._restarter.start_all()
+        self._restart_dead_workers(instances)
+        return partial(self._judge_crash, crash, due_deliveries, probe)
+
+    def _judge_crash(self, crash: Crash, due_deliveries: DueDeliveries, probe: Probe) -> CrashRow:
+        """Wait for a crashed request to come to rest, and return its row."""
+        aftermath = probe.wait_for_aftermath(crash, due_deliveries)
+        aftermath = self._discount_witnesses(crash, probe, aftermath)
+        aftermath = self._compare_effects(crash, probe, aftermath)
+        if aftermath.taken_over and self._system.tables.witness:  # they may have been asked before that work was done
+            recounted = self._discount_witnesses(crash, probe, probe.wait_for_aftermath(crash, due_deliveries))
+            aftermath = replace(recounted, differences=aftermath.differences, taken_over=aftermath.taken_over)
+        return make_row(crash, aftermath, probe.id, tolerated_hold=self._context.tolerated_hold)
+
+    def _pause_task(self, point: CrashPoint, probe: Probe, instances: Sequence[Instance]) -> PausedTask:
+        """Send the request, and bring its task to the point of the crash. Raises Missed."""
+        reserved = self._pause_at_reservation(point, probe)
+        instance, worker = _find_worker(instances, reserved.process)
+        crash = Crash(point, reserved.task, worker)
+        self._wait_for_other_tasks(crash, probe, has_started=False)
+        if probe.siblings or self.drops_queued_messages:
+            self._note_if_unwitnessed(point, probe)
+        status = self._advance_to_step(crash, probe)
+        probe.read()
+        self._check_no_failure(probe)
+        other_instances = [other for other in instances if other is not instance]
+        return PausedTask(crash, status, probe, instance, other_instances)
 
     def _note_if_unwitnessed(self, point: CrashPoint, probe: Probe) -> None:
         """Remember that the witnesses do not cover a task, if they are satisfied before its first attempt."""
@@ -199,20 +221,6 @@ class TaskCrasher(Crasher):
         is_solo = crash.worker is not None and crash.worker.pool == "solo"
         publishers = {point.task for point in self._context.points if point.step.follows_publication}
         return is_solo and self._system.broker.is_redis and crash.point.task in publishers
-
-    def _wait_for_pause(self, step: str, probe: Probe) -> PauseStatus:
-        """Wait until a task pauses at a step. Raises Missed if the request ends or stalls first."""
-
-        def has_request_ended() -> bool:
-            if not probe.events or probe.trace.unfinished:
-                return False
-            is_final = probe.silence > CONFIRMATION or bool(self._list_failures(probe))
-            return is_final and not probe.list_open_tasks()
-
-        probe.wait(lambda: self._control.read_status(step) or has_request_ended())
-        if status := self._control.read_status(step):
-            return status
-        raise Missed(_("la petición no llegó a este paso en un trabajador del archivo"))
 
     def _wait_for_other_tasks(self, crash: Crash, probe: Probe, *, has_started: bool) -> None:
         """Wait until the request's other tasks have ended, and the acknowledgements that are due have been sent.

@@ -98,6 +98,8 @@ def plan_proof(system: System, workers: Sequence[Worker], causes: Collection[Dia
     setup = LoadSetup(list(_find_worker_tables(system, workers)), causes, faults)
     steps = []
     for trial in Trial:
+        if trial.spec.is_error:
+            continue
         names = load_crasher(trial).list_load_faults(setup) if trial.is_fault else [NOTHING]
         steps += [ProofStep(trial, faults[name]) for name in names]
     return steps

@@ -1,12 +1,13 @@
-"""A crash and its outcome in words, for the proof's progress and for its reports."""
+"""A crash or an injected error, and its outcome, in words, for the proof's progress and for its reports."""
 
 from collections.abc import Iterator
 from typing import NamedTuple
 
 from celery_accounting.effects.record import EffectKind
+from celery_accounting.faults import Fault
 from comun.config.durations import spoken
 from comun.i18n.figures import count
-from comun.i18n.language import N_, _
+from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
 from experimento.proof.points import (
     CrashOutcome,
@@ -15,6 +16,8 @@ from experimento.proof.points import (
     Deviation,
     Doubt,
     EffectDifference,
+    ErrorOutcome,
+    ErrorResult,
     NextEffect,
     RequestEffect,
 )
@@ -37,6 +40,7 @@ _DOUBTFUL_DEVIATIONS = {
     Deviation.UNEXPECTED: N_("solo tras la caída: {effect}"),
     Deviation.ALTERED: N_("con otro contenido: {effect}"),
 }
+_DOUBTFUL_AFTER_ERROR = _DOUBTFUL_DEVIATIONS | {Deviation.UNEXPECTED: N_("solo tras el error: {effect}")}
 _DOUBTS = {
     Doubt.DATABASE: N_("sus filas no se pueden leer con esta base de datos o conexión"),
     Doubt.REFUSED: N_("la base de datos rechazó la lectura de sus filas; pruebe con GRANT SELECT"),
@@ -54,7 +58,21 @@ OUTCOME_TITLES = {
     CrashOutcome.RAN_TWICE: N_("ejecutada dos veces"),
     CrashOutcome.UNKNOWN: N_("desconocido"),
     CrashOutcome.HELD: N_("retenida"),
+    CrashOutcome.NOTED: N_("nota"),
     CrashOutcome.ONCE: N_("una sola vez"),
+}
+_FAULTS = {
+    Fault.REFUSED: N_("rechazo"),
+    Fault.ANSWER_LOST: N_("respuesta perdida"),
+    Fault.UNAVAILABLE: N_("estado 503"),
+}
+_ERROR_TITLES = {
+    ErrorOutcome.RECOVERED: N_("sin daño"),
+    ErrorOutcome.REPEATED: N_("efecto doble"),
+    ErrorOutcome.SWALLOWED: N_("error silenciado"),
+    ErrorOutcome.SKIPPED: N_("el reintento lo omite"),
+    ErrorOutcome.STUCK: N_("atascada"),
+    ErrorOutcome.HALF_DONE: N_("a medias"),
 }
 
 
@@ -71,9 +89,18 @@ def format_outcome(row: CrashRow, *, is_whole: bool = False) -> str:
     if row.leftovers:
         files = [f"{clean(file.target, 120)}, {_format_source_line(file.where, file.caller)}" for file in row.leftovers]
         return _("sin respuesta; solo sobra un archivo: {files}", files="; ".join(file.rstrip(", ") for file in files))
-    if row.is_void and row.outcome is CrashOutcome.ONCE:
+    if row.is_void and row.outcome is CrashOutcome.ONCE and not row.error:
         return _("sin respuesta ni efectos")
+    if row.error and row.outcome is CrashOutcome.NOTED:
+        return f"{name_error_outcome(row)}: {describe_noted_error(row)}{_format_error_details(row.error)}"
     text = ", ".join(_list_outcome_phrases(row))
+    if row.error:
+        text += _format_error_details(row.error)
+    return text + _format_consequences(row, is_whole=is_whole)
+
+
+def _format_consequences(row: CrashRow, *, is_whole: bool) -> str:
+    text = ""
     if row.others:
         others = [f"{clean(name, 200)}: {_(OUTCOME_TITLES[outcome])}" for name, outcome in row.others.items()]
         text += f" ({'; '.join(others)})"
@@ -88,8 +115,60 @@ def format_outcome(row: CrashRow, *, is_whole: bool = False) -> str:
     return text + ": " + "; ".join(shown)
 
 
+def name_error_outcome(row: CrashRow) -> str:
+    """Name the outcome of an injected error in a word or two."""
+    if row.error and row.error.outcome in _ERROR_TITLES and not row.is_undecided:
+        return _(_ERROR_TITLES[row.error.outcome])
+    return _(OUTCOME_TITLES[row.outcome])
+
+
+def describe_noted_error(row: CrashRow) -> str:
+    """Say what followed an error that is worth knowing and did no harm."""
+    match row.error:
+        case ErrorResult(ErrorOutcome.ENDLESS, attempts):
+            return _("sigue reintentando tras {n} intentos", n=count(attempts))
+        case ErrorResult(ErrorOutcome.GAVE_UP, attempts):
+            return ngettext("se rinde tras {n} intento", "se rinde tras {n} intentos", attempts, n=count(attempts))
+        case ErrorResult(ErrorOutcome.RECORDED):
+            return _("el código captura el error y registra el fallo")
+    return _describe_visible_failure(row)
+
+
+def _describe_visible_failure(row: CrashRow) -> str:
+    if not row.effects:
+        return _("informa de un fallo, aunque todos sus efectos ocurrieron")
+    if row.point.trial.hits_web:
+        return _("el cliente recibe un error, y el trabajo no se hace")
+    if row.point.effect and row.point.effect.kind is EffectKind.MAIL:
+        return _("un solo error pierde este correo; nada lo reintenta")
+    return _("un solo error pierde este trabajo; nada lo reintenta")
+
+
+def _format_error_details(error: ErrorResult) -> str:
+    """Return the failed attempts, the final exception and the skipped wait in brackets; "" if there are none."""
+    details = []
+    if error.attempts > 1 and error.outcome not in (ErrorOutcome.ENDLESS, ErrorOutcome.GAVE_UP):
+        details.append(_("{n} intentos fallidos", n=count(error.attempts)))
+    if error.failure:
+        details.append(clean(error.failure, 120))
+    if error.skipped_wait >= 1:
+        details.append(_("espera de {time} omitida", time=spoken(round(error.skipped_wait))))
+    return f" ({', '.join(details)})" if details else ""
+
+
+def describe_fault(point: CrashPoint) -> str:
+    """Say how an effect was made to fail, and how often, such as "answer lost once"; "" for a crash."""
+    if not (point.fault and point.effect):
+        return ""
+    is_disk_full = point.fault is Fault.REFUSED and point.effect.kind is EffectKind.FILE
+    fault = _("disco lleno") if is_disk_full else _(_FAULTS[point.fault])
+    return _("{fault} siempre", fault=fault) if point.is_permanent else _("{fault} una vez", fault=fault)
+
+
 def _list_outcome_phrases(row: CrashRow) -> Iterator[str]:
-    if row.outcome is not CrashOutcome.HELD:  # a hold is named below, with its duration
+    if row.error:
+        yield name_error_outcome(row)
+    elif row.outcome is not CrashOutcome.HELD:  # a hold is named below, with its duration
         yield _(OUTCOME_TITLES[row.outcome])
     if row.outcome is CrashOutcome.RAN_TWICE:
         yield _("un solo efecto") if row.is_counted else _("sin decidir")
@@ -112,23 +191,25 @@ def list_main_differences(row: CrashRow) -> list[str]:
     harms = [effect for effect in row.effects if effect.deviation.is_harm]
     main_harms = [harm for harm in harms if harm.task not in unpublished_tasks] or harms
     doubts = [effect for effect in row.effects if not effect.deviation.is_harm]
-    return list(dict.fromkeys(map(format_difference, main_harms + doubts)))
+    is_error = row.point.trial.spec.is_error
+    return list(dict.fromkeys(format_difference(effect, is_error=is_error) for effect in main_harms + doubts))
 
 
-def format_difference(difference: EffectDifference) -> str:
+def format_difference(difference: EffectDifference, *, is_error: bool = False) -> str:
     """Return what happened to an effect and its source line, such as "mail sent twice, shop/tasks.py:41"."""
     place = _format_source_line(difference.where, difference.caller) or clean(difference.task, 200)
-    return f"{describe_difference(difference)}, {place}"
+    return f"{describe_difference(difference, is_error=is_error)}, {place}"
 
 
-def describe_difference(difference: EffectDifference) -> str:
+def describe_difference(difference: EffectDifference, *, is_error: bool = False) -> str:
     """Return what happened to an effect, such as "mail sent twice"."""
     effect = describe_effect(difference.kind, difference.target)
     if difference.doubt:
         reason = _(_DOUBTS[difference.doubt])
         effect = f"{effect} ({reason})"
-    if difference.deviation in _DOUBTFUL_DEVIATIONS:
-        return _(_DOUBTFUL_DEVIATIONS[difference.deviation], effect=effect)
+    doubtful = _DOUBTFUL_AFTER_ERROR if is_error else _DOUBTFUL_DEVIATIONS
+    if difference.deviation in doubtful:
+        return _(doubtful[difference.deviation], effect=effect)
     if not difference.count:
         return _("falta {effect}", effect=effect)
     if not difference.expected:
@@ -172,12 +253,17 @@ class PointCells(NamedTuple):
 
 
 def list_point_cells(point: CrashPoint) -> PointCells:
-    """Name a crash's task, its step and what it hits."""
+    """Name a crash's task, its step and what it hits; or an error's task, its effect and its fault."""
     task = point.task
     if point.attempt > 1:
         task = _("{task} (intento {n})", task=task, n=point.attempt)
     if point.call > 1:
         task = _("{task} (llamada {n})", task=task, n=point.call)
+    if point.fault and point.effect:
+        failed = format_effect(point.effect)
+        if point.effect.occurrence > 1:
+            failed = _("{effect} (vuelta {n})", effect=failed, n=point.effect.occurrence)
+        return PointCells(task, failed, describe_fault(point))
     step = _(point.step.spec.title)
     if effect := point.effect:
         step = _("antes del efecto {n}: {effect}", n=effect.number, effect=format_effect(effect))

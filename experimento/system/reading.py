@@ -104,6 +104,13 @@ class System:
     def _masked_path(self) -> str:
         return mask(urlsplit(self.tables.put.url).path, self.secrets)
 
+    def with_headers(self, headers: Mapping[str, str]) -> "System":
+        """Return a copy whose request has more headers. It shares this system's login."""
+        put = self.tables.put.model_copy(update={"headers": {**self.tables.put.headers, **headers}})
+        copy = replace(self, tables=self.tables.model_copy(update={"put": put}))
+        copy._sessions.append(self.session)
+        return copy
+
     def at(self, url: str) -> "System":
         """Return a copy of the system with another request URL."""
         put = self.tables.put.model_copy(update={"url": url})

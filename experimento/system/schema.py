@@ -74,7 +74,7 @@ def _spell_effects(effects: tuple[str, ...], *, with_unseen: bool = False) -> tu
     return tuple(spelled)
 
 
-def _spell_crashes(effects: tuple[str, ...]) -> tuple[str, ...]:
+def _spell_gaps(effects: tuple[str, ...]) -> tuple[str, ...]:
     return effects if effects == (ANY_CRASH,) else _spell_effects(effects, with_unseen=True)
 
 
@@ -98,6 +98,8 @@ class Application(Table):
     """Tasks that belong to no request, such as Celery beat tasks."""
     ignore_effects: Effects = ()
     """Effects that the proof does not compare, each as a kind and a target (`sql audit`), or a whole kind."""
+    errors: bool = False
+    """Whether `diagnose --prove` also makes each effect fail, as `--errors` does."""
     longest: Time = 600.0
     """Maximum duration of a task."""
     consumer_timeout: Time = 1800.0
@@ -356,7 +358,7 @@ class Process(Table):
 
 
 class Accept(Table):
-    """An outcome of a crash that stays in the report of `diagnose`, and no longer fails it."""
+    """An outcome of a crash or of an error that stays in the report of `diagnose`, and no longer fails it."""
 
     task: str
     """A task's full name, or the `name` of the web server's `[[process]]`."""
@@ -366,10 +368,18 @@ class Accept(Table):
     """Why it is acceptable. It must not be empty."""
     effects: Effects = ()
     """The effects that it covers, each as a kind (`mail`) or a kind and a target (`sql shop_order`). Default: one."""
-    before: Annotated[tuple[str, ...], AfterValidator(_spell_crashes)] = ()
+    before: Annotated[tuple[str, ...], AfterValidator(_spell_gaps)] = ()
     """Limits it to the crashes just before these effects, or `["*"]` for any. It then adds up with no other table."""
     changes: tuple[str, ...] = ()
     """Limits a repeated SQL write to these columns (`shop_order.note`), or to extra rows in these tables."""
+    errors: Annotated[tuple[str, ...], AfterValidator(_spell_gaps)] = ()
+    """Makes it cover the errors of these effects, or `["*"]` for any, and no crash. It adds up with no other table."""
+
+    @model_validator(mode="after")
+    def _has_one_kind_of_fault(self) -> "Accept":
+        if self.before and self.errors:
+            raise ValueError(_("«before» es para caídas y «errors» para errores: escriba una tabla para cada uno"))
+        return self
 
     @field_validator("task", "reason")
     @classmethod

@@ -105,6 +105,46 @@ def test_a_process_that_the_faults_left_dead_is_named(app, monkeypatch):
     assert "«worker» ya no está en marcha" in CliRunner().invoke(diagnose_cli.command, options).output
 
 
+def test_the_options_and_the_file_choose_between_crashes_and_errors(app, monkeypatch):
+    deploy(app, settle=5)
+    monkeypatch.chdir(app.folder)
+    requests = []
+    monkeypatch.setattr(diagnose_cli, "run_proof", lambda _system, request, *_rest: requests.append(request))
+    file = app.folder / "experiment.toml"
+    original = file.read_text()
+
+    def run(key, options):
+        requests.clear()
+        file.write_text(original.replace("[app]", f"[app]\n{key}"))
+        words = ["--experiment", str(file), "--out", str(app.folder / "runs"), *options.split()]
+        return CliRunner().invoke(diagnose_cli.command, words).output
+
+    for key, options, with_crashes, with_errors in [
+        ("", "--prove", True, False),
+        ("", "--prove --errors", True, True),
+        ("", "--errors --task work", False, True),
+        ("errors = true", "--prove", True, True),
+        ("errors = true", "--prove --no-errors", True, False),
+    ]:
+        output = run(key, options)
+        assert [(request.with_crashes, request.with_errors) for request in requests] == [(with_crashes, with_errors)]
+        assert ("Añada `--errors`" in output) is not with_errors
+        assert ("Las caídas de los procesos" in output) is not with_crashes
+    assert "3 riesgos" in run("errors = true", "")
+    assert not requests
+    assert "--task requiere --prove o --errors" in run("errors = true", "--task work")
+    assert "--rate requiere --prove" in run("", "--errors --rate 2/s")
+
+
+def test_a_table_for_errors_accepts_no_risk_of_the_settings(app):
+    deploy(app, settle=5)
+    with (app.folder / "experiment.toml").open("a") as file:
+        file.write('[[accept]]\ntask = "work"\noutcome = "lost"\nerrors = ["*"]\nreason = "optional"\n')
+    _done, report = diagnose(app)
+    assert [(table.errors, table.risks) for table in report.acceptances] == [(("*",), ())]
+    assert any(risk.diagnosis is Diagnosis.EARLY_ACK and "work" in risk.tasks for risk in report.risks)
+
+
 @pytest.mark.elsewhere
 def test_the_losses_are_demonstrated_and_the_advised_change_removes_them(app):
     deploy(app, settle=20)

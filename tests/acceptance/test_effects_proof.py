@@ -220,3 +220,17 @@ def test_a_second_call_of_a_task_just_after_the_response_is_crashed_too(shop):
     assert {row.point.call for row in report.crashes if row.was_made} == {1, 2}, done.stdout + done.stderr
     assert [row for row in report.crashes if row.effects or row.is_undecided] == []
     assert set(shop.count_marks("charges").values()) == {1}
+
+
+@pytest.mark.slow
+def test_a_read_without_a_timeout_is_no_effect_and_moves_no_crash(shop):
+    body = (
+        "import requests; from django.conf import settings",
+        "for method, path in ('GET', 'rates'), ('PUT', 'quotes'), ('PUT', 'labels'):",
+        "    requests.request(method, f'{settings.PAYMENTS}/{path}/{pk}')",
+    )
+    shop.start(OUTBOX | write_task(*body), relay="shop.relay")
+    done, report = shop.prove()
+    assert done.returncode == Exit.MET, done.stdout + done.stderr
+    (row,) = (row for row in report.crashes if row.point.step == "effect")
+    assert (row.point.effect.occurrence, row.outcome, row.is_compared) == (3, "ran_twice", True)

@@ -14,6 +14,7 @@ from aiosmtpd.controller import Controller
 
 from experimento.proof.points import CrashOutcome
 from experimento.proof.wording import format_point
+from tests.support import forks
 from tests.support.crashed import CrashedApp
 from tests.support.waiting import free_port, wait_until
 
@@ -128,3 +129,18 @@ def test_a_periodic_task_with_its_own_work_neither_hides_a_loss_nor_is_blamed(ma
 def test_shared_work_without_rows_is_undecided_rather_than_wrong(mailroom):
     mailroom.start("redis identical")
     assert any(row.is_undecided for row in check_proof(mailroom))
+
+
+@pytest.mark.elsewhere
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize(("shape", "counts"), [("own", {0, 1}), ("own retry", {0, 1, 2, 4})])
+def test_each_injected_error_reports_the_mails_that_the_server_received(mailroom, shape, counts):
+    mailroom.start(shape)
+    argv = mailroom.make_command("diagnose", "--errors")
+    done = forks.run(argv, cwd=mailroom.folder, env=mailroom.environment, timeout=380)
+
+    rows = mailroom.read_report().error_rows
+    assert [count_reported_mails(row) for row in rows] == [mailroom.count_mails(row) for row in rows]
+    assert {mailroom.count_mails(row) for row in rows} == counts
+    assert not any(row.is_undecided for row in rows)
+    assert done.returncode == 1

@@ -20,6 +20,8 @@ PORTS = [6379, 8000]
 HEADLINE, REPORT, CRASHES = "^shop: ", "^(Informe|Report): ", r"^\d+ (caídas|crashes) \("
 HARMLESS, OFFER = "^✓ .* (daño|harm)", (r"^\[\[accept", "^reason")
 FINDINGS = ("^(Qué puede salir mal|What can go wrong)", "^$")
+ERRORS = r"^\d+ (errores provocados|injected errors) \("
+FIRST_FINDING = (FINDINGS[0], r"remedies\.md")
 FIRST_ROW = (CRASHES, r"store\.py:\d+")  # only the tutorial shows the whole table
 
 
@@ -36,6 +38,7 @@ def start_and_diagnose(page: Page) -> Output:
     init = page.run(" init ").keep(("^(Se envía|Sending)", "^✓ (Tareas|Tasks)"), ("^(Escrito|Written)", None))
     assert init.has("store.charge → store.ship → store.tell")
     assert str(page.project.folder / "shop") not in page.project.read("shop/experiment.toml")
+    assert "errors = true" in page.project.read("shop/experiment.toml")
     page.run(" check ").keep(("^(El archivo funciona|The file works)", None))
     diagnosis = page.run(" diagnose ", Exit.NOT_MET).keep((HEADLINE, None))
     assert page.block("task_acks_late") in diagnosis.text
@@ -81,6 +84,7 @@ def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page,
         assert table.partition("reason")[0] in losses.text + last_repeat.text
     page.save("shop/experiment.toml", "[[accept]]", append=True)
     page.run("--prove").keep((CRASHES, HARMLESS), (HEADLINE, None))
+    fix_the_retry(page)
     shutil.copytree(ROOT / "deploy" / "ci", page.directory / "deploy" / "ci")
     for command in ("stop.sh", "kill", "mkdir", "cp deploy"):
         page.run(command).keep()
@@ -91,6 +95,28 @@ def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page,
     page.copy(repeats, "remedies").keep(FINDINGS)
     if not page.is_written:
         run_ci_job(page, tmp_path / "runner" / "checkout")
+
+
+def fix_the_retry(page: Page) -> None:
+    """Follow step 8."""
+    module = page.directory / "shop" / "store.py"
+    charge = re.compile(r"@app.task.*\ndef charge.*\n(?: .*\n)+")
+    with_bank = charge.sub(page.block("def bank"), module.read_text())
+    module.write_text(with_bank.replace("@app.task\n", "@app.task(autoretry_for=(Exception,))\n"))
+    page.run("stop.sh").keep()
+    repeats = page.run("--errors", Exit.NOT_MET).keep((ERRORS, "^$"), HEADLINE, FIRST_FINDING)
+    assert repeats.has(r"1\. \w+ · (un reintento repite un efecto|a retry repeats an effect): `store.charge`")
+    assert repeats.has(r"charges/\* (dos veces|twice)")
+    page.copy(repeats, "errors").keep(FIRST_FINDING)
+
+    module.write_text(charge.sub(page.block("Idempotency-Key"), module.read_text()))
+    experiment = page.directory / "shop" / "experiment.toml"
+    experiment.write_text(experiment.read_text().replace('["file mails.txt", ', '["http", "file mails.txt", '))
+    for table in page.block("errors = ").split("\n\n"):
+        assert table.partition("reason")[0] in repeats.text
+    page.save("shop/experiment.toml", "errors = ", append=True)
+    page.run("stop.sh").keep()
+    page.run("--errors").keep((HEADLINE, None))
 
 
 def run_ci_job(page: Page, checkout: Path) -> None:
@@ -115,4 +141,4 @@ def run_ci_job(page: Page, checkout: Path) -> None:
             for process in running_for(checkout):
                 process.kill()
     assert job.returncode == Exit.MET, (checkout / "job.txt").read_text()
-    assert (checkout / "availability.md").read_text().count("2 accepted outcomes") == 1
+    assert (checkout / "availability.md").read_text().count("4 accepted outcomes") == 1

@@ -1,6 +1,7 @@
 """Run code in a worker or a web process that records effects, beside servers that know what really happened."""
 
 import email
+import json
 import os
 import signal
 import subprocess
@@ -17,7 +18,7 @@ import redis
 from aiosmtpd.controller import Controller
 from celery import Celery
 
-from celery_accounting import pause
+from celery_accounting import faults, pause
 from celery_accounting.effects import record
 from tests.support import accounted
 from tests.support.servers import redis_server
@@ -139,8 +140,8 @@ class Bench:
         (self.folder / f"{name}.py").write_text(source + textwrap.dedent(setup))
         return name
 
-    def send(self, module):
-        return self.client.send_task("execute", [module])
+    def send(self, module, **options):
+        return self.client.send_task("execute", [module], **options)
 
     def finish(self, sent):
         """Wait for a task, and return its result and its effects."""
@@ -171,6 +172,18 @@ class Bench:
 
     def read_effects(self, task):
         return [effect for one in self.read() if one.task == task and one.has_ended for effect in one.effects]
+
+    def request_fault(self, task, site, fault="refused", *, occurrence=1, is_permanent=False):
+        """Ask for a fault in place of any earlier one, and return its token."""
+        for path in self.journal.glob("pause-fault.*"):
+            path.unlink(missing_ok=True)
+        request = faults.FaultRequest(uuid.uuid4().hex, task, site, occurrence, fault, is_permanent)
+        pause.get_path(self.journal, faults.FAULT, "request").write_text(json.dumps(request._asdict()))
+        return request.token
+
+    def read_fault_log(self):
+        path = pause.get_path(self.journal, faults.FAULT, "log")
+        return [faults.parse_event(line) for line in path.read_bytes().splitlines()] if path.exists() else []
 
     def _renew_lease(self, stopped):
         while not stopped.wait(0.5):

@@ -57,7 +57,7 @@ def visit():
     return {}
 
 
-@app.task(name="deliver")
+@app.task(name="deliver", autoretry_for=(Exception,) if "retry" in SHAPE else ())
 def deliver(own_ref=None):
     for entry in store.lrange("mails", 0, -1):
         send(*entry.decode().split())

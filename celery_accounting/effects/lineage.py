@@ -1,0 +1,106 @@
+"""Follow the task of a requested fault through its retries and descendants, and bring their retries forward."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable
+from datetime import datetime
+from inspect import BoundArguments, signature
+from typing import Any
+
+from celery_accounting.effects.injection import DESCENDANT
+from celery_accounting.effects.patching import wrap
+from celery_accounting.effects.recorder import RECORDER, guard
+from celery_accounting.effects.runs import Run, current_run
+from celery_accounting.faults import MAX_ATTEMPTS, FaultEventKind
+
+MAX_HURRIED = MAX_ATTEMPTS + 5  # retries for each request
+_HURRIED = "hurried"  # the markers: one for each retry that was brought forward
+_ENDING = "ending"  # a run has published such a retry, and has not ended yet
+_MAX_ENDING = 10.0  # seconds that a retry waits for that run
+_POLL = 0.005  # seconds
+
+
+def watch_application(module: Any) -> None:
+    """Watch `send_task`, before it turns a countdown into an ETA or into a route through RabbitMQ's delays."""
+    wrap(module.Celery, "send_task", _send_task)
+
+
+def watch_tracer(module: Any) -> None:
+    wrap(module, "send_prerun", _send_prerun)
+    wrap(module, "send_postrun", _send_postrun)
+
+
+def _send_prerun(send: Callable[..., Any], /, **signal: Any) -> Any:
+    guard(_join_lineage, signal["task"])
+    return send(**signal)
+
+
+def _send_postrun(send: Callable[..., Any], /, **signal: Any) -> Any:
+    try:
+        return send(**signal)
+    finally:
+        guard(_release_retry, signal["task"])
+
+
+def _join_lineage(task: Any) -> None:
+    """Mark a task whose parent the fault covers. If it is a hurried retry, let the previous run end first."""
+    active = RECORDER.read_fault()
+    if not active:
+        return
+    task_id = str(task.request.id)
+    parent_id = str(task.request.parent_id or "")
+    if active.covers(parent_id):
+        active.add_marker(DESCENDANT, task_id)
+    if task.request.is_eager:
+        return
+    # After its real delay, a retry would not meet the lock that the previous run is about to release.
+    deadline = time.monotonic() + _MAX_ENDING
+    for previous_id in (task_id, parent_id):
+        while active.has_marker(_ENDING, (previous_id, task.name)):
+            if time.monotonic() > deadline or not active.is_in_force():
+                return
+            time.sleep(_POLL)
+
+
+def _release_retry(task: Any) -> None:
+    if active := RECORDER.read_fault():
+        active.remove_marker(_ENDING, (str(task.request.id), task.name))
+
+
+def _send_task(send_task: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    run = current_run.get()
+    if run and (call := guard(_hurry_retry, run, send_task, args, kwargs)):
+        return send_task(*call.args, **call.kwargs)
+    return send_task(*args, **kwargs)
+
+
+def _hurry_retry(
+    run: Run, send_task: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> BoundArguments | None:
+    """Return the arguments of `send_task` without their delay, if a covered task is publishing itself again."""
+    active = RECORDER.read_fault()
+    is_builtin = run.name.startswith("celery.")  # `chord_unlock` polls by retrying
+    if not active or is_builtin or not active.covers(run.task):
+        return None
+    call = signature(send_task).bind(*args, **kwargs)
+    if call.arguments.get("name") != run.name:
+        return None
+    delay = _compute_delay(call.arguments.get("countdown"), call.arguments.get("eta"))
+    if delay is None or not active.claim_slot(_HURRIED, MAX_HURRIED):
+        return None
+    if delay:
+        active.add_marker(_ENDING, (run.task, run.name))
+    active.log(FaultEventKind.HURRIED, RECORDER.process, seconds=delay)
+    call.arguments.update(countdown=None, eta=None)
+    return call
+
+
+def _compute_delay(countdown: float | None, eta: datetime | str | None) -> float | None:
+    """Return the seconds that a message would wait; None if it has neither a countdown nor an ETA."""
+    if eta and not countdown:
+        times = sys.modules["celery.utils.time"]
+        due = times.maybe_make_aware(times.maybe_iso8601(eta))
+        countdown = due.timestamp() - time.time()
+    return None if countdown is None else max(0.0, float(countdown))

@@ -1,0 +1,70 @@
+"""The files through which `diagnose --errors` makes one effect of its own request fail.
+
+They are in the journal's folder, and count only under the opt-in and the lease of `celery_accounting.pause`.
+
+- `pause-fault.request` holds a `FaultRequest`. A task's fault hits only that task and its descendants. A web
+  server's fault hits only the request whose `HEADER` has the token.
+- `pause-fault.log` gets one `FaultEvent` for each thing that an agent does about it.
+- `pause-rerun.request` holds `{"task": ID}`, for the task that was last paused as `reserved`. Its worker claims
+  the file, and publishes the same message again, once.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import NamedTuple
+
+from celery_accounting.event import _StrEnum
+
+FAULT = "fault"  # these two name files, as the steps of a pause do
+RERUN = "rerun"
+HEADER = "X-Celery-Accounting-Fault"
+MAX_ATTEMPTS = 25  # a permanent fault ends after this many runs, or this many attempts in one run
+
+
+class Fault(_StrEnum):
+    """How an operation fails."""
+
+    REFUSED = "refused"  # nothing happened
+    ANSWER_LOST = "answer_lost"  # it happened, and then the caller got a timeout or a broken connection
+    UNAVAILABLE = "unavailable"  # nothing happened, and an HTTP call got a 503
+
+
+class FaultRequest(NamedTuple):
+    """The operation to fail."""
+
+    token: str
+    task: str  # the task's id; empty for a web request
+    site: str  # `Effect.site` of the operation's first effect. If empty, nothing fails but retries are still hurried
+    occurrence: int  # its position among that site's operations in one run, from 1
+    fault: Fault
+    is_permanent: bool  # after the first failure, every attempt at that site fails too
+
+
+class FaultEventKind(_StrEnum):
+    """What an agent did."""
+
+    MARKED = "marked"  # a web server recognised the proof's request
+    INJECTED = "injected"  # it made one attempt fail
+    PASSED = "passed"  # it let a later attempt at that site through: the fault was single, or had reached its limit
+    UNSUPPORTED = "unsupported"  # this library cannot be made to fail in this way, so the operation went on
+    HURRIED = "hurried"  # it brought a retry forward
+
+
+class FaultEvent(NamedTuple):
+    """One line of the log."""
+
+    token: str
+    kind: FaultEventKind
+    process: str = ""  # with `number`, it identifies the operation in the file of effects
+    number: int = 0
+    seconds: float = 0.0  # the wait that a hurried retry skipped
+
+
+def parse_event(line: bytes) -> FaultEvent:
+    """Parse a line of the log. Raises ValueError if it is damaged."""
+    try:
+        token, kind, process, number, seconds = json.loads(line)
+        return FaultEvent(str(token), FaultEventKind(kind), str(process), int(number), float(seconds))
+    except (TypeError, OverflowError, RecursionError) as exc:
+        raise ValueError(line[:100]) from exc

@@ -1,0 +1,103 @@
+"""What an injected error reveals: a retry that repeats work, or work that stays undone. The remedies are in code."""
+
+from comun.i18n.language import N_
+from experimento.causes.effects import ONE_TRANSACTION, UNIQUE_KEY
+from experimento.causes.model import Advice, Cause
+from experimento.causes.trials import Trial
+from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
+
+_RETRYING = "userguide/tasks.html#retrying"
+
+KEEP_KEY = Advice(
+    "keep_key",
+    N_(
+        "Envíe una cabecera `Idempotency-Key` que sobreviva al reintento: derívela del id del pedido, y no la genere "
+        "dentro de la tarea (docs/es/remedies.md)."
+    ),
+    N_("El otro servicio debe respetar esa clave, y recordarla hasta el último reintento."),
+)
+NARROW_RETRY = Advice(
+    "narrow_retry",
+    N_(
+        "Tras un timeout o una conexión rota, el efecto puede haber ocurrido. Limite `autoretry_for`, el `except` o "
+        "los reintentos del cliente a los errores en que no ocurrió, como una conexión rechazada; o acepte la "
+        "repetición con `[[accept]]` (docs/es/remedies.md)."
+    ),
+    N_("Los demás errores ya no se reintentan, así que alguien debe revisar esos fallos."),
+)
+TASK_PER_EFFECT = Advice(
+    "task_per_effect",
+    N_(
+        "Un reintento repite todo lo anterior a la línea que falló. Use una tarea para cada efecto, o anote cada "
+        "efecto hecho y omítalo la segunda vez (docs/es/remedies.md)."
+    ),
+    N_("Más tareas y mensajes, o una marca por efecto. Si lo que falla es la marca, el efecto aún se repite."),
+)
+SURFACE_ERROR = Advice(
+    "surface_error",
+    N_(
+        "Deje salir el error, reinténtelo, o guarde el fallo en una fila. En una llamada HTTP, compruebe el estado "
+        "con `raise_for_status()`. Si el efecto es opcional, acéptelo con `[[accept]]` (docs/es/remedies.md)."
+    ),
+    N_("El error interrumpe lo que sigue, y un reintento repite lo anterior."),
+)
+RELEASE_ON_FAILURE = Advice(
+    "release_on_failure",
+    N_(
+        "Libere el bloqueo o restaure el estado en `finally`, en `except` o en `on_failure`. Como eso también puede "
+        "fallar, deje que otra ejecución de la misma tarea retome el trabajo (docs/es/remedies.md)."
+    ),
+    N_("La siguiente ejecución repite lo ya hecho, así que debe ser idempotente."),
+)
+MARK_LAST = Advice(
+    "mark_last",
+    N_(
+        "El reintento encuentra una marca o un bloqueo del primer intento, y termina. Compruebe cada efecto por "
+        "separado, marque el trabajo como hecho solo al final, y libere los bloqueos en `finally` "
+        "(docs/es/remedies.md)."
+    ),
+    N_("La siguiente ejecución repite lo ya hecho, así que debe ser idempotente."),
+)
+RETRY_SAFELY = Advice(
+    "retry_safely",
+    N_(
+        "Haga idempotente lo que ya ocurrió, por ejemplo con una cabecera `Idempotency-Key`, y añada este error a "
+        "`autoretry_for`. O deshágalo en `on_failure` (docs/es/remedies.md)."
+    ),
+    N_("Sin idempotencia, el reintento cambia el trabajo a medias por un efecto doble."),
+)
+DEFER_TO_OUTBOX = Advice(
+    "defer_to_outbox",
+    N_(
+        "Nada reintenta una vista. Guarde el trabajo pendiente en un outbox, en la misma transacción que sus datos, "
+        "y deje que otro proceso lo termine (docs/es/remedies.md)."
+    ),
+    N_("Una tabla y un proceso más. La tarea llega algo más tarde y a veces dos veces, así que debe ser idempotente."),
+)
+
+RETRY_REPEATS = Cause(
+    "retry_repeats",
+    N_("un reintento repite un efecto"),
+    _RETRYING,
+    [KEEP_KEY, NARROW_RETRY, TASK_PER_EFFECT, UNIQUE_KEY],
+    Trial.TASK_ERROR,
+    evidence={"error_injected": N_("Se hizo fallar `{where}` ({kind} `{target}`).")},
+)
+ERROR_SWALLOWED = Cause("error_swallowed", N_("un error se silencia"), _RETRYING, [SURFACE_ERROR], Trial.TASK_ERROR)
+RETRY_SKIPS = Cause(
+    "retry_skips", N_("el reintento omite el trabajo pendiente"), _RETRYING, [MARK_LAST], Trial.TASK_ERROR
+)
+STUCK_AFTER_ERROR = Cause(
+    "stuck_after_error",
+    N_("un error deja el trabajo atascado"),
+    "userguide/tasks.html#handlers",
+    [RELEASE_ON_FAILURE],
+    Trial.TASK_ERROR,
+)
+ERROR_HALF_DONE = Cause(
+    "error_half_done",
+    N_("un solo error deja el trabajo a medias"),
+    _RETRYING,
+    [RETRY_SAFELY, DEFER_TO_OUTBOX, ONE_TRANSACTION, PUBLISH_ON_COMMIT],
+    Trial.TASK_ERROR,
+)

@@ -1,0 +1,193 @@
+"""Present the injected errors of a proof: as a table, inside a finding, as notes, and beside an earlier proof."""
+
+from collections import Counter, defaultdict
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+
+from comun.config.durations import spoken
+from comun.i18n.figures import count
+from comun.i18n.language import N_, _, ngettext
+from comun.text import clean
+from experimento.diagnosis.crash_table import LONGEST_CELL, choose_tone, describe_outcome, link_causes, list_accepted
+from experimento.diagnosis.harms import Harm
+from experimento.diagnosis.model import DiagnosisReport
+from experimento.diagnosis.risk_text import quote
+from experimento.output.document import (
+    Details,
+    Document,
+    Emphasis,
+    Item,
+    Marked,
+    OnPage,
+    Paragraph,
+    Section,
+    Styled,
+    Table,
+    Text,
+    Tone,
+    Untrusted,
+)
+from experimento.proof.points import (
+    CrashOutcome,
+    CrashPoint,
+    CrashRow,
+    ErrorOutcome,
+    NextEffect,
+    RequestEffect,
+    list_lines,
+)
+from experimento.proof.wording import (
+    describe_effect,
+    describe_fault,
+    describe_noted_error,
+    list_point_cells,
+    name_error_outcome,
+)
+
+_BRIEF_LINES = 4  # the source lines that a terminal shows of one list
+_CONSEQUENCES = {
+    ErrorOutcome.REPEATED: N_("Tras un error, un reintento hace de nuevo lo que ya había ocurrido."),
+    ErrorOutcome.SWALLOWED: N_("El código informa de un éxito, aunque el efecto nunca ocurre."),
+    ErrorOutcome.SKIPPED: N_("El reintento informa de un éxito sin hacer lo que faltaba."),
+    ErrorOutcome.STUCK: N_("La tarea se rinde, y ejecutarla otra vez no termina el trabajo."),
+    ErrorOutcome.HALF_DONE: N_("Una parte del trabajo queda hecha, y nada reintenta el resto."),
+}
+
+
+def build_errors(rows: Sequence[CrashRow], *, is_brief: bool) -> Document:
+    """Return the section of the injected errors. With `is_brief`, the text formats only count the harmless ones."""
+    if not rows:
+        return []
+    notable = _tabulate_notable_errors(rows)
+    remarks = Paragraph(list(_list_remarks(rows)), Emphasis.NOTE)
+    on_page = [*notable, remarks, Details(_("Tabla de todos los errores"), [_tabulate_errors(rows, " ")])]
+    as_text = notable if is_brief else [_tabulate_errors(rows, "\n")]
+    return [Section(_summarize_errors(rows), [OnPage(on_page, [*as_text, remarks])])]
+
+
+def _summarize_errors(rows: Sequence[CrashRow]) -> str:
+    worst_first = sorted(rows, key=lambda row: list(CrashOutcome).index(row.outcome))
+    outcomes = Counter(map(name_error_outcome, worst_first))
+    counts = ", ".join(f"{name}: {count(number)}" for name, number in outcomes.items())
+    total = ngettext("{n} error provocado", "{n} errores provocados", len(rows), n=count(len(rows)))
+    return f"{total} ({counts})"
+
+
+def _tabulate_errors(rows: Sequence[CrashRow], separator: str) -> Table:
+    cells = [[*_list_cells(row.point), describe_outcome(row, separator), link_causes(row)] for row in rows]
+    return Table((*_list_titles(), _("Resultado"), _("Causa")), cells, is_prose=True, is_boxed=True)
+
+
+def _tabulate_notable_errors(rows: Sequence[CrashRow]) -> Document:
+    """Return the harmful, accepted and undecided errors. The faults of one line share a row if they end alike."""
+    groups = defaultdict(list)
+    for row in rows:
+        task, effect, _fault = list_point_cells(row.point)
+        outcome = " · ".join([name_error_outcome(row), *list_accepted(row)])
+        if (tone := choose_tone(row)) is not Tone.GOOD:
+            groups[task, effect, tone, outcome].append(row.point)
+    cells: list[list[Text]] = []
+    for (task, effect, tone, outcome), points in groups.items():
+        names = [Untrusted(name, LONGEST_CELL) for name in (task, effect, _name_faults(points))]
+        cells.append([*names, Marked(tone, Untrusted(outcome, LONGEST_CELL))])
+    table = Table((*_list_titles(), _("Resultado")), cells, is_prose=True)
+    harmless = len(rows) - sum(map(len, groups.values()))
+    summary = ngettext("{n} error no causó daño.", "{n} errores no causaron daño.", harmless, n=count(harmless))
+    return [*([table] if cells else []), Paragraph([Marked(Tone.GOOD, summary)] if harmless else [])]
+
+
+def _list_remarks(rows: Sequence[CrashRow]) -> Iterator[Text]:
+    longest = max((row.error.skipped_wait for row in rows if row.error), default=0.0)
+    if longest >= 1:
+        yield _(
+            "Se adelantaron los reintentos. Una petición habría esperado hasta {time}.", time=spoken(round(longest))
+        )
+
+
+def tabulate_changed_errors(before: Sequence[CrashRow], after: Sequence[CrashRow]) -> Table:
+    """Return the errors that both diagnoses injected, and whose outcome changed."""
+    earlier = {key: name_error_outcome(row) for key, row in _index_errors(before).items()}
+    cells: list[list[Text]] = []
+    for key, row in _index_errors(after).items():
+        outcome = name_error_outcome(row)
+        if earlier.get(key, outcome) != outcome:
+            cells.append([*_list_cells(row.point), earlier[key], outcome])
+    return Table((*_list_titles(), _("Antes"), _("Después")), cells, is_prose=True, is_boxed=True)
+
+
+def _index_errors(rows: Sequence[CrashRow]) -> dict[Hashable, CrashRow]:
+    """Identify each error without its source line, which a fix moves."""
+    index: dict[Hashable, CrashRow] = {}
+    for row in rows:
+        task, _effect, fault = list_point_cells(row.point)
+        if effect := row.point.effect:
+            index[task, effect.kind, effect.target, effect.number, fault] = row
+    return index
+
+
+def describe_error_consequences(harms: Sequence[Harm]) -> list[str]:
+    """Say what the application did about the errors among some harms."""
+    outcomes = dict.fromkeys(harm.error.outcome for harm in harms if harm.error and harm.is_crash_outcome)
+    return [_(_CONSEQUENCES[outcome]) for outcome in outcomes if outcome in _CONSEQUENCES]
+
+
+def list_error_lines(harms: Sequence[Harm], *, is_brief: bool) -> list[str]:
+    """Name the lines whose errors led to some harms, and what those errors left behind."""
+    points_by_line = defaultdict(list)
+    for harm in harms:
+        if harm.is_error and harm.row and harm.gap:
+            points_by_line[_format_line(harm.gap)].append(harm.row.point)
+    failures = [
+        _("si falla: {effect} ({faults})", effect=line, faults=_name_faults(points))
+        for line, points in points_by_line.items()
+    ]
+    left_lines = dict.fromkeys(_format_line(effect) for harm in harms for effect in harm.left)
+    leftovers = [_("queda: {effect}", effect=line) for line in left_lines]
+    return _shorten(failures) + _shorten(leftovers) if is_brief else failures + leftovers
+
+
+def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Item]:
+    """Yield an item for each outcome that is worth knowing and fails nothing, with the lines that have it."""
+    lines_by_note: dict[str, list[str]] = defaultdict(list)
+    for row in report.error_rows:
+        if row.outcome is CrashOutcome.NOTED and row.point.effect:
+            lines_by_note[describe_noted_error(row)].append(_format_line(row.point.effect))
+    for call in report.hanging_calls:
+        lines_by_note[describe_hanging_call()].append(_format_line(call))
+    for note, lines in lines_by_note.items():
+        distinct = list(dict.fromkeys(lines))
+        title: Text = [Styled(_("Nota"), bold=True), " · ", quote(note)]
+        yield Item(title, [*map(quote, _shorten(distinct) if is_brief else distinct)], Tone.NEUTRAL)
+
+
+def describe_hanging_call() -> str:
+    return _("una llamada puede colgarse: póngale un `timeout`, o un `time_limit` a su tarea")
+
+
+def _shorten(lines: list[str]) -> list[str]:
+    if len(lines) <= _BRIEF_LINES:
+        return lines
+    shown = lines[: _BRIEF_LINES - 1]
+    return [*shown, _("y {n} más", n=count(len(lines) - len(shown)))]
+
+
+def _name_faults(points: Iterable[CrashPoint]) -> str:
+    """Name some faults of one line. A permanent fault goes without saying if a single one is enough."""
+    names = {}
+    for point in points:
+        if point.fault not in names or not point.is_permanent:
+            names[point.fault] = describe_fault(point)
+    return ", ".join(names.values())
+
+
+def _format_line(effect: NextEffect | RequestEffect) -> str:
+    name = describe_effect(effect.kind, effect.target)
+    lines = clean(" → ".join(list_lines(effect)), 300)
+    return f"{name}, {lines}" if lines else name
+
+
+def _list_cells(point: CrashPoint) -> list[Text]:
+    return [Untrusted(cell, LONGEST_CELL) for cell in list_point_cells(point)]
+
+
+def _list_titles() -> tuple[str, str, str]:
+    return _("Tarea"), _("Efecto que falla"), _("Error")

@@ -1,0 +1,288 @@
+"""A fault hits only the proof's own task or web request, within its limits, and nobody waits for its retries."""
+
+import json
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+
+import pytest
+import requests
+
+from celery_accounting import faults, pause
+from celery_accounting.effects.lineage import MAX_HURRIED
+from tests.support import accounted
+from tests.support.effects_bench import open_bench
+from tests.support.rabbitmq import rabbitmq
+from tests.support.waiting import free_port, wait_until
+
+APP = "tests.support.retrying_app"
+SLOW_SETUPS = ("solo redis", "threads redis", "gevent redis", "prefork rabbitmq", "threads rabbitmq")
+SETUPS = ["prefork redis", *(pytest.param(setup, marks=pytest.mark.slow) for setup in SLOW_SETUPS)]
+
+
+@pytest.fixture(scope="module", params=SETUPS)
+def bench(request, tmp_path_factory):
+    pool, broker = request.param.split()
+    folder = tmp_path_factory.mktemp("scope")
+    with ExitStack() as stack:
+        server = stack.enter_context(rabbitmq(folder / "rabbitmq")) if broker == "rabbitmq" else None
+        bench = stack.enter_context(open_bench(folder))
+        if server:
+            bench.variables["BROKER_URL"] = bench.client.conf.broker_url = server.url
+        bench.pool = pool
+        bench.start_worker(f"--pool={pool}", "--concurrency=2", "--queues=celery,other", app=APP)
+        yield bench
+
+
+@pytest.fixture
+def task():
+    return f"orders/{uuid.uuid4().hex}"  # an id need not be a valid file name
+
+
+def send(bench, name, *arguments, path="/", **options):
+    return bench.client.send_task(name, [bench.constants["URL"] + path, *arguments], **options)
+
+
+def start(bench, name, *arguments, **options):
+    """Send a task and return its id. An unread result would look for the stopped backend when it is collected."""
+    return send(bench, name, *arguments, ignore_result=True, **options).id
+
+
+def record_effect(bench, name, *arguments, **options):
+    sent = send(bench, name, *arguments, **options)
+    sent.get(60)
+    bench.calls.clear()
+    return bench.read_effects(sent.id)[0]
+
+
+def list_kinds(bench):
+    return [event.kind for event in bench.read_fault_log()]
+
+
+def count_events(bench, task, kind):
+    return sum(event.task == task and event.kind == kind for event in accounted.events(bench.journal))
+
+
+@pytest.mark.parametrize(
+    ("call", "delay"),
+    [
+        (["charge", "retry"], 3_000),
+        (["charge", "eta"], pytest.approx(3_600, abs=120)),
+        (["charge", "enqueue"], 600),  # with a new id
+        (["backoff"], 300),
+        (["locked"], 180),  # the first run releases its lock after it has published the retry
+    ],
+)
+def test_a_retry_runs_at_once_and_passes(bench, task, call, delay):
+    bench.request_fault(task, record_effect(bench, *call).site)
+    send(bench, *call, task_id=task).get(60)
+    wait_until(lambda: bench.calls, 60)
+    assert list_kinds(bench) == ["injected", "hurried", "passed"]
+    assert bench.read_fault_log()[1].seconds == delay
+
+
+@pytest.mark.parametrize("way", ["retry", "enqueue"])
+def test_a_permanent_fault_ends_after_so_many_runs(bench, task, way):
+    bench.request_fault(task, record_effect(bench, "charge").site, is_permanent=True)
+    start(bench, "charge", way, task_id=task)
+    wait_until(lambda: bench.calls, 120)
+    assert list_kinds(bench) == ["injected", "hurried"] * faults.MAX_ATTEMPTS + ["passed"]
+
+
+def test_a_permanent_fault_ends_for_good_after_so_many_attempts_in_a_run(bench, task):
+    bench.request_fault(task, record_effect(bench, "loop", 1).site, occurrence=3, is_permanent=True)
+    assert send(bench, "loop", 30, task_id=task).get(60) == list(range(3, 3 + faults.MAX_ATTEMPTS))
+    assert send(bench, "loop", 2, parent_id=task).get(60) == []
+
+
+def test_a_permanent_fault_hits_descendants_but_no_other_task(bench, task):
+    bench.request_fault(task, record_effect(bench, "loop", 1).site, is_permanent=True)
+    assert send(bench, "loop", 1, parent_id=task).get(60) == []  # the named operation has not failed yet
+    assert len(send(bench, "loop", 20, task_id=task).get(60)) == 20
+    assert send(bench, "loop", 1).get(60) == []
+    assert len(send(bench, "loop", 20, parent_id=task).get(60)) == 20
+
+
+def test_nothing_fails_once_the_lease_is_gone(bench, task):
+    bench.request_fault(task, record_effect(bench, "loop", 1).site, is_permanent=True)
+    salt = bench.lease.read_text()
+    try:
+        assert send(bench, "loop", 3, str(bench.lease), task_id=task).get(60) == [1]
+    finally:
+        bench.lease.write_text(salt)
+
+
+@pytest.mark.parametrize("damage", ["{", "[]", {"occurrence": "1"}, {"fault": "fire"}, {"token": []}, {"more": 1}])
+def test_a_damaged_request_does_nothing(bench, task, damage):
+    effect = record_effect(bench, "loop", 1)
+    bench.request_fault(task, effect.site)
+    path = pause.get_path(bench.journal, faults.FAULT, "request")
+    path.write_text(damage if isinstance(damage, str) else json.dumps(json.loads(path.read_text()) | damage))
+    assert send(bench, "loop", 1, task_id=task).get(60) == []
+    assert (bench.read_effects(task), list_kinds(bench)) == ([effect], [])
+
+
+def test_reminders_and_the_retries_of_other_tasks_keep_their_delay(bench, task):
+    bench.request_fault(task, "")
+    bench.calls.clear()
+    other = start(bench, "charge", path="/status/500")
+    send(bench, "remind", task_id=task).get(60)
+    wait_until(lambda: count_events(bench, other, "received") == 2, 60)
+    assert (list_kinds(bench), len(bench.calls)) == ([], 1)
+
+
+def test_an_endless_retry_is_hurried_only_so_often(bench, task):
+    bench.request_fault(task, "")
+    start(bench, "charge", path="/status/500", task_id=task)
+    wait_until(lambda: count_events(bench, task, "retried") > MAX_HURRIED, 120)
+    assert list_kinds(bench) == ["hurried"] * MAX_HURRIED
+    assert {path.stat().st_mode & 0o777 for path in bench.journal.glob("pause-fault.[hl]*")} == {0o600}
+
+
+@pytest.mark.parametrize("options", [{}, {"compression": "gzip", "retries": 2, "countdown": 0.01}])
+def test_a_held_message_is_published_again_on_request(bench, task, options):
+    bench.calls.clear()
+    pause.get_path(bench.journal, pause.RESERVED, "request").write_text('{"name": "loop"}')
+    successor = bench.client.signature("backoff", [bench.constants["URL"] + "/next"], immutable=True)
+    start(bench, "loop", 1, task_id=task, queue="other", chain=[successor], **options)
+    claim = pause.get_path(bench.journal, pause.RESERVED, "claim")
+    wait_until(claim.exists, 60)
+    claim.unlink()
+    wait_until(lambda: len(bench.calls) == 2, 60)
+
+    rerun = pause.get_path(bench.journal, faults.RERUN, "request")
+    rerun.write_text(json.dumps({"task": task}))
+    wait_until(lambda: len(bench.calls) == 4, 60)
+
+    assert [path for _method, path in bench.calls] == ["/", "/next"] * 2
+    assert not rerun.exists()
+    last_details = {event.kind: event.detail for event in accounted.events(bench.journal) if event.task == task}
+    assert (last_details["received"], last_details["started"]) == ("other", "attempt 1")
+    assert all(effect.kind.is_seen for record in bench.read() for effect in record.effects)
+
+
+@pytest.mark.parametrize(
+    ("name", "options", "enforcing_pools"),
+    [
+        ("backoff", {}, ()),
+        ("backoff", {"soft_time_limit": 600}, ("prefork",)),
+        ("backoff", {"time_limit": 600}, ("prefork", "gevent")),
+        ("bounded", {}, ("prefork", "gevent")),
+    ],
+)
+def test_only_an_enforced_time_limit_ends_a_hang(bench, name, options, enforcing_pools):
+    assert record_effect(bench, name, **options).can_hang is (bench.pool not in enforcing_pools)
+
+
+@pytest.mark.elsewhere
+def test_the_workers_own_time_limit_ends_a_hang(tmp_path):
+    with open_bench(tmp_path) as bench:
+        bench.start_worker("--concurrency=1", "--soft-time-limit=600", app=APP)
+        assert not record_effect(bench, "backoff").can_hang
+
+
+WEB = """
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from urllib.request import urlopen
+
+pool = ThreadPoolExecutor(1)
+meeting = threading.Barrier(2)
+
+def post(name):
+    try:
+        urlopen(f"{URL}/{name}", b"").close()
+    except OSError:
+        pass
+
+def work(way, name, defer):
+    if name != "first":
+        meeting.wait(60)
+    if way == "view":
+        post(name)
+    elif way == "thread":
+        threading.Thread(target=post, args=[name]).start()
+    elif way == "pool":
+        pool.submit(post, name)
+    else:
+        defer(lambda: post(name))
+"""
+FLASK = """
+import flask
+app = flask.Flask(__name__)
+
+@app.route("/<way>/<name>")
+def view(way, name):
+    response = flask.Response()
+    work(way, name, response.call_on_close)
+    return response
+"""
+FASTAPI = """
+import fastapi
+app = fastapi.FastAPI()
+
+@app.get("/{way}/{name}")
+def view(way, name, tasks: fastapi.BackgroundTasks):
+    work(way, name, tasks.add_task)
+"""
+DJANGO = """
+from django import conf, db, http, urls
+from django.core import asgi, wsgi
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:", "ATOMIC_REQUESTS": True}
+conf.settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"], DATABASES={"default": database})
+
+def view(request, way, name):
+    work(way, name, db.transaction.on_commit)
+    return http.HttpResponse()
+
+urlpatterns = [urls.path("<way>/<name>", view)]
+"""
+SERVE_WSGI = "import werkzeug; werkzeug.run_simple('127.0.0.1', PORT, app, threaded=True)"
+SERVE_ASGI = "import uvicorn; uvicorn.run(app, port=PORT)"
+LOAD_LATE = "import os, celery_accounting; os.environ['CELERY_ACCOUNTING_PAUSES'] = '1'; celery_accounting.install()\n"
+SERVERS = {
+    "flask": (SERVE_WSGI, FLASK),
+    "flask-late": (LOAD_LATE + SERVE_WSGI, FLASK),
+    "fastapi": (SERVE_ASGI, FASTAPI),
+    "django-wsgi": (SERVE_WSGI, DJANGO + "app = wsgi.get_wsgi_application()"),
+    "django-asgi": (SERVE_ASGI, DJANGO + "app = asgi.get_asgi_application()"),
+}
+
+
+@pytest.fixture(scope="module", params=SERVERS)
+def web(request, tmp_path_factory):
+    body, application = SERVERS[request.param]
+    with open_bench(tmp_path_factory.mktemp("web")) as bench:
+        port = bench.constants["PORT"] = free_port()
+        bench.url = f"http://127.0.0.1:{port}"
+        bench.start_web(body, WEB + application, CELERY_ACCOUNTING_PAUSES="0" if LOAD_LATE in body else "1")
+
+        def is_serving():
+            with suppress(requests.ConnectionError):
+                return requests.get(bench.url, timeout=60).status_code
+
+        wait_until(is_serving, 60)
+        yield bench
+
+
+@pytest.mark.elsewhere
+@pytest.mark.parametrize("way", ["view", "deferred", "thread", "pool"])
+def test_a_web_fault_hits_only_the_request_with_its_token(web, way):
+    def visit(name, token):
+        requests.get(f"{web.url}/{way}/{name}", headers={faults.HEADER: token}, timeout=60).raise_for_status()
+
+    def list_ends():
+        return [record for record in web.read()[earlier_records:] if record.has_ended]
+
+    earlier_records = len(web.read())
+    visit("first", None)
+    wait_until(list_ends, 60)
+    token = web.request_fault("", list_ends()[0].effects[0].site, is_permanent=True)
+    web.calls.clear()
+    with ThreadPoolExecutor(2) as clients:
+        list(clients.map(visit, ["marked", "beside"], [token, None]))
+        list(clients.map(visit, ["wrong", "later"], ["other-token", None]))
+    wait_until(lambda: len(list_ends()) == 5, 60)
+
+    assert sorted(path for _method, path in web.calls) == ["/beside", "/later", "/wrong"]
+    assert list_kinds(web) == ["marked", "injected"]

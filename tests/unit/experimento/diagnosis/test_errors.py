@@ -1,0 +1,232 @@
+"""Injected errors in a report: their findings, their notes, and the tables that accept them."""
+
+import random
+import xml.etree.ElementTree as ET
+from dataclasses import replace
+
+import pytest
+
+from celery_accounting.faults import Fault
+from comun.errors import ConfigurationError
+from experimento.causes.catalogue import Diagnosis, Remedy
+from experimento.causes.findings import to_document
+from experimento.causes.model import Fact
+from experimento.causes.trials import Trial
+from experimento.diagnosis import history, render
+from experimento.diagnosis.model import RiskState, choose_exit_code, judge_risks
+from experimento.diagnosis.ranking import list_places, rank_findings
+from experimento.diagnosis.unmatched import check_effect_names
+from experimento.exits import Exit
+from experimento.proof.points import CrashOutcome, ErrorOutcome, ErrorResult
+from experimento.proof.wording import format_outcome, format_point
+from experimento.system.reading import read_system
+from tests.unit.experimento.diagnosis.test_acceptance import (
+    CHARGE,
+    MAIL,
+    PING,
+    SQL,
+    accept,
+    harm,
+    judged,
+    list_printed_tables,
+    read_tables,
+)
+from tests.unit.experimento.diagnosis.test_ranking import NAMES, SUMMARY, crash, list_targets, paste, write_body
+from tests.unit.experimento.diagnosis.test_reports import EARLY, text_of
+
+BODY = write_body("work", CHARGE, SQL, MAIL, PING, SUMMARY)
+CAUSES = {
+    ErrorOutcome.REPEATED: Diagnosis.RETRY_REPEATS,
+    ErrorOutcome.SWALLOWED: Diagnosis.ERROR_SWALLOWED,
+    ErrorOutcome.STUCK: Diagnosis.STUCK_AFTER_ERROR,
+    ErrorOutcome.HALF_DONE: Diagnosis.ERROR_HALF_DONE,
+}
+HARMLESS = {ErrorOutcome.RECOVERED: CrashOutcome.ONCE, ErrorOutcome.UNDECIDED: CrashOutcome.UNKNOWN}
+
+
+def fail(position, outcome, *, body=BODY, fault=Fault.REFUSED, is_permanent=False, repeated=(), missing=(), **result):
+    """Return the row of an error in the effect at a position of the body."""
+    row = crash(body, position, repeated=repeated, missing=missing)
+    trial = Trial.WEB_ERROR if row.point.task == "web" else Trial.TASK_ERROR
+    point = replace(row.point, trial=trial, fault=fault, is_permanent=is_permanent)
+    row = replace(row, point=point, error=ErrorResult(outcome, **result))
+    if outcome not in CAUSES:
+        return replace(row, outcome=HARMLESS.get(outcome, CrashOutcome.NOTED), diagnoses=())
+    damage = CrashOutcome.EFFECT_TWICE if repeated else CrashOutcome.LOST
+    return replace(row, outcome=damage, diagnoses=(harm(damage.value, point.task, CAUSES[outcome]),))
+
+
+def judge_errors(rows, *tables, **more):
+    is_alone = all(row.point.fault for row in rows)
+    return judged(rows, *tables, with_errors=True, is_errors_only=is_alone, request_effects=tuple(BODY), **more)
+
+
+def flatten(diagnosis, before=None):
+    return " ".join(render.render_text(diagnosis, before, width=80).replace("│", " ").split())
+
+
+RETRIED_CHARGE = fail(1, ErrorOutcome.REPEATED, repeated=BODY[:1], skipped_wait=180)
+CRASHED_CHARGE = crash(BODY, 1, repeated=BODY[:1])
+RECOVERED = fail(1, ErrorOutcome.RECOVERED)
+ERROR_TABLE = replace(accept(CHARGE), errors=(SQL,))
+
+
+@pytest.mark.parametrize(
+    ("row", "text"),
+    [
+        (RETRIED_CHARGE, "rechazo una vez: efecto doble (espera de 3 min omitida): llamada POST bank.test/charges dos"),
+        (fail(4, ErrorOutcome.RECOVERED), "work.py:5 · disco lleno una vez: sin daño"),
+        (fail(2, ErrorOutcome.FAILED, missing=BODY[2:3], failure="OSError"), "correo; nada lo reintenta (OSError)"),
+        (fail(2, ErrorOutcome.FAILED, fault=Fault.ANSWER_LOST), "aunque todos sus efectos ocurrieron"),
+        (fail(0, ErrorOutcome.ENDLESS, is_permanent=True, attempts=25), "siempre: nota: sigue reintentando tras 25"),
+    ],
+)
+def test_a_progress_line_names_the_fault_and_what_followed(row, text):
+    assert text in " ".join(f"{format_point(row.point)}: {format_outcome(row)}".split())
+
+
+def test_the_errors_that_repeat_one_charge_are_one_finding_that_names_both_lines():
+    rows = [fail(place, ErrorOutcome.REPEATED, fault=fault, repeated=BODY[:1]) for place in (1, 2) for fault in Fault]
+    diagnosis = judge_errors(rows)
+    assert list_targets(diagnosis) == [[CHARGE]]
+    assert list_places(diagnosis) == ["work.py:1", "work.py:2", "work.py:3"]
+    assert "si falla: correo, work.py:3" in flatten(diagnosis)
+    assert "bank.test/charges dos veces, work.py:1" in flatten(diagnosis)
+
+
+def test_each_effect_that_one_retry_repeats_keeps_its_own_remedy():
+    row = fail(3, ErrorOutcome.REPEATED, repeated=[BODY[0], BODY[2]])
+    remedies = [Remedy("keep_key"), Remedy("task_per_effect")]
+    documents = []
+    for effect, remedy in zip(row.effects, remedies, strict=True):
+        fact = Fact.of("effect_repeated", kind=effect.kind.value, target=effect.target)
+        documents.append(to_document(replace(row.findings[0], remedy=remedy, evidence=(fact,))))
+    findings = rank_findings(judge_errors([replace(row, diagnoses=tuple(documents))]))
+    assert [part.finding.remedy for finding in findings for part in finding.harms] == remedies
+
+
+def test_each_swallowed_line_is_a_finding_and_a_stuck_task_is_one():
+    swallowed = [fail(place, ErrorOutcome.SWALLOWED, missing=[BODY[place]]) for place in (2, 3)]
+    assert list_targets(judge_errors(swallowed)) == [[PING], [MAIL]]
+    stuck = judge_errors([fail(place, ErrorOutcome.STUCK, missing=BODY[place:], left=(BODY[1],)) for place in (2, 3)])
+    assert len(rank_findings(stuck)) == 1
+    assert "queda: escritura en shop_order, work.py:2" in flatten(stuck)
+
+
+def test_a_repeated_charge_comes_first_and_a_crash_last():
+    rows = [crash(BODY, 4, missing=BODY[4:]), fail(3, ErrorOutcome.SWALLOWED, missing=[BODY[3]]), RETRIED_CHARGE]
+    diagnosis = judge_errors(rows)
+    assert list_targets(diagnosis) == [[CHARGE], [PING], [SUMMARY]]
+    assert "1 caída en 1 tarea; 2 errores en 1 tarea" in flatten(diagnosis)
+    assert "1 caída (perdida: 1)" in flatten(diagnosis)
+
+
+def test_notes_fail_nothing_and_name_each_line_once():
+    rows = [fail(2, ErrorOutcome.GAVE_UP, fault=fault, is_permanent=True, attempts=4) for fault in Fault]
+    diagnosis = judge_errors(rows, hanging_calls=(BODY[0],))
+    suite = ET.fromstring(render.render_junit(diagnosis))  # noqa: S314
+    assert choose_exit_code(diagnosis) is Exit.MET
+    assert suite.get("failures") == suite.get("skipped") == "0"
+    assert "se rinde tras 4 intentos correo, work.py:3 · Nota · una llamada puede colgarse" in flatten(diagnosis)
+
+
+def test_an_undecided_error_is_missing_evidence_with_its_reason():
+    diagnosis = judge_errors([replace(fail(0, ErrorOutcome.UNDECIDED), why="it never ended")])
+    assert choose_exit_code(diagnosis) is Exit.INCONCLUSIVE
+    assert "rechazo una vez: it never ended" in flatten(diagnosis)
+
+
+def test_errors_alone_leave_the_risks_of_the_settings_predicted():
+    assert [verdict.state for verdict in judge_risks(judge_errors([RECOVERED], risks=(EARLY,)))] == [
+        RiskState.PREDICTED
+    ]
+
+
+@pytest.mark.parametrize("note", ["response_waits", "request_failed", "application_broken", "not_crashed"])
+def test_errors_alone_speak_of_no_crash(note):
+    diagnosis = judge_errors([RETRIED_CHARGE], notes=(Fact.of(note, tasks="a"),), unexamined=(Fact("no_web"),))
+    for text in (flatten(diagnosis), text_of(diagnosis), render.render_page(diagnosis, None)):
+        assert "caída" not in text
+        assert "matado" not in text
+
+
+@pytest.mark.parametrize(
+    ("row", "table", "code"),
+    [
+        (RETRIED_CHARGE, ERROR_TABLE, Exit.MET),
+        (RETRIED_CHARGE, replace(ERROR_TABLE, errors=("*",)), Exit.MET),
+        (RETRIED_CHARGE, replace(ERROR_TABLE, errors=("mail",)), Exit.NOT_MET),
+        (RETRIED_CHARGE, accept(CHARGE), Exit.NOT_MET),
+        (RETRIED_CHARGE, replace(accept(CHARGE), before=("*",)), Exit.NOT_MET),
+        (CRASHED_CHARGE, replace(ERROR_TABLE, errors=("*",)), Exit.NOT_MET),
+        # Beside an accepted repeat, only giving up explains a missing effect.
+        (fail(1, ErrorOutcome.REPEATED, repeated=BODY[:1], missing=BODY[1:], failure="Error"), ERROR_TABLE, Exit.MET),
+        (fail(1, ErrorOutcome.REPEATED, repeated=BODY[:1], missing=BODY[1:]), ERROR_TABLE, Exit.INCONCLUSIVE),
+    ],
+)
+def test_a_table_covers_either_errors_or_crashes(row, table, code):
+    assert choose_exit_code(judge_errors([row], table)) is code
+
+
+def test_a_table_for_both_errors_and_crashes_is_refused(tmp_path):
+    with pytest.raises(ConfigurationError, match="una tabla para cada uno"):
+        read_tables(tmp_path, '[[accept]]\ntask = "a"\noutcome = "lost"\nreason = "b"\nbefore = ["*"]\nerrors = ["*"]')
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_each_printed_table_covers_its_finding_and_no_other(tmp_path, seed):
+    choices = random.Random(seed)
+    body = write_body("work", *choices.choices(NAMES, k=5))
+    rows = [crash(body, 2, repeated=body[:2])]
+    for place in range(1, 5):
+        outcome = choices.choice(list(CAUSES))
+        effects = {"repeated": body[:place]} if outcome is ErrorOutcome.REPEATED else {"missing": body[place:]}
+        rows.append(fail(place, outcome, body=body, **effects))
+    targets = list_targets(judge_errors(rows))
+    tables = list_printed_tables(judge_errors(rows))
+    assert len(tables) == len(targets)
+    for number, table in enumerate(tables):
+        assert list_targets(judge_errors(rows, *paste(tmp_path, table))) == targets[:number] + targets[number + 1 :]
+    assert choose_exit_code(judge_errors(rows, *paste(tmp_path, "\n".join(tables)))) is Exit.MET
+
+
+@pytest.mark.parametrize(
+    ("row", "table", "is_unused", "nearest"),
+    [
+        (RECOVERED, accept(CHARGE), False, []),
+        (CRASHED_CHARGE, ERROR_TABLE, False, []),
+        (RECOVERED, ERROR_TABLE, True, [None]),
+        (CRASHED_CHARGE, replace(ERROR_TABLE, errors=("sql shop_oder",)), False, [SQL]),
+        (RETRIED_CHARGE, replace(ERROR_TABLE, errors=("sql shop_oder",)), True, [f"work, effect_twice, {SQL}"]),
+    ],
+)
+def test_a_table_of_the_untried_kind_is_reported_only_if_misspelt(tmp_path, row, table, is_unused, nearest):
+    read_tables(tmp_path, "")
+    system = read_system(tmp_path / "experiment.toml", {}.get)
+    diagnosis = judge_errors([row], table)
+    facts = check_effect_names(system, diagnosis, {(effect.kind, effect.target) for effect in BODY})
+    assert [fact.values.get("nearest") for fact in facts] == nearest
+    assert ("ya sobra" in flatten(diagnosis)) is is_unused
+
+
+@pytest.mark.parametrize(
+    ("earlier", "later", "state"),
+    [
+        (RETRIED_CHARGE, RECOVERED, "No visto"),
+        (RETRIED_CHARGE, CRASHED_CHARGE, "Sin probar"),
+        (RETRIED_CHARGE, fail(0, ErrorOutcome.RECOVERED, body=write_body("other", SQL)), "Sin probar"),
+        (CRASHED_CHARGE, RECOVERED, "Sin probar"),
+    ],
+)
+def test_what_was_not_tried_again_is_not_called_fixed(earlier, later, state):
+    text = flatten(judge_errors([later]), judge_errors([earlier]))
+    assert f"{earlier.findings[0].diagnosis.title} Demostrado {state}" in text
+
+
+def test_stored_errors_are_compared_with_the_last_errors_rather_than_with_newer_crashes(tmp_path):
+    errors = judge_errors([RETRIED_CHARGE], time=1.0, hanging_calls=(BODY[0],))
+    for name, diagnosis in {"errors": errors, "crashes": judged([CRASHED_CHARGE], time=2.0)}.items():
+        (tmp_path / name).mkdir()
+        history.write_report(tmp_path / name, diagnosis)
+    earlier = history.find_earlier_report(tmp_path, judge_errors([RECOVERED], time=3.0))
+    assert render.render_page(earlier, None) == render.render_page(errors, None)
