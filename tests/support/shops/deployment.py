@@ -39,6 +39,7 @@ class Truth:
     time: float
     effects: Counter[tuple[str, int]] = field(default_factory=Counter)  # by label and item
     runs: dict[str, set[tuple[str, str]]] = field(default_factory=lambda: defaultdict(set))  # (name, id) by event
+    states: dict[str, str] = field(default_factory=dict)  # in which each task's last run ended, if the log says
 
 
 class Sinks:
@@ -82,9 +83,11 @@ class Sinks:
 class Shop(CrashedApp):
     """One generated application with its worker, web server and relay. Its experiment file has no witness."""
 
+    source_class = Source
+
     def __init__(self, folder: Path, plan: Plan, sinks: Sinks, database: str) -> None:
         super().__init__(folder)
-        self.plan, self.source, self._sinks, self._database = plan, Source(plan), sinks, database
+        self.plan, self.source, self._sinks, self._database = plan, self.source_class(plan), sinks, database
         self._store = self.redis.removesuffix("0") + "1"
         self._variables = {"CELERY_LOADER": "celery_accounting.loader:Loader"}
         self.web_port = free_port()
@@ -137,6 +140,7 @@ class Shop(CrashedApp):
 
     def read_truths(self) -> list[Truth]:
         """Return every request that reached the view, in order."""
+        effects = [*self._read_marks(), *self._read_database(), *self._read_store()]
         truths: dict[str, Truth] = {}
         for line in (self.folder / "history.log").read_text().splitlines():
             time, ref, event, *task = line.split()
@@ -144,7 +148,9 @@ class Shop(CrashedApp):
                 truths[ref] = Truth(ref, float(time))
             elif task:
                 truths[ref].runs[event].add(tuple(task))
-        for ref, label, item, times in (*self._read_marks(), *self._read_database(), *self._read_store()):
+                if event.isupper():
+                    truths[ref].states[task[0]] = event
+        for ref, label, item, times in effects:
             truths[ref].effects += {(label, int(item)): times}
         return list(truths.values())
 
@@ -167,18 +173,19 @@ class Shop(CrashedApp):
 
     def _read_store(self) -> Iterator[tuple]:
         with redis.Redis.from_url(self._store, decode_responses=True) as store:
-            readers = {"string": store.get, "list": store.llen, "set": store.scard}
+            readers = {"list": store.llen, "set": store.scard}
             for key in store.keys():  # noqa: SIM118 - a command
                 label, ref, item = key.split(":")
-                yield ref, label, item, int(readers[store.type(key)](key))
+                read = store.exists if label.endswith("_lock") else readers.get(store.type(key), store.get)
+                yield ref, label, item, int(read(key))
 
 
 @contextmanager
-def running_shop(folder: Path, plan: Plan) -> Iterator[Shop]:
+def running_shop(folder: Path, plan: Plan, shop_class: type[Shop] = Shop) -> Iterator[Shop]:
     """Yield the application, ready for requests."""
     with ExitStack() as stack:
         database = stack.enter_context(postgres()).create_database() if plan.is_postgres else ""
-        shop = Shop(folder, plan, Sinks(stack), database)
+        shop = shop_class(folder, plan, Sinks(stack), database)
         stack.callback(shop.close)
         shop.start()
         yield shop

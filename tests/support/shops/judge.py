@@ -14,13 +14,18 @@ from tests.support.shops.source import Source
 HARMFUL = (CrashOutcome.LOST, CrashOutcome.FAILED, CrashOutcome.EFFECT_TWICE)
 
 
+def find_truth(row: CrashRow, truths: Sequence[Truth]) -> Truth:
+    """Return the row's request. One that got no response has no id, and is found by its time."""
+    later = [truth for truth in truths if row.sent_at and truth.time >= row.sent_at]
+    return next(iter([truth for truth in truths if truth.ref == row.request] or later), Truth("", 0))
+
+
 class JudgedRow:
     """A row of the report, and what its request really did."""
 
     def __init__(self, row: CrashRow, truths: Sequence[Truth], source: Source) -> None:
         self.row, self._source = row, source
-        later = [truth for truth in truths if row.sent_at and truth.time >= row.sent_at]
-        self.truth = next(iter([truth for truth in truths if truth.ref == row.request] or later), Truth("", 0))
+        self.truth = find_truth(row, truths)
         effects = self.truth.effects
         # Without a response, no effect is as good as all. A task that finds no order shows that it was published.
         is_void = row.point.trial is Trial.WEB_KILL and not (effects or self.truth.runs["started"])

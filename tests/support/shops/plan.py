@@ -46,6 +46,7 @@ EFFECTS = {
     "child": Spec("process", False, 0),
     "socket": Spec("connection", False, 0),
     "driver": Spec("driver", False, 0),
+    "post_with_task_key": Spec("http", True, 0),  # survives a retry, but not a second publication
 }
 UNSEEN = ("child", "socket", "driver")
 
@@ -158,7 +159,7 @@ def make_plan(seed: int) -> Plan:
     """Return the application of a seed. A third are written with care, since chance alone makes few safe ones."""
     chance = random.Random(seed)
     labels = (f"e{number}" for number in count())
-    library = _choose(chance, {"django": 5, "sqlalchemy": 3, "sqlite3": 2})
+    library = choose(chance, {"django": 5, "sqlalchemy": 3, "sqlite3": 2})
     is_postgres = library != "sqlite3" and chance.random() < 0.5
     is_careful = chance.random() < 1 / 3
     handovers = {Handover.ONLY_PUBLISH: 1.5, Handover.OUTBOX: 2, Handover.EAGER_OUTBOX: 2}
@@ -168,10 +169,10 @@ def make_plan(seed: int) -> Plan:
             Handover.IN_TRANSACTION: 2,
             Handover.ON_COMMIT: 4 * (library == "django"),
         }
-    handover = _choose(chance, handovers)
+    handover = choose(chance, handovers)
     tasks = {
         name: [_make_block(chance, labels, is_careful=is_careful) for _ in range(chance.randint(1, 2))]
-        for name in ("fulfil", "notify")[: _choose(chance, {1: 3, 2: 2})]
+        for name in ("fulfil", "notify")[: choose(chance, {1: 3, 2: 2})]
     }
     if chance.random() < 0.05:
         unseen = Step(chance.choice(UNSEEN if is_postgres else UNSEEN[:-1]), next(labels), 0)
@@ -188,7 +189,7 @@ def make_plan(seed: int) -> Plan:
         framework="django" if library == "django" else chance.choice(["flask", "fastapi"]),
         library=library,
         is_postgres=is_postgres,
-        pool=_choose(chance, {"prefork": 6, "threads": 1}),
+        pool=choose(chance, {"prefork": 6, "threads": 1}),
         acks_late=is_careful or chance.random() < 0.85,
         handover=handover,
         has_atomic_requests=may_be_atomic and chance.random() < 0.5,
@@ -199,19 +200,19 @@ def make_plan(seed: int) -> Plan:
 
 
 def _make_block(chance: random.Random, labels: Iterator[str], *, is_careful: bool) -> Block:
-    guard = _choose(chance, {guard: 1 if guard.comes_first else 2 for guard in Guard} | {Guard.NONE: 5})
+    guard = choose(chance, {guard: 1 if guard.comes_first else 2 for guard in Guard} | {Guard.NONE: 5})
     is_loop = chance.random() < 0.2
     weights = {
         name: spec.weight * (3 if guard.is_atomic and spec.kind == "sql" else 1)
         for name, spec in EFFECTS.items()
         if spec.has_items or not (is_loop and spec.is_idempotent)
     }
-    names = [_choose(chance, weights) for _ in range(chance.randint(1, 2 if is_loop else 3))]
+    names = [choose(chance, weights) for _ in range(chance.randint(1, 2 if is_loop else 3))]
     block = Block(guard, next(labels), tuple(Step(name, next(labels), chance.randrange(60)) for name in names), is_loop)
     if set(names) == {"touch"} or (is_careful and (block.exposed_labels or "insert_unique" in names)):
         return _make_block(chance, labels, is_careful=is_careful)
     return block
 
 
-def _choose(chance, weights):
+def choose(chance, weights):
     return chance.choices(list(weights), list(weights.values()))[0]

@@ -155,12 +155,15 @@ _OTHERS = {
     "post": _list_calls("post"),
     "post_with_key": _list_calls("post", f'{{"Idempotency-Key": {_KEY}}}'),
     "post_with_new_key": _list_calls("post", '{"Idempotency-Key": str(uuid4())}'),
+    "post_with_task_key": _list_calls("post", '{"Idempotency-Key": f"{self.request.id}-$label-{$item}"}'),
     "put": _list_calls("put"),
     "redis_incr": [f"store.incr({_KEY})", f"store.pipeline().incr({_KEY}).expire({_KEY}, 86_400).execute()"],
     "redis_push": [f'store.rpush({_KEY}, "paid")'],
     "redis_set": [f"store.set({_KEY}, 1)"],
     "redis_add": [f'store.sadd({_KEY}, "paid")'],
     "lock": [f"is_mine = store.set({_KEY}, 1, nx=True)"],
+    "unlock": [f"store.delete({_KEY})"],
+    "acquire": [f"lock = store.lock({_KEY}, timeout=3_600)\nis_mine = lock.acquire(blocking=False)"],
     "append": [f'with open("ledger.txt", "a") as file:\n    print({_MARK}, file=file)'],
     "overwrite": [f"Path({_FILE}).write_text({_MARK})", f'with open({_FILE}, "w") as file:\n    file.write({_MARK})'],
     "replace": [
@@ -200,6 +203,7 @@ _IMPORTS = {  # by a word of the code that needs it
     "httpx.": "import httpx",
     "psycopg.": "import psycopg",
     "requests.": "import requests",
+    "tenacity.": "import tenacity",
 }
 _HEADER_LINES = 2  # the imports of a module, which are known only at its end
 

@@ -1,0 +1,53 @@
+"""The rows of `diagnose --errors`, on applications with retries and handlers, against what those really did.
+
+`SEEDS=100-120 pytest -m slow -s tests/acceptance/test_generated_errors.py` tries other applications.
+"""
+
+import os
+import time
+from collections import Counter
+
+import pytest
+
+from tests.support.shops.deployment import running_shop
+from tests.support.shops.errors import HandlingShop, Score
+from tests.support.shops.handlers import make_error_plan
+
+
+def format_counts(scores):
+    return ", ".join(f"{score}: {scores[score]}" for score in Score)
+
+
+def score_shop(folder, seed):
+    """Return the rows of one application. Print those that differ from the truth, and their code."""
+    folder.mkdir(exist_ok=True)
+    started = time.monotonic()
+    with running_shop(folder, make_error_plan(seed), HandlingShop) as shop:
+        rows = shop.score_errors()
+    (folder / "scores.log").write_text("\n".join(map(str, rows)))
+    mismatches = [str(row) for row in rows if row.score not in (Score.SAFE, Score.FOUND)]
+    counts = format_counts(Counter(row.score for row in rows))
+    database = "PostgreSQL" if shop.plan.is_postgres else "SQLite"
+    lines = [f"seed {seed} ({database}), {time.monotonic() - started:.0f} s, in {folder}: {counts}", *mismatches]
+    for path, code in shop.source.modules.items():
+        if any(path in mismatch for mismatch in mismatches):
+            lines += [path, *(f"{number:3} {line}" for number, line in enumerate(code.splitlines(), 1) if line)]
+    print(*lines, sep="\n  ", flush=True)  # noqa: T201
+    return rows
+
+
+def check_scores(rows):
+    scores = Counter(row.score for row in rows)
+    print(f"{len(rows)} rows; {format_counts(scores)}")  # noqa: T201
+
+    assert scores[Score.MISSED] == 0
+    assert 20 * scores[Score.FALSE] <= scores[Score.FOUND] + scores[Score.MISNAMED] + scores[Score.FALSE]
+    assert 10 * scores[Score.UNDECIDED] <= len(rows)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(0)  # each proof has its own
+def test_a_range_of_generated_applications_has_no_harm_called_safe_and_few_false_or_undecided_rows(tmp_path):
+    first, _dash, last = os.environ.get("SEEDS", "0-19").partition("-")
+    seeds = range(int(first), int(last or first) + 1)
+    check_scores([row for seed in seeds for row in score_shop(tmp_path / str(seed), seed)])
