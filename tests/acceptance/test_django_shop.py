@@ -152,7 +152,7 @@ def test_a_task_that_is_published_under_atomic_requests_is_named_and_both_remedi
     assert shop.mails[shop.order()] == 0
     shop.init()
     assert "Causas posibles: tarea publicada antes del commit" in " ".join(shop.run("account").stdout.split())
-    done, report = shop.app.prove()
+    done, report = shop.app.prove("--no-errors")
     (verdict,) = find_verdicts(report)
     assert (done.returncode, verdict.state) == (Exit.NOT_MET, RiskState.DEMONSTRATED), done.stdout
     lines = {"where": shop.find_line(DELAY), "written": shop.find_line("Order.objects.create")}
@@ -182,10 +182,10 @@ def accept_as_printed(shop, output):
 def test_a_repeated_mail_passes_once_the_printed_tables_are_pasted(shop):
     shop.deploy("task.delay_on_commit(order.pk)", LATE | SOUND)
     shop.init()
-    done, _report = shop.app.prove()
+    done, _report = shop.app.prove("--no-errors")
     assert (done.returncode, max(shop.mails.values())) == (Exit.NOT_MET, 2), done.stdout
     assert accept_as_printed(shop, done.stdout) == {("shop.confirm", "effect_twice"), ("web", "lost")}
-    done, report = shop.app.prove()
+    done, report = shop.app.prove("--no-errors")
     assert (done.returncode, "salvo 2 resultados aceptados" in done.stdout) == (Exit.MET, True), done.stdout
     assert {row.outcome for row in report.crashes if row.accepted} == {"effect_twice", "lost"}
 
@@ -198,8 +198,8 @@ def test_a_task_may_run_at_most_once(shop):
     shop.accept('[[accept]]\ntask = "shop.confirm"\noutcome = "lost"\nreason = "never twice"')
     done = shop.run("diagnose")
     assert (done.returncode, "acks_late = True" in done.stdout) == (Exit.MET, False), done.stdout
-    done, _report = shop.app.prove()
+    done, _report = shop.app.prove("--no-errors")
     assert (done.returncode, "enumérelos en `effects`" in done.stdout) == (Exit.NOT_MET, True), done.stdout
     assert accept_as_printed(shop, done.stdout) == {("shop.confirm", "lost"), ("web", "lost")}
-    done, _report = shop.app.prove()
+    done, _report = shop.app.prove("--no-errors")
     assert (done.returncode, max(shop.mails.values())) == (Exit.MET, 1), done.stdout
