@@ -97,6 +97,10 @@ class Diagnosis(Enum):
         """The translated name of the cause, in lower case."""
         return _(self.cause.title)
 
+    def choose_title(self, *, is_error: bool) -> str:
+        """Return the name that suits an injected error, or else the usual one."""
+        return _(self.cause.error_title) if is_error and self.cause.error_title else self.title
+
     @property
     def link(self) -> str:
         """The address of the documentation of the cause; empty if there is none."""

@@ -16,7 +16,7 @@ ADD_WITNESS = Advice(
 CHECK_CONTENT = Advice(
     "check_content",
     N_(
-        "Mire qué envió o guardó esa línea tras la caída. Si lo calcula con datos que la primera ejecución ya cambió, "
+        "Mire qué envió o guardó esa línea. Si lo calcula con datos que la primera ejecución ya cambió, "
         "guarde el resultado en esa misma transacción y úselo en la segunda. Si la diferencia no importa, ponga el "
         "efecto en `[app] ignore_effects`."
     ),
@@ -42,4 +42,5 @@ OTHER_CONTENT = Cause(
     "faq.html#faq-acks-late-vs-retry",
     [CHECK_CONTENT],
     Trial.WORKER_KILL,
+    error_title=N_("un efecto tiene otro contenido tras un error"),
 )

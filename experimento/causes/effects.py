@@ -70,7 +70,7 @@ OUTLAST_LOCK = Advice(
 REPAIR_LEFTOVERS = Advice(
     "repair_leftovers",
     N_(
-        "Haga que el código tolere lo que dejó la caída, o que esos efectos ocurran todos o ninguno. Repare los datos "
+        "Haga que el código tolere lo que quedó a medias, o que esos efectos ocurran todos o ninguno. Repare los datos "
         "de la petición interrumpida antes de repetir la prueba."
     ),
     N_("Todo código que lee esos datos debe prever que estén a medias."),
@@ -84,11 +84,11 @@ HALF_DONE = Cause(
     Trial.WORKER_KILL,
     evidence={
         "effect_missing": N_("Falta el efecto de `{where}` ({kind} `{target}`): {n} de {expected}."),
-        "effect_repeated": N_("El efecto de `{where}` ({kind} `{target}`) ocurrió {n} veces; sin caída, {expected}."),
+        "effect_repeated": N_("El efecto de `{where}` ({kind} `{target}`) ocurrió {n} veces en vez de {expected}."),
         "effect_left": N_("Esa repetición dejó otros datos en `{changed}`."),
         "effect_unseen": N_("No se sabe qué hizo `{where}` ({kind} `{target}`) en un cuerpo repetido o interrumpido."),
-        "effect_unexpected": N_("El efecto de `{where}` ({kind} `{target}`) solo ocurre después de una caída."),
-        "effect_altered": N_("El efecto de `{where}` ({kind} `{target}`) tiene otro contenido que sin caída."),
+        "effect_unexpected": N_("El efecto de `{where}` ({kind} `{target}`) no ocurre en una petición normal."),
+        "effect_altered": N_("El efecto de `{where}` ({kind} `{target}`) tiene otro contenido que el normal."),
     },
 )
 SPLIT_REQUEST = Cause(
@@ -104,7 +104,8 @@ BREAKS_LATER_REQUESTS = Cause(
     "",
     [REPAIR_LEFTOVERS],
     Trial.WORKER_KILL,
-    evidence={"later_failed": N_("Tras esa caída, dos peticiones más salieron mal sin ninguna caída: {why}.")},
+    evidence={"later_failed": N_("Después, dos peticiones más salieron mal por sí solas: {why}.")},
+    error_title=N_("un error rompe las peticiones siguientes"),
 )
 
 _OUTSIDE = {EffectKind.MAIL: CHOOSE_MAIL, EffectKind.HTTP: SEND_IDEMPOTENCY_KEY}

@@ -206,6 +206,7 @@ class Cause:
     evidence: Mapping[str, str] = field(default_factory=dict)  # the sentence of each fact of its cases
     settings: Mapping[str, str] = field(default_factory=dict)  # the sentence of each fact of its predictions
     is_observed: bool = False  # its predictions are records of what happened, so they need no fault
+    error_title: str = ""  # after an injected error, it replaces a `title` that names a crash
     rules: list[tuple[Rank, Outcome, Rule]] = field(default_factory=list, init=False)
     unrecorded_rules: list[UnrecordedRule] = field(default_factory=list, init=False)
     crash_rules: list[tuple[Rank, Outcome, CrashRule]] = field(default_factory=list, init=False)
@@ -297,7 +298,7 @@ UNDECIDED = Cause(
             "Ese plazo de {limit} es el `visibility_timeout` de otro trabajador, {node} (PID {pid}), que devuelve los "
             "mensajes vencidos de todas las colas de ese Redis. El de {holder}, que tenía el mensaje, es de {seconds}."
         ),
-        "beside_accepted": N_("Además del resultado aceptado, no se sabe qué hizo la caída con: {subjects}."),
+        "beside_accepted": N_("Además del resultado aceptado, no se sabe qué pasó con: {subjects}."),
         "deliveries": N_("Entregas: {n}; ejecuciones: {runs}."),
     },
 )

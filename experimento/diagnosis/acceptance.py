@@ -120,7 +120,10 @@ class Coverage:
 
     def _choose_gaps(self, harms: Sequence[Harm]) -> tuple[str, ...]:
         """Return the `before` or the `errors` of a new table."""
-        gaps = [name_effect(harm.gap.kind, harm.gap.target) for harm in harms if harm.gap]
+        # The two copies of a task race, so the next proof may show their repeat at another publication.
+        any_target = {EffectKind.PUBLISH} if any(harm.is_published_twice for harm in harms) else set()
+        effects = [harm.gap for harm in harms if harm.gap]
+        gaps = [name_effect(effect.kind, "" if effect.kind in any_target else effect.target) for effect in effects]
         if len(gaps) == len(harms):
             return tuple(dict.fromkeys(gaps))
         # Without `before`, `lost` would also accept an early acknowledgement.
@@ -270,7 +273,7 @@ def _list_hidden_doubts(row: CrashRow, harms: Sequence[Harm], accepted: Sequence
             return False  # work that gives up omits effects, and its handler may add some
         if effect.deviation.is_harm:
             return (effect.kind, effect.target) not in explained
-        if effect.deviation is Deviation.ALTERED:  # it has its own finding
+        if effect.deviation is Deviation.ALTERED and not row.error:  # after a crash, it has its own finding
             return False
         return not row.is_counted and not (effect.deviation is Deviation.UNSEEN and effect.task in lost_tasks)
 

@@ -33,7 +33,8 @@ from experimento.proof.wording import ABSENT
 
 def build_comparison(before: DiagnosisReport, report: DiagnosisReport, *, is_brief: bool) -> Section:
     tables: list[Block] = [*_tabulate_changes(before, report)]
-    if (crashes := crash_table.tabulate_changed_crashes(before.crash_rows, report.crash_rows)).rows:
+    crashes = crash_table.tabulate_changed_crashes(before.crash_rows, report.crash_rows)
+    if crashes.rows and not report.is_errors_only:
         folded = Details(_("Caídas cuyo resultado cambió"), [crashes])
         tables.append(OnPage([folded], [] if is_brief else [crashes]))
     if (errors := error_text.tabulate_changed_errors(before.error_rows, report.error_rows)).rows:
@@ -54,10 +55,11 @@ def _tabulate_changes(before: DiagnosisReport, after: DiagnosisReport) -> list[T
     relevant_verdicts = [verdict for report in (before, after) for verdict in judge_risks(report) if verdict.counts]
     predicted = {verdict.diagnosis for verdict in relevant_verdicts if verdict.risk and not verdict.risk.is_tradeoff}
     risks = []
-    for cause in dict.fromkeys(verdict.diagnosis for verdict in relevant_verdicts):
+    titles = {verdict.diagnosis: verdict.title for verdict in relevant_verdicts}
+    for cause, title in titles.items():
         earlier = _format_state(before, after, cause, was_predicted=cause in predicted)
         later = _format_state(after, before, cause, was_predicted=cause in predicted)
-        risks.append((cause.title, earlier, later))
+        risks.append((title, earlier, later))
     lines = [{proof.fault: format_proof(proof) for proof in report.proofs} for report in (before, after)]
     faults = [(fault, *(side.get(fault, ABSENT) for side in lines)) for fault in lines[1] | lines[0]]
     tables = ((_("Ajuste"), settings), (_("Riesgo"), risks), (_("Fallo"), faults))

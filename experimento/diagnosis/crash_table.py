@@ -10,7 +10,7 @@ from comun.config.durations import spoken
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.text import clean
-from experimento.causes.catalogue import respell_settings
+from experimento.causes.catalogue import Diagnosis, respell_settings
 from experimento.causes.findings import format_evidence, from_documents
 from experimento.causes.model import Fact
 from experimento.diagnosis.model import NO_WEB_ERRORS
@@ -91,10 +91,10 @@ def name_altered(rows: Sequence[CrashRow]) -> str:
     return f"{first} {_('y {n} más', n=count(len(rest)))}" if rest else first
 
 
-def explain_unknown_rows(rows: Sequence[CrashRow]) -> Iterator[str]:
+def explain_unknown_rows(rows: Sequence[CrashRow], *, is_errors_only: bool = False) -> Iterator[str]:
     """Yield a sentence for each `why` of some rows, which names those rows."""
     for why in dict.fromkeys(row.why for row in rows if row.why):
-        points = [format_point(row.point) for row in rows if row.why == why]
+        points = [_name_row(row, is_errors_only=is_errors_only) for row in rows if row.why == why]
         if len(points) > _MAX_NAMED_CRASHES:
             points[_MAX_NAMED_CRASHES:] = [_("y {n} más", n=count(len(points) - _MAX_NAMED_CRASHES))]
         reason = clean(why.rstrip("."), 500)
@@ -261,7 +261,7 @@ def describe_outcome(row: CrashRow, separator: str = " ", *, is_whole: bool = Tr
 def link_causes(row: CrashRow) -> Text:
     """Link to the element of the page that has the first cause's code as its id."""
     causes = list(dict.fromkeys(finding.diagnosis for finding in row.findings))
-    titles = "; ".join(cause.title for cause in causes)
+    titles = "; ".join(_name_cause(cause, row) for cause in causes)
     return Styled(titles, link=f"#{causes[0].value}") if causes else ""
 
 
@@ -286,22 +286,33 @@ def tabulate_changed_crashes(before: Sequence[CrashRow], after: Sequence[CrashRo
     return Table((*_list_point_titles(), _("Antes"), _("Después")), rows, is_prose=True, is_boxed=True)
 
 
-def list_crash_cases(rows: Sequence[CrashRow], names: Mapping[str, str]) -> Iterator[junit.Case]:
+def list_crash_cases(
+    rows: Sequence[CrashRow], names: Mapping[str, str], *, is_errors_only: bool = False
+) -> Iterator[junit.Case]:
     """Yield a test case per row: failed if it did harm, skipped if undecided. `names` respells the settings."""
     for row in rows:
-        details = [
-            f"{finding.diagnosis.title}: {format_evidence(finding)} {respell_settings(finding.remedy.text, names)}"
-            for finding in row.findings
-        ]
+        details = []
+        for finding in row.findings:
+            remedy = respell_settings(finding.remedy.text, names)
+            details.append(f"{_name_cause(finding.diagnosis, row)}: {format_evidence(finding)} {remedy}")
         effects = [format_difference(effect, is_error=bool(row.point.fault)) for effect in row.effects]
+        notes = [format_outcome(row)] if row.outcome is CrashOutcome.NOTED else []  # a passed case has no message
         yield junit.Case(
-            format_point(row.point),
+            _name_row(row, is_errors_only=is_errors_only),
             "failure" if _is_harmful(row) else "skipped" if _is_undecided(row) else None,
             format_outcome(row),
             "\n".join([*effects, *details, clean(row.why, 300)]).strip(),
-            output="\n".join([clean(row.request), *list_accepted(row)]),
+            output="\n".join([clean(row.request), *notes, *list_accepted(row)]),
             seconds=row.seconds,
         )
+
+
+def _name_row(row: CrashRow, *, is_errors_only: bool) -> str:
+    return _("sin ningún error") if is_errors_only and row.point == BASELINE else format_point(row.point)
+
+
+def _name_cause(cause: Diagnosis, row: CrashRow) -> str:
+    return cause.choose_title(is_error=row.point.trial.spec.is_error)
 
 
 def _is_harmful(row: CrashRow) -> bool:

@@ -7,6 +7,7 @@ from comun.config.durations import spoken
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
+from experimento.causes.catalogue import Diagnosis
 from experimento.diagnosis.crash_table import LONGEST_CELL, choose_tone, describe_outcome, link_causes, list_accepted
 from experimento.diagnosis.harms import Harm
 from experimento.diagnosis.model import DiagnosisReport
@@ -45,11 +46,11 @@ from experimento.proof.wording import (
 
 _BRIEF_LINES = 4  # the source lines that a terminal shows of one list
 _CONSEQUENCES = {
-    ErrorOutcome.REPEATED: N_("Tras un error, un reintento hace de nuevo lo que ya había ocurrido."),
-    ErrorOutcome.SWALLOWED: N_("El código informa de un éxito, aunque el efecto nunca ocurre."),
-    ErrorOutcome.SKIPPED: N_("El reintento informa de un éxito sin hacer lo que faltaba."),
-    ErrorOutcome.STUCK: N_("La tarea se rinde, y ejecutarla otra vez no termina el trabajo."),
-    ErrorOutcome.HALF_DONE: N_("Una parte del trabajo queda hecha, y nada reintenta el resto."),
+    Diagnosis.RETRY_REPEATS: N_("Tras un error, un reintento hace de nuevo lo que ya había ocurrido."),
+    Diagnosis.ERROR_SWALLOWED: N_("El código informa de un éxito, aunque el efecto nunca ocurre."),
+    Diagnosis.RETRY_SKIPS: N_("El reintento informa de un éxito sin hacer lo que faltaba."),
+    Diagnosis.STUCK_AFTER_ERROR: N_("La tarea se rinde, y ejecutarla otra vez no termina el trabajo."),
+    Diagnosis.ERROR_HALF_DONE: N_("Una parte del trabajo queda hecha, y nada reintenta el resto."),
 }
 
 
@@ -90,12 +91,19 @@ def _tabulate_notable_errors(rows: Sequence[CrashRow]) -> Document:
         names = [Untrusted(name, LONGEST_CELL) for name in (task, effect, _name_faults(points))]
         cells.append([*names, Marked(tone, Untrusted(outcome, LONGEST_CELL))])
     table = Table((*_list_titles(), _("Resultado")), cells, is_prose=True)
-    harmless = len(rows) - sum(map(len, groups.values()))
+    harmless = sum(row.outcome is CrashOutcome.ONCE for row in rows)
     summary = ngettext("{n} error no causó daño.", "{n} errores no causaron daño.", harmless, n=count(harmless))
     return [*([table] if cells else []), Paragraph([Marked(Tone.GOOD, summary)] if harmless else [])]
 
 
 def _list_remarks(rows: Sequence[CrashRow]) -> Iterator[Text]:
+    if noted := sum(row.outcome is CrashOutcome.NOTED for row in rows):
+        yield ngettext(
+            "{n} error solo dio lugar a una nota, que no hace fallar la prueba.",
+            "{n} errores solo dieron lugar a notas, que no hacen fallar la prueba.",
+            noted,
+            n=count(noted),
+        )
     longest = max((row.error.skipped_wait for row in rows if row.error), default=0.0)
     if longest >= 1:
         yield _(
@@ -126,8 +134,16 @@ def _index_errors(rows: Sequence[CrashRow]) -> dict[Hashable, CrashRow]:
 
 def describe_error_consequences(harms: Sequence[Harm]) -> list[str]:
     """Say what the application did about the errors among some harms."""
-    outcomes = dict.fromkeys(harm.error.outcome for harm in harms if harm.error and harm.is_crash_outcome)
-    return [_(_CONSEQUENCES[outcome]) for outcome in outcomes if outcome in _CONSEQUENCES]
+    causes = dict.fromkeys(harm.finding.diagnosis for harm in harms if not harm.is_published_twice)
+    sentences = [_(_CONSEQUENCES[cause]) for cause in causes if cause in _CONSEQUENCES]
+    if any(harm.is_published_twice for harm in harms):
+        sentences.append(
+            _(
+                "Si se pierde la respuesta del broker, la tarea se publica de nuevo, como hace Celery por omisión. "
+                "Se ejecutan las dos copias, quizá a la vez."
+            )
+        )
+    return sentences
 
 
 def list_error_lines(harms: Sequence[Harm], *, is_brief: bool) -> list[str]:
@@ -149,8 +165,14 @@ def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Ite
     """Yield an item for each outcome that is worth knowing and fails nothing, with the lines that have it."""
     lines_by_note: dict[str, list[str]] = defaultdict(list)
     for row in report.error_rows:
-        if row.outcome is CrashOutcome.NOTED and row.point.effect:
-            lines_by_note[describe_noted_error(row)].append(_format_line(row.point.effect))
+        if row.outcome is not CrashOutcome.NOTED or not (row.point.effect and row.error):
+            continue
+        line = _format_line(row.point.effect)
+        note = describe_noted_error(row)
+        if row.error.outcome is ErrorOutcome.GAVE_UP:  # one item, whatever the number of attempts
+            lines_by_note[_("un error que persiste agota los reintentos")].append(f"{line}: {note}")
+        else:
+            lines_by_note[note].append(_("si falla: {effect}", effect=line))
     for call in report.hanging_calls:
         lines_by_note[describe_hanging_call()].append(_format_line(call))
     for note, lines in lines_by_note.items():

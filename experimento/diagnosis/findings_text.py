@@ -71,9 +71,9 @@ class _FindingWriter:
         remedies = [(_("Remedio"), _("Pegue las líneas de «Qué cambiar»."))] if self._is_patched(finding) else []
         for remedy in self._list_remedies(finding):
             remedies += [(_("Remedio"), self._format_remedy(remedy)), (_("Precio"), remedy.price)]
-        lines = [*list_error_lines(finding.harms, is_brief=False), *map(_format_alike, _group_alike(finding.effects))]
+        lines = [*map(_format_alike, _group_alike(finding.effects)), *list_error_lines(finding.harms, is_brief=False)]
         blocks: Document = [
-            Paragraph(_explain(finding)),
+            Paragraph(_explain(finding, self._report)),
             Bullets([*map(quote, lines)]),
             *listings[:2],
             Paragraph(label_texts(remedies)),
@@ -85,7 +85,7 @@ class _FindingWriter:
     def build_item(self, number: int, finding: RankedFinding, *, is_brief: bool) -> Item:
         """Return a finding for the text formats."""
         is_short = is_brief and number > _FULL_FINDINGS and bool(finding.effects)
-        children: list[Text | Item | Listing] = [] if is_short else [*_explain(finding)]
+        children: list[Text | Item | Listing] = [] if is_short else [*_explain(finding, self._report)]
         first_alike = 1 + [set(other.effects) for other in self._findings].index(set(finding.effects))
         if is_brief and first_alike < number and len(finding.effects) > 1:
             effects = [_("los mismos efectos que en {n}", n=first_alike)]
@@ -94,7 +94,7 @@ class _FindingWriter:
             effects = _summarize_effects(finding, limit)
         else:
             effects = [_format_alike(group) for group in _group_alike(finding.effects)]
-        lines = [*list_error_lines(finding.harms, is_brief=is_brief), *effects]
+        lines = [*effects, *list_error_lines(finding.harms, is_brief=is_brief)]
         children += [Item(quote(line), tone=Tone.NEUTRAL) for line in lines]
         if not is_short:
             children += self._list_main_source(finding)
@@ -107,7 +107,7 @@ class _FindingWriter:
         return Item(self._make_title(number, finding), children, _choose_tone(finding))
 
     def _make_title(self, number: int, finding: RankedFinding) -> Text:
-        causes = "; ".join(dict.fromkeys(verdict.diagnosis.title for verdict in finding.verdicts))
+        causes = "; ".join(dict.fromkeys(verdict.title for verdict in finding.verdicts))
         title: list[Text] = [Styled(_(STATES[finding.state]), bold=True), " · ", causes]
         if finding.offer and finding.harms[0].trial is not Trial.WEB_KILL:  # that cause's title names the web server
             title.append(quote(f": `{clean(finding.offer.task, 200)}`"))
@@ -167,12 +167,13 @@ def _choose_tone(finding: RankedFinding) -> Tone:
     return Tone.BAD if finding.state in (RiskState.DEMONSTRATED, RiskState.OBSERVED) else Tone.UNSURE
 
 
-def _explain(finding: RankedFinding) -> list[Text]:
+def _explain(finding: RankedFinding, report: DiagnosisReport) -> list[Text]:
     """Say in one paragraph why a finding happens, and what it did to the requests."""
     uncrashed = [harm for harm in finding.harms if not harm.trial.is_fault]
     crashed = [harm for harm in finding.harms if harm.trial.is_crash]
     failed = [harm for harm in finding.harms if harm.is_error]
-    sentences = [*map(_describe_failure_without_crash, uncrashed), *_list_evidence(finding, uncrashed)]
+    sentences = [_describe_failure_without_fault(harm, report) for harm in uncrashed]
+    sentences += _list_evidence(finding, uncrashed)
     risk = finding.verdicts[0].risk
     if risk and not (risk.is_tradeoff and finding.effects):
         sentences.append(explain_risk(risk))
@@ -187,9 +188,13 @@ def _explain(finding: RankedFinding) -> list[Text]:
     return [quote(" ".join(dict.fromkeys(sentences)))] if sentences else []
 
 
-def _describe_failure_without_crash(harm: Harm) -> str:
+def _describe_failure_without_fault(harm: Harm, report: DiagnosisReport) -> str:
     outcome = format_count(harm.finding)
     total = harm.row.uncrashed_requests if harm.row else 0
+    if report.is_errors_only and total > 1:
+        return _("Sin provocar ningún error, de {n} peticiones: {outcome}.", n=count(total), outcome=outcome)
+    if report.is_errors_only:
+        return _("Sin provocar ningún error: {outcome}.", outcome=outcome)
     if total > 1:
         return _("Sin ninguna caída, de {n} peticiones: {outcome}.", n=count(total), outcome=outcome)
     return _("Sin ninguna caída: {outcome}.", outcome=outcome)
@@ -302,7 +307,7 @@ def _list_harmless_items(report: DiagnosisReport) -> Iterator[Item]:
     if waits := sum(row.needed_later_request for row in report.crashes):
         title: Text = [Styled(_("Espera"), bold=True), " · ", _("el trabajo espera a la petición siguiente")]
         advice = _(
-            "Caídas tras las que lo terminó la tarea de otra petición: {n}. La prueba no falla por esto. Si hay poco "
+            "Casos en que lo terminó la tarea de otra petición: {n}. La prueba no falla por esto. Si hay poco "
             "tráfico, ejecute esa tarea también de forma periódica.",
             n=count(waits),
         )

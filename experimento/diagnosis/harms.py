@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from celery_accounting.effects.record import EffectKind
+from celery_accounting.faults import Fault
 from experimento.account.outcomes import Outcome
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import RETRIED, Finding
@@ -77,6 +78,14 @@ class Harm:
     @property
     def is_repeat(self) -> bool:
         return self.finding.outcome == TWICE
+
+    @property
+    def is_published_twice(self) -> bool:
+        """Whether a later task repeated an effect because a publication's answer was lost."""
+        if not (self.is_repeat and self.row and self.gap):
+            return False
+        point = self.row.point
+        return self.gap.kind is EffectKind.PUBLISH and point.fault is Fault.ANSWER_LOST and self.task != point.task
 
     @property
     def is_loss(self) -> bool:

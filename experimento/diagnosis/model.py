@@ -146,6 +146,11 @@ class RiskVerdict:
     findings: Sequence[tuple[Proof, Finding]] = ()
 
     @property
+    def title(self) -> str:
+        is_error = bool(self.findings) and all(proof.trial.spec.is_error for proof, _finding in self.findings)
+        return self.diagnosis.choose_title(is_error=is_error)
+
+    @property
     def counts(self) -> bool:
         """Whether the risk calls for a change. A trade-off counts only once it has been demonstrated."""
         if self.risk is None:  # requests of unknown outcome are missing evidence, not harm

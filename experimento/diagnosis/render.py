@@ -146,7 +146,7 @@ def _build_answer(report: DiagnosisReport, advice: Document) -> Answer:
     notes = [quote(_("Nota: {note}", note=note)) for note in _list_notes(report)]
     noted_reasons = {note.values.get("why") for note in report.notes}
     unknown_rows = [row for row in report.crashes if row.why not in noted_reasons]
-    notes += map(quote, crash_table.explain_unknown_rows(unknown_rows))
+    notes += map(quote, crash_table.explain_unknown_rows(unknown_rows, is_errors_only=report.is_errors_only))
     notes += [quote(format_setting(fact, unmatched.SENTENCES)) for fact in report.unmatched]
     blocks: Document = [
         Paragraph([*map(Untrusted, filter(None, (coverage, format_versions(report.versions))))], Emphasis.NOTE),
@@ -240,7 +240,7 @@ def _build_details(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Secti
         rows = [*_list_evidence(report, verdict, omitted), *(remedies if has_patch and not is_brief else prices)]
         link = Paragraph([Styled(_("Documentación de Celery"), link=cause.link)] if cause.link else [], Emphasis.NOTE)
         yield Section(
-            capitalise_first(cause.title),
+            capitalise_first(verdict.title),
             [Bullets(label_texts(rows)), OnPage([link])],
             anchor="" if cause in anchors else cause.value,
         )
@@ -283,7 +283,7 @@ def _build_limits(report: DiagnosisReport) -> Document:
 
 def render_junit(report: DiagnosisReport) -> str:
     """Return JUnit XML with a test case per crash, risk and note. The results agree with the exit code."""
-    cases = list(crash_table.list_crash_cases(report.crashes, report.names))
+    cases = list(crash_table.list_crash_cases(report.crashes, report.names, is_errors_only=report.is_errors_only))
     for verdict in select_reported_verdicts(report):
         entry = _describe_verdict(report, verdict)
         details = "\n".join(f"{label}: {text}" for label, text in entry.rows)
@@ -313,7 +313,7 @@ def _describe_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> VerdictT
     cause = verdict.diagnosis
     rows = [(_("Causa"), explain_risk(risk))] if risk else []
     rows += [*_list_evidence(report, verdict), *_list_remedies(report, verdict)]
-    return VerdictText(verdict.state, _(STATES[verdict.state]), cause.title, rows, cause.link, cause.value)
+    return VerdictText(verdict.state, _(STATES[verdict.state]), verdict.title, rows, cause.link, cause.value)
 
 
 def _list_evidence(

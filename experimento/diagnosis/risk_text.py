@@ -101,6 +101,13 @@ _NOTES_WITHOUT_CRASHES = {
         "Al reiniciarse, un trabajador volvió con otros ajustes ({settings}): su `start` o su código no son aquellos "
         "con los que se arrancó. Los riesgos son de los ajustes anteriores, y los errores de los nuevos."
     ),
+    "late_web": N_(
+        "El efecto de `{where}` sigue a cada petición demasiado tarde para hacerlo fallar. Páselo a una tarea, o ponga "
+        "`ignore_effects = [{effect}]` en `[app]`."
+    ),
+    "late_unseen": N_(
+        "`{where}` hace algo que el agente no ve ({effect}) mucho después de cada respuesta. Páselo a una tarea."
+    ),
 }
 _BROKEN_BY_ERROR = N_(
     "Tras un error, las peticiones salen mal por sí solas, así que la prueba no siguió. Repare los datos que dejó, y "

@@ -28,17 +28,7 @@ class Forecast:
 
     def announce(self, points: Sequence[CrashPoint]) -> None:
         seconds = self._estimate(points, rows=())
-        tasks = dict.fromkeys(point.task for point in points)
-        restarts = [point for point in points if point.trial.spec.needs_restart]
-        echo(
-            _(
-                "Caídas: {n}, en los pasos de {tasks}. Reinicios: {restarts}. Duración estimada: {time}.",
-                n=count(len(points)),
-                tasks=clean(", ".join(tasks), 500),
-                restarts=count(len(restarts)),
-                time=spoken(ceil(seconds)),
-            )
-        )
+        echo(describe_plan(points, seconds))
         self._announced_end = time.monotonic() + seconds
 
     def update(self, remaining: Sequence[CrashPoint], rows: Sequence[CrashRow]) -> None:
@@ -58,6 +48,28 @@ class Forecast:
         seconds = estimate_seconds(points, rows, self._follower.request_seconds, self._worker_start_seconds)
         batches = {point.trial for point in points if point.trial.spec.is_batched}
         return seconds + len(batches) * self._follower.system.tables.require.deadline
+
+
+def describe_plan(points: Sequence[CrashPoint], seconds: float) -> str:
+    """Count the crashes and the errors apart. The errors' number is rough, since a retry adds a permanent one."""
+    crashes = [point for point in points if not point.fault]
+    errors = [point for point in points if point.fault]
+    duration = spoken(ceil(seconds))
+    error_line = _("Errores: unos {n}, en los efectos de {tasks}.", n=count(len(errors)), tasks=_name_tasks(errors))
+    if not crashes:
+        return _("{errors} Duración estimada: {time}.", errors=error_line, time=duration)
+    crash_line = _(
+        "Caídas: {n}, en los pasos de {tasks}. Reinicios: {restarts}. Duración estimada: {time}.",
+        n=count(len(crashes)),
+        tasks=_name_tasks(crashes),
+        restarts=count(sum(point.trial.spec.needs_restart for point in crashes)),
+        time=duration,
+    )
+    return f"{error_line}\n{crash_line}" if errors else crash_line
+
+
+def _name_tasks(points: Sequence[CrashPoint]) -> str:
+    return clean(", ".join(dict.fromkeys(point.task for point in points)), 500)
 
 
 def estimate_seconds(points: Sequence[CrashPoint], rows: Sequence[CrashRow], request: float, start: float) -> float:

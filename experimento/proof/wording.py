@@ -9,6 +9,8 @@ from comun.config.durations import spoken
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
+from experimento.causes.catalogue import Diagnosis
+from experimento.causes.findings import from_documents
 from experimento.proof.points import (
     CrashOutcome,
     CrashPoint,
@@ -67,12 +69,11 @@ _FAULTS = {
     Fault.UNAVAILABLE: N_("estado 503"),
 }
 _ERROR_TITLES = {
-    ErrorOutcome.RECOVERED: N_("sin daño"),
-    ErrorOutcome.REPEATED: N_("efecto doble"),
-    ErrorOutcome.SWALLOWED: N_("error silenciado"),
-    ErrorOutcome.SKIPPED: N_("el reintento lo omite"),
-    ErrorOutcome.STUCK: N_("atascada"),
-    ErrorOutcome.HALF_DONE: N_("a medias"),
+    Diagnosis.RETRY_REPEATS: N_("efecto doble"),
+    Diagnosis.ERROR_SWALLOWED: N_("error silenciado"),
+    Diagnosis.RETRY_SKIPS: N_("el reintento lo omite"),
+    Diagnosis.STUCK_AFTER_ERROR: N_("atascada"),
+    Diagnosis.ERROR_HALF_DONE: N_("a medias"),
 }
 
 
@@ -91,12 +92,11 @@ def format_outcome(row: CrashRow, *, is_whole: bool = False) -> str:
         return _("sin respuesta; solo sobra un archivo: {files}", files="; ".join(file.rstrip(", ") for file in files))
     if row.is_void and row.outcome is CrashOutcome.ONCE and not row.error:
         return _("sin respuesta ni efectos")
+    details = _format_error_details(row.error, is_whole=is_whole) if row.error else ""
     if row.error and row.outcome is CrashOutcome.NOTED:
-        return f"{name_error_outcome(row)}: {describe_noted_error(row)}{_format_error_details(row.error)}"
+        return f"{name_error_outcome(row)}: {describe_noted_error(row)}{details}"
     text = ", ".join(_list_outcome_phrases(row))
-    if row.error:
-        text += _format_error_details(row.error)
-    return text + _format_consequences(row, is_whole=is_whole)
+    return text + details + _format_consequences(row, is_whole=is_whole)
 
 
 def _format_consequences(row: CrashRow, *, is_whole: bool) -> str:
@@ -116,9 +116,12 @@ def _format_consequences(row: CrashRow, *, is_whole: bool) -> str:
 
 
 def name_error_outcome(row: CrashRow) -> str:
-    """Name the outcome of an injected error in a word or two."""
-    if row.error and row.error.outcome in _ERROR_TITLES and not row.is_undecided:
-        return _(_ERROR_TITLES[row.error.outcome])
+    """Name each harm of an injected error, accepted or not, in a word or two; or else its outcome."""
+    causes = {finding.diagnosis for finding in from_documents((*row.diagnoses, *row.accepted))}
+    if titles := [_(title) for cause, title in _ERROR_TITLES.items() if cause in causes]:
+        return " + ".join(titles)
+    if row.outcome is CrashOutcome.ONCE:
+        return _("sin daño")
     return _(OUTCOME_TITLES[row.outcome])
 
 
@@ -144,13 +147,14 @@ def _describe_visible_failure(row: CrashRow) -> str:
     return _("un solo error pierde este trabajo; nada lo reintenta")
 
 
-def _format_error_details(error: ErrorResult) -> str:
+def _format_error_details(error: ErrorResult, *, is_whole: bool) -> str:
     """Return the failed attempts, the final exception and the skipped wait in brackets; "" if there are none."""
     details = []
     if error.attempts > 1 and error.outcome not in (ErrorOutcome.ENDLESS, ErrorOutcome.GAVE_UP):
         details.append(_("{n} intentos fallidos", n=count(error.attempts)))
     if error.failure:
-        details.append(clean(error.failure, 120))
+        exception_name = error.failure.partition(": ")[0]
+        details.append(clean(error.failure if is_whole else exception_name, 120))
     if error.skipped_wait >= 1:
         details.append(_("espera de {time} omitida", time=spoken(round(error.skipped_wait))))
     return f" ({', '.join(details)})" if details else ""
@@ -192,6 +196,8 @@ def list_main_differences(row: CrashRow) -> list[str]:
     main_harms = [harm for harm in harms if harm.task not in unpublished_tasks] or harms
     doubts = [effect for effect in row.effects if not effect.deviation.is_harm]
     is_error = row.point.trial.spec.is_error
+    if is_error:  # a task that gives up omits many effects, which would hide the one that it repeated
+        main_harms.sort(key=lambda harm: harm.deviation is not Deviation.REPEATED)
     return list(dict.fromkeys(format_difference(effect, is_error=is_error) for effect in main_harms + doubts))
 
 

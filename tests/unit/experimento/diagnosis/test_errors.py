@@ -15,9 +15,12 @@ from experimento.causes.trials import Trial
 from experimento.diagnosis import history, render
 from experimento.diagnosis.model import RiskState, choose_exit_code, judge_risks
 from experimento.diagnosis.ranking import list_places, rank_findings
+from experimento.diagnosis.risk_text import NOTES
 from experimento.diagnosis.unmatched import check_effect_names
 from experimento.exits import Exit
-from experimento.proof.points import CrashOutcome, ErrorOutcome, ErrorResult
+from experimento.proof.estimate import describe_plan
+from experimento.proof.explanation import blame_later_failure, describe_differences
+from experimento.proof.points import BASELINE, CrashOutcome, CrashRow, ErrorOutcome, ErrorResult
 from experimento.proof.wording import format_outcome, format_point
 from experimento.system.reading import read_system
 from tests.unit.experimento.diagnosis.test_acceptance import (
@@ -57,7 +60,7 @@ def fail(position, outcome, *, body=BODY, fault=Fault.REFUSED, is_permanent=Fals
 
 
 def judge_errors(rows, *tables, **more):
-    is_alone = all(row.point.fault for row in rows)
+    is_alone = all(row.point.fault or row.point == BASELINE for row in rows)
     return judged(rows, *tables, with_errors=True, is_errors_only=is_alone, request_effects=tuple(BODY), **more)
 
 
@@ -75,6 +78,10 @@ ERROR_TABLE = replace(accept(CHARGE), errors=(SQL,))
     ("row", "text"),
     [
         (RETRIED_CHARGE, "rechazo una vez: efecto doble (espera de 3 min omitida): llamada POST bank.test/charges dos"),
+        (
+            fail(1, ErrorOutcome.REPEATED, repeated=BODY[:1], missing=BODY[1:], failure="OSError: a long text"),
+            "efecto doble (OSError): llamada POST bank.test/charges dos veces",
+        ),
         (fail(4, ErrorOutcome.RECOVERED), "work.py:5 · disco lleno una vez: sin daño"),
         (fail(2, ErrorOutcome.FAILED, missing=BODY[2:3], failure="OSError"), "correo; nada lo reintenta (OSError)"),
         (fail(2, ErrorOutcome.FAILED, fault=Fault.ANSWER_LOST), "aunque todos sus efectos ocurrieron"),
@@ -105,6 +112,15 @@ def test_each_effect_that_one_retry_repeats_keeps_its_own_remedy():
     assert [part.finding.remedy for finding in findings for part in finding.harms] == remedies
 
 
+def test_a_task_that_was_published_twice_is_not_said_to_retry():
+    view = write_body("web", "publish work")
+    publication = fail(0, ErrorOutcome.RECOVERED, body=view, fault=Fault.ANSWER_LOST).point
+    text = flatten(judge_errors([replace(RETRIED_CHARGE, point=publication)]))
+    assert "la tarea se publica de nuevo" in text
+    assert "un reintento hace de nuevo" not in text
+    assert 'errors = ["publish"]' in text
+
+
 def test_each_swallowed_line_is_a_finding_and_a_stuck_task_is_one():
     swallowed = [fail(place, ErrorOutcome.SWALLOWED, missing=[BODY[place]]) for place in (2, 3)]
     assert list_targets(judge_errors(swallowed)) == [[PING], [MAIL]]
@@ -127,7 +143,10 @@ def test_notes_fail_nothing_and_name_each_line_once():
     suite = ET.fromstring(render.render_junit(diagnosis))  # noqa: S314
     assert choose_exit_code(diagnosis) is Exit.MET
     assert suite.get("failures") == suite.get("skipped") == "0"
-    assert "se rinde tras 4 intentos correo, work.py:3 · Nota · una llamada puede colgarse" in flatten(diagnosis)
+    assert "se rinde tras 4 intentos" in "".join(suite.itertext())
+    assert "3 errores solo dieron lugar a notas" in flatten(diagnosis)
+    assert "no causaron daño" not in flatten(diagnosis)
+    assert "reintentos correo, work.py:3: se rinde tras 4 intentos · Nota · una llamada puede" in flatten(diagnosis)
 
 
 def test_an_undecided_error_is_missing_evidence_with_its_reason():
@@ -142,12 +161,60 @@ def test_errors_alone_leave_the_risks_of_the_settings_predicted():
     ]
 
 
-@pytest.mark.parametrize("note", ["response_waits", "request_failed", "application_broken", "not_crashed"])
-def test_errors_alone_speak_of_no_crash(note):
-    diagnosis = judge_errors([RETRIED_CHARGE], notes=(Fact.of(note, tasks="a"),), unexamined=(Fact("no_web"),))
-    for text in (flatten(diagnosis), text_of(diagnosis), render.render_page(diagnosis, None)):
-        assert "caída" not in text
+def assert_names_no_crash(diagnosis):
+    page = render.render_page(diagnosis, None)
+    for text in (flatten(diagnosis), text_of(diagnosis), page, render.render_junit(diagnosis)):
+        assert "caída" not in text.lower()
         assert "matado" not in text
+
+
+@pytest.mark.parametrize("code", sorted(NOTES.keys() - {"unexplained_wait"}))
+def test_the_notes_of_errors_alone_speak_of_no_crash(code):
+    note = Fact.of(code, **dict.fromkeys(["tasks", "why", "node", "faults", "settings", "where", "effect"], "a"))
+    assert_names_no_crash(judge_errors([RETRIED_CHARGE], notes=(note,), unexamined=(Fact("no_web"),)))
+
+
+def test_the_rows_of_errors_alone_speak_of_no_crash():
+    failure = harm("failed", "work", Diagnosis.TASK_ERROR)
+    repeat = replace(RETRIED_CHARGE.findings[0], evidence=tuple(describe_differences(RETRIED_CHARGE.effects)))
+    for row in (
+        CrashRow(BASELINE, CrashOutcome.UNKNOWN, why="it never ended"),
+        CrashRow(BASELINE, CrashOutcome.FAILED, diagnoses=(failure,), uncrashed_requests=3),
+        replace(RETRIED_CHARGE, diagnoses=(to_document(repeat),)),
+        replace(RECOVERED, needed_later_request=True),
+        blame_later_failure(RECOVERED, "500"),
+    ):
+        assert_names_no_crash(judge_errors([row]))
+    unexplained = fail(1, ErrorOutcome.REPEATED, repeated=BODY[:1], missing=BODY[1:])
+    assert_names_no_crash(judge_errors([unexplained], ERROR_TABLE))
+
+
+def test_an_error_that_breaks_later_requests_is_not_called_harmless():
+    text = flatten(judge_errors([blame_later_failure(RECOVERED, "500")]))
+    assert "un error rompe las peticiones siguientes" in text
+    assert "sin daño" not in text
+
+
+def test_the_forecast_counts_errors_and_crashes_apart():
+    errors = "Errores: unos 2, en los efectos de work."
+    crashes = describe_plan([CRASHED_CHARGE.point], 5)
+    assert crashes.startswith("Caídas: 1, en los pasos de work.")
+    assert describe_plan([RECOVERED.point] * 2, 5).startswith(f"{errors} Duración")
+    assert describe_plan([RECOVERED.point, CRASHED_CHARGE.point, RECOVERED.point], 5) == f"{errors}\n{crashes}"
+
+
+def test_a_repeat_and_a_loss_of_one_error_are_explained_and_accepted_apart(tmp_path):
+    row = fail(1, ErrorOutcome.REPEATED, repeated=BODY[:1], missing=BODY[1:2])
+    rows = [replace(row, diagnoses=(*row.diagnoses, harm("lost", "work", Diagnosis.ERROR_SWALLOWED)))]
+    assert list_targets(judge_errors(rows)) == [[CHARGE], [SQL]]
+    tables = list_printed_tables(judge_errors(rows))
+    for table, remaining in zip(tables, (SQL, CHARGE), strict=True):
+        diagnosis = judge_errors(rows, *paste(tmp_path, table))
+        assert (choose_exit_code(diagnosis), list_targets(diagnosis)) == (Exit.NOT_MET, [[remaining]])
+        assert "efecto doble + error silenciado" in text_of(diagnosis)
+        assert ("informa de un éxito" in flatten(diagnosis)) is (remaining == SQL)
+        assert ("hace de nuevo" in flatten(diagnosis)) is (remaining == CHARGE)
+    assert choose_exit_code(judge_errors(rows, *paste(tmp_path, "\n".join(tables)))) is Exit.MET
 
 
 @pytest.mark.parametrize(
