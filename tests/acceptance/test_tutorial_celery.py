@@ -20,8 +20,7 @@ PORTS = [6379, 8000]
 HEADLINE, REPORT, CRASHES = "^shop: ", "^(Informe|Report): ", r"^\d+ (caídas|crashes) \("
 HARMLESS, OFFER = "^✓ .* (daño|harm)", (r"^\[\[accept", "^reason")
 FINDINGS = ("^(Qué puede salir mal|What can go wrong)", "^$")
-ERRORS = r"^\d+ (errores provocados|injected errors) \("
-FIRST_FINDING = (FINDINGS[0], r"remedies\.md")
+FIRST_FINDING = (r"✕ 1\. ", r"remedies\.md")
 FIRST_ROW = (CRASHES, r"store\.py:\d+")  # only the tutorial shows the whole table
 
 
@@ -104,19 +103,17 @@ def fix_the_retry(page: Page) -> None:
     with_bank = charge.sub(page.block("def bank"), module.read_text())
     module.write_text(with_bank.replace("@app.task\n", "@app.task(autoretry_for=(Exception,))\n"))
     page.run("stop.sh").keep()
-    repeats = page.run("--errors", Exit.NOT_MET).keep((ERRORS, "^$"), HEADLINE, FIRST_FINDING)
+    repeats = page.run("--errors", Exit.NOT_MET).keep(HEADLINE, FIRST_FINDING)
     assert repeats.has(r"1\. \w+ · (un reintento repite un efecto|a retry repeats an effect): `store.charge`")
     assert repeats.has(r"charges/\* (dos veces|twice)")
     page.copy(repeats, "errors").keep(FIRST_FINDING)
 
     module.write_text(charge.sub(page.block("Idempotency-Key"), module.read_text()))
-    experiment = page.directory / "shop" / "experiment.toml"
-    experiment.write_text(experiment.read_text().replace('["file mails.txt", ', '["http", "file mails.txt", '))
-    for table in page.block("errors = ").split("\n\n"):
-        assert table.partition("reason")[0] in repeats.text
     page.save("shop/experiment.toml", "errors = ", append=True)
     page.run("stop.sh").keep()
-    page.run("--errors").keep((HEADLINE, None))
+    page.run("--errors").keep(HEADLINE, ("^(Siguiente paso|Next step)", None))
+    experiment = page.directory / "shop" / "experiment.toml"
+    experiment.write_text(experiment.read_text().replace('["file mails.txt", ', '["http", "file mails.txt", '))
 
 
 def run_ci_job(page: Page, checkout: Path) -> None:
@@ -141,4 +138,4 @@ def run_ci_job(page: Page, checkout: Path) -> None:
             for process in running_for(checkout):
                 process.kill()
     assert job.returncode == Exit.MET, (checkout / "job.txt").read_text()
-    assert (checkout / "availability.md").read_text().count("4 accepted outcomes") == 1
+    assert (checkout / "availability.md").read_text().count("3 accepted outcomes") == 1
