@@ -12,6 +12,7 @@ They are in the journal's folder, and count only under the opt-in and the lease 
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from celery_accounting.event import _StrEnum
@@ -20,6 +21,7 @@ FAULT = "fault"  # these two name files, as the steps of a pause do
 RERUN = "rerun"
 HEADER = "X-Celery-Accounting-Fault"
 MAX_ATTEMPTS = 25  # a permanent fault ends after this many runs, or this many attempts in one run
+MAX_HURRIED = MAX_ATTEMPTS + 5  # the retries of one request that are brought forward
 
 
 class Fault(_StrEnum):
@@ -39,6 +41,7 @@ class FaultRequest(NamedTuple):
     occurrence: int  # its position among that site's operations in one run, from 1
     fault: Fault
     is_permanent: bool  # after the first failure, every attempt at that site fails too
+    polling_tasks: Sequence[str] = ()  # they retry to wait for something, so only a failed run of theirs is hurried
 
 
 class FaultEventKind(_StrEnum):

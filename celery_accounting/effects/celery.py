@@ -8,7 +8,7 @@ from functools import partial
 from inspect import unwrap
 from typing import Any
 
-from celery_accounting.effects import cuts, files, sessions
+from celery_accounting.effects import cuts, files, lineage, sessions
 from celery_accounting.effects.modules import add_package, get_package
 from celery_accounting.effects.patching import watch_before, watch_call, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
@@ -131,6 +131,7 @@ def _describe_publication(_producer: Any, body: Any = None, *args: Any, **option
     if origin.is_background:
         return None
 
+    lineage.adopt_task(str(message["id"]))
     arguments = body if is_protocol_2 else (body.get("args"), body.get("kwargs"))
     if isinstance(arguments, (list, tuple)):
         arguments = arguments[:2]  # args and kwargs, without the canvas that follows them

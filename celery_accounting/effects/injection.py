@@ -22,8 +22,8 @@ from celery_accounting.faults import FAULT, MAX_ATTEMPTS, Fault, FaultEvent, Fau
 _SAFE_FLAGS = getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_BINARY", 0)
 APPEND_FLAGS = os.O_WRONLY | os.O_APPEND | os.O_CREAT | _SAFE_FLAGS
 _MAX_REQUEST = 65_536  # bytes
-_FIELD_TYPES = (str, str, str, int, str, bool)  # of a stored `FaultRequest`
-_FAILED_RUN = "failed"  # the markers: one for each run in which an attempt failed
+_FIELD_TYPES = (str, str, str, int, str, bool, list)  # of a stored `FaultRequest`
+FAILED_RUN = "failed"  # the markers: one for each run in which an attempt failed
 _EXHAUSTED = "exhausted"  # a permanent fault has reached its limit
 DESCENDANT = "descendant"  # one for each task that descends from the request's
 
@@ -125,10 +125,10 @@ class Injection:
 
     def _claim_attempt(self) -> bool:
         if not self._active.request.is_permanent:
-            return self._active.claim_slot(_FAILED_RUN, 1)
+            return self._active.claim_slot(FAILED_RUN, 1)
         if self._tally.failures >= MAX_ATTEMPTS or self._active.has_marker(_EXHAUSTED):
             return False
-        if self._tally.failures or self._active.claim_slot(_FAILED_RUN, MAX_ATTEMPTS):
+        if self._tally.failures or self._active.claim_slot(FAILED_RUN, MAX_ATTEMPTS):
             return True
         self._active.add_marker(_EXHAUSTED)
         return False
@@ -146,7 +146,7 @@ def find_injection(active: ActiveFault, run: Run, site: str, process: str, numbe
     if not tally:
         return None
     is_named_operation = run.task == request.task and next(tally.occurrences) == request.occurrence
-    if is_named_operation or active.has_marker(_FAILED_RUN, 0):
+    if is_named_operation or active.has_marker(FAILED_RUN, 0):
         return Injection(active, tally, process, number)
     return None
 

@@ -9,13 +9,12 @@ from datetime import datetime
 from inspect import BoundArguments, signature
 from typing import Any
 
-from celery_accounting.effects.injection import DESCENDANT
+from celery_accounting.effects.injection import DESCENDANT, FAILED_RUN, ActiveFault, marked_request
 from celery_accounting.effects.patching import wrap
 from celery_accounting.effects.recorder import RECORDER, guard
 from celery_accounting.effects.runs import Run, current_run
-from celery_accounting.faults import MAX_ATTEMPTS, FaultEventKind
+from celery_accounting.faults import MAX_HURRIED, FaultEventKind
 
-MAX_HURRIED = MAX_ATTEMPTS + 5  # retries for each request
 _HURRIED = "hurried"  # the markers: one for each retry that was brought forward
 _ENDING = "ending"  # a run has published such a retry, and has not ended yet
 _MAX_ENDING = 10.0  # seconds that a retry waits for that run
@@ -30,6 +29,13 @@ def watch_application(module: Any) -> None:
 def watch_tracer(module: Any) -> None:
     wrap(module, "send_prerun", _send_prerun)
     wrap(module, "send_postrun", _send_postrun)
+
+
+def adopt_task(task_id: str) -> None:
+    """Follow a task that is being published, if the proof's own web request is publishing it."""
+    tally = marked_request.get()
+    if tally and (active := RECORDER.read_fault()) and active.request.token == tally.token:
+        active.add_marker(DESCENDANT, task_id)
 
 
 def _send_prerun(send: Callable[..., Any], /, **signal: Any) -> Any:
@@ -81,8 +87,7 @@ def _hurry_retry(
 ) -> BoundArguments | None:
     """Return the arguments of `send_task` without their delay, if a covered task is publishing itself again."""
     active = RECORDER.read_fault()
-    is_builtin = run.name.startswith("celery.")  # `chord_unlock` polls by retrying
-    if not active or is_builtin or not active.covers(run.task):
+    if not active or not active.covers(run.task) or _is_waiting(run, active):
         return None
     call = signature(send_task).bind(*args, **kwargs)
     if call.arguments.get("name") != run.name:
@@ -95,6 +100,17 @@ def _hurry_retry(
     active.log(FaultEventKind.HURRIED, RECORDER.process, seconds=delay)
     call.arguments.update(countdown=None, eta=None)
     return call
+
+
+def _is_waiting(run: Run, active: ActiveFault) -> bool:
+    """Return whether a run's retry needs its delay, because it waits for something other than the fault's end."""
+    request = active.request
+    tally = run.fault_tallies.get(request.token)
+    if tally and tally.failures:
+        return False
+    is_polling = run.name in request.polling_tasks or run.name.startswith("celery.")  # such as `chord_unlock`
+    precedes_fault = bool(request.site) and not active.has_marker(FAILED_RUN, 0)
+    return is_polling or precedes_fault
 
 
 def _compute_delay(countdown: float | None, eta: datetime | str | None) -> float | None:

@@ -176,8 +176,13 @@ class Operation(NamedTuple):
     effects: Sequence[Effect]  # at the start, at least the first intended effect; at the end, all that happened
     task: str = ""  # the id of the running task; empty outside a task, as in a web request
     name: str = ""  # that task's name
-    run: str = ""  # tells the runs of one task id apart
+    run: str = ""  # tells the runs of one task id apart; outside a task, the token of a marked web request
     uncommitted: Effect | None = None  # for a publication, the first write of a transaction that is still open
+
+    @property
+    def is_marked(self) -> bool:
+        """Whether it belongs to the web request that `diagnose --errors` makes fail."""
+        return bool(self.run) and not self.task
 
 
 def compose(operation: Operation, *, is_version_2_wanted: bool = False) -> bytes:

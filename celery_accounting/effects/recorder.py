@@ -19,7 +19,14 @@ from typing import Any, NamedTuple, TypeVar
 from celery_accounting import faults, pause
 from celery_accounting.effects import loaded_files
 from celery_accounting.effects.digests import Digests
-from celery_accounting.effects.injection import APPEND_FLAGS, ActiveFault, Injection, find_injection, read_fault
+from celery_accounting.effects.injection import (
+    APPEND_FLAGS,
+    ActiveFault,
+    Injection,
+    find_injection,
+    marked_request,
+    read_fault,
+)
 from celery_accounting.effects.origin import Origin, find_origin
 from celery_accounting.effects.record import SUFFIX, Action, Effect, EffectKind, Operation, compose
 from celery_accounting.effects.runs import OUTSIDE_TASKS, RUNS, Run, current_run
@@ -232,7 +239,9 @@ class Recorder:
     ) -> None:
         """Append one record to the file."""
         now = time.time_ns() // 1000
-        operation = Operation(self.process, number, now, has_ended, effects, run.task, run.name, run.id, uncommitted)
+        tally = marked_request.get()
+        run_id = tally.token if tally and not run.task else run.id
+        operation = Operation(self.process, number, now, has_ended, effects, run.task, run.name, run_id, uncommitted)
         lease = self.read_digests().lease
         is_version_2_wanted = lease.startswith(pause.ROWS_PREFIX.encode())
         if is_version_2_wanted or uncommitted:

@@ -173,11 +173,11 @@ class Bench:
     def read_effects(self, task):
         return [effect for one in self.read() if one.task == task and one.has_ended for effect in one.effects]
 
-    def request_fault(self, task, site, fault="refused", *, occurrence=1, is_permanent=False):
+    def request_fault(self, task, site, fault="refused", *, occurrence=1, is_permanent=False, polling_tasks=()):
         """Ask for a fault in place of any earlier one, and return its token."""
         for path in self.journal.glob("pause-fault.*"):
             path.unlink(missing_ok=True)
-        request = faults.FaultRequest(uuid.uuid4().hex, task, site, occurrence, fault, is_permanent)
+        request = faults.FaultRequest(uuid.uuid4().hex, task, site, occurrence, fault, is_permanent, polling_tasks)
         pause.get_path(self.journal, faults.FAULT, "request").write_text(json.dumps(request._asdict()))
         return request.token
 

@@ -9,7 +9,7 @@ import pytest
 import requests
 
 from celery_accounting import faults, pause
-from celery_accounting.effects.lineage import MAX_HURRIED
+from celery_accounting.faults import MAX_HURRIED
 from tests.support import accounted
 from tests.support.effects_bench import open_bench
 from tests.support.rabbitmq import rabbitmq
@@ -129,6 +129,13 @@ def test_reminders_and_the_retries_of_other_tasks_keep_their_delay(bench, task):
     send(bench, "remind", task_id=task).get(60)
     wait_until(lambda: count_events(bench, other, "received") == 2, 60)
     assert (list_kinds(bench), len(bench.calls)) == ([], 1)
+
+
+def test_a_task_that_polls_is_hurried_only_after_an_injected_error(bench, task):
+    bench.request_fault(task, record_effect(bench, "charge").site, polling_tasks=["charge"])
+    start(bench, "charge", path="/status/500", task_id=task)
+    wait_until(lambda: count_events(bench, task, "retried") == 2, 60)
+    assert list_kinds(bench) == ["injected", "hurried", "passed"]
 
 
 def test_an_endless_retry_is_hurried_only_so_often(bench, task):
@@ -286,3 +293,4 @@ def test_a_web_fault_hits_only_the_request_with_its_token(web, way):
 
     assert sorted(path for _method, path in web.calls) == ["/beside", "/later", "/wrong"]
     assert list_kinds(web) == ["marked", "injected"]
+    assert [record.run for record in list_ends() if record.is_marked] == [token]
