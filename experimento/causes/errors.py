@@ -33,6 +33,14 @@ TASK_PER_EFFECT = Advice(
     ),
     N_("Más tareas y mensajes, o una marca por efecto. Si lo que falla es la marca, el efecto aún se repite."),
 )
+SKIP_SECOND_MESSAGE = Advice(
+    "skip_second_message",
+    N_(
+        "La tarea se publicó dos veces, como hace el propio Celery si se pierde la respuesta del broker. Reclame el "
+        "trabajo de forma atómica antes de hacerlo, o acepte la repetición con `[[accept]]` (docs/es/remedies.md)."
+    ),
+    N_("Una marca por trabajo. Si la tarea falla tras reclamarlo, debe liberarlo."),
+)
 SURFACE_ERROR = Advice(
     "surface_error",
     N_(
@@ -61,8 +69,8 @@ MARK_LAST = Advice(
 RETRY_SAFELY = Advice(
     "retry_safely",
     N_(
-        "Haga idempotente lo que ya ocurrió, por ejemplo con una cabecera `Idempotency-Key`, y añada este error a "
-        "`autoretry_for`. O deshágalo en `on_failure` (docs/es/remedies.md)."
+        "Añada este error a `autoretry_for`, y haga que el reintento no repita lo ya hecho: una tarea por efecto, o "
+        "una clave de idempotencia. O deshaga lo hecho en `on_failure` (docs/es/remedies.md)."
     ),
     N_("Sin idempotencia, el reintento cambia el trabajo a medias por un efecto doble."),
 )
@@ -79,7 +87,7 @@ RETRY_REPEATS = Cause(
     "retry_repeats",
     N_("un reintento repite un efecto"),
     _RETRYING,
-    [KEEP_KEY, NARROW_RETRY, TASK_PER_EFFECT, UNIQUE_KEY],
+    [KEEP_KEY, NARROW_RETRY, TASK_PER_EFFECT, SKIP_SECOND_MESSAGE, UNIQUE_KEY],
     Trial.TASK_ERROR,
     evidence={"error_injected": N_("Se hizo fallar `{where}` ({kind} `{target}`).")},
 )
@@ -98,6 +106,6 @@ ERROR_HALF_DONE = Cause(
     "error_half_done",
     N_("un solo error deja el trabajo a medias"),
     _RETRYING,
-    [RETRY_SAFELY, DEFER_TO_OUTBOX, ONE_TRANSACTION, PUBLISH_ON_COMMIT],
+    [RETRY_SAFELY, RELEASE_ON_FAILURE, DEFER_TO_OUTBOX, ONE_TRANSACTION, PUBLISH_ON_COMMIT],
     Trial.TASK_ERROR,
 )

@@ -8,6 +8,9 @@
 4. `actors` and `sharing` select the request's own effects, by the `patterns` of its usual work.
 5. `effects`, `comparison` and `rows` find what differs, and `outcome` and `explanation` judge the request.
 
+For `--errors`, an `injector` takes the crasher's place and makes one effect fail. `handling` sets the effects of error
+handlers apart, and `error_outcome` judges the request.
+
 If the workers cannot be paused, `under_load` kills them during a load instead.
 
 Glossary (`celery_accounting.effects` defines effect, operation, item and unseen):

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from celery_accounting.effects.record import EffectKind, Operation
 from celery_accounting.event import Event, Kind
 from experimento.proof.probe import Probe
-from experimento.proof.recording import RELAY, WEB
+from experimento.proof.recording import RELAY, WEB, list_effects
 
 
 class Party(Enum):
@@ -97,12 +97,17 @@ class Actors:
         end = probe.operations_before_crash if was_killed else probe.operations_before_response
         counts = Counter[str]()
         has_other_request = False
+        marked = [operation for operation in probe.operations if operation.is_marked]
+        marked_sites = {effect.site for effect in list_effects(marked)}
         for position, operation in enumerate(probe.operations):
             sites = [effect.site for effect in operation.effects]
+            if operation.is_marked:
+                self._web_parties[position] = Party.OWN
+                continue
             if operation.task or not any(site in self._web.counts for site in sites):
                 continue
             is_after_kill = was_killed and position >= end
-            is_surplus = is_after_kill or counts[sites[0]] >= self._web.counts[sites[0]]
+            is_surplus = is_after_kill or sites[0] in marked_sites or counts[sites[0]] >= self._web.counts[sites[0]]
             if is_surplus and sites[0] in self._web.early_sites[:1]:
                 has_other_request = True
             is_extra_early_effect = is_surplus and position < end and sites[0] in self._web.early_sites

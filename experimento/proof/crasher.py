@@ -150,7 +150,7 @@ class Crasher(ABC):
         elif request := self._follower.follow_missed(probe, miss):
             tries.uncrashed.append(request)
             if request.is_harmed:
-                tries.why = _("la petición falló antes de la caída: {why}", why=request.describe_failure())
+                tries.why = _describe_early_failure(point, request.describe_failure())
                 return
         if not isinstance(miss, Unrecorded):
             tries.misses += 1
@@ -175,7 +175,8 @@ class Crasher(ABC):
         Return None if the crash has to be repeated, to tell whether it made the application refuse requests.
         """
         judge = self._follower.judge
-        if not (judge and row.was_made):
+        has_recovered = row.error is not None and row.outcome is CrashOutcome.ONCE
+        if has_recovered or not (judge and row.was_made):
             return row
         has_left_work = has_missing(row.effects)
         is_between_effects = row.point.step is CrashStep.EFFECT
@@ -202,3 +203,9 @@ class Crasher(ABC):
         for request in failed:
             self._follower.uncrashed.dismiss_similar(request)
         return blame_later_failure(replace(row, leftovers=()), failed[-1].describe_failure())
+
+
+def _describe_early_failure(point: CrashPoint, why: str) -> str:
+    if point.fault:
+        return _("la petición falló antes del error provocado: {why}", why=why)
+    return _("la petición falló antes de la caída: {why}", why=why)

@@ -9,13 +9,13 @@ from typing import TypeVar
 
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
 from celery_accounting.event import Event, Kind
-from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState, is_final_failure
+from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState, is_final, is_final_failure
 from experimento.journal.worker_records import read_beats
 from experimento.proof.actors import Actors
 from experimento.proof.baselines import Baseline, count_started, learn_web_habits
 from experimento.proof.comparison import Reference
-from experimento.proof.content import list_changed_fields
 from experimento.proof.gaps import GapFinder
+from experimento.proof.handling import Compare
 from experimento.proof.outcome import NO_CRASH, Crash
 from experimento.proof.patterns import Patterns
 from experimento.proof.points import Deviation, Doubt, EffectDifference, RequestEffect
@@ -108,10 +108,20 @@ class EffectJudge:
         tasks = self._identify_actors(probe, with_relayed=True).tasks if failures else {}
         return [event for event in failures if event.task in tasks]
 
-    def is_usual(self, owned: OwnedEffect) -> bool:
-        """Return whether the requests without a fault have an effect, and store the same constants with it."""
-        usual = [recording.select_site(owned.site) for recording in self._reference.recordings]
-        return any(usual) and not list_changed_fields(usual, [owned.effect])
+    @property
+    def baselines(self) -> Sequence[Recording]:
+        return self._reference.recordings
+
+    def list_polling_tasks(self) -> list[str]:
+        """Return the names of the tasks that publish themselves again even without an error."""
+        effects = [owned for recording in self.baselines for owned in recording.effects]
+        return sorted(
+            {owner for owner, effect in effects if (effect.kind, effect.target) == (EffectKind.PUBLISH, owner)}
+        )
+
+    @property
+    def usual_request(self) -> Probe:
+        return self._baseline.probe
 
     def list_hanging_calls(self) -> list[RequestEffect]:
         """Return the calls without a timeout, in tasks without a time limit."""
@@ -132,13 +142,21 @@ class EffectJudge:
 
         `with_relayed` includes every new task that is named like one of the request's, since a relay may publish it.
         """
+        recording, compare = self.prepare_comparison(probe, crash, with_relayed=with_relayed)
+        return compare(recording)
+
+    def prepare_comparison(self, probe: Probe, crash: Crash, *, with_relayed: bool) -> tuple[Recording, Compare]:
+        """Return what a request has done, and a function that compares that, or a part of it, with the baselines."""
         actors = self._identify_actors(probe, with_relayed=with_relayed)
         share = self._find_share(probe, actors)
-        recording = self._make_recording(probe, actors, share)
         disrupted = self._find_disrupted(probe, crash, actors.tasks) | share.taken_over
-        differences = self._reference.compare(recording, disrupted=disrupted)
-        differences = [_explain_if_shared(difference, share) for difference in differences]
-        return [replace(difference, task=self._name_owner(difference.task)) for difference in differences]
+
+        def compare(recording: Recording) -> list[EffectDifference]:
+            differences = self._reference.compare(recording, disrupted=disrupted)
+            differences = [_explain_if_shared(difference, share) for difference in differences]
+            return [replace(difference, task=self._name_owner(difference.task)) for difference in differences]
+
+        return self._make_recording(probe, actors, share), compare
 
     def _find_disrupted(self, probe: Probe, crash: Crash, tasks: Collection[str]) -> set[str]:
         """Return the owners of effects whose code ran more often than usual, or was interrupted."""
@@ -208,6 +226,16 @@ class EffectJudge:
                 return False
         return True
 
+    def wait_for_copies(self, probe: Probe) -> None:
+        """Wait until each published message has ended. The journal has only one of those that kombu sent again."""
+
+        def have_all_ended() -> bool:
+            published = Counter(effect.target for effect in list_publications(probe.operations))
+            ended = Counter(event.name for event in probe.new_events if is_final(event) or event.kind == Kind.RETRIED)
+            return set(published - ended).isdisjoint(self._recorded_task_names)
+
+        probe.wait(have_all_ended)
+
     def has_swept(self, probe: Probe) -> bool:
         """Return whether a periodic task or another process has done to some row what the request's tasks do."""
         beats = self._list_beats()
@@ -215,7 +243,7 @@ class EffectJudge:
         return any(
             effect.site not in self._web_sites and self._patterns.is_progress(effect)
             for operation in probe.operations
-            if operation.task in periodic or operation.name not in self._usual_runs
+            if operation.task in periodic or not (operation.name in self._usual_runs or operation.is_marked)
             for effect in operation.effects
         )
 
@@ -226,7 +254,8 @@ class EffectJudge:
         first_tasks = {event.task for event in events if event.kind == Kind.RECEIVED and event.parent not in ids}
         published_by_web = [
             effect
-            for effect in list_publications(select_outside_tasks(probe.operations))
+            for operation in select_outside_tasks(probe.operations)
+            for effect in list_publications([operation])[:1]  # kombu's repeats have the same id
             if effect.target in self._recorded_task_names and effect.site in self._web_sites
         ]
         return len(first_tasks) > len(published_by_web)

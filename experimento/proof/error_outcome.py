@@ -1,11 +1,12 @@
 """Judge a request after one of its effects was made to fail. After an error, a missing effect is often right."""
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import cast
+from typing import Self, cast
 
-from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_accounting.faults import MAX_ATTEMPTS, Fault
+from celery_accounting.effects.record import Effect, EffectKind
+from celery_accounting.faults import MAX_ATTEMPTS, MAX_HURRIED, Fault, FaultEvent, FaultEventKind
 from experimento.account.outcomes import Outcome
 from experimento.causes import errors
 from experimento.causes.effects import ONE_TRANSACTION, UNIQUE_KEY
@@ -13,9 +14,9 @@ from experimento.causes.findings import Finding
 from experimento.causes.model import Advice, Fact
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.proof.explanation import describe_differences, make_finding
+from experimento.proof.handling import Remains, may_undo
 from experimento.proof.points import CrashOutcome, CrashPoint, Deviation, EffectDifference, ErrorOutcome, NextEffect
 from experimento.proof.recording import OwnedEffect, Recording
-from experimento.proof.row_history import RequestRows
 
 _LOSSES = {
     ErrorOutcome.SWALLOWED: errors.ERROR_SWALLOWED,
@@ -36,71 +37,119 @@ class ErrorEvidence:
     """What the task or the view did after the error."""
 
     point: CrashPoint
-    differences: Sequence[EffectDifference] = ()
+    remains: Remains
     failure: str = ""  # empty if it reported success
     attempts: int = 1  # those that were made to fail
-    has_passed: bool = False  # a later attempt at the failed line was let through
-    was_retried: bool = False  # the task ran more than once
+    was_retried: bool = False  # the failed line or its task ran again
     skipped_wait: float = 0.0
-    left: Sequence[OwnedEffect] = ()  # its usual effects that happened, and were not undone
-    handling: Sequence[Effect] = ()  # its lasting effects that no request without an error has
+    is_endless: bool = False  # it was still retrying when the proof stopped failing it, or stopped hurrying it
     is_stuck: bool = False  # running it again did not finish the work
 
+    @classmethod
+    def from_log(cls, point: CrashPoint, remains: Remains, log: Sequence[FaultEvent], failure: str) -> Self:
+        counts = Counter(event.kind for event in log)
+        has_outlasted_fault = counts[FaultEventKind.INJECTED] >= MAX_ATTEMPTS and counts[FaultEventKind.PASSED] > 0
+        return cls(
+            point,
+            remains,
+            failure,
+            attempts=counts[FaultEventKind.INJECTED],
+            was_retried=remains.has_started_over
+            or bool(counts[FaultEventKind.PASSED] or counts[FaultEventKind.HURRIED]),
+            skipped_wait=sum(event.seconds for event in log),
+            is_endless=not failure and (has_outlasted_fault or counts[FaultEventKind.HURRIED] >= MAX_HURRIED),
+        )
+
     def select(self, *deviations: Deviation) -> list[EffectDifference]:
-        return [difference for difference in self.differences if difference.deviation in deviations]
+        return [difference for difference in self.remains.differences if difference.deviation in deviations]
+
+    @property
+    def missing(self) -> list[EffectDifference]:
+        """The missing effects, without the release of a lock that expires by itself."""
+        keys = {_get_key(lock) for lock in self.expiring_locks}
+        missing = self.select(Deviation.MISSING)
+        return [effect for effect in missing if effect.kind is not EffectKind.REDIS or _get_key(effect) not in keys]
 
     @property
     def own_missing(self) -> list[EffectDifference]:
         """The missing effects of its own code, without the next steps of a canvas."""
-        return [effect for effect in self.select(Deviation.MISSING) if effect.task == self.point.task and effect.where]
+        return [effect for effect in self.missing if effect.task == self.point.task and effect.where]
 
     @property
-    def has_record(self) -> bool:
-        return any(effect.kind.is_store for effect in self.handling)
+    def expiring_locks(self) -> list[Effect]:
+        return [effect for _owner, effect in self.remains.locks if effect.expiry]
+
+    @property
+    def left(self) -> list[OwnedEffect]:
+        """What stays of its work. No code can release a lock that it does not know it has, so an expiry is enough."""
+        failed = cast("NextEffect", self.point.effect)
+        unknown_locks = [lock for lock in self.expiring_locks if lock.site == failed.site]
+        return [owned for owned in self.remains.left if owned.effect not in unknown_locks]
+
+    @property
+    def has_outrun_expiry(self) -> bool:
+        """Whether a hurried retry may have met a key that would have expired during its real delay."""
+        expiries = [effect.expiry for _owner, effect in self.remains.left if effect.expiry]
+        has_failed_again = self.attempts > 1  # so the key did not keep the retry from its work
+        is_outrun = any(expiry <= self.skipped_wait for expiry in expiries)
+        return is_outrun and not has_failed_again and bool(self.select(Deviation.MISSING))
 
     @property
     def may_be_stuck(self) -> bool:
-        has_state = any(owned.effect.kind.is_store for owned in self.left)
-        return bool(self.failure and self.own_missing) and has_state and not self.select(Deviation.REPEATED)
+        """Whether it gave up and left something that may turn another run away. `failed` does so on purpose."""
+        if not self.own_missing or not (self.failure or self.remains.records):
+            return False
+        if self.failure and not self.remains.is_marked_failed:
+            return any(effect.kind.is_store for _owner, effect in self.left)
+        return any(lock in self.left for lock in self.remains.locks)
 
 
 def judge_error(evidence: ErrorEvidence) -> ErrorOutcome:
     """Return the first outcome that fits."""
-    if evidence.select(Deviation.REPEATED):
-        return ErrorOutcome.REPEATED
-    if evidence.select(Deviation.UNSEEN):
+    return ErrorOutcome.REPEATED if evidence.select(Deviation.REPEATED) else _judge_completion(evidence)
+
+
+def _judge_completion(evidence: ErrorEvidence) -> ErrorOutcome:
+    """Judge whether the work got done, whatever was repeated on the way."""
+    if evidence.has_outrun_expiry:
         return ErrorOutcome.UNDECIDED
+    outcome = _judge_seen_effects(evidence)
+    if outcome in _LOSSES:
+        return outcome
+    is_altered = outcome is ErrorOutcome.RECOVERED and evidence.select(Deviation.ALTERED, Deviation.UNEXPECTED)
+    return ErrorOutcome.UNDECIDED if is_altered or evidence.select(Deviation.UNSEEN) else outcome
+
+
+def _judge_seen_effects(evidence: ErrorEvidence) -> ErrorOutcome:
+    if evidence.is_stuck:
+        return ErrorOutcome.STUCK
+    if evidence.is_endless:
+        waits_for_itself = len(evidence.remains.locks) > len(evidence.expiring_locks)
+        return ErrorOutcome.STUCK if waits_for_itself and evidence.own_missing else ErrorOutcome.ENDLESS
     if evidence.failure:
-        return _judge_failure(evidence)
-    if evidence.select(Deviation.MISSING):
-        return _judge_false_success(evidence)
-    if evidence.select(Deviation.ALTERED):
-        return ErrorOutcome.UNDECIDED
-    is_endless = evidence.attempts >= MAX_ATTEMPTS and evidence.has_passed
-    return ErrorOutcome.ENDLESS if is_endless else ErrorOutcome.RECOVERED
+        return ErrorOutcome.GAVE_UP if evidence.point.is_permanent else _judge_failure(evidence)
+    return _judge_false_success(evidence) if evidence.missing else ErrorOutcome.RECOVERED
 
 
 def _judge_failure(evidence: ErrorEvidence) -> ErrorOutcome:
-    if evidence.is_stuck:
-        return ErrorOutcome.STUCK
-    if evidence.point.is_permanent:
-        return ErrorOutcome.GAVE_UP
-    if not (evidence.left and evidence.own_missing):
-        return ErrorOutcome.FAILED
-    if evidence.has_record:
-        return _judge_recorded_failure(evidence)
-    # Another call may have undone the work, as a refund does.
-    return ErrorOutcome.UNDECIDED if evidence.handling else ErrorOutcome.HALF_DONE
+    """Judge a visible failure after a single error."""
+    remains = evidence.remains
+    work = [owned for owned in evidence.left if not _is_covered_by_record(owned.effect, remains)]
+    has_only_leftovers = Recording(work).list_stray_files() is not None
+    if has_only_leftovers or not evidence.own_missing:
+        return ErrorOutcome.RECORDED if remains.records else ErrorOutcome.FAILED
+    return _judge_half_done(evidence)
 
 
 def _judge_false_success(evidence: ErrorEvidence) -> ErrorOutcome:
-    if evidence.has_record:
+    remains = evidence.remains
+    is_skipped = evidence.was_retried and bool(remains.left) and evidence.attempts == 1
+    if is_skipped and not remains.is_marked_failed:
+        return ErrorOutcome.SKIPPED
+    if remains.records:
         return _judge_recorded_failure(evidence)
-    would_have_expired = any(0 < owned.effect.expiry <= evidence.skipped_wait for owned in evidence.left)
-    if evidence.handling or would_have_expired:
-        return ErrorOutcome.UNDECIDED
-    is_skipped = evidence.was_retried and bool(evidence.left) and evidence.attempts == 1
-    return ErrorOutcome.SKIPPED if is_skipped else ErrorOutcome.SWALLOWED
+    # A handler's call may be an alert, or another way to do the work.
+    return ErrorOutcome.UNDECIDED if remains.calls else ErrorOutcome.SWALLOWED
 
 
 def _judge_recorded_failure(evidence: ErrorEvidence) -> ErrorOutcome:
@@ -108,61 +157,74 @@ def _judge_recorded_failure(evidence: ErrorEvidence) -> ErrorOutcome:
     ends_with_call = bool(evidence.left) and evidence.left[-1].effect.kind is EffectKind.HTTP
     lacks_write = any(effect.kind.is_store for effect in evidence.own_missing)
     is_half_done = ends_with_call and lacks_write and not evidence.point.is_permanent
-    return ErrorOutcome.HALF_DONE if is_half_done else ErrorOutcome.RECORDED
+    return _judge_half_done(evidence) if is_half_done else ErrorOutcome.RECORDED
 
 
-def select_lasting(effects: Sequence[OwnedEffect]) -> list[OwnedEffect]:
-    """Return the effects that nothing later undid or replaced, without caches and timestamps."""
-    lasting_sites = set()
-    for row in RequestRows(effects, unread=()).histories:
-        if row.addition and row.removal:
-            continue
-        lasting_sites |= {row.added_by, row.removed_by}
-        for column, writes in list(row.writes.items()):
-            if writes and writes[-1].value and not row.is_restored(column):
-                lasting_sites.add(writes[-1].site)
-    last_actions = {effect.item: effect.action for _owner, effect in effects}
-    written_items = {effect.item for _owner, effect in effects if effect.action is not Action.REMOVE}
+def _judge_half_done(evidence: ErrorEvidence) -> ErrorOutcome:
+    handling = [*evidence.remains.calls, *evidence.remains.records]
+    may_be_undone = any(may_undo(call, effect) for call in handling for _owner, effect in evidence.left)
+    has_unseen_handler = any(not call.kind.is_seen for call in handling)
+    return ErrorOutcome.UNDECIDED if may_be_undone or has_unseen_handler else ErrorOutcome.HALF_DONE
 
-    def is_lasting(owned: OwnedEffect) -> bool:
-        effect = owned.effect
-        if effect.changes is not None:
-            return bool(effect.unread) or owned.site in lasting_sites
-        return not (effect.item in written_items and last_actions[effect.item] is Action.REMOVE)
 
-    return [owned for owned in effects if Recording([owned]).has_changes and is_lasting(owned)]
+def _is_covered_by_record(effect: Effect, remains: Remains) -> bool:
+    """Return whether a write went only to rows that now say that the work failed."""
+    failed_rows = {change.row for record in remains.records for change in record.changes or ()}
+    rows = {change.row for change in effect.changes or ()}
+    return bool(rows) and rows <= failed_rows
+
+
+def _get_key(effect: Effect | EffectDifference) -> str:
+    return effect.target.partition(" ")[2]
+
+
+def select_shown_effects(evidence: ErrorEvidence) -> list[EffectDifference]:
+    """Return the differences that explain an outcome. Doubts stay beside a repeat, which may be accepted."""
+    completion = _judge_completion(evidence)
+    if completion is ErrorOutcome.UNDECIDED:
+        return list(evidence.remains.differences)
+    repeats = evidence.select(Deviation.REPEATED)
+    if repeats and completion not in _LOSSES:
+        return repeats
+    return [*repeats, *evidence.missing]
 
 
 def choose_row_outcome(outcome: ErrorOutcome) -> CrashOutcome:
     return _ROW_OUTCOMES.get(outcome, CrashOutcome.NOTED)
 
 
-def explain_error(outcome: ErrorOutcome, evidence: ErrorEvidence) -> Iterator[Finding]:
-    """Yield the findings of a harmful outcome."""
+def explain_error(evidence: ErrorEvidence) -> Iterator[Finding]:
+    """Yield a finding for each repeat, and one for the work that stayed undone."""
     point = evidence.point
     failed = cast("NextEffect", point.effect)
     injected = Fact.of("error_injected", where=failed.where, kind=failed.kind.value, target=failed.target)
     for repeat in evidence.select(Deviation.REPEATED):
-        is_own_retry = point.fault is Fault.ANSWER_LOST and repeat.where == failed.where
-        remedy = _advise_on_retry(repeat.kind, is_own_retry=is_own_retry)
+        remedy = _advise_on_repeat(repeat, point)
         case = errors.RETRY_REPEATS.blame(injected, *describe_differences([repeat]), remedy=remedy)
         yield make_finding(repeat.task, case, Outcome.EFFECT_TWICE)
+    outcome = _judge_completion(evidence)
     if cause := _LOSSES.get(outcome):
-        is_split_view = outcome is ErrorOutcome.HALF_DONE and point.trial.hits_web
-        remedy = _advise_on_view(failed, evidence) if is_split_view else cause.remedies[0]
-        case = cause.blame(injected, *describe_differences(evidence.select(Deviation.MISSING)), remedy=remedy)
+        remedy = _advise_on_half_done(failed, evidence) if outcome is ErrorOutcome.HALF_DONE else cause.remedies[0]
+        case = cause.blame(injected, *describe_differences(evidence.missing), remedy=remedy)
         yield make_finding(point.task, case, Outcome.LOST)
 
 
-def _advise_on_retry(kind: EffectKind, *, is_own_retry: bool) -> Advice:
-    if kind is EffectKind.HTTP:
+def _advise_on_repeat(repeat: EffectDifference, point: CrashPoint) -> Advice:
+    if repeat.kind is EffectKind.HTTP:
         return errors.KEEP_KEY
-    if kind is EffectKind.SQL:
+    if repeat.kind is EffectKind.SQL:
         return UNIQUE_KEY
+    if repeat.task != point.task:
+        return errors.SKIP_SECOND_MESSAGE
+    is_own_retry = point.fault is Fault.ANSWER_LOST and repeat.where == cast("NextEffect", point.effect).where
     return errors.NARROW_RETRY if is_own_retry else errors.TASK_PER_EFFECT
 
 
-def _advise_on_view(failed: NextEffect, evidence: ErrorEvidence) -> Advice:
+def _advise_on_half_done(failed: NextEffect, evidence: ErrorEvidence) -> Advice:
     if failed.follows_early_publication:
         return PUBLISH_ON_COMMIT
-    return ONE_TRANSACTION if evidence.own_missing[0].kind is EffectKind.SQL else errors.DEFER_TO_OUTBOX
+    if not evidence.point.trial.hits_web:
+        has_only_locks = all(owned in evidence.remains.locks for owned in evidence.left)
+        return errors.RELEASE_ON_FAILURE if has_only_locks else errors.RETRY_SAFELY
+    kinds = {evidence.own_missing[0].kind, evidence.left[-1].effect.kind}
+    return ONE_TRANSACTION if kinds == {EffectKind.SQL} else errors.DEFER_TO_OUTBOX

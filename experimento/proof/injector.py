@@ -3,8 +3,7 @@
 from dataclasses import replace
 from typing import cast
 
-from celery_accounting.effects.record import EffectKind
-from celery_accounting.faults import Fault, FaultEvent, FaultEventKind
+from celery_accounting.faults import MAX_ATTEMPTS, Fault, FaultEvent, FaultEventKind
 from comun.i18n.language import _
 from experimento.causes.findings import to_document
 from experimento.causes.model import Fact
@@ -15,12 +14,13 @@ from experimento.proof.error_outcome import (
     choose_row_outcome,
     explain_error,
     judge_error,
-    select_lasting,
+    select_shown_effects,
 )
+from experimento.proof.handling import UsualWork, list_effects_after_error
 from experimento.proof.outcome import Crash
-from experimento.proof.points import CrashPoint, CrashRow, ErrorOutcome, ErrorResult, NextEffect
+from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, ErrorOutcome, ErrorResult, NextEffect
 from experimento.proof.probe import Probe
-from experimento.proof.recording import WEB
+from experimento.proof.recording import WEB, Site
 from experimento.proof.sending import Missed
 
 
@@ -48,45 +48,55 @@ class ErrorInjector(Crasher):
         where = cast("NextEffect", point.effect).where
         raise NotInjectable(Fact.of("uninjectable", lines=f"`{where}`"))
 
+    def _request_fault(self, task: str, point: CrashPoint) -> str:
+        return self._control.request_fault(task, point, self._judge.list_polling_tasks())
+
     def _collect_evidence(self, point: CrashPoint, probe: Probe, log: list[FaultEvent], failure: str) -> ErrorEvidence:
-        crash = Crash(point, has_begun=True)
-        if self._follower.has_relay or self._judge.has_sweeper:
-            self._judge.wait_for_relay(probe, crash)
-            self._judge.wait_for_tasks(probe)
-        owner = WEB if point.trial.hits_web else point.task
-        recording = self._judge.build_recording(probe, with_relayed=True)
-        lasting = select_lasting([owned for owned in recording.effects if owned.owner == owner])
-        retry = (EffectKind.PUBLISH, point.task)
-        work = [owned for owned in lasting if (owned.effect.kind, owned.effect.target) != retry]
-        has_passed = any(event.kind is FaultEventKind.PASSED for event in log)
-        if has_passed:
+        """Return what a request has done so far about its error."""
+        failed = Site(WEB if point.trial.hits_web else point.task, cast("NextEffect", point.effect).site)
+        recording, compare = self._judge.prepare_comparison(probe, Crash(point, has_begun=True), with_relayed=True)
+        after_error = list_effects_after_error(probe.operations, log)
+        remains = UsualWork(self._judge.baselines, failed).find_remains(recording, after_error, compare)
+        if any(event.kind is FaultEventKind.PASSED for event in log):
             self._retried.add(point)
-        return ErrorEvidence(
-            point,
-            self._judge.compare(probe, crash, with_relayed=True),
-            failure,
-            attempts=sum(event.kind is FaultEventKind.INJECTED for event in log),
-            has_passed=has_passed,
-            was_retried=len(work) < len(lasting),
-            skipped_wait=sum(event.seconds for event in log),
-            left=[owned for owned in work if self._judge.is_usual(owned)],
-            handling=[owned.effect for owned in work if not self._judge.is_usual(owned)],
-        )
+        return ErrorEvidence.from_log(point, remains, log, failure)
+
+    def _wait_for_relay(self, probe: Probe, evidence: ErrorEvidence) -> None:
+        """Give a known relay or sweeper time to do what is missing, if there is anything for it to find."""
+        is_view = evidence.point.trial.hits_web
+        has_stored = bool(evidence.left or evidence.remains.records)
+        may_be_relayed = self._follower.has_relay and has_stored and (is_view or not evidence.own_missing)
+        may_be_swept = self._judge.has_sweeper and (has_stored or not is_view)
+        if evidence.missing and (may_be_relayed or may_be_swept):
+            self._judge.wait_for_relay(probe, Crash(evidence.point, has_begun=True))
+            self._judge.wait_for_tasks(probe)
 
     def _make_row(self, evidence: ErrorEvidence, probe: Probe, *, rerun_at: float = 0.0) -> CrashRow:
         outcome = judge_error(evidence)
         is_decided = outcome is not ErrorOutcome.UNDECIDED
-        left = self._judge.describe_effects(evidence.left) if evidence.own_missing else []
+        effects = select_shown_effects(evidence)
+        left = self._judge.describe_effects(evidence.remains.left) if evidence.own_missing else []
+        attempts = max(evidence.attempts, MAX_ATTEMPTS) if evidence.is_endless else evidence.attempts
         return CrashRow(
             evidence.point,
             choose_row_outcome(outcome),
             probe.id,
-            is_counted=is_decided,
-            why="" if is_decided else _("los efectos no muestran si el código resolvió el error"),
-            diagnoses=tuple(map(to_document, explain_error(outcome, evidence))),
-            effects=tuple(effect for effect in evidence.differences if effect.deviation.is_harm or not is_decided),
+            is_counted=is_decided and all(effect.deviation.is_harm for effect in effects),
+            why="" if is_decided else _explain_doubt(evidence),
+            diagnoses=tuple(map(to_document, explain_error(evidence))),
+            effects=tuple(effects),
             is_compared=True,
-            error=ErrorResult(
-                outcome, evidence.attempts, evidence.skipped_wait, evidence.failure, tuple(left), rerun_at
-            ),
+            error=ErrorResult(outcome, attempts, evidence.skipped_wait, evidence.failure, tuple(left), rerun_at),
         )
+
+
+def make_unended_row(point: CrashPoint, probe: Probe) -> CrashRow:
+    return CrashRow(point, CrashOutcome.UNKNOWN, probe.id, why=_("alguna de sus tareas no terminó"), is_compared=True)
+
+
+def _explain_doubt(evidence: ErrorEvidence) -> str:
+    if evidence.has_outrun_expiry:
+        return _("el reintento adelantado encontró una clave de Redis que habría caducado durante su espera real")
+    if calls := evidence.remains.calls:
+        return _("no se sabe si {where} completa o deshace el trabajo", where=calls[0].where or calls[0].target)
+    return _("los efectos no muestran si el código resolvió el error")

@@ -86,7 +86,7 @@ class PauseControl:
         token = secrets.token_hex(8)  # a process counts the occurrences anew for each token
         self.request(pause.EFFECT, task=task, site=effect.site, occurrence=effect.occurrence, token=token)
 
-    def request_fault(self, task: str, point: CrashPoint) -> str:
+    def request_fault(self, task: str, point: CrashPoint, polling_tasks: list[str]) -> str:
         """Ask for a point's effect to fail, and return the token. Without an effect, retries are only hurried."""
         request = faults.FaultRequest(
             token=secrets.token_hex(8),
@@ -95,6 +95,7 @@ class PauseControl:
             occurrence=point.effect.occurrence if point.effect else 1,
             fault=point.fault or faults.Fault.REFUSED,
             is_permanent=point.is_permanent,
+            polling_tasks=polling_tasks,
         )
         self.request(faults.FAULT, **request._asdict())
         return request.token

@@ -75,12 +75,15 @@ def order_crashes(points: Sequence[CrashPoint]) -> list[CrashPoint]:
     """Sort crashes by kind, but postpone the ones that can damage data.
 
     Crashes between two effects follow the others, and the kinds marked `goes_last` come at the very end.
+    Among errors, those of Redis come last: one may leave a lock that every request needs.
     """
     trials = list(Trial)
-    return sorted(
-        points,
-        key=lambda point: (point.trial.spec.goes_last, point.step is CrashStep.EFFECT, trials.index(point.trial)),
-    )
+
+    def rank(point: CrashPoint) -> tuple[int, ...]:
+        may_leave_lock = bool(point.fault and point.effect and point.effect.kind is EffectKind.REDIS)
+        return point.trial.spec.goes_last, point.step is CrashStep.EFFECT, trials.index(point.trial), may_leave_lock
+
+    return sorted(points, key=rank)
 
 
 def _group_runs(events: Sequence[Event]) -> dict[str, list[Delivery]]:

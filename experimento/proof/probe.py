@@ -7,11 +7,13 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from celery_accounting import faults
 from celery_accounting.effects.record import Action, Effect, Operation
 from celery_accounting.event import CHORD_UNLOCK, Event, Kind
 from comun.i18n.language import _
 from comun.inputs.id_spelling import canonical
 from experimento.account.collect import AccountQuery, take_account
+from experimento.account.evidence import TaskState
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes.findings import diagnose
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
@@ -104,6 +106,12 @@ class Probe:
         self._changed_at = self._answered_at
         self._find_journal_id()
         self._select_events()
+
+    def send_marked(self, token: str) -> Reply:
+        """Send the request for a fault of the web server. It is not tracked, since an error's response has no id."""
+        reply = self.send_untracked({faults.HEADER: token})
+        self._answered_at = time.monotonic()
+        return reply
 
     def send_untracked(self, headers: Mapping[str, str] | None = None) -> Reply:
         """Send the request and wait for its response, without reading any journal. Any thread may call this."""
@@ -361,6 +369,10 @@ class Probe:
         Raises ConfigurationError or StoreUnavailable.
         """
         return bool(self._take_snapshot(NO_CRASH).effects)
+
+    def has_stored_failure(self, crash: Crash) -> bool:
+        """Return whether the result backend says that a crash's task has failed."""
+        return self._take_snapshot(crash).state is TaskState.FAILED
 
     def _take_snapshot(self, crash: Crash) -> Aftermath:
         """Return the present evidence about the request and its siblings."""

@@ -12,6 +12,7 @@ from experimento.system.refusal_reason import RefusalKind, RefusalReason, read_r
 from experimento.system.session import SetupFailed
 from experimento.workload.client import fetch_one_answer
 
+_REDIRECTS = range(300, 400)
 _GATEWAY_ERRORS = (502, 503, 504)  # a proxy's answers while its server starts
 
 
@@ -73,12 +74,17 @@ class Reply:
             return self._record.outcome is RequestOutcome.ACCEPTED
         return is_accepting(self._record.code, self._tables.request)
 
-    @property
-    def failure(self) -> str:
-        """The error that the client got; empty after a success."""
-        if self.looks_successful:
+    def describe_failure(self, usual: "Reply") -> str:
+        """Return the error that the client got; "" after a success. A form may show its error with status 200."""
+        has_new_error = self._shows_error() and not usual._shows_error()
+        is_form_again = self._record.code == HTTPStatus.OK and usual._record.code in _REDIRECTS
+        if self.looks_successful and not (has_new_error or is_form_again):
             return ""
         return f"HTTP {self._record.code}" if self._record.code else self._record.reason or self._record.outcome.value
+
+    def _shows_error(self) -> bool:
+        reason = self._read_reason()
+        return reason is not None and reason.shows_error
 
     def read_id(self) -> str:
         """Return the id of an accepted request. Raises Unreachable, Refused or LockedOut."""

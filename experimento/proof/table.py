@@ -2,8 +2,10 @@
 
 import json
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
+from itertools import groupby
 
 import click
 
@@ -13,11 +15,13 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
+from experimento.journal.worker_records import read_beats
 from experimento.output.terminal import GrowingLine, echo
 from experimento.processes.instance import Instance, list_workers
 from experimento.processes.restarter import Restarter
 from experimento.processes.services import find_services, has_pauses_enabled
 from experimento.proof.crasher import CrashContext, Crasher, NotInjectable
+from experimento.proof.effects import has_missing
 from experimento.proof.estimate import Forecast
 from experimento.proof.follower import CrashPlan, Follower
 from experimento.proof.kinds import load_crasher
@@ -47,6 +51,7 @@ class CrashTable:
         self._system = follower.system
         self._worker_start_seconds = 1.0  # a guess, until it is measured
         self._usual_row: CrashRow | None = None  # that of the request from which the crashes were planned
+        self._sharing_by_row: dict[int, tuple[bool, ...]] = {}  # what was known about shared work, by a row's position
 
     def fill(self) -> bool:
         """Plan and make the crashes. Return False if pauses cannot be used, so that only kills under load remain."""
@@ -73,7 +78,11 @@ class CrashTable:
         self._request.on_row()
 
     def _follow_and_crash(self) -> bool:
-        echo(_("Siguiendo una petición sin ninguna caída…"))
+        echo(
+            _("Siguiendo una petición sin ninguna caída…")
+            if self._request.with_crashes
+            else _("Siguiendo una petición normal…")
+        )
         plan = self._follower.follow_request()
         self._request.on_request()
         services = self._list_service_names()
@@ -146,7 +155,10 @@ class CrashTable:
 
     def _replan_with_effects(self, control: PauseControl) -> CrashPlan:
         """Record the request's effects, and return a plan that also has the crashes between them."""
-        echo(_("Registrando los efectos de unas peticiones sin ninguna caída…"))
+        if self._request.with_crashes:
+            echo(_("Registrando los efectos de unas peticiones sin ninguna caída…"))
+        else:
+            echo(_("Registrando los efectos de unas peticiones normales…"))
         plan = self._follower.record_effects(control.mark_request)
         self._request.on_request()
         return plan
@@ -176,6 +188,8 @@ class CrashTable:
         results.request_effects = judge.list_effects()
         if self._request.with_errors:
             results.hanging_calls = judge.list_hanging_calls()
+            if not web and not self._system.tables.put.task:
+                results.unexamined.append(Fact("no_web_errors"))
         if judge.has_guessed_sql:
             results.unexamined.append(Fact("no_rows"))
         if reason := self._explain_uncrashed_web(plan):
@@ -188,7 +202,7 @@ class CrashTable:
 
     def _explain_uncrashed_web(self, plan: CrashPlan) -> Fact | None:
         """Return why the plan has no crash of the web server; None if it has one, or the request is only a task."""
-        if any(point.trial.hits_web for point in plan.points):
+        if not self._request.with_crashes or any(point.trial is Trial.WEB_KILL for point in plan.points):
             return None
         if self._follower.web:
             return Fact.of("no_web_gap", name=self._follower.web)
@@ -208,39 +222,70 @@ class CrashTable:
         trials = {point.trial for point in points}
         crashers = {trial: load_crasher(trial)(context) for trial in trials}
 
-        sharing_by_row = {}  # what was known about shared work when each row was made, by its position
-        for number, point in enumerate(points, start=1):
-            sharing = self._get_known_sharing()
-            crasher = crashers[point.trial]
-            if introduction := crasher.introduce(point):
-                echo(introduction)
-            self._progress_line.add(f"[{number}/{len(points)}] {format_point(point)}:")
-            try:
-                row = self._make_crash(crasher, point)
-            except NotInjectable as exc:
-                self._progress_line.end(_("no puede fallar así"))
-                if exc.limit and exc.limit not in results.unexamined:
-                    results.unexamined.append(exc.limit)
-                continue
-            if follow_up := crasher.plan_follow_up(point):
-                points.insert(number, follow_up)  # the loop takes it next
-                results.points.insert(results.points.index(point) + 1, follow_up)
-            sharing_by_row[len(results.rows)] = sharing
-            results.rows.append(row)
-            self._report_row(row)
-
-            remaining = points[number:]
-            if remaining and row.breaks_later_requests:
-                results.notes.append(Fact("application_broken"))
-                return
-            forecast.update(remaining, results.rows)
-        outdated = [position for position, sharing in sharing_by_row.items() if sharing != self._get_known_sharing()]
+        for is_error, group in groupby(enumerate(points, start=1), lambda entry: bool(entry[1].fault)):
+            with self._watch_for_sweeper() if is_error else nullcontext():
+                for number, point in group:
+                    self._add_rows(crashers[point.trial], point, f"[{number}/{len(points)}]")
+                    remaining = points[number:]
+                    if remaining and results.rows[-1].breaks_later_requests:
+                        results.notes.append(Fact("application_broken"))
+                        return
+                    forecast.update(remaining, results.rows)
+        known_sharing = self._get_known_sharing()
+        outdated = [position for position, sharing in self._sharing_by_row.items() if sharing != known_sharing]
         if not results.rows[-1].breaks_later_requests:
             self._repeat_crashes([position for position in outdated if results.rows[position].effects], crashers)
         self._follower.check_lockout()
         if not any(row.breaks_later_requests for row in results.rows):
             for request in self._follower.uncrashed.list_doubtful():
                 self._settle_doubt(request, context)
+
+    def _add_rows(self, crasher: Crasher, point: CrashPoint, label: str) -> None:
+        """Make one crash, and then the further fault that its outcome may call for."""
+        results = self._results
+        sharing = self._get_known_sharing()
+        if introduction := crasher.introduce(point):
+            echo(introduction)
+        self._progress_line.add(f"{label} {format_point(point)}:")
+        try:
+            row = self._make_crash(crasher, point)
+        except NotInjectable as exc:
+            self._progress_line.end(_("no se puede provocar") if exc.limit else _("no hay respuesta que perder"))
+            results.points.remove(point)
+            if exc.limit and exc.limit not in results.unexamined:
+                results.unexamined.append(exc.limit)
+            return
+        self._sharing_by_row[len(results.rows)] = sharing
+        results.rows.append(row)
+        self._report_row(row)
+        follow_up = crasher.plan_follow_up(point)
+        if follow_up and not row.breaks_later_requests:
+            results.points.insert(results.points.index(point) + 1, follow_up)
+            self._add_rows(crasher, follow_up, label)
+
+    @contextmanager
+    def _watch_for_sweeper(self) -> Iterator[None]:
+        """Notice a process that finishes what the errors left, and that has nothing to do otherwise.
+
+        All the errors share one wait, which is skipped if the application has neither beat nor a further service.
+        """
+        follower = self._follower
+        judge = follower.judge
+        deadline = self._system.tables.require.deadline
+        with follower.make_probe() as observer:
+            yield
+            unfinished = [row for row in self._results.rows if row.error and has_missing(row.effects)]
+            if not judge or judge.has_sweeper or not unfinished or self._results.rows[-1].breaks_later_requests:
+                return
+
+            def has_acted() -> bool:
+                return judge.has_swept(observer) or (not follower.has_relay and judge.has_relayed(observer))
+
+            has_background = read_beats(self._system.journals) or set(self._list_service_names()) - {follower.web}
+            due_at = unfinished[-1].sent_at + unfinished[-1].seconds + deadline
+            if observer.wait(has_acted, due_at - time.time() if has_background else 0.0, is_relay=True):
+                judge.has_sweeper = True
+                observer.follow(due_at - time.time(), is_relay=True)  # let it finish the other requests too
 
     def _make_crash(self, crasher: Crasher, point: CrashPoint) -> CrashRow:
         try:
@@ -257,7 +302,7 @@ class CrashTable:
             return
         echo(
             _(
-                "Una petición salió mal tras esta caída; se repite para ver si fue la causa: {point}",
+                "Una petición salió mal tras este fallo; se repite para ver si fue la causa: {point}",
                 point=format_point(point),
             )
         )
@@ -285,12 +330,7 @@ class CrashTable:
         """Replace the rows that were judged before the proof knew that later tasks take work over."""
         if not positions:
             return
-        echo(
-            _(
-                "Otras tareas terminan el trabajo que deja una caída. "
-                "Repitiendo las caídas que se juzgaron sin esperarlas…"
-            )
-        )
+        echo(_("Otras tareas terminan el trabajo pendiente. Repitiendo los casos que se juzgaron sin esperarlas…"))
         rows = self._results.rows
         for number, position in enumerate(positions, start=1):
             point = rows[position].point

@@ -3,17 +3,17 @@
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 
 from celery_accounting import faults, pause
-from celery_accounting.event import Kind
-from comun.i18n.language import _
+from celery_accounting.event import IGNORED, Kind
+from celery_accounting.faults import FaultEventKind
 from comun.secrets import mask
-from experimento.proof.injector import ErrorInjector
-from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow
-from experimento.proof.probe import Probe
+from experimento.proof.injector import ErrorInjector, make_unended_row
+from experimento.proof.outcome import Crash
+from experimento.proof.points import CrashPoint, CrashRow
+from experimento.proof.probe import CONFIRMATION, Probe
 from experimento.proof.task_crasher import TaskHolder
-
-_QUIET = 0.3  # seconds to wait for a message that was published twice, and is in the journal once
 
 
 class TaskErrorInjector(ErrorInjector, TaskHolder):
@@ -21,42 +21,60 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
         try:
             task = self._pause_at_reservation(point, probe).task
             self._check_no_failure(probe)
-            token = self._control.request_fault(task, point)
+            token = self._request_fault(task, point)
             probe.mark_crash()
             self._control.release(pause.RESERVED)
-            row = self._follow_error(point, probe, task, token)
+            return self._follow_error(point, probe, task, token)
         finally:
             self._control.clear()
-        return lambda: row
 
-    def _follow_error(self, point: CrashPoint, probe: Probe, task: str, token: str) -> CrashRow:
-        unended = CrashRow(point, CrashOutcome.UNKNOWN, probe.id, why=_("alguna de sus tareas no terminó"))
-        if not _wait_for_rest(probe):
-            return unended
+    def _follow_error(self, point: CrashPoint, probe: Probe, task: str, token: str) -> Callable[[], CrashRow]:
+        if not self._wait_for_rest(probe, token):
+            return partial(make_unended_row, point, probe)
         log = self._control.read_fault_log(token)
         self._check_injected(point, log)
-        failures = [event for event in probe.trace.failures if event.name == point.task]
-        failure = mask(failures[-1].detail or failures[-1].kind) if failures else ""
-        evidence = self._collect_evidence(point, probe, log, failure)
-        if not evidence.may_be_stuck:
-            return self._make_row(evidence, probe)
+        collect_evidence = partial(self._collect_evidence, point, probe, log, _read_failure(point, probe, task))
+        self._wait_for_relay(probe, collect_evidence())
+        evidence = collect_evidence()
+        if evidence.is_endless or not evidence.may_be_stuck:
+            return lambda: self._make_row(collect_evidence(), probe)
 
         rerun_at = time.time()
         if not self._run_again(point, probe, task):
-            return unended
-        is_stuck = bool(self._collect_evidence(point, probe, log, failure).own_missing)
-        return self._make_row(replace(evidence, is_stuck=is_stuck), probe, rerun_at=rerun_at)
+            return partial(make_unended_row, point, probe)
+        evidence = replace(evidence, is_stuck=bool(collect_evidence().own_missing))
+        return partial(self._make_row, evidence, probe, rerun_at=rerun_at)
 
     def _run_again(self, point: CrashPoint, probe: Probe, task: str) -> bool:
         """Run a task once more without the fault, and return whether it ended."""
         starts = len(probe.trace.events(Kind.STARTED))
-        self._control.request_fault(task, replace(point, effect=None))
+        token = self._request_fault(task, replace(point, effect=None))
         self._control.request(faults.RERUN, task=task)
-        return probe.wait(lambda: len(probe.trace.events(Kind.STARTED)) > starts) and _wait_for_rest(probe)
+        has_started = probe.wait(lambda: len(probe.trace.events(Kind.STARTED)) > starts)
+        return has_started and self._wait_for_rest(probe, token)
+
+    def _wait_for_rest(self, probe: Probe, token: str) -> bool:
+        """Return whether the request's tasks ended, or retried more often than the agent hurries them."""
+
+        def is_endless() -> bool:
+            hurried = [event for event in self._control.read_fault_log(token) if event.kind is FaultEventKind.HURRIED]
+            return len(hurried) >= faults.MAX_HURRIED
+
+        if not probe.wait(lambda: probe.is_at_rest() or is_endless()):
+            return False
+        if is_endless():
+            probe.wait(probe.is_at_rest, CONFIRMATION)
+            return True
+        self._judge.wait_for_copies(probe)
+        return probe.wait(probe.is_at_rest)
 
 
-def _wait_for_rest(probe: Probe) -> bool:
-    return probe.wait(lambda: probe.silence > _QUIET and probe.is_at_rest())
+def _read_failure(point: CrashPoint, probe: Probe, task: str) -> str:
+    """Return a task's final exception, or the state of failure that it stored before raising `Ignore`; else ""."""
+    if failures := [event for event in probe.trace.failures if event.name == point.task]:
+        return mask(failures[-1].detail or failures[-1].kind)
+    is_ignored = any(event.task == task and event.detail == IGNORED for event in probe.trace.events(Kind.FINISHED))
+    return "FAILURE" if is_ignored and probe.has_stored_failure(Crash(point, task=task)) else ""
 
 
 CRASHER = TaskErrorInjector

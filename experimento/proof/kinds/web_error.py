@@ -2,15 +2,12 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import cast
 
-from celery_accounting import faults
-from celery_accounting.effects.record import EffectKind
 from comun.i18n.language import _
 from experimento.causes.model import Fact
 from experimento.proof.crasher import NotInjectable
-from experimento.proof.injector import ErrorInjector
-from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, NextEffect
+from experimento.proof.injector import ErrorInjector, make_unended_row
+from experimento.proof.points import CrashPoint, CrashRow
 from experimento.proof.probe import CONFIRMATION, Probe
 from experimento.proof.sending import Missed
 
@@ -20,17 +17,19 @@ class WebErrorInjector(ErrorInjector):
         return self._crash_with_retries(point, partial(self._fail_request, point))
 
     def _fail_request(self, point: CrashPoint, probe: Probe) -> Callable[[], CrashRow]:
-        token = self._control.request_fault("", point)
+        token = self._request_fault("", point)
 
         def has_reached_effect() -> bool:
             return any(event.number for event in self._control.read_fault_log(token))
 
         try:
-            reply = probe.send_untracked({faults.HEADER: token})
-            probe.wait(has_reached_effect, CONFIRMATION)  # the effect may follow the response
+            reply = probe.send_marked(token)
+            self._follower.wait_for_late_effects(probe)
+            probe.wait(has_reached_effect, CONFIRMATION)
             if not has_reached_effect():
                 probe.track(reply)
             probe.mark_crash()
+            self._judge.wait_for_copies(probe)
             have_tasks_ended = self._judge.wait_for_tasks(probe)
             log = self._control.read_fault_log(token)
         finally:
@@ -39,11 +38,13 @@ class WebErrorInjector(ErrorInjector):
             raise NotInjectable(Fact.of("unmarked_web", name=point.process))
         self._check_injected(point, log)
         if not have_tasks_ended:
-            return lambda: CrashRow(point, CrashOutcome.UNKNOWN, why=_("alguna de sus tareas no terminó"))
-        # A publication that kombu repeats looks like a second client's.
-        if cast("NextEffect", point.effect).kind is not EffectKind.PUBLISH and self._judge.is_crowded(probe):
+            return partial(make_unended_row, point, probe)
+        if self._judge.is_crowded(probe):
             raise Missed(_("el servidor web atendió a otro cliente a la vez"))
-        return lambda: self._make_row(self._collect_evidence(point, probe, log, reply.failure), probe)
+        failure = reply.describe_failure(self._judge.usual_request.reply or reply)
+        collect_evidence = partial(self._collect_evidence, point, probe, log, failure)
+        self._wait_for_relay(probe, collect_evidence())
+        return lambda: self._make_row(collect_evidence(), probe)
 
 
 CRASHER = WebErrorInjector

@@ -1,0 +1,188 @@
+"""The outcome of an injected error, for each usual way of handling one. A real worker records the effects."""
+
+import sqlite3
+import uuid
+from contextlib import closing
+from functools import partial
+
+import pytest
+
+from celery_accounting.faults import Fault
+from experimento.causes.trials import Trial
+from experimento.proof.comparison import Reference
+from experimento.proof.error_outcome import ErrorEvidence, explain_error, judge_error
+from experimento.proof.handling import UsualWork, list_effects_after_error
+from experimento.proof.points import CrashPoint, NextEffect
+from experimento.proof.recording import OwnedEffect, Recording, Site
+from experimento.proof.steps import CrashStep
+from tests.support.effects_bench import open_bench
+
+TASK = "execute"
+SETUP = """
+import smtplib, sqlite3, redis, requests
+from celery import current_task
+from contextlib import closing, suppress
+store = redis.Redis.from_url(REDIS, retry=None)
+
+def get_id():
+    return current_task.request.id
+
+def sql(statement, **values):
+    with closing(sqlite3.connect("shop.db", isolation_level=None)) as database:
+        return database.execute(statement, {"id": get_id(), **values}).rowcount
+
+def update(assignment, **values):
+    sql(f"UPDATE orders SET {assignment} WHERE id = :id", **values)
+
+def become(state):
+    update("state = :state", state=state)
+
+def log(text):
+    sql("INSERT INTO history (ref, text) VALUES (:id, :text)", text=text)
+
+def post(path="charges"):
+    requests.post(f"{URL}/{path}", json={"order": get_id()}).raise_for_status()
+
+def mail(subject="Thanks"):
+    with smtplib.SMTP(*SMTP) as server:
+        server.sendmail("shop@example.com", "ana@example.com", f"Subject: {subject}\\r\\n\\r\\n{get_id()}")
+
+def lock(**options):
+    return store.set(f"lock:{get_id()}", 1, nx=True, **options)
+
+def unlock():
+    store.delete(f"lock:{get_id()}")
+
+def retry(work):
+    for attempt in range(2):
+        try:
+            return work()
+        except Exception:
+            if attempt:
+                raise
+"""
+SCHEMA = """
+CREATE TABLE orders (id PRIMARY KEY, state DEFAULT 'new', receipt, points DEFAULT 0, attempts DEFAULT 0, failed_at);
+CREATE TABLE history (id INTEGER PRIMARY KEY, ref, text);
+"""
+
+
+@pytest.fixture(scope="module")
+def bench(tmp_path_factory):
+    with (
+        open_bench(tmp_path_factory.mktemp("errors")) as bench,
+        closing(sqlite3.connect(bench.folder / "shop.db", isolation_level=None)) as bench.database,
+    ):
+        bench.database.executescript(SCHEMA)
+        bench.start_worker("--concurrency=1")
+        yield bench
+
+
+def run_order(bench, module, task):
+    """Return the recording of one order's task, and its error."""
+    bench.database.execute("INSERT INTO orders (id) VALUES (?)", [task])
+    answer = bench.send(module, task_id=task).get(timeout=60, interval=0.01)
+    return Recording([OwnedEffect(TASK, effect) for effect in bench.read_effects(task)]), answer.get("error", "")
+
+
+def inject_error(bench, code, error):
+    """Run some code, whose lines `|` separates. `error` is like `retried 2 refused`: the second effect is refused."""
+    *options, position, fault = error.split()
+    body = "def work():\n" + "".join(f"    {line}\n" for line in code.split(" | "))
+    module = bench.write(body + ("retry(work)" if options else "work()"), SETUP)
+    baselines = [run_order(bench, module, uuid.uuid4().hex)[0] for _baseline in range(2)]
+    failed = baselines[0].effects[int(position) - 1].effect
+    task = uuid.uuid4().hex
+    bench.request_fault(task, failed.site, fault)
+    recording, failure = run_order(bench, module, task)
+
+    log = bench.read_fault_log()
+    assert log[0].kind == "injected"
+    compare = partial(Reference(baselines).compare, disrupted=[TASK])
+    after_error = list_effects_after_error(bench.read(), log)
+    remains = UsualWork(baselines, Site(TASK, failed.site)).find_remains(recording, after_error, compare)
+    effect = NextEffect(failed.kind, failed.target, failed.where, failed.site)
+    point = CrashPoint(TASK, CrashStep.EFFECT, Trial.TASK_ERROR, effect=effect, fault=Fault(fault))
+    return ErrorEvidence.from_log(point, remains, log, failure)
+
+
+PAY = "post() | become('paid')"
+PAY_OR_MARK = "try: post() | except OSError: return become('failed') | become('paid')"
+LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
+
+
+@pytest.mark.parametrize(
+    ("code", "error", "outcome"),
+    [
+        (PAY, "1 refused", "failed"),
+        (PAY, "1 answer_lost", "half_done"),
+        (PAY, "retried 1 unavailable", "recovered"),
+        (PAY, "retried 1 answer_lost", "repeated"),
+        (PAY, "retried 2 refused", "repeated"),
+        ("mail()", "1 answer_lost", "failed"),
+        ("with suppress(OSError): mail() | become('told')", "1 refused", "swallowed"),
+        ("with suppress(OSError): mail() | become('told')", "1 answer_lost", "recovered"),
+        # A handler that tries again from another line.
+        ("try: post() | except OSError: post()", "1 refused", "recovered"),
+        ("try: mail() | except OSError: mail()", "1 answer_lost", "repeated"),
+        # Records of the failure, in the places of the usual writes.
+        (PAY_OR_MARK, "1 refused", "recorded"),
+        (PAY_OR_MARK, "1 answer_lost", "half_done"),
+        (LOG_EITHER, "1 refused", "recorded"),
+        (LOG_EITHER, "retried 1 refused", "recovered"),
+        ("try: post() | except OSError: log('failed'); raise | log('sent')", "retried 1 refused", "recovered"),
+        ("try: mail() | except OSError: update('failed_at = CURRENT_TIMESTAMP')", "1 refused", "recorded"),
+        (
+            "become('busy') | try: post() | except OSError: become('failed'); raise | become('paid')",
+            "2 refused",
+            "recorded",
+        ),
+        # An empty column is no record, and neither is a clean-up.
+        (
+            "n = None | with suppress(OSError): post(); n = get_id() | update('state = 1, receipt = :n', n=n)",
+            "1 refused",
+            "swallowed",
+        ),
+        ("lock() | try: post() | except OSError: return unlock() | unlock()", "2 refused", "swallowed"),
+        # Only a counter of attempts may grow with them.
+        ("update('attempts = attempts + 1') | post()", "retried 2 refused", "recovered"),
+        ("update('points = points + 1') | post()", "retried 2 refused", "repeated"),
+        # Handlers that undo work.
+        (
+            "log('paid') | try: post() | except OSError: sql('DELETE FROM history WHERE ref = :id'); raise",
+            "retried 2 refused",
+            "recovered",
+        ),
+        ("become('paid') | try: post() | except OSError: become('new'); raise", "2 refused", "failed"),
+        ("become('paid') | try: post() | except OSError: become('new'); raise", "2 answer_lost", "half_done"),
+        ("post() | try: become('paid') | except Exception: post('refunds'); raise", "2 refused", "undecided"),
+        ("post() | try: become('paid') | except Exception: mail('Alert'); raise", "2 refused", "half_done"),
+        ("try: post() | except OSError: mail('Alert'); raise | mail()", "retried 1 refused", "recovered"),
+        # Locks.
+        ("if not lock(): return | post() | unlock()", "retried 2 refused", "skipped"),
+        ("lock(ex=60) | try: post() | finally: unlock()", "2 refused", "failed"),
+        ("lock(ex=60) | try: post() | finally: unlock()", "1 answer_lost", "failed"),
+        ("lock(ex=60) | try: post() | finally: unlock()", "3 refused", "failed"),
+    ],
+)
+def test_the_outcome_follows_what_the_code_left(bench, code, error, outcome):
+    assert judge_error(inject_error(bench, code, error)) == outcome
+
+
+@pytest.mark.parametrize(
+    ("handler", "may_be_stuck"),
+    [
+        ("raise", True),
+        ("return log('failed')", True),
+        ("become('failed'); raise", False),
+        ("become('new'); raise", False),
+    ],
+)
+def test_only_a_state_that_stays_calls_for_another_run(bench, handler, may_be_stuck):
+    code = f"become('busy') | try: post() | except OSError: {handler} | become('paid')"
+    assert inject_error(bench, code, "2 refused").may_be_stuck is may_be_stuck
+
+
+def test_a_repeat_does_not_hide_the_work_that_the_retry_skipped(bench):
+    evidence = inject_error(bench, "mail() | if not lock(): return | post() | unlock()", "retried 3 refused")
+    assert [finding.diagnosis.value for finding in explain_error(evidence)] == ["retry_repeats", "retry_skips"]
