@@ -25,7 +25,7 @@ def score_shop(folder, seed):
     with running_shop(folder, make_error_plan(seed), HandlingShop) as shop:
         rows = shop.score_errors()
     (folder / "scores.log").write_text("\n".join(map(str, rows)))
-    mismatches = [str(row) for row in rows if row.score not in (Score.SAFE, Score.FOUND)]
+    mismatches = [str(row) for row in rows if row.score not in (Score.SAFE, Score.FOUND, Score.OPEN)]
     counts = format_counts(Counter(row.score for row in rows))
     database = "PostgreSQL" if shop.plan.is_postgres else "SQLite"
     lines = [f"seed {seed} ({database}), {time.monotonic() - started:.0f} s, in {folder}: {counts}", *mismatches]

@@ -163,7 +163,7 @@ class Shop(CrashedApp):
         queries = [
             f"SELECT ref, '{ORDER}', 0, 1 FROM orders",  # noqa: S608
             *(f"SELECT ref, '{label}', 0, {label} FROM orders" for label in self.source.columns),  # noqa: S608
-            "SELECT ref, label, item, 1 FROM lines",
+            *(f"SELECT ref, label, item, 1 FROM {table}" for table in self.source.line_tables),  # noqa: S608
             "SELECT ref, label, item, 1 FROM receipts",
             "SELECT ref, label, 0, added FROM audit",
         ]

@@ -97,13 +97,15 @@ class ScoredRow:
     def score(self) -> Score:
         if self.row.is_undecided:
             return Score.UNDECIDED
-        if self.verdict in OPEN:
+        is_repeat = self.row.outcome is CrashOutcome.EFFECT_TWICE
+        if self.verdict is Verdict.RECORDED_PART and self.row.outcome is CrashOutcome.ONCE:
+            return Score.MISSED  # it is at least a note
+        if self.verdict in OPEN and not is_repeat:
             return Score.OPEN
         if self.row.outcome not in HARMFUL:
             return Score.MISSED if self.verdict in HARMS else Score.SAFE
         if self.verdict not in HARMS:
             return Score.FALSE
-        is_repeat = self.row.outcome is CrashOutcome.EFFECT_TWICE
         return Score.FOUND if is_repeat == (self.verdict is Verdict.REPEATED) else Score.MISNAMED
 
 

@@ -53,7 +53,13 @@ _ERRORS = {  # by the kind of effect; some catch only a part of its errors
     "file": ["OSError"],
     "publish": ["BrokerError"],
 }
-_SQL_ERRORS = {"django": "django.db", "sqlalchemy": "sqlalchemy.exc", "sqlite3": "sqlite3"}
+_MODELS = {
+    "django": "from django.db import OperationalError\n"
+    'class Failure(Entry):\n    class Meta:\n        db_table = "failures"',
+    "sqlalchemy": "from sqlalchemy.exc import OperationalError\n"
+    'class Failure(Entry, Model):\n    __tablename__ = "failures"',
+    "sqlite3": "from sqlite3 import OperationalError",
+}
 _SET_STATE = {  # each returns the number of rows
     "django": "Order.objects.filter(pk=ref, {0}__in={2}).update({0}={1})",
     "sqlalchemy": "db.execute(update(Order).where(Order.ref == ref, Order.{0}.in_({2})).values({0}={1})).rowcount",
@@ -133,6 +139,8 @@ def make_error_plan(seed: int) -> Plan:
 class HandlingSource(Source):
     """An application with retries, handlers, locks and states."""
 
+    line_tables = ("lines", "failures")
+
     def __init__(self, plan: Plan) -> None:
         self._chance = random.Random(f"handlers {plan.seed}")
         self.labels: dict[str, set[str]] = {}  # of the effects of each task, and of the view
@@ -141,7 +149,7 @@ class HandlingSource(Source):
     def render(self, **addresses: object) -> dict[str, str]:
         files = super().render(**addresses)
         files["shop/base.py"] += _HELPERS
-        files["shop/models.py"] += f"\nfrom {_SQL_ERRORS[self.plan.library]} import OperationalError\n"
+        files["shop/models.py"] += _MODELS[self.plan.library]
         files["shop/views.py"] += _LOG_VIEW_FAILURE[self.plan.framework]
         return files
 
@@ -174,7 +182,7 @@ class HandlingSource(Source):
                 elif exclusion == self._hold_state:
                     self._write_state(name, State.FAILED)
                 else:
-                    self._write_committed(self._spell("insert", FAILURE))
+                    self._write_failure()
         head = f'\n\n@app.task(name="shop.{name}", bind=True{options})\ndef {name}(self, ref):'
         with self._indent(head), self._connect():
             if name == "fulfil" and self.plan.handover is Handover.ONLY_PUBLISH:
@@ -215,6 +223,13 @@ class HandlingSource(Source):
         sources = (State.NEW.value, State.FAILED.value if is_claim else State.PROCESSING.value)
         statement = _SET_STATE[self.plan.library].format(f"{task}_state", state.value, sources)
         self._write_committed(f"{'is_mine = ' * is_claim}{statement}  # {state.name}")
+
+    def _write_failure(self) -> None:
+        """Record an error. One application in four does so in a table that also holds its work."""
+        statement = self._spell("insert", FAILURE)
+        if self.plan.seed % 4:
+            statement = statement.replace("Line", "Failure").replace("lines", "failures")
+        self._write_committed(statement)
 
     def _write_committed(self, statement: str) -> None:
         self._emit(statement + "\ndb.commit()" * (self.plan.library != "django"))
@@ -264,7 +279,7 @@ class HandlingSource(Source):
     def _write_handler(self, handler: Handler) -> None:
         self._reset_connection()
         if handler in (Handler.RECORD, Handler.RECORD_AND_RAISE):
-            self._write_committed(self._spell("insert", FAILURE))
+            self._write_failure()
         retry_options = self._chance.choice(["", ", countdown=30, max_retries=2"])
         endings = {
             Handler.RECORD_AND_RAISE: "raise",

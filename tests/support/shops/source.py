@@ -387,6 +387,8 @@ class Site:
 class Source:
     """The modules of an application, where its effects are, and what a whole request leaves behind."""
 
+    line_tables: tuple[str, ...] = ("lines",)  # those without a unique key
+
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
         self.modules: dict[str, str] = {}
@@ -603,7 +605,7 @@ def list_schema(source: Source) -> list[str]:
     return [
         function if is_postgres else "PRAGMA journal_mode = WAL",
         f"CREATE TABLE orders (ref text PRIMARY KEY, touched timestamp{columns})",
-        f"CREATE TABLE lines ({entry})",
+        *(f"CREATE TABLE {table} ({entry})" for table in source.line_tables),
         f"CREATE TABLE receipts ({entry}, UNIQUE (ref, label, item))",
         "CREATE TABLE outbox (ref text PRIMARY KEY, created double precision, sent integer DEFAULT 0)",
         "CREATE TABLE stock (label text PRIMARY KEY, n integer, ref text)",
