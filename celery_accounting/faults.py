@@ -52,6 +52,7 @@ class FaultEventKind(_StrEnum):
     PASSED = "passed"  # it let a later attempt at that site through: the fault was single, or had reached its limit
     UNSUPPORTED = "unsupported"  # this library cannot be made to fail in this way, so the operation went on
     HURRIED = "hurried"  # it brought a retry forward
+    HANDLER_FAILED = "handler_failed"  # the task ended because the code that handled the error raised another
 
 
 class FaultEvent(NamedTuple):
@@ -62,12 +63,13 @@ class FaultEvent(NamedTuple):
     process: str = ""  # with `number`, it identifies the operation in the file of effects
     number: int = 0
     seconds: float = 0.0  # the wait that a hurried retry skipped
+    where: str = ""  # the `file:line` at which a handler failed
 
 
 def parse_event(line: bytes) -> FaultEvent:
     """Parse a line of the log. Raises ValueError if it is damaged."""
     try:
-        token, kind, process, number, seconds = json.loads(line)
-        return FaultEvent(str(token), FaultEventKind(kind), str(process), int(number), float(seconds))
+        token, kind, process, number, seconds, where = json.loads(line)
+        return FaultEvent(str(token), FaultEventKind(kind), str(process), int(number), float(seconds), str(where))
     except (TypeError, OverflowError, RecursionError) as exc:
         raise ValueError(line[:100]) from exc

@@ -9,8 +9,9 @@ from datetime import datetime
 from inspect import BoundArguments, signature
 from typing import Any
 
+from celery_accounting.effects.handlers import locate_failed_handler
 from celery_accounting.effects.injection import DESCENDANT, FAILED_RUN, ActiveFault, marked_request
-from celery_accounting.effects.patching import wrap
+from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.recorder import RECORDER, guard
 from celery_accounting.effects.runs import Run, current_run
 from celery_accounting.faults import MAX_HURRIED, FaultEventKind
@@ -29,6 +30,7 @@ def watch_application(module: Any) -> None:
 def watch_tracer(module: Any) -> None:
     wrap(module, "send_prerun", _send_prerun)
     wrap(module, "send_postrun", _send_postrun)
+    watch_before(module.TraceInfo, "handle_failure", _log_failed_handler)
 
 
 def adopt_task(task_id: str) -> None:
@@ -73,6 +75,15 @@ def _join_lineage(task: Any) -> None:
 def _release_retry(task: Any) -> None:
     if active := RECORDER.read_fault():
         active.remove_marker(_ENDING, (str(task.request.id), task.name))
+
+
+def _log_failed_handler(_info: Any, task: Any, *_args: Any, **_kwargs: Any) -> None:
+    error = sys.exc_info()[1]
+    active = RECORDER.read_fault()
+    if not (error and active and active.request.task == task.request.id):
+        return
+    if where := locate_failed_handler(error, active.request.site):
+        active.log(FaultEventKind.HANDLER_FAILED, RECORDER.process, where=where)
 
 
 def _send_task(send_task: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

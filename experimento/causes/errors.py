@@ -52,10 +52,18 @@ SURFACE_ERROR = Advice(
 RELEASE_ON_FAILURE = Advice(
     "release_on_failure",
     N_(
-        "Libere el bloqueo o restaure el estado en `finally`, en `except` o en `on_failure`. Como eso también puede "
-        "fallar, deje que otra ejecución de la misma tarea retome el trabajo (docs/es/remedies.md)."
+        "Restaure el estado, o libere el bloqueo, en `finally`, `except` u `on_failure`. Como eso también puede "
+        "fallar, deje que otra ejecución retome el trabajo, y dé una caducidad a los bloqueos (docs/es/remedies.md)."
     ),
     N_("La siguiente ejecución repite lo ya hecho, así que debe ser idempotente."),
+)
+FIX_HANDLER = Advice(
+    "fix_handler",
+    N_(
+        "El código que trata el error lanza otro, y no termina. Corrija esa línea. Si escribe en una base de datos "
+        "cuya conexión se rompió, cierre antes esa conexión (docs/es/remedies.md)."
+    ),
+    N_("Si la base de datos sigue caída, solo un reintento o una tarea periódica puede corregir el estado."),
 )
 MARK_LAST = Advice(
     "mark_last",
@@ -99,13 +107,13 @@ STUCK_AFTER_ERROR = Cause(
     "stuck_after_error",
     N_("un error deja el trabajo atascado"),
     "userguide/tasks.html#handlers",
-    [RELEASE_ON_FAILURE],
+    [RELEASE_ON_FAILURE, FIX_HANDLER],
     Trial.TASK_ERROR,
 )
 ERROR_HALF_DONE = Cause(
     "error_half_done",
     N_("un solo error deja el trabajo a medias"),
     _RETRYING,
-    [RETRY_SAFELY, RELEASE_ON_FAILURE, DEFER_TO_OUTBOX, ONE_TRANSACTION, PUBLISH_ON_COMMIT],
+    [RETRY_SAFELY, RELEASE_ON_FAILURE, FIX_HANDLER, DEFER_TO_OUTBOX, ONE_TRANSACTION, PUBLISH_ON_COMMIT],
     Trial.TASK_ERROR,
 )

@@ -44,6 +44,7 @@ class ErrorEvidence:
     skipped_wait: float = 0.0
     is_endless: bool = False  # it was still retrying when the proof stopped failing it, or stopped hurrying it
     is_stuck: bool = False  # running it again did not finish the work
+    failed_handler: str = ""  # its `file:line`
 
     @classmethod
     def from_log(cls, point: CrashPoint, remains: Remains, log: Sequence[FaultEvent], failure: str) -> Self:
@@ -58,6 +59,7 @@ class ErrorEvidence:
             or bool(counts[FaultEventKind.PASSED] or counts[FaultEventKind.HURRIED]),
             skipped_wait=sum(event.seconds for event in log),
             is_endless=not failure and (has_outlasted_fault or counts[FaultEventKind.HURRIED] >= MAX_HURRIED),
+            failed_handler=next((event.where for event in log if event.where), ""),
         )
 
     def select(self, *deviations: Deviation) -> list[EffectDifference]:
@@ -205,6 +207,8 @@ def explain_error(evidence: ErrorEvidence) -> Iterator[Finding]:
     outcome = _judge_completion(evidence)
     if cause := _LOSSES.get(outcome):
         remedy = _advise_on_half_done(failed, evidence) if outcome is ErrorOutcome.HALF_DONE else cause.remedies[0]
+        if evidence.failed_handler:
+            remedy = errors.FIX_HANDLER
         case = cause.blame(injected, *describe_differences(evidence.missing), remedy=remedy)
         yield make_finding(point.task, case, Outcome.LOST)
 
@@ -212,10 +216,10 @@ def explain_error(evidence: ErrorEvidence) -> Iterator[Finding]:
 def _advise_on_repeat(repeat: EffectDifference, point: CrashPoint) -> Advice:
     if repeat.kind is EffectKind.HTTP:
         return errors.KEEP_KEY
-    if repeat.kind is EffectKind.SQL:
-        return UNIQUE_KEY
     if repeat.task != point.task:
         return errors.SKIP_SECOND_MESSAGE
+    if repeat.kind is EffectKind.SQL:
+        return UNIQUE_KEY
     is_own_retry = point.fault is Fault.ANSWER_LOST and repeat.where == cast("NextEffect", point.effect).where
     return errors.NARROW_RETRY if is_own_retry else errors.TASK_PER_EFFECT
 
@@ -224,7 +228,7 @@ def _advise_on_half_done(failed: NextEffect, evidence: ErrorEvidence) -> Advice:
     if failed.follows_early_publication:
         return PUBLISH_ON_COMMIT
     if not evidence.point.trial.hits_web:
-        has_only_locks = all(owned in evidence.remains.locks for owned in evidence.left)
-        return errors.RELEASE_ON_FAILURE if has_only_locks else errors.RETRY_SAFELY
+        has_sent_nothing = all(effect.kind.is_store for _owner, effect in evidence.left)
+        return errors.RELEASE_ON_FAILURE if evidence.remains.locks and has_sent_nothing else errors.RETRY_SAFELY
     kinds = {evidence.own_missing[0].kind, evidence.left[-1].effect.kind}
     return ONE_TRANSACTION if kinds == {EffectKind.SQL} else errors.DEFER_TO_OUTBOX

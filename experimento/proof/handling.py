@@ -75,6 +75,7 @@ class UsualWork:
         effects = [
             self._attribute(owned, is_after_error=_identify(owned.effect) in suspects) for owned in recording.effects
         ]
+        effects = _set_aside_failed_attempts(effects, self._failed.owner)
         own_effects = [owned for owned in effects if owned.owner in (self._failed.owner, _HANDLER)]
         handling = [owned for owned in own_effects if owned.owner == _HANDLER and not self._is_retry(owned.effect)]
         lasting = _find_lasting(own_effects)
@@ -169,6 +170,20 @@ class UsualWork:
         has_effects = any(other.owner == effect.target for other in recording.effects)
         was_idle = effect.target in self._owners and effect.target in recording.tasks and not has_effects
         return not (was_idle or self._is_retry(effect))
+
+
+def _set_aside_failed_attempts(effects: Sequence[OwnedEffect], owner: str) -> list[OwnedEffect]:
+    """Give the handler each row that it marked, if a retry added another in its place, as in a log of deliveries."""
+    rows = [row for row in RequestRows(effects, unread=()).histories if row.added_by and row.added_by.owner == owner]
+    last_rows = {(row.added_by, row.table): row for row in rows}
+    marked = {row.id for row in rows if not row.removal and any(site.owner == _HANDLER for site in row.sites)}
+    abandoned = marked - {row.id for row in last_rows.values()}
+
+    def is_abandoned(effect: Effect) -> bool:
+        changed_rows = {change.row for change in effect.changes or ()}
+        return bool(changed_rows) and changed_rows <= abandoned
+
+    return [owned._replace(owner=_HANDLER) if is_abandoned(owned.effect) else owned for owned in effects]
 
 
 def _find_lasting(effects: Sequence[OwnedEffect]) -> set[tuple[Site, str]]:

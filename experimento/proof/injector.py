@@ -86,7 +86,15 @@ class ErrorInjector(Crasher):
             diagnoses=tuple(map(to_document, explain_error(evidence))),
             effects=tuple(effects),
             is_compared=True,
-            error=ErrorResult(outcome, attempts, evidence.skipped_wait, evidence.failure, tuple(left), rerun_at),
+            error=ErrorResult(
+                outcome,
+                attempts,
+                evidence.skipped_wait,
+                evidence.failure,
+                tuple(left),
+                rerun_at,
+                evidence.failed_handler,
+            ),
         )
 
 

@@ -133,6 +133,7 @@ class ErrorResult:
     failure: str = ""  # the task's final exception, or the status of the view's error; empty after a success
     left: tuple[RequestEffect, ...] = ()  # what stays of unfinished work: a lock, a state, a charge
     rerun_at: float = 0.0  # when the proof ran the task again to see if it was stuck, in epoch seconds; 0 if never
+    failed_handler: str = ""  # the `file:line` at which the code that handled the error raised another
 
 
 @dataclass(frozen=True, slots=True)

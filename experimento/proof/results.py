@@ -42,6 +42,7 @@ class ProofResults:
     hanging_calls: Sequence[RequestEffect] = ()  # the calls with no timeout, in tasks with no time limit
     task_names: Collection[str] = ()  # all the request's tasks
     planned: frozenset[str] = frozenset()  # the names of the tasks that can be crashed
+    idle_tasks: Collection[str] = ()  # with errors alone, those that have no effect to fail
 
     def add_note_once(self, note: Fact) -> None:
         if note not in self.notes:
@@ -52,7 +53,7 @@ class ProofResults:
         if not (self.rows and self.points):  # without a table, another note says why
             return self.notes
         crashed = {row.point.task for row in self.rows if row.was_made}
-        unplanned = set(self.task_names) - self.planned
+        unplanned = set(self.task_names).difference(self.planned, self.idle_tasks)
         return [
             *self.notes,
             *_make_task_notes("not_crashed", self.planned - crashed),

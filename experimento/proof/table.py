@@ -171,13 +171,14 @@ class CrashTable:
         if not plan.points:
             results.notes.append(Fact("request_failed"))
             return
-        plan = plan._replace(points=[point for point in plan.points if self._is_wanted(point)])
-        results.planned = plan.task_names
+        wanted = plan._replace(points=[point for point in plan.points if self._is_wanted(point)])
+        results.planned = wanted.task_names
+        results.idle_tasks = {point.task for point in plan.points if point.process} - wanted.task_names
         web = self._follower.web
-        if web in self._request.tasks and web not in plan.task_names:
+        if web in self._request.tasks and web not in wanted.task_names:
             message = _("«{name}» no tiene dos efectos entre los que provocar una caída.", name=web)
             raise click.BadParameter(message, param_hint="--task")
-        results.points = _select_points(plan.points, self._request.tasks)
+        results.points = [point for point in _select_points(plan.points, self._request.tasks) if self._is_wanted(point)]
         results.task_names = self._follower.task_names
 
         judge = self._follower.judge
@@ -251,7 +252,6 @@ class CrashTable:
             row = self._make_crash(crasher, point)
         except NotInjectable as exc:
             self._progress_line.end(_("no se puede provocar") if exc.limit else _("no hay respuesta que perder"))
-            results.points.remove(point)
             if exc.limit and exc.limit not in results.unexamined:
                 results.unexamined.append(exc.limit)
             return

@@ -133,14 +133,23 @@ def test_shared_work_without_rows_is_undecided_rather_than_wrong(mailroom):
 
 @pytest.mark.elsewhere
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize(("shape", "counts"), [("own", {0, 1}), ("own retry", {0, 1, 2, 4})])
+@pytest.mark.parametrize(
+    ("shape", "counts"),
+    [
+        ("own idle", {0, 1}),
+        ("own retry", {0, 1, 2, 4}),
+        pytest.param("own sweep", {0, 1, 2}, marks=pytest.mark.slow),
+        pytest.param("personal", {0, 1, 2}, marks=pytest.mark.slow),
+    ],
+)
 def test_each_injected_error_reports_the_mails_that_the_server_received(mailroom, shape, counts):
     mailroom.start(shape)
     argv = mailroom.make_command("diagnose", "--errors")
     done = forks.run(argv, cwd=mailroom.folder, env=mailroom.environment, timeout=380)
 
     rows = mailroom.read_report().error_rows
-    assert [count_reported_mails(row) for row in rows] == [mailroom.count_mails(row) for row in rows]
+    assert [count_reported_mails(row) for row in rows] == [mailroom.count_mails(row) for row in rows], done.stdout
+    assert not mailroom.read_report().is_partial
     assert {mailroom.count_mails(row) for row in rows} == counts
     assert not any(row.is_undecided for row in rows)
     assert done.returncode == 1

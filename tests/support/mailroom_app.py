@@ -48,6 +48,8 @@ def enqueue():
     else:
         execute("INSERT INTO mails (ref, recipient, created) VALUES (?, ?, ?)", ref, recipient, time.time())
     arguments = [ref] if "argument" in SHAPE or "own" in SHAPE else []
+    if "idle" in SHAPE:
+        idle.delay()
     return {"id": deliver.delay(*arguments).id}
 
 
@@ -82,3 +84,8 @@ def report():
     """Use the same table and mail server, without doing any request's work."""
     execute("UPDATE mails SET reports = reports + 1")
     send("report", "boss@example.com", "Report")
+
+
+@app.task(name="idle")
+def idle():
+    """Have no effect."""

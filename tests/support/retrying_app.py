@@ -67,3 +67,17 @@ def remind(url):
 @app.task(name="bounded", time_limit=600)
 def bounded(url):
     post(url)
+
+
+@app.task(name="handle", bind=True, max_retries=0)
+def handle(self, url, way="raise"):
+    try:
+        post(url)
+    except OSError as exc:
+        if way == "inspect":
+            return exc.code  # only an error with a response has one
+        if way == "translate":
+            raise ValueError(url)  # noqa: B904 - as applications do
+        if way == "retry":
+            self.retry()
+        raise

@@ -48,9 +48,11 @@ class _Relay(socketserver.BaseRequestHandler):
                 peers[source].sendall(chunk)
 
     def _cut(self, upstream, request, fault):
-        if fault == "answer_lost":
+        if fault != "refused":
             upstream.sendall(request)
             upstream.recv(65_536)
+        if fault == "silence":
+            self.request.recv(1)  # until the client gives up
         for peer in (upstream, self.request):  # closing with unread data would send a reset instead
             peer.shutdown(socket.SHUT_WR)
             while peer.recv(65_536):

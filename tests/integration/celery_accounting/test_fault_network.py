@@ -3,17 +3,15 @@
 import errno
 import json
 import os
-import select
-import socket
-import socketserver
-import threading
+import re
 import uuid
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
 import pytest
 
 from tests.support import tls
 from tests.support.effects_bench import open_bench
+from tests.support.store_faults import cutting_proxy
 
 SETUP = """
 import asyncio, http.client, json, os, pathlib, smtplib, socket, ssl, urllib.request
@@ -96,32 +94,10 @@ def read_log(bench):
 
 @contextmanager
 def cut_answer(target, request_end, *, is_silent=False):
-    """Yield the port of a TCP proxy that drops the answer to `request_end`, and then hangs up or stays silent.
-
-    The suite's own proxy cannot let a request pass and hold only its answer.
-    """
-
-    class Relay(socketserver.BaseRequestHandler):
-        def handle(self):
-            sent = b""
-            with socket.create_connection(target) as server, suppress(OSError):
-                while data := (source := select.select([self.request, server], (), ())[0][0]).recv(65_536):
-                    if source is self.request:
-                        sent += data
-                        server.sendall(data)
-                    elif not sent.lower().endswith(request_end):
-                        self.request.sendall(data)
-                    else:
-                        if is_silent:
-                            self.request.recv(1)  # until the client gives up
-                        return
-
-    with socketserver.TCPServer(("127.0.0.1", 0), Relay) as proxy:
-        threading.Thread(target=proxy.serve_forever, args=(0.01,), daemon=True).start()
-        try:
-            yield proxy.server_address[1]
-        finally:
-            proxy.shutdown()
+    """Yield the port of a proxy that drops the answer to `request_end`, and then hangs up or stays silent."""
+    with cutting_proxy(target[1]) as proxy:
+        proxy.arm(b"(?i)" + re.escape(request_end) + rb"\Z", "silence" if is_silent else "answer_lost")
+        yield proxy.port
 
 
 @contextmanager

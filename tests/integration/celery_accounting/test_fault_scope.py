@@ -138,6 +138,18 @@ def test_a_task_that_polls_is_hurried_only_after_an_injected_error(bench, task):
     assert list_kinds(bench) == ["injected", "hurried", "passed"]
 
 
+@pytest.mark.parametrize(
+    ("way", "statements"), [("inspect", ["return exc.code"]), ("raise", []), ("translate", []), ("retry", [])]
+)
+def test_only_a_handler_that_fails_by_accident_is_located(bench, task, way, statements):
+    bench.request_fault(task, record_effect(bench, "handle").site)
+    start(bench, "handle", way, task_id=task)
+    wait_until(lambda: count_events(bench, task, "failed"), 60)
+    source = (accounted.ROOT / "tests/support/retrying_app.py").read_text().splitlines()
+    lines = [int(event.where.rpartition(":")[2]) for event in bench.read_fault_log() if event.where]
+    assert [source[line - 1].partition("#")[0].strip() for line in lines] == statements
+
+
 def test_an_endless_retry_is_hurried_only_so_often(bench, task):
     bench.request_fault(task, "")
     start(bench, "charge", path="/status/500", task_id=task)

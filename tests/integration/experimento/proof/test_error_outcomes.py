@@ -108,6 +108,7 @@ def inject_error(bench, code, error):
 
 PAY = "post() | become('paid')"
 PAY_OR_MARK = "try: post() | except OSError: return become('failed') | become('paid')"
+LOG_ATTEMPT = "log('pending') | try: post() | except OSError: sql('UPDATE history SET text = 0 WHERE ref = :id'); raise"
 LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
 
 
@@ -137,6 +138,8 @@ LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
             "2 refused",
             "recorded",
         ),
+        (LOG_ATTEMPT, "retried 2 unavailable", "recovered"),
+        ("log('pending') | post()", "retried 2 unavailable", "repeated"),
         # An empty column is no record, and neither is a clean-up.
         (
             "n = None | with suppress(OSError): post(); n = get_id() | update('state = 1, receipt = :n', n=n)",
