@@ -272,7 +272,12 @@ class EffectJudge:
     def _find_share(self, probe: Probe, actors: Actors) -> Share:
         """Return a request's share of what a probe has read, and learn from it how the application shares work."""
         acts = [
-            Act(actors.identify(position), effect, position >= probe.operations_before_crash)
+            Act(
+                actors.identify(position),
+                effect,
+                position >= probe.operations_before_crash,
+                operation.run in probe.failed_runs,
+            )
             for position, operation in enumerate(probe.operations)
             if operation.has_ended
             for effect in operation.effects

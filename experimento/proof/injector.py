@@ -54,6 +54,8 @@ class ErrorInjector(Crasher):
     def _collect_evidence(self, point: CrashPoint, probe: Probe, log: list[FaultEvent], failure: str) -> ErrorEvidence:
         """Return what a request has done so far about its error."""
         failed = Site(WEB if point.trial.hits_web else point.task, cast("NextEffect", point.effect).site)
+        attempts = {(event.process, event.number) for event in log if event.kind is FaultEventKind.INJECTED}
+        probe.failed_runs = {record.run for record in probe.operations if (record.process, record.number) in attempts}
         recording, compare = self._judge.prepare_comparison(probe, Crash(point, has_begun=True), with_relayed=True)
         after_error = list_effects_after_error(probe.operations, log)
         remains = UsualWork(self._judge.baselines, failed).find_remains(recording, after_error, compare)

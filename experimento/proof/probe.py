@@ -90,6 +90,7 @@ class Probe:
         self.operations: list[Operation] = []  # what all processes have recorded since the probe's creation
         self.operations_before_response = 0
         self.operations_before_crash = sys.maxsize
+        self.failed_runs: set[str] = set()  # the runs in which an error was injected
 
     def send(self) -> None:
         """Send the request, and begin to follow it. Raises Missed or LockedOut if it is not accepted."""

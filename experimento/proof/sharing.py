@@ -31,6 +31,7 @@ class Act(NamedTuple):
     actor: Actor
     effect: Effect
     is_after_crash: bool = True
+    is_in_failed_run: bool = False  # an injected error may have made its run repeat work
 
 
 class Share(NamedTuple):
@@ -88,6 +89,7 @@ class _Job:
 
     def __init__(self, entries: Sequence[_Entry]) -> None:
         self.party = entries[0].act.actor.party
+        self._may_retry = entries[0].act.is_in_failed_run
         self.entries: dict[Pattern, list[_Entry]] = defaultdict(list)
         for entry in entries:
             if entry.pattern:
@@ -106,7 +108,8 @@ class _Job:
         return self.party is Party.BACKGROUND and bool(self.own_rows)
 
     def has_surplus(self, pattern: Pattern) -> bool:
-        return pattern.is_steady and len(self.entries[pattern]) > pattern.count
+        """Return whether it did more than one request needs, and no retry explains that."""
+        return pattern.is_steady and not self._may_retry and len(self.entries[pattern]) > pattern.count
 
     def _count_own_pieces(self, pattern: Pattern) -> int | None:
         """Return the request's share of a pattern's pieces, if their number is in proportion to the advanced rows."""
