@@ -57,6 +57,15 @@ RELEASE_ON_FAILURE = Advice(
     ),
     N_("La siguiente ejecución repite lo ya hecho, así que debe ser idempotente."),
 )
+NAME_OWNER = Advice(
+    "name_owner",
+    N_(
+        "Si se pierde la respuesta, la tarea tiene el bloqueo sin saberlo, y ningún `finally` lo libera. Guarde en él "
+        "el id de la tarea, y siga adelante si ya tiene ese id. Si caduca pronto, puede aceptarlo con `[[accept]]` "
+        "(docs/es/remedies.md)."
+    ),
+    N_("Dos copias del mismo mensaje tienen el mismo id, así que ese bloqueo ya no las separa."),
+)
 FIX_HANDLER = Advice(
     "fix_handler",
     N_(
@@ -68,7 +77,7 @@ FIX_HANDLER = Advice(
 MARK_LAST = Advice(
     "mark_last",
     N_(
-        "El reintento encuentra una marca o un bloqueo del primer intento, y termina. Compruebe cada efecto por "
+        "Otra ejecución encuentra una marca o un bloqueo de la primera, y termina. Compruebe cada efecto por "
         "separado, marque el trabajo como hecho solo al final, y libere los bloqueos en `finally` "
         "(docs/es/remedies.md)."
     ),
@@ -101,13 +110,13 @@ RETRY_REPEATS = Cause(
 )
 ERROR_SWALLOWED = Cause("error_swallowed", N_("un error se silencia"), _RETRYING, [SURFACE_ERROR], Trial.TASK_ERROR)
 RETRY_SKIPS = Cause(
-    "retry_skips", N_("el reintento omite el trabajo pendiente"), _RETRYING, [MARK_LAST], Trial.TASK_ERROR
+    "retry_skips", N_("el reintento omite el trabajo pendiente"), _RETRYING, [MARK_LAST, NAME_OWNER], Trial.TASK_ERROR
 )
 STUCK_AFTER_ERROR = Cause(
     "stuck_after_error",
     N_("un error deja el trabajo atascado"),
     "userguide/tasks.html#handlers",
-    [RELEASE_ON_FAILURE, FIX_HANDLER],
+    [RELEASE_ON_FAILURE, FIX_HANDLER, NAME_OWNER, MARK_LAST],
     Trial.TASK_ERROR,
 )
 ERROR_HALF_DONE = Cause(

@@ -104,6 +104,11 @@ def _list_remarks(rows: Sequence[CrashRow]) -> Iterator[Text]:
             noted,
             n=count(noted),
         )
+    if any(row.error and row.error.rerun_at for row in rows):
+        yield _(
+            "Las tareas que se rindieron a medias se ejecutaron otra vez, para ver si estaban atascadas. Sus filas "
+            "describen los datos de antes: esa ejecución pudo terminar el trabajo, o repetirlo."
+        )
     longest = max((row.error.skipped_wait for row in rows if row.error), default=0.0)
     if longest >= 1:
         yield _(
@@ -123,12 +128,15 @@ def tabulate_changed_errors(before: Sequence[CrashRow], after: Sequence[CrashRow
 
 
 def _index_errors(rows: Sequence[CrashRow]) -> dict[Hashable, CrashRow]:
-    """Identify each error without its source line, which a fix moves."""
+    """Identify each error by its position among the effects on one target. A fix moves lines and reorders effects."""
     index: dict[Hashable, CrashRow] = {}
+    positions_by_target: dict[Hashable, dict[int, int]] = defaultdict(dict)
     for row in rows:
         task, _effect, fault = list_point_cells(row.point)
         if effect := row.point.effect:
-            index[task, effect.kind, effect.target, effect.number, fault] = row
+            target = (task, effect.kind, effect.target)
+            positions = positions_by_target[target]
+            index[target, positions.setdefault(effect.number, len(positions)), fault] = row
     return index
 
 
@@ -136,6 +144,12 @@ def describe_error_consequences(harms: Sequence[Harm]) -> list[str]:
     """Say what the application did about the errors among some harms."""
     causes = dict.fromkeys(harm.finding.diagnosis for harm in harms if not harm.is_published_twice)
     sentences = [_(_CONSEQUENCES[cause]) for cause in causes if cause in _CONSEQUENCES]
+    failures = {harm.failed_handler: harm.error.failure for harm in harms if harm.error and harm.failed_handler}
+    for where, failure in failures.items():
+        exception = " ".join(clean(failure, 120).split())
+        sentences.append(
+            _("El manejador del error lanza `{error}` en {where}.", error=exception, where=clean(where, 200))
+        )
     if any(harm.is_published_twice for harm in harms):
         sentences.append(
             _(
@@ -156,7 +170,9 @@ def list_error_lines(harms: Sequence[Harm], *, is_brief: bool) -> list[str]:
         _("si falla: {effect} ({faults})", effect=line, faults=_name_faults(points))
         for line, points in points_by_line.items()
     ]
-    left_lines = dict.fromkeys(_format_line(effect) for harm in harms for effect in harm.left)
+    # A later error leaves what an earlier one omits, so the least that is left says it best.
+    least_left = min((harm.left for harm in harms if harm.left), key=len, default=())
+    left_lines = dict.fromkeys(map(_format_line, least_left))
     leftovers = [_("queda: {effect}", effect=line) for line in left_lines]
     return _shorten(failures) + _shorten(leftovers) if is_brief else failures + leftovers
 
@@ -169,7 +185,9 @@ def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Ite
             continue
         line = _format_line(row.point.effect)
         note = describe_noted_error(row)
-        if row.error.outcome is ErrorOutcome.GAVE_UP:  # one item, whatever the number of attempts
+        if row.error.outcome is ErrorOutcome.GAVE_UP and row.effects:  # one item, whatever the number of attempts
+            if row.error.left:
+                note += "; " + _("queda: {effect}", effect=_format_line(row.error.left[-1]))
             lines_by_note[_("un error que persiste agota los reintentos")].append(f"{line}: {note}")
         else:
             lines_by_note[note].append(_("si falla: {effect}", effect=line))

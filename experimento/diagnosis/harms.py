@@ -76,6 +76,11 @@ class Harm:
         return self.error.left if self.error and self.is_loss else ()
 
     @property
+    def failed_handler(self) -> str:
+        """The line at which a loss's error handler raised another error, or ""."""
+        return self.error.failed_handler if self.error and self.is_loss else ""
+
+    @property
     def is_repeat(self) -> bool:
         return self.finding.outcome == TWICE
 

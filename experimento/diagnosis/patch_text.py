@@ -85,6 +85,11 @@ SENTENCES = {
         "Lo que hace el código cuando un efecto falla, como un reintento tras un timeout. Añada `--errors`, o ponga "
         "`errors = true` en `[app]`."
     ),
+    "no_injection": N_(
+        "No se han examinado los errores, porque {node} no puede hacer fallar sus efectos. Necesita celery_accounting "
+        "1.8 o posterior, sin `CELERY_ACCOUNTING_EFFECTS=0`, y `CELERY_ACCOUNTING_PAUSES=1` o un `start` en su "
+        "`[[process]]`."
+    ),
     "no_crashes": N_("Las caídas de los procesos. Añada `--prove` para provocarlas."),
     "unmarked_web": N_(
         "Los errores del servidor web: `{name}` no reconoció la petición de la prueba. Hacen falta celery_accounting "

@@ -74,6 +74,10 @@ class RankedFinding:
     def paths(self) -> list[list[str]]:
         """The calls to look at, the most telling first, each as its lines from the outside in. A setting has none."""
         paths = [list_lines(self.lock)] if self.lock else []
+        paths += [[harm.failed_handler] for harm in self.harms if harm.failed_handler]
+        for harm in self.harms:
+            if harm.finding.diagnosis in (Diagnosis.STUCK_AFTER_ERROR, Diagnosis.RETRY_SKIPS):
+                paths += [list_lines(effect) for effect in reversed(harm.left) if effect.kind.is_store]
         for verdict in self.verdicts:
             if verdict.risk and verdict.diagnosis.cause.is_observed:
                 paths += [[str(verdict.risk.fact.values.get(name, "?"))] for name in ("where", "written")]
@@ -207,6 +211,8 @@ def _list_loss_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
     """Losses go together if they have one remedy. Each line that swallows an error needs its own."""
     if not harm.is_error:
         yield harm.finding.remedy
+    elif harm.failed_handler and harm.error:
+        yield harm.failed_handler, harm.error.exception_name
     elif harm.finding.diagnosis is not Diagnosis.ERROR_SWALLOWED:
         yield harm.finding.diagnosis
     if harm.gap and all(peer.gap for peer in peers):

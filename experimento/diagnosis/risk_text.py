@@ -14,6 +14,7 @@ from experimento.diagnosis.model import (
     RiskState,
     RiskVerdict,
 )
+from experimento.diagnosis.patch_text import SENTENCES
 from experimento.output.document import (
     Styled,
     Text,
@@ -79,11 +80,7 @@ NOTES = {
         "Algunas líneas de efectos están dañadas o son de un celery_accounting más nuevo, así que pueden faltar "
         "efectos. Instale el de esta versión y repita la prueba."
     ),
-    "no_injection": N_(
-        "No se han examinado los errores, porque {node} no puede hacer fallar sus efectos. Necesita celery_accounting "
-        "1.8 o posterior, sin `CELERY_ACCOUNTING_EFFECTS=0`, y `CELERY_ACCOUNTING_PAUSES=1` o un `start` en su "
-        "`[[process]]`."
-    ),
+    "no_injection": SENTENCES["no_injection"],
     "proof_aborted": N_("La prueba no pudo seguir: {why}"),
     "interrupted": N_("La prueba se interrumpió antes de terminar, o aún sigue en marcha."),
 }

@@ -16,7 +16,7 @@ from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.proof.explanation import describe_differences, make_finding
 from experimento.proof.handling import Remains, may_undo
 from experimento.proof.points import CrashOutcome, CrashPoint, Deviation, EffectDifference, ErrorOutcome, NextEffect
-from experimento.proof.recording import OwnedEffect, Recording
+from experimento.proof.recording import Recording
 
 _LOSSES = {
     ErrorOutcome.SWALLOWED: errors.ERROR_SWALLOWED,
@@ -82,13 +82,6 @@ class ErrorEvidence:
         return [effect for _owner, effect in self.remains.locks if effect.expiry]
 
     @property
-    def left(self) -> list[OwnedEffect]:
-        """What stays of its work. No code can release a lock that it does not know it has, so an expiry is enough."""
-        failed = cast("NextEffect", self.point.effect)
-        unknown_locks = [lock for lock in self.expiring_locks if lock.site == failed.site]
-        return [owned for owned in self.remains.left if owned.effect not in unknown_locks]
-
-    @property
     def has_outrun_expiry(self) -> bool:
         """Whether a hurried retry may have met a key that would have expired during its real delay."""
         expiries = [effect.expiry for _owner, effect in self.remains.left if effect.expiry]
@@ -102,8 +95,8 @@ class ErrorEvidence:
         if not self.own_missing or not (self.failure or self.remains.records):
             return False
         if self.failure and not self.remains.is_marked_failed:
-            return any(effect.kind.is_store for _owner, effect in self.left)
-        return any(lock in self.left for lock in self.remains.locks)
+            return any(effect.kind.is_store for _owner, effect in self.remains.left)
+        return bool(self.remains.locks)
 
 
 def judge_error(evidence: ErrorEvidence) -> ErrorOutcome:
@@ -136,7 +129,8 @@ def _judge_seen_effects(evidence: ErrorEvidence) -> ErrorOutcome:
 def _judge_failure(evidence: ErrorEvidence) -> ErrorOutcome:
     """Judge a visible failure after a single error."""
     remains = evidence.remains
-    work = [owned for owned in evidence.left if not _is_covered_by_record(owned.effect, remains)]
+    lasting = [owned for owned in remains.left if owned.effect not in evidence.expiring_locks]
+    work = [owned for owned in lasting if not _is_covered_by_record(owned.effect, remains)]
     has_only_leftovers = Recording(work).list_stray_files() is not None
     if has_only_leftovers or not evidence.own_missing:
         return ErrorOutcome.RECORDED if remains.records else ErrorOutcome.FAILED
@@ -156,7 +150,7 @@ def _judge_false_success(evidence: ErrorEvidence) -> ErrorOutcome:
 
 def _judge_recorded_failure(evidence: ErrorEvidence) -> ErrorOutcome:
     """A record of failure is wrong if a call took effect and no write says so, as with a charge that timed out."""
-    ends_with_call = bool(evidence.left) and evidence.left[-1].effect.kind is EffectKind.HTTP
+    ends_with_call = bool(evidence.remains.left) and evidence.remains.left[-1].effect.kind is EffectKind.HTTP
     lacks_write = any(effect.kind.is_store for effect in evidence.own_missing)
     is_half_done = ends_with_call and lacks_write and not evidence.point.is_permanent
     return _judge_half_done(evidence) if is_half_done else ErrorOutcome.RECORDED
@@ -164,7 +158,7 @@ def _judge_recorded_failure(evidence: ErrorEvidence) -> ErrorOutcome:
 
 def _judge_half_done(evidence: ErrorEvidence) -> ErrorOutcome:
     handling = [*evidence.remains.calls, *evidence.remains.records]
-    may_be_undone = any(may_undo(call, effect) for call in handling for _owner, effect in evidence.left)
+    may_be_undone = any(may_undo(call, effect) for call in handling for _owner, effect in evidence.remains.left)
     has_unseen_handler = any(not call.kind.is_seen for call in handling)
     return ErrorOutcome.UNDECIDED if may_be_undone or has_unseen_handler else ErrorOutcome.HALF_DONE
 
@@ -206,9 +200,7 @@ def explain_error(evidence: ErrorEvidence) -> Iterator[Finding]:
         yield make_finding(repeat.task, case, Outcome.EFFECT_TWICE)
     outcome = _judge_completion(evidence)
     if cause := _LOSSES.get(outcome):
-        remedy = _advise_on_half_done(failed, evidence) if outcome is ErrorOutcome.HALF_DONE else cause.remedies[0]
-        if evidence.failed_handler:
-            remedy = errors.FIX_HANDLER
+        remedy = _advise_on_loss(outcome, evidence)
         case = cause.blame(injected, *describe_differences(evidence.missing), remedy=remedy)
         yield make_finding(point.task, case, Outcome.LOST)
 
@@ -224,11 +216,25 @@ def _advise_on_repeat(repeat: EffectDifference, point: CrashPoint) -> Advice:
     return errors.NARROW_RETRY if is_own_retry else errors.TASK_PER_EFFECT
 
 
+def _advise_on_loss(outcome: ErrorOutcome, evidence: ErrorEvidence) -> Advice:
+    failed = cast("NextEffect", evidence.point.effect)
+    locks = evidence.remains.locks
+    if outcome is ErrorOutcome.SWALLOWED:
+        return errors.SURFACE_ERROR
+    if evidence.failed_handler:
+        return errors.FIX_HANDLER
+    if outcome is ErrorOutcome.HALF_DONE:
+        return _advise_on_half_done(failed, evidence)
+    if any(lock.effect.site == failed.site for lock in locks):
+        return errors.NAME_OWNER
+    return errors.RELEASE_ON_FAILURE if outcome is ErrorOutcome.STUCK and locks else errors.MARK_LAST
+
+
 def _advise_on_half_done(failed: NextEffect, evidence: ErrorEvidence) -> Advice:
     if failed.follows_early_publication:
         return PUBLISH_ON_COMMIT
     if not evidence.point.trial.hits_web:
-        has_sent_nothing = all(effect.kind.is_store for _owner, effect in evidence.left)
+        has_sent_nothing = all(effect.kind.is_store for _owner, effect in evidence.remains.left)
         return errors.RELEASE_ON_FAILURE if evidence.remains.locks and has_sent_nothing else errors.RETRY_SAFELY
-    kinds = {evidence.own_missing[0].kind, evidence.left[-1].effect.kind}
+    kinds = {evidence.own_missing[0].kind, evidence.remains.left[-1].effect.kind}
     return ONE_TRANSACTION if kinds == {EffectKind.SQL} else errors.DEFER_TO_OUTBOX

@@ -77,7 +77,8 @@ class UsualWork:
         ]
         effects = _set_aside_failed_attempts(effects, self._failed.owner)
         own_effects = [owned for owned in effects if owned.owner in (self._failed.owner, _HANDLER)]
-        handling = [owned for owned in own_effects if owned.owner == _HANDLER and not self._is_retry(owned.effect)]
+        compared = [owned for owned in own_effects if owned.effect.action is not Action.CACHE]
+        handling = [owned for owned in compared if owned.owner == _HANDLER and not self._is_retry(owned.effect)]
         lasting = _find_lasting(own_effects)
         lasting_sites = {site for site, _column in lasting}
         undone = self._find_undone(own_effects, lasting) if handling else set()

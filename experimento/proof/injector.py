@@ -66,7 +66,7 @@ class ErrorInjector(Crasher):
     def _wait_for_relay(self, probe: Probe, evidence: ErrorEvidence) -> None:
         """Give a known relay or sweeper time to do what is missing, if there is anything for it to find."""
         is_view = evidence.point.trial.hits_web
-        has_stored = bool(evidence.left or evidence.remains.records)
+        has_stored = bool(evidence.remains.left or evidence.remains.records)
         may_be_relayed = self._follower.has_relay and has_stored and (is_view or not evidence.own_missing)
         may_be_swept = self._judge.has_sweeper and (has_stored or not is_view)
         if evidence.missing and (may_be_relayed or may_be_swept):

@@ -135,6 +135,10 @@ class ErrorResult:
     rerun_at: float = 0.0  # when the proof ran the task again to see if it was stuck, in epoch seconds; 0 if never
     failed_handler: str = ""  # the `file:line` at which the code that handled the error raised another
 
+    @property
+    def exception_name(self) -> str:
+        return self.failure.partition(": ")[0]
+
 
 @dataclass(frozen=True, slots=True)
 class CrashPoint:

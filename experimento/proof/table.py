@@ -111,7 +111,9 @@ class CrashTable:
         workers = list_workers(self._follower.list_instances())
         incapable = [worker for worker in workers if not worker.injects_errors]
         if incapable and self._request.with_errors:
-            self._results.notes += [Fact.of("no_injection", node=worker.node) for worker in incapable]
+            # Errors alone then leave no result, which a note makes inconclusive.
+            facts = self._results.unexamined if self._request.with_crashes else self._results.notes
+            facts += [Fact.of("no_injection", node=worker.node) for worker in incapable]
             self._request = self._request._replace(with_errors=False)
             if not self._request.with_crashes:
                 return True
@@ -177,6 +179,8 @@ class CrashTable:
         web = self._follower.web
         if web in self._request.tasks and web not in wanted.task_names:
             message = _("«{name}» no tiene dos efectos entre los que provocar una caída.", name=web)
+            if not self._request.with_crashes:
+                message = _("«{name}» no tiene ningún efecto que hacer fallar.", name=web)
             raise click.BadParameter(message, param_hint="--task")
         results.points = [point for point in _select_points(plan.points, self._request.tasks) if self._is_wanted(point)]
         results.task_names = self._follower.task_names

@@ -130,8 +130,10 @@ def describe_noted_error(row: CrashRow) -> str:
     match row.error:
         case ErrorResult(ErrorOutcome.ENDLESS, attempts):
             return _("sigue reintentando tras {n} intentos", n=count(attempts))
-        case ErrorResult(ErrorOutcome.GAVE_UP, attempts):
+        case ErrorResult(ErrorOutcome.GAVE_UP, attempts) if row.effects:
             return ngettext("se rinde tras {n} intento", "se rinde tras {n} intentos", attempts, n=count(attempts))
+        case ErrorResult(ErrorOutcome.RECORDED) if row.point.fault is Fault.ANSWER_LOST:
+            return _("el código registra un fallo, aunque el efecto ocurrió")
         case ErrorResult(ErrorOutcome.RECORDED):
             return _("el código captura el error y registra el fallo")
     return _describe_visible_failure(row)
@@ -153,10 +155,13 @@ def _format_error_details(error: ErrorResult, *, is_whole: bool) -> str:
     if error.attempts > 1 and error.outcome not in (ErrorOutcome.ENDLESS, ErrorOutcome.GAVE_UP):
         details.append(_("{n} intentos fallidos", n=count(error.attempts)))
     if error.failure:
-        exception_name = error.failure.partition(": ")[0]
-        details.append(clean(error.failure if is_whole else exception_name, 120))
+        details.append(clean(error.failure if is_whole else error.exception_name, 120))
+    if error.failed_handler:
+        details.append(_("el manejador falla en {where}", where=clean(error.failed_handler, 200)))
     if error.skipped_wait >= 1:
         details.append(_("espera de {time} omitida", time=spoken(round(error.skipped_wait))))
+    if error.rerun_at:
+        details.append(_("después se ejecutó otra vez"))
     return f" ({', '.join(details)})" if details else ""
 
 

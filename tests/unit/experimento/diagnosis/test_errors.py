@@ -13,6 +13,7 @@ from experimento.causes.findings import to_document
 from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis import history, render
+from experimento.diagnosis.error_text import tabulate_changed_errors
 from experimento.diagnosis.model import RiskState, choose_exit_code, judge_risks
 from experimento.diagnosis.ranking import list_places, rank_findings
 from experimento.diagnosis.risk_text import NOTES
@@ -138,7 +139,9 @@ def test_a_repeated_charge_comes_first_and_a_crash_last():
 
 
 def test_notes_fail_nothing_and_name_each_line_once():
-    rows = [fail(2, ErrorOutcome.GAVE_UP, fault=fault, is_permanent=True, attempts=4) for fault in Fault]
+    rows = [
+        fail(2, ErrorOutcome.GAVE_UP, fault=fault, is_permanent=True, attempts=4, missing=BODY[2:]) for fault in Fault
+    ]
     diagnosis = judge_errors(rows, hanging_calls=(BODY[0],))
     suite = ET.fromstring(render.render_junit(diagnosis))  # noqa: S314
     assert choose_exit_code(diagnosis) is Exit.MET
@@ -297,3 +300,17 @@ def test_stored_errors_are_compared_with_the_last_errors_rather_than_with_newer_
         history.write_report(tmp_path / name, diagnosis)
     earlier = history.find_earlier_report(tmp_path, judge_errors([RECOVERED], time=3.0))
     assert render.render_page(earlier, None) == render.render_page(errors, None)
+
+
+def test_a_handler_that_fails_is_a_finding_of_its_own_that_leads_with_its_line():
+    broken = fail(2, ErrorOutcome.HALF_DONE, missing=BODY[2:], failure="KeyError: 'a'", failed_handler="work.py:9")
+    diagnosis = judge_errors([broken, fail(1, ErrorOutcome.HALF_DONE, missing=BODY[1:], rerun_at=1.0)])
+    assert {finding.places[0] for finding in rank_findings(diagnosis)} == {"work.py:9", "work.py:2"}
+    assert "lanza `KeyError: 'a'` en work.py:9" in flatten(diagnosis)
+    assert "se ejecutaron otra vez" in flatten(diagnosis)
+
+
+def test_an_error_is_compared_with_its_earlier_self_although_the_fix_moved_its_effect():
+    stuck = fail(2, ErrorOutcome.STUCK, missing=BODY[2:])
+    fixed = fail(0, ErrorOutcome.RECOVERED, body=write_body("work", MAIL, CHARGE, SQL))
+    assert [row[-2:] for row in tabulate_changed_errors([stuck], [fixed]).rows] == [["atascada", "sin daño"]]
