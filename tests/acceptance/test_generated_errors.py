@@ -10,8 +10,12 @@ from collections import Counter
 import pytest
 
 from tests.support.shops.deployment import running_shop
-from tests.support.shops.errors import HandlingShop, Score
+from tests.support.shops.errors import HandlingShop, Score, Verdict
 from tests.support.shops.handlers import make_error_plan
+
+# SQLAlchemy claims, mails and writes to Redis in one transaction, under a narrow `autoretry_for`. Only its relay
+# publishes, so no error makes two copies of the task race.
+SAMPLE = 27
 
 
 def format_counts(scores):
@@ -43,6 +47,14 @@ def check_scores(rows):
     assert scores[Score.MISSED] == 0
     assert 20 * scores[Score.FALSE] <= scores[Score.FOUND] + scores[Score.MISNAMED] + scores[Score.FALSE]
     assert 10 * scores[Score.UNDECIDED] <= len(rows)
+
+
+@pytest.mark.elsewhere
+def test_the_errors_of_a_generated_application_are_judged_as_its_sinks_show(tmp_path):
+    rows = score_shop(tmp_path, SAMPLE)
+
+    check_scores(rows)
+    assert {row.verdict for row in rows} >= {Verdict.REPEATED, Verdict.HALF_DONE, Verdict.NOTE}
 
 
 @pytest.mark.slow

@@ -46,6 +46,8 @@ class Score(StrEnum):
     FOUND = "true finding"
     MISNAMED = "true finding of another harm"
     OPEN = "either answer fits"
+    # Here the product departs from the table on purpose, since no code could release that lock. It fails nothing.
+    EXPIRING_LOCK = "stuck until its lock expires but noted"  # taking the lock lost its answer
     UNDECIDED = "undecided"
     FALSE = "false finding"
     MISSED = "harm called safe"
@@ -81,6 +83,7 @@ class ScoredRow:
     row: CrashRow
     aftermath: Aftermath
     verdict: Verdict
+    is_at_expiring_lock: bool
 
     def __str__(self) -> str:
         row, point = self.row, self.row.point
@@ -97,16 +100,26 @@ class ScoredRow:
     def score(self) -> Score:
         if self.row.is_undecided:
             return Score.UNDECIDED
+        return self._score_finding() if self.row.outcome in HARMFUL else self._score_safe_row()
+
+    def _score_finding(self) -> Score:
         is_repeat = self.row.outcome is CrashOutcome.EFFECT_TWICE
-        if self.verdict is Verdict.RECORDED_PART and self.row.outcome is CrashOutcome.ONCE:
-            return Score.MISSED  # it is at least a note
         if self.verdict in OPEN and not is_repeat:
             return Score.OPEN
-        if self.row.outcome not in HARMFUL:
-            return Score.MISSED if self.verdict in HARMS else Score.SAFE
         if self.verdict not in HARMS:
             return Score.FALSE
         return Score.FOUND if is_repeat == (self.verdict is Verdict.REPEATED) else Score.MISNAMED
+
+    def _score_safe_row(self) -> Score:
+        is_noted = self.row.outcome is CrashOutcome.NOTED
+        if self.verdict is Verdict.RECORDED_PART and not is_noted:
+            return Score.MISSED
+        if self.verdict in OPEN:
+            return Score.OPEN
+        is_visibly_stuck = self.verdict is Verdict.STUCK and self.aftermath.ending == "FAILURE"
+        if is_visibly_stuck and self.is_at_expiring_lock and is_noted:
+            return Score.EXPIRING_LOCK
+        return Score.MISSED if self.verdict in HARMS else Score.SAFE
 
 
 class HandlingShop(Shop):
@@ -147,7 +160,8 @@ class HandlingShop(Shop):
             truths = self._snapshots[later[0]] if later else truths
         truth = find_truth(row, truths)
         aftermath = Aftermath(truth, row.point.task, self.source)
-        return ScoredRow(row, aftermath, self._judge(row, truth, aftermath))
+        verdict = self._judge(row, truth, aftermath)
+        return ScoredRow(row, aftermath, verdict, row.point.effect.where in self.source.expiring_locks)
 
     def _judge(self, row: CrashRow, truth: Truth, aftermath: Aftermath) -> Verdict:
         if aftermath.repeated:
