@@ -46,8 +46,6 @@ class Score(StrEnum):
     FOUND = "true finding"
     MISNAMED = "true finding of another harm"
     OPEN = "either answer fits"
-    # Here the product departs from the table on purpose, since no code could release that lock. It fails nothing.
-    EXPIRING_LOCK = "stuck until its lock expires but noted"  # taking the lock lost its answer
     UNDECIDED = "undecided"
     FALSE = "false finding"
     MISSED = "harm called safe"
@@ -73,7 +71,8 @@ class Aftermath:
         self.done = (present & source.labels[owner]) - claims
         self.is_recorded = FAILURE in present or state == State.FAILED
         self.is_locked = f"{name}_lock" in present
-        self.is_claimed = state == State.PROCESSING or bool(present & claims & source.labels[owner])
+        unfinished = {block.label for block in source.plan.blocks for step in block.steps if step.label in self.missing}
+        self.is_claimed = state == State.PROCESSING or bool(present & claims & unfinished & source.labels[owner])
 
 
 @dataclass
@@ -83,7 +82,6 @@ class ScoredRow:
     row: CrashRow
     aftermath: Aftermath
     verdict: Verdict
-    is_at_expiring_lock: bool
 
     def __str__(self) -> str:
         row, point = self.row, self.row.point
@@ -116,9 +114,6 @@ class ScoredRow:
             return Score.MISSED
         if self.verdict in OPEN:
             return Score.OPEN
-        is_visibly_stuck = self.verdict is Verdict.STUCK and self.aftermath.ending == "FAILURE"
-        if is_visibly_stuck and self.is_at_expiring_lock and is_noted:
-            return Score.EXPIRING_LOCK
         return Score.MISSED if self.verdict in HARMS else Score.SAFE
 
 
@@ -161,7 +156,7 @@ class HandlingShop(Shop):
         truth = find_truth(row, truths)
         aftermath = Aftermath(truth, row.point.task, self.source)
         verdict = self._judge(row, truth, aftermath)
-        return ScoredRow(row, aftermath, verdict, row.point.effect.where in self.source.expiring_locks)
+        return ScoredRow(row, aftermath, verdict)
 
     def _judge(self, row: CrashRow, truth: Truth, aftermath: Aftermath) -> Verdict:
         if aftermath.repeated:

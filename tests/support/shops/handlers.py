@@ -144,7 +144,6 @@ class HandlingSource(Source):
     def __init__(self, plan: Plan) -> None:
         self._chance = random.Random(f"handlers {plan.seed}")
         self.labels: dict[str, set[str]] = {}  # of the effects of each task, and of the view
-        self.expiring_locks: set[str] = set()  # the places that take them
         super().__init__(plan)
 
     def render(self, **addresses: object) -> dict[str, str]:
@@ -197,9 +196,7 @@ class HandlingSource(Source):
     def _hold_lock(self, task: str) -> Iterator[None]:
         label = f"{task}_lock"
         acquire, release = self._chance.choice([("lock", self._spell("unlock", label)), ("acquire", "lock.release()")])
-        places = self._emit(f"{self._spell(acquire, label)}\nif not is_mine:\n    return")
-        if acquire == "acquire":
-            self.expiring_locks |= places
+        self._emit(f"{self._spell(acquire, label)}\nif not is_mine:\n    return")
         has_finally = self._chance.random() < 0.5
         with self._indent("try:") if has_finally else nullcontext():
             yield
