@@ -2,31 +2,30 @@
 
 from __future__ import annotations
 
-import os
-import re
-from collections.abc import Collection
 from dis import opname
 from traceback import walk_tb
 from types import TracebackType
 
-from celery_accounting.effects.modules import get_module_name
+from celery_accounting.effects.modules import FILES_BY_LABEL, get_module_name
 
-_SOURCE_FILE = re.compile(r"(\S+):\d+")
 _MAX_CAUSES = 8  # exceptions of a chain that are examined
 
 
 def locate_failed_handler(error: BaseException, site: str) -> str:
-    """Return the `file:line` that raised an error while another was handled, or "". Only a site's files count."""
-    files = _SOURCE_FILE.findall(site)
+    """Return the `file:line` of the handler that raised an error, or "". Only the failed site's files count."""
     handled = _find_handled_error(error)
-    entries = _list_entries(error, files)
-    if not (handled and entries and _list_entries(handled, files)):
+    catches = _list_entries(handled, site) if handled else []
+    entries = _list_entries(error, site)
+    if not (catches and entries):
         return ""
-    where, entry = entries[-1]
-    *_callers, (raising_frame, _line) = walk_tb(entry)
-    is_raise_statement = opname[entry.tb_frame.f_code.co_code[entry.tb_lasti]] == "RAISE_VARARGS"
+    _where, innermost = entries[-1]
+    *_callers, (raising_frame, _line) = walk_tb(innermost)
+    is_raise_statement = opname[innermost.tb_frame.f_code.co_code[innermost.tb_lasti]] == "RAISE_VARARGS"
     is_last_retry = get_module_name(raising_frame).startswith("celery.")
-    return "" if is_raise_statement or is_last_retry else where
+    if is_raise_statement or is_last_retry:
+        return ""
+    _where, catch = catches[0]
+    return next((where for where, entry in reversed(entries) if entry.tb_frame is catch.tb_frame), "")
 
 
 def _find_handled_error(error: BaseException) -> BaseException | None:
@@ -38,13 +37,13 @@ def _find_handled_error(error: BaseException) -> BaseException | None:
     return None
 
 
-def _list_entries(error: BaseException, files: Collection[str]) -> list[tuple[str, TracebackType]]:
-    """Return the entries of an error's traceback that are in some files, with the innermost last."""
+def _list_entries(error: BaseException, site: str) -> list[tuple[str, TracebackType]]:
+    """Return the `file:line` and the entry of each frame in a site's files, with the innermost last."""
+    labels = {path: label for label, path in FILES_BY_LABEL.copy().items() if f" {label}:" in site}
     entries = []
     entry = error.__traceback__
     while entry:
-        path = "/" + entry.tb_frame.f_code.co_filename.replace(os.sep, "/")
-        if file := next((file for file in files if path.endswith(f"/{file}")), None):
-            entries.append((f"{file}:{entry.tb_lineno}", entry))
+        if label := labels.get(entry.tb_frame.f_code.co_filename):
+            entries.append((f"{label}:{entry.tb_lineno}", entry))
         entry = entry.tb_next
     return entries

@@ -83,6 +83,7 @@ def _log_failed_handler(_info: Any, task: Any, *_args: Any, **_kwargs: Any) -> N
     if not (error and active and active.request.task == task.request.id):
         return
     if where := locate_failed_handler(error, active.request.site):
+        RECORDER.record_places([where])
         active.log(FaultEventKind.HANDLER_FAILED, RECORDER.process, where=where)
 
 

@@ -259,6 +259,10 @@ class Recorder:
             if self.journal and self._stat_lease():
                 self.journal.miss(exc)
 
+    def record_places(self, places: Sequence[str]) -> None:
+        """Let the report quote some lines that have no effect."""
+        loaded_files.record_places(self._get_paths().sources, places, self.read_digests().lease)
+
     def _record_sources(self, operation: Operation, lease: bytes) -> None:
         effects = filter(None, (*operation.effects, operation.uncommitted))
         places = {place for effect in effects for place in (*effect.stack, effect.own_line)}

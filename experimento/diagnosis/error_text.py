@@ -3,6 +3,7 @@
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 
+from celery_accounting.faults import Fault
 from comun.config.durations import spoken
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
@@ -180,15 +181,17 @@ def list_error_lines(harms: Sequence[Harm], *, is_brief: bool) -> list[str]:
 def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Item]:
     """Yield an item for each outcome that is worth knowing and fails nothing, with the lines that have it."""
     lines_by_note: dict[str, list[str]] = defaultdict(list)
+    exhausted: dict[str, str] = {}  # a line's first fault speaks for its others
     for row in report.error_rows:
         if row.outcome is not CrashOutcome.NOTED or not (row.point.effect and row.error):
             continue
         line = _format_line(row.point.effect)
         note = describe_noted_error(row)
         if row.error.outcome is ErrorOutcome.GAVE_UP and row.effects:  # one item, whatever the number of attempts
-            if row.error.left:
+            if row.error.left and row.point.fault is not Fault.ANSWER_LOST:
                 note += "; " + _("queda: {effect}", effect=_format_line(row.error.left[-1]))
-            lines_by_note[_("un error que persiste agota los reintentos")].append(f"{line}: {note}")
+            exhausted.setdefault(line, f"{line}: {note}")
+            lines_by_note[_("un error que persiste agota los reintentos")].append(exhausted[line])
         else:
             lines_by_note[note].append(_("si falla: {effect}", effect=line))
     for call in report.hanging_calls:

@@ -275,8 +275,9 @@ def _rate_single_error(harm: Harm) -> Severity:
 def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:
     """Within a severity, put first what an ordinary deploy causes, and last what the client gets an error for."""
     needs_kill = all(harm.trial is not Trial.DEPLOY for harm in finding.harms)
-    is_client_told = all(harm.trial.hits_web for harm in finding.harms)
+    is_client_told = all(harm.trial.hits_web and not harm.is_published_twice for harm in finding.harms)
+    is_plain_bug = any(harm.failed_handler for harm in finding.harms)
     cost = min(map(rank_effect, finding.effects), default=0)
     if is_client_told:  # the later the crash, the less is missing, and the more stays behind half done
         cost = len(finding.effects)
-    return finding.severity, needs_kill, is_client_told, cost, -len(finding.harms)
+    return finding.severity, needs_kill, is_client_told, not is_plain_bug, cost, -len(finding.harms)

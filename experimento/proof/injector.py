@@ -1,5 +1,8 @@
 """What the errors of tasks and of the web server have in common: collect the evidence, and build the row."""
 
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import cast
 
@@ -7,8 +10,10 @@ from celery_accounting.faults import MAX_ATTEMPTS, Fault, FaultEvent, FaultEvent
 from comun.i18n.language import _
 from experimento.causes.findings import to_document
 from experimento.causes.model import Fact
+from experimento.journal.worker_records import read_beats
+from experimento.processes.services import find_services
 from experimento.proof.crasher import CrashContext, Crasher, NotInjectable
-from experimento.proof.effects import EffectJudge
+from experimento.proof.effects import EffectJudge, has_missing
 from experimento.proof.error_outcome import (
     ErrorEvidence,
     choose_row_outcome,
@@ -16,6 +21,7 @@ from experimento.proof.error_outcome import (
     judge_error,
     select_shown_effects,
 )
+from experimento.proof.follower import Follower
 from experimento.proof.handling import UsualWork, list_effects_after_error
 from experimento.proof.outcome import Crash
 from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, ErrorOutcome, ErrorResult, NextEffect
@@ -98,6 +104,32 @@ class ErrorInjector(Crasher):
                 evidence.failed_handler,
             ),
         )
+
+
+@contextmanager
+def watch_for_sweeper(follower: Follower, rows: Sequence[CrashRow]) -> Iterator[None]:
+    """Notice a process that finishes what the errors left, and that has nothing to do otherwise.
+
+    All the errors share one wait, which is skipped if the application has neither beat nor a further service.
+    `rows` is the list that gets their rows meanwhile.
+    """
+    judge = follower.judge
+    deadline = follower.system.tables.require.deadline
+    with follower.make_probe() as observer:
+        yield
+        unfinished = [row for row in rows if row.error and has_missing(row.effects)]
+        if not judge or judge.has_sweeper or not unfinished or rows[-1].breaks_later_requests:
+            return
+
+        def has_acted() -> bool:
+            return judge.has_swept(observer) or (not follower.has_relay and judge.has_relayed(observer))
+
+        services = {service.process.name for service in find_services(follower.system)}
+        has_background = read_beats(follower.system.journals) or services - {follower.web}
+        due_at = unfinished[-1].sent_at + unfinished[-1].seconds + deadline
+        if observer.wait(has_acted, due_at - time.time() if has_background else 0.0, is_relay=True):
+            judge.has_sweeper = True
+            observer.follow(due_at - time.time(), is_relay=True)  # let it finish the other requests too
 
 
 def make_unended_row(point: CrashPoint, probe: Probe) -> CrashRow:

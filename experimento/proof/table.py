@@ -2,8 +2,8 @@
 
 import json
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from itertools import groupby
 
@@ -15,15 +15,14 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
-from experimento.journal.worker_records import read_beats
 from experimento.output.terminal import GrowingLine, echo
 from experimento.processes.instance import Instance, list_workers
 from experimento.processes.restarter import Restarter
 from experimento.processes.services import find_services, has_pauses_enabled
 from experimento.proof.crasher import CrashContext, Crasher, NotInjectable
-from experimento.proof.effects import has_missing
 from experimento.proof.estimate import Forecast
 from experimento.proof.follower import CrashPlan, Follower
+from experimento.proof.injector import watch_for_sweeper
 from experimento.proof.kinds import load_crasher
 from experimento.proof.pauses import PauseControl
 from experimento.proof.planning import order_crashes
@@ -228,7 +227,7 @@ class CrashTable:
         crashers = {trial: load_crasher(trial)(context) for trial in trials}
 
         for is_error, group in groupby(enumerate(points, start=1), lambda entry: bool(entry[1].fault)):
-            with self._watch_for_sweeper() if is_error else nullcontext():
+            with watch_for_sweeper(self._follower, results.rows) if is_error else nullcontext():
                 for number, point in group:
                     self._add_rows(crashers[point.trial], point, f"[{number}/{len(points)}]")
                     remaining = points[number:]
@@ -266,30 +265,6 @@ class CrashTable:
         if follow_up and not row.breaks_later_requests:
             results.points.insert(results.points.index(point) + 1, follow_up)
             self._add_rows(crasher, follow_up, label)
-
-    @contextmanager
-    def _watch_for_sweeper(self) -> Iterator[None]:
-        """Notice a process that finishes what the errors left, and that has nothing to do otherwise.
-
-        All the errors share one wait, which is skipped if the application has neither beat nor a further service.
-        """
-        follower = self._follower
-        judge = follower.judge
-        deadline = self._system.tables.require.deadline
-        with follower.make_probe() as observer:
-            yield
-            unfinished = [row for row in self._results.rows if row.error and has_missing(row.effects)]
-            if not judge or judge.has_sweeper or not unfinished or self._results.rows[-1].breaks_later_requests:
-                return
-
-            def has_acted() -> bool:
-                return judge.has_swept(observer) or (not follower.has_relay and judge.has_relayed(observer))
-
-            has_background = read_beats(self._system.journals) or set(self._list_service_names()) - {follower.web}
-            due_at = unfinished[-1].sent_at + unfinished[-1].seconds + deadline
-            if observer.wait(has_acted, due_at - time.time() if has_background else 0.0, is_relay=True):
-                judge.has_sweeper = True
-                observer.follow(due_at - time.time(), is_relay=True)  # let it finish the other requests too
 
     def _make_crash(self, crasher: Crasher, point: CrashPoint) -> CrashRow:
         try:
