@@ -16,6 +16,14 @@ KEEP_KEY = Advice(
     ),
     N_("El otro servicio debe respetar esa clave, y recordarla hasta el último reintento."),
 )
+KEEP_ADDRESS = Advice(
+    "keep_address",
+    N_(
+        "Un `PUT` solo es idempotente con la misma URL y el mismo contenido. Derive el nombre del objeto del id del "
+        "pedido, y no lo genere dentro de la tarea (docs/es/remedies.md)."
+    ),
+    N_("Cada intento sobrescribe lo que subió el anterior."),
+)
 NARROW_RETRY = Advice(
     "narrow_retry",
     N_(
@@ -60,9 +68,8 @@ RELEASE_ON_FAILURE = Advice(
 NAME_OWNER = Advice(
     "name_owner",
     N_(
-        "Si se pierde la respuesta, la tarea tiene el bloqueo sin saberlo, y ningún `finally` lo libera. Guarde en él "
-        "el id de la tarea, y siga adelante si ya tiene ese id. Si caduca pronto, puede aceptarlo con `[[accept]]` "
-        "(docs/es/remedies.md)."
+        "Si se pierde la respuesta, la tarea ha reclamado el trabajo sin saberlo, y ningún `finally` lo libera. Guarde "
+        "el id de la tarea en el bloqueo o en la fila, y siga adelante si ya tiene ese id (docs/es/remedies.md)."
     ),
     N_("Dos copias del mismo mensaje tienen el mismo id, así que ese bloqueo ya no las separa."),
 )
@@ -104,7 +111,7 @@ RETRY_REPEATS = Cause(
     "retry_repeats",
     N_("un reintento repite un efecto"),
     _RETRYING,
-    [KEEP_KEY, NARROW_RETRY, TASK_PER_EFFECT, SKIP_SECOND_MESSAGE, UNIQUE_KEY],
+    [KEEP_KEY, KEEP_ADDRESS, NARROW_RETRY, TASK_PER_EFFECT, SKIP_SECOND_MESSAGE, UNIQUE_KEY],
     Trial.TASK_ERROR,
     evidence={"error_injected": N_("Se hizo fallar `{where}` ({kind} `{target}`).")},
 )

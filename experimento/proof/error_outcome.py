@@ -67,10 +67,7 @@ class ErrorEvidence:
 
     @property
     def missing(self) -> list[EffectDifference]:
-        """The missing effects, without the release of a lock that expires by itself."""
-        keys = {_get_key(lock) for lock in self.expiring_locks}
-        missing = self.select(Deviation.MISSING)
-        return [effect for effect in missing if effect.kind is not EffectKind.REDIS or _get_key(effect) not in keys]
+        return self.select(Deviation.MISSING)
 
     @property
     def own_missing(self) -> list[EffectDifference]:
@@ -87,7 +84,7 @@ class ErrorEvidence:
         expiries = [effect.expiry for _owner, effect in self.remains.left if effect.expiry]
         has_failed_again = self.attempts > 1  # so the key did not keep the retry from its work
         is_outrun = any(expiry <= self.skipped_wait for expiry in expiries)
-        return is_outrun and not has_failed_again and bool(self.select(Deviation.MISSING))
+        return is_outrun and not has_failed_again and bool(self.missing or self.expiring_locks)
 
     @property
     def may_be_stuck(self) -> bool:
@@ -121,6 +118,8 @@ def _judge_seen_effects(evidence: ErrorEvidence) -> ErrorOutcome:
     if evidence.is_endless:
         waits_for_itself = len(evidence.remains.locks) > len(evidence.expiring_locks)
         return ErrorOutcome.STUCK if waits_for_itself and evidence.own_missing else ErrorOutcome.ENDLESS
+    if not evidence.missing and any(lock.effect.kind is EffectKind.REDIS for lock in evidence.remains.locks):
+        return ErrorOutcome.LOCKED
     if evidence.failure:
         return ErrorOutcome.GAVE_UP if evidence.point.is_permanent else _judge_failure(evidence)
     return _judge_false_success(evidence) if evidence.missing else ErrorOutcome.RECOVERED
@@ -170,10 +169,6 @@ def _is_covered_by_record(effect: Effect, remains: Remains) -> bool:
     return bool(rows) and rows <= failed_rows
 
 
-def _get_key(effect: Effect | EffectDifference) -> str:
-    return effect.target.partition(" ")[2]
-
-
 def select_shown_effects(evidence: ErrorEvidence) -> list[EffectDifference]:
     """Return the differences that explain an outcome. Doubts stay beside a repeat, which may be accepted."""
     completion = _judge_completion(evidence)
@@ -207,7 +202,7 @@ def explain_error(evidence: ErrorEvidence) -> Iterator[Finding]:
 
 def _advise_on_repeat(repeat: EffectDifference, point: CrashPoint) -> Advice:
     if repeat.kind is EffectKind.HTTP:
-        return errors.KEEP_KEY
+        return errors.KEEP_ADDRESS if repeat.target.startswith("PUT ") else errors.KEEP_KEY
     if repeat.task != point.task:
         return errors.SKIP_SECOND_MESSAGE
     if repeat.kind is EffectKind.SQL:

@@ -71,6 +71,7 @@ class Follower:
         self._knows_tasks = False  # a request has ended well while its siblings were looked for
         self._uncompared: list[tuple[UncrashedRequest, Probe]] = []  # those that were followed before there was a judge
         self.uncrashed = UncrashedRequests()
+        self.handler_tasks: set[str] = set()  # the names of the tasks that only injected errors ran, such as errbacks
         self.queues: set[str] = set()
         self.request_seconds = 0.0  # how long the baseline took
         self.judge: EffectJudge | None = None  # None unless the workers record effects
@@ -96,7 +97,10 @@ class Follower:
             self.wait_for_late_effects(probe)
         finally:
             probe.close()
-            self._task_names |= probe.names
+            if probe.failed_runs:
+                self.handler_tasks |= {event.name for event in probe.new_events} - self._task_names
+            else:
+                self._task_names |= probe.names
             if probe.id:
                 self.trailing.request_count += 1
             if probe.id or probe.was_crashed:

@@ -65,7 +65,7 @@ class GapFinder:
 
         records = _select_run_operations(self._baseline.probe, run) if run else self._baseline.web_operations
         targets = self._list_gaps(run.name if run else WEB, records, is_target)
-        return list({target.site: target for target in targets}.values())
+        return list({(target.site, _name_command(target)): target for target in targets}.values())
 
     def _list_gaps(
         self, owner: str, records: Sequence[Operation], is_gap: Callable[[Operation, Sequence[Operation]], bool]
@@ -160,3 +160,8 @@ def _list_first_and_last_indexes(sites: Sequence[str]) -> list[int]:
 
 def _sets_key(operation: Operation) -> bool:
     return all(effect.kind is EffectKind.REDIS and "SET" in effect.target.split()[0] for effect in operation.effects)
+
+
+def _name_command(effect: NextEffect) -> str:
+    """Return a Redis command's name, or "". `with lock:` takes and releases the lock on one line."""
+    return effect.target.partition(" ")[0] if effect.kind is EffectKind.REDIS else ""

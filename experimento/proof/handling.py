@@ -95,6 +95,7 @@ class UsualWork:
         records = [
             owned.effect for owned in handling if _is_record(owned.effect, is_lasting=owned.site in lasting_sites)
         ]
+        records = [record for record in records if not self._is_metric(record)]
         usual_states = _list_updated_columns(effect for effects in self._effects.values() for effect in effects)
         return Remains(
             [difference for difference in differences if not _counts_attempts(difference)],
@@ -159,6 +160,13 @@ class UsualWork:
             for difference in differences
             if difference.deviation is Deviation.MISSING or difference.where in differing_lines
         ]
+
+    def _is_metric(self, effect: Effect) -> bool:
+        """Return whether a handler only counted the error in a key of all requests, which does not say what failed."""
+        is_shared_counter = (
+            effect.kind is EffectKind.REDIS and effect.target.startswith("INCR") and "*" not in effect.target
+        )
+        return is_shared_counter and not any(may_undo(effect, usual[0]) for usual in self._effects.values())
 
     def _is_retry(self, effect: Effect) -> bool:
         return effect.kind is EffectKind.PUBLISH and effect.target == self._failed.owner

@@ -100,7 +100,8 @@ class CrashTable:
             self._results.notes.append(Fact("response_waits"))
             return False
         finally:
-            self._results.task_names = self._follower.task_names | self._follower.trailing.list_tasks()
+            trailing_tasks = self._follower.trailing.list_tasks() - self._follower.handler_tasks
+            self._results.task_names = self._follower.task_names | trailing_tasks
             self._note_trailing_effects()
             self._restore_processes()
 

@@ -132,6 +132,8 @@ def describe_noted_error(row: CrashRow) -> str:
             return _("sigue reintentando tras {n} intentos", n=count(attempts))
         case ErrorResult(ErrorOutcome.GAVE_UP, attempts) if row.effects:
             return ngettext("se rinde tras {n} intento", "se rinde tras {n} intentos", attempts, n=count(attempts))
+        case ErrorResult(ErrorOutcome.LOCKED):
+            return _("el trabajo queda hecho, pero su bloqueo no se libera")
         case ErrorResult(ErrorOutcome.RECORDED) if row.point.fault is Fault.ANSWER_LOST:
             return _("el código registra un fallo, aunque el efecto ocurrió")
         case ErrorResult(ErrorOutcome.RECORDED):

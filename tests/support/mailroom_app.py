@@ -50,7 +50,8 @@ def enqueue():
     arguments = [ref] if "argument" in SHAPE or "own" in SHAPE else []
     if "idle" in SHAPE:
         idle.delay()
-    return {"id": deliver.delay(*arguments).id}
+    errback = apologise.si() if "errback" in SHAPE else None
+    return {"id": deliver.apply_async(arguments, link_error=errback).id}
 
 
 @web.post("/visits")
@@ -89,3 +90,8 @@ def report():
 @app.task(name="idle")
 def idle():
     """Have no effect."""
+
+
+@app.task(name="apologise")
+def apologise():
+    store.rpush("apologies", "due")

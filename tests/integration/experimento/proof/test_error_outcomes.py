@@ -147,6 +147,8 @@ LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
             "swallowed",
         ),
         ("lock() | try: post() | except OSError: return unlock() | unlock()", "2 refused", "swallowed"),
+        ("try: post() | except OSError: store.incr('errors')", "1 refused", "swallowed"),
+        ("try: post() | except OSError: store.rpush('failed', get_id())", "1 refused", "recorded"),
         # Only a counter of attempts may grow with them.
         ("update('attempts = attempts + 1') | post()", "retried 2 refused", "recovered"),
         ("update('points = points + 1') | post()", "retried 2 refused", "repeated"),
@@ -165,7 +167,8 @@ LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
         ("if not lock(): return | post() | unlock()", "retried 2 refused", "skipped"),
         ("lock(ex=60) | try: post() | finally: unlock()", "2 refused", "failed"),
         ("lock(ex=60) | try: post() | finally: unlock()", "1 answer_lost", "failed"),
-        ("lock(ex=60) | try: post() | finally: unlock()", "3 refused", "failed"),
+        ("lock(ex=60) | try: post() | finally: unlock()", "3 refused", "locked"),
+        ("if not lock(): return | post() | unlock()", "retried 2 answer_lost", "locked"),
     ],
 )
 def test_the_outcome_follows_what_the_code_left(bench, code, error, outcome):
