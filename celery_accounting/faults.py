@@ -48,6 +48,7 @@ class FaultEventKind(_StrEnum):
     """What an agent did."""
 
     MARKED = "marked"  # a web server recognised the proof's request
+    ADOPTED = "adopted"  # that request is publishing a task
     INJECTED = "injected"  # it made one attempt fail
     PASSED = "passed"  # it let a later attempt at that site through: the fault was single, or had reached its limit
     UNSUPPORTED = "unsupported"  # this library cannot be made to fail in this way, so the operation went on
@@ -63,13 +64,13 @@ class FaultEvent(NamedTuple):
     process: str = ""  # with `number`, it identifies the operation in the file of effects
     number: int = 0
     seconds: float = 0.0  # the wait that a hurried retry skipped
-    where: str = ""  # the `file:line` at which a handler failed
+    detail: str = ""  # the `file:line` at which a handler failed, or the id of an adopted task
 
 
 def parse_event(line: bytes) -> FaultEvent:
     """Parse a line of the log. Raises ValueError if it is damaged."""
     try:
-        token, kind, process, number, seconds, where = json.loads(line)
-        return FaultEvent(str(token), FaultEventKind(kind), str(process), int(number), float(seconds), str(where))
+        token, kind, process, number, seconds, detail = json.loads(line)
+        return FaultEvent(str(token), FaultEventKind(kind), str(process), int(number), float(seconds), str(detail))
     except (TypeError, OverflowError, RecursionError) as exc:
         raise ValueError(line[:100]) from exc

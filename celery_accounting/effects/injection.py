@@ -43,8 +43,8 @@ class ActiveFault(NamedTuple):
             return False
         return task_id == self.request.task or self.has_marker(DESCENDANT, task_id)
 
-    def log(self, kind: FaultEventKind, process: str, number: int = 0, seconds: float = 0.0, where: str = "") -> None:
-        event = FaultEvent(self.request.token, kind, process, number, seconds, where)
+    def log(self, kind: FaultEventKind, process: str, number: int = 0, seconds: float = 0.0, detail: str = "") -> None:
+        event = FaultEvent(self.request.token, kind, process, number, seconds, detail)
         with suppress(OSError):
             descriptor = os.open(pause.get_path(self.folder, FAULT, "log"), APPEND_FLAGS, 0o600)
             try:

@@ -38,6 +38,7 @@ def adopt_task(task_id: str) -> None:
     tally = marked_request.get()
     if tally and (active := RECORDER.read_fault()) and active.request.token == tally.token:
         active.add_marker(DESCENDANT, task_id)
+        active.log(FaultEventKind.ADOPTED, RECORDER.process, detail=task_id)
 
 
 def _send_prerun(send: Callable[..., Any], /, **signal: Any) -> Any:
@@ -84,7 +85,7 @@ def _log_failed_handler(_info: Any, task: Any, *_args: Any, **_kwargs: Any) -> N
         return
     if where := locate_failed_handler(error, active.request.site):
         RECORDER.record_places([where])
-        active.log(FaultEventKind.HANDLER_FAILED, RECORDER.process, where=where)
+        active.log(FaultEventKind.HANDLER_FAILED, RECORDER.process, detail=where)
 
 
 def _send_task(send_task: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

@@ -6,7 +6,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from celery_accounting.effects.record import EffectKind, Operation
-from celery_accounting.event import Event, Kind
+from celery_accounting.event import CHORD_UNLOCK, Event, Kind
 from experimento.proof.probe import Probe
 from experimento.proof.recording import RELAY, WEB, list_effects
 
@@ -56,7 +56,11 @@ class Actors:
         self._web_parties: dict[int, Party] = {}  # by the operation's position
         self.is_crowded = False  # the web server served another client at the same time, so its effects are mixed
         self.tasks = dict(self._own_tasks)  # the names, by id, of the own and the presumed tasks
-        self._tell_clients_apart()
+        self.is_marked = any(operation.is_marked for operation in probe.operations)
+        if self.is_marked:
+            self._follow_marks()
+        else:
+            self._tell_clients_apart()
 
     def presume_namesakes(self, names: Collection[str], beats: Collection[str]) -> None:
         """Count as the request's the new tasks with these names, if a relay may have published them for it.
@@ -90,6 +94,27 @@ class Actors:
         """Return the ids of the tasks of some jobs that are not the request's."""
         return {event.task for event in self._events if self._find_root(event.task) in jobs}
 
+    def _follow_marks(self) -> None:
+        """Find the party of each web operation, and the request's tasks, from the marks of an injected error.
+
+        A late effect may come from a thread that serves every request, and so has no mark.
+        """
+        probe = self._probe
+        marked = list_effects(operation for operation in probe.operations if operation.is_marked)
+        exclusive_sites = {*self._web.early_sites, *(effect.site for effect in marked)}
+        for position, operation in enumerate(probe.operations):
+            sites = {effect.site for effect in operation.effects}
+            if operation.is_marked:
+                self._web_parties[position] = Party.OWN
+            elif not operation.task and not sites.isdisjoint(self._web.counts):
+                self._web_parties[position] = Party.CLIENT if sites & exclusive_sites else Party.OWN
+        for event in self._events:
+            if self._find_root(event.task) in probe.marked_tasks and event.name not in (
+                CHORD_UNLOCK,
+                *probe.excluded_names,
+            ):
+                self.tasks[event.task] = event.name
+
     def _tell_clients_apart(self) -> None:
         """Find the party of each web operation. Another request has begun when the usual first effect comes again."""
         probe = self._probe
@@ -97,17 +122,12 @@ class Actors:
         end = probe.operations_before_crash if was_killed else probe.operations_before_response
         counts = Counter[str]()
         has_other_request = False
-        marked = [operation for operation in probe.operations if operation.is_marked]
-        marked_sites = {effect.site for effect in list_effects(marked)}
         for position, operation in enumerate(probe.operations):
             sites = [effect.site for effect in operation.effects]
-            if operation.is_marked:
-                self._web_parties[position] = Party.OWN
-                continue
             if operation.task or not any(site in self._web.counts for site in sites):
                 continue
             is_after_kill = was_killed and position >= end
-            is_surplus = is_after_kill or sites[0] in marked_sites or counts[sites[0]] >= self._web.counts[sites[0]]
+            is_surplus = is_after_kill or counts[sites[0]] >= self._web.counts[sites[0]]
             if is_surplus and sites[0] in self._web.early_sites[:1]:
                 has_other_request = True
             is_extra_early_effect = is_surplus and position < end and sites[0] in self._web.early_sites
@@ -151,7 +171,7 @@ def _locate_publications(events: Sequence[Event], operations: Sequence[Operation
     """Return, by task id, the position of the operation that published it. A process records both in the same order."""
     positions = defaultdict[tuple[str, str], deque[int]](deque)
     for position, operation in enumerate(operations):
-        for effect in operation.effects:
+        for effect in operation.effects[:1]:  # the journal does not have kombu's repeats
             if operation.has_ended and effect.kind is EffectKind.PUBLISH:
                 positions[operation.process, effect.target].append(position)
     publications: dict[str, int] = {}

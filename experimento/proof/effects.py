@@ -120,6 +120,12 @@ class EffectJudge:
         )
 
     @property
+    def expects_relay(self) -> bool:
+        """Whether a task of the request may be published by something other than its view or its other tasks."""
+        usual = self._baseline.probe
+        return self.has_sweeper or bool(usual.late_tasks) or not list_publications(self._baseline.web_operations)
+
+    @property
     def usual_request(self) -> Probe:
         return self._baseline.probe
 
@@ -227,14 +233,20 @@ class EffectJudge:
         return True
 
     def wait_for_copies(self, probe: Probe) -> None:
-        """Wait until each published message has ended. The journal has only one of those that kombu sent again."""
+        """Wait until each message of a request has ended. The journal lacks the copies that kombu sent again."""
 
         def have_all_ended() -> bool:
-            published = Counter(effect.target for effect in list_publications(probe.operations))
-            ended = Counter(event.name for event in probe.new_events if is_final(event) or event.kind == Kind.RETRIED)
-            return set(published - ended).isdisjoint(self._recorded_task_names)
+            actors = self._identify_actors(probe, with_relayed=False)
+            operations = [
+                record for index, record in enumerate(probe.operations) if actors.identify(index).party.is_request
+            ]
+            publications = list_publications(record for record in operations if record.run)
+            ends = [event for event in probe.new_events if is_final(event) or event.kind == Kind.RETRIED]
+            unended = Counter(effect.target for effect in publications)
+            unended -= Counter(event.name for event in ends if event.task in actors.tasks)
+            return unended.keys().isdisjoint(self._recorded_task_names)
 
-        probe.wait(have_all_ended)
+        probe.wait(_reuse_until_news(probe, have_all_ended))
 
     def has_swept(self, probe: Probe) -> bool:
         """Return whether a periodic task or another process has done to some row what the request's tasks do."""
@@ -262,7 +274,7 @@ class EffectJudge:
 
     def _identify_actors(self, probe: Probe, *, with_relayed: bool) -> Actors:
         actors = Actors(probe, self._web_habits, later_tasks=self._later_tasks)
-        if with_relayed:
+        if with_relayed and (self.expects_relay or not actors.is_marked):
             actors.presume_namesakes(self._recorded_task_names, self._list_beats())
         return actors
 

@@ -59,7 +59,7 @@ class ErrorEvidence:
             or bool(counts[FaultEventKind.PASSED] or counts[FaultEventKind.HURRIED]),
             skipped_wait=sum(event.seconds for event in log),
             is_endless=not failure and (has_outlasted_fault or counts[FaultEventKind.HURRIED] >= MAX_HURRIED),
-            failed_handler=next((event.where for event in log if event.where), ""),
+            failed_handler=next((event.detail for event in log if event.kind is FaultEventKind.HANDLER_FAILED), ""),
         )
 
     def select(self, *deviations: Deviation) -> list[EffectDifference]:

@@ -62,7 +62,8 @@ class ErrorInjector(Crasher):
         failed = Site(WEB if point.trial.hits_web else point.task, cast("NextEffect", point.effect).site)
         attempts = {(event.process, event.number) for event in log if event.kind is FaultEventKind.INJECTED}
         probe.failed_runs = {record.run for record in probe.operations if (record.process, record.number) in attempts}
-        recording, compare = self._judge.prepare_comparison(probe, Crash(point, has_begun=True), with_relayed=True)
+        crash = Crash(point, has_begun=True)
+        recording, compare = self._judge.prepare_comparison(probe, crash, with_relayed=self._judge.expects_relay)
         after_error = list_effects_after_error(probe.operations, log)
         remains = UsualWork(self._judge.baselines, failed).find_remains(recording, after_error, compare)
         if any(event.kind is FaultEventKind.PASSED for event in log):

@@ -91,6 +91,7 @@ class Probe:
         self.operations_before_response = 0
         self.operations_before_crash = sys.maxsize
         self.failed_runs: set[str] = set()  # the runs in which an error was injected
+        self.marked_tasks: set[str] = set()  # the ids of those that its view published, if the view was made to fail
 
     def send(self) -> None:
         """Send the request, and begin to follow it. Raises Missed or LockedOut if it is not accepted."""
@@ -192,6 +193,11 @@ class Probe:
     def own_tasks(self) -> dict[str, str]:
         """The names of its tasks by id, without the periodic ones that relayed them."""
         return {task: name for task, name in self.trace.tasks.items() if name not in self._siblings.relays}
+
+    @property
+    def excluded_names(self) -> Collection[str]:
+        """The names of the tasks that the proof does not wait for, such as a reminder."""
+        return self._siblings.excluded
 
     @property
     def has_id(self) -> bool:

@@ -142,6 +142,8 @@ def describe_noted_error(row: CrashRow) -> str:
 
 
 def _describe_visible_failure(row: CrashRow) -> str:
+    if not row.effects and row.point.fault is not Fault.ANSWER_LOST:
+        return _("informa de un fallo, pero al final no falta nada")
     if not row.effects:
         return _("informa de un fallo, aunque todos sus efectos ocurrieron")
     if row.point.trial.hits_web:

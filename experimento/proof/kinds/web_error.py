@@ -3,13 +3,12 @@
 from collections.abc import Callable
 from functools import partial
 
-from comun.i18n.language import _
+from celery_accounting.faults import FaultEventKind
 from experimento.causes.model import Fact
 from experimento.proof.crasher import NotInjectable
 from experimento.proof.injector import ErrorInjector, make_unended_row
 from experimento.proof.points import CrashPoint, CrashRow
 from experimento.proof.probe import CONFIRMATION, Probe
-from experimento.proof.sending import Missed
 
 
 class WebErrorInjector(ErrorInjector):
@@ -29,6 +28,8 @@ class WebErrorInjector(ErrorInjector):
             if not has_reached_effect():
                 probe.track(reply)
             probe.mark_crash()
+            log = self._control.read_fault_log(token)
+            probe.marked_tasks = {event.detail for event in log if event.kind is FaultEventKind.ADOPTED}
             self._judge.wait_for_copies(probe)
             have_tasks_ended = self._judge.wait_for_tasks(probe)
             log = self._control.read_fault_log(token)
@@ -39,8 +40,6 @@ class WebErrorInjector(ErrorInjector):
         self._check_injected(point, log)
         if not have_tasks_ended:
             return partial(make_unended_row, point, probe)
-        if self._judge.is_crowded(probe):
-            raise Missed(_("el servidor web atendió a otro cliente a la vez"))
         failure = reply.describe_failure(self._judge.usual_request.reply or reply)
         collect_evidence = partial(self._collect_evidence, point, probe, log, failure)
         self._wait_for_relay(probe, collect_evidence())

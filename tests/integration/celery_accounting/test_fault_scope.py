@@ -146,7 +146,7 @@ def test_only_a_handler_that_fails_by_accident_is_located(bench, task, way, stat
     start(bench, "handle", way, task_id=task)
     wait_until(lambda: count_events(bench, task, "failed"), 60)
     source = (accounted.ROOT / "tests/support/retrying_app.py").read_text().splitlines()
-    lines = [int(event.where.rpartition(":")[2]) for event in bench.read_fault_log() if event.where]
+    lines = [int(event.detail.rpartition(":")[2]) for event in bench.read_fault_log() if event.detail]
     assert [source[line - 1].partition("#")[0].strip() for line in lines] == statements
 
 

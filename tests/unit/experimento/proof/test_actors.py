@@ -39,3 +39,16 @@ def test_another_request_begins_with_the_usual_first_effect(early, was_killed, l
 
     assert [actors.identify(position).party.name.lower() for position in range(len(names))] == parties.split()
     assert actors.is_crowded is is_crowded
+
+
+def test_a_marked_request_that_failed_early_gets_nothing_of_another_client():
+    marked = Operation("web", 1, 0, True, [EFFECTS["visit"]], run="token")
+    others = [Operation("web", 2, 0, True, [EFFECTS[name]]) for name in ("publish", "insert")]
+    events = [SimpleNamespace(task=task, name="ship", parent="", kind="received") for task in ("ours", "theirs")]
+    probe = SimpleNamespace(
+        new_events=events, own_tasks={}, operations=[marked, *others], marked_tasks={"ours"}, excluded_names=()
+    )
+    actors = Actors(probe, WebHabits(Counter(SITES), SITES))
+
+    assert [actors.identify(position).party.name for position in range(3)] == ["OWN", "CLIENT", "CLIENT"]
+    assert actors.tasks == {"ours": "ship"}
