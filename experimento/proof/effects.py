@@ -11,7 +11,7 @@ from celery_accounting.effects.record import Action, Effect, EffectKind, Operati
 from celery_accounting.event import Event, Kind
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState, is_final, is_final_failure
 from experimento.journal.worker_records import read_beats
-from experimento.proof.actors import Actors
+from experimento.proof.actors import Actors, Party
 from experimento.proof.baselines import Baseline, count_started, learn_web_habits
 from experimento.proof.comparison import Reference
 from experimento.proof.gaps import GapFinder
@@ -195,6 +195,20 @@ class EffectJudge:
     def is_crowded(self, probe: Probe) -> bool:
         """Return whether the web server served another client during a request, so that their effects are mixed."""
         return self._identify_actors(probe, with_relayed=False).is_crowded
+
+    def has_other_client(self, probe: Probe) -> bool:
+        """Return whether a probe has seen the view serve another client, or more tasks than its request explains."""
+        actors = self._identify_actors(probe, with_relayed=False)
+        parties = {actors.identify(position).party for position in range(len(probe.operations))}
+        has_extra_tasks = not probe.was_crashed and self.count_namesakes(probe) - self._usual_runs
+        return Party.CLIENT in parties or bool(has_extra_tasks)
+
+    def count_namesakes(self, probe: Probe) -> Counter[str]:
+        """Count the new tasks that are named like the request's, apart from the periodic ones."""
+        beats = self._list_beats()
+        periodic = {event.task for event in probe.new_events if event.process in beats}
+        names = {event.task: event.name for event in probe.new_events if event.task not in periodic}
+        return Counter(name for name in names.values() if name in self._recorded_task_names)
 
     def note_later_request(self, probe: Probe) -> None:
         """Keep the tasks of a request from being taken for those of the crashed request before it."""

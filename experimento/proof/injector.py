@@ -4,15 +4,16 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import cached_property
 from typing import cast
 
 from celery_accounting.faults import MAX_ATTEMPTS, Fault, FaultEvent, FaultEventKind
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from experimento.causes.findings import to_document
 from experimento.causes.model import Fact
 from experimento.journal.worker_records import read_beats
 from experimento.processes.services import find_services
-from experimento.proof.crasher import CrashContext, Crasher, NotInjectable
+from experimento.proof.crasher import CrashContext, Crasher, CrashRequest, NotInjectable
 from experimento.proof.effects import EffectJudge, has_missing
 from experimento.proof.error_outcome import (
     ErrorEvidence,
@@ -25,9 +26,13 @@ from experimento.proof.follower import Follower
 from experimento.proof.handling import UsualWork, list_effects_after_error
 from experimento.proof.outcome import Crash
 from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, ErrorOutcome, ErrorResult, NextEffect
-from experimento.proof.probe import Probe
+from experimento.proof.probe import CONFIRMATION, Probe
 from experimento.proof.recording import WEB, Site
 from experimento.proof.sending import Missed
+
+_OTHER_CLIENTS = N_(
+    "hay otros clientes, y sus tareas no se distinguen de las de esta petición. Detenga ese tráfico y repita la prueba"
+)
 
 
 class ErrorInjector(Crasher):
@@ -54,6 +59,28 @@ class ErrorInjector(Crasher):
         where = cast("NextEffect", point.effect).where
         raise NotInjectable(Fact.of("uninjectable", lines=f"`{where}`"))
 
+    def _check_alone(self, point: CrashPoint, probe: Probe) -> None:
+        """Raise Missed if only time links a request with its tasks, as behind a relay, and another client is active."""
+        if self._is_linked_by_time(point) and self._judge.has_other_client(probe):
+            raise Missed(_(_OTHER_CLIENTS))
+
+    def _is_linked_by_time(self, point: CrashPoint) -> bool:
+        request_id = self._system.tables.request.id
+        lacks_id = point.trial.hits_web or (request_id and request_id.task) or self._judge.usual_request.siblings
+        return self._judge.expects_relay and bool(lacks_id)
+
+    @cached_property
+    def _has_steady_traffic(self) -> bool:
+        """Whether the request's tasks are published while the proof sends nothing."""
+        with self._follower.make_probe() as idle:
+            idle.follow(CONFIRMATION)
+            return bool(self._judge.count_namesakes(idle))
+
+    def _crash_with_retries(self, point: CrashPoint, crash_request: CrashRequest) -> CrashRow:
+        if self._is_linked_by_time(point) and self._has_steady_traffic:
+            return CrashRow(point, CrashOutcome.UNKNOWN, why=_(_OTHER_CLIENTS))
+        return super()._crash_with_retries(point, crash_request)
+
     def _request_fault(self, task: str, point: CrashPoint) -> str:
         return self._control.request_fault(task, point, self._judge.list_polling_tasks())
 
@@ -74,7 +101,8 @@ class ErrorInjector(Crasher):
         """Give a known relay or sweeper time to do what is missing, if there is anything for it to find."""
         is_view = evidence.point.trial.hits_web
         has_stored = bool(evidence.remains.left or evidence.remains.records)
-        may_be_relayed = self._follower.has_relay and has_stored and (is_view or not evidence.own_missing)
+        has_relay = self._judge.expects_relay if is_view else self._follower.has_relay and not evidence.own_missing
+        may_be_relayed = has_stored and has_relay
         may_be_swept = self._judge.has_sweeper and (has_stored or not is_view)
         if evidence.missing and (may_be_relayed or may_be_swept):
             self._judge.wait_for_relay(probe, Crash(evidence.point, has_begun=True))
@@ -123,7 +151,7 @@ def watch_for_sweeper(follower: Follower, rows: Sequence[CrashRow]) -> Iterator[
             return
 
         def has_acted() -> bool:
-            return judge.has_swept(observer) or (not follower.has_relay and judge.has_relayed(observer))
+            return judge.has_swept(observer) or (not judge.expects_relay and judge.has_relayed(observer))
 
         services = {service.process.name for service in find_services(follower.system)}
         has_background = read_beats(follower.system.journals) or services - {follower.web}

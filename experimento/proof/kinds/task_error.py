@@ -21,6 +21,9 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
         try:
             task = self._pause_at_reservation(point, probe).task
             self._check_no_failure(probe)
+            if self._is_linked_by_time(point):  # if the held task is a stranger's, the request's own is still to come
+                probe.follow(self._follower.request_seconds)
+            self._check_alone(point, probe)
             token = self._request_fault(task, point)
             probe.mark_crash()
             self._control.release(pause.RESERVED)

@@ -43,6 +43,7 @@ class WebErrorInjector(ErrorInjector):
         failure = reply.describe_failure(self._judge.usual_request.reply or reply)
         collect_evidence = partial(self._collect_evidence, point, probe, log, failure)
         self._wait_for_relay(probe, collect_evidence())
+        self._check_alone(point, probe)
         return lambda: self._make_row(collect_evidence(), probe)
 
 
