@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import NamedTuple
 
+from celery_accounting.effects.record import Operation
 from celery_accounting.event import Event
 from comun.errors import SuiteError
 from comun.i18n.language import _
@@ -64,6 +65,7 @@ class CrashContext:
     tolerated_hold: float  # seconds for which a message may be held without harm
     # The name and call of each task that the witnesses do not cover: they were satisfied before it ran.
     unwitnessed: set[tuple[str, int]] = field(default_factory=set)
+    judged: dict[CrashPoint, list[Operation]] = field(default_factory=dict)  # what each error was judged by
 
 
 class WorkerTable(NamedTuple):

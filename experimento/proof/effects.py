@@ -60,6 +60,7 @@ class EffectJudge:
         self._answered_rows: set[str] = set()  # the rows that the compared requests added, if they got a response
         self.may_share_work = self._patterns.has_anonymous_task  # a request's tasks may do another request's work
         self.has_sweeper = False  # something in the background was seen to do a request's work
+        self.has_standby_relay = False  # something in the background publishes what a failed view did not
 
     @property
     def effect_count(self) -> int:
@@ -123,7 +124,8 @@ class EffectJudge:
     def expects_relay(self) -> bool:
         """Whether a task of the request may be published by something other than its view or its other tasks."""
         usual = self._baseline.probe
-        return self.has_sweeper or bool(usual.late_tasks) or not list_publications(self._baseline.web_operations)
+        is_always_relayed = bool(usual.late_tasks) or not list_publications(self._baseline.web_operations)
+        return self.has_sweeper or self.has_standby_relay or is_always_relayed
 
     @property
     def usual_request(self) -> Probe:

@@ -1,12 +1,12 @@
 """What the errors of tasks and of the web server have in common: collect the evidence, and build the row."""
 
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import cached_property
 from typing import cast
 
+from celery_accounting.effects.record import Operation
 from celery_accounting.faults import MAX_ATTEMPTS, Fault, FaultEvent, FaultEventKind
 from comun.i18n.language import N_, _
 from experimento.causes.findings import to_document
@@ -22,12 +22,11 @@ from experimento.proof.error_outcome import (
     judge_error,
     select_shown_effects,
 )
-from experimento.proof.follower import Follower
 from experimento.proof.handling import UsualWork, list_effects_after_error
 from experimento.proof.outcome import Crash
 from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow, ErrorOutcome, ErrorResult, NextEffect
 from experimento.proof.probe import CONFIRMATION, Probe
-from experimento.proof.recording import WEB, Site
+from experimento.proof.recording import WEB, Site, list_effects
 from experimento.proof.sending import Missed
 
 _OTHER_CLIENTS = N_(
@@ -109,6 +108,7 @@ class ErrorInjector(Crasher):
             self._judge.wait_for_tasks(probe)
 
     def _make_row(self, evidence: ErrorEvidence, probe: Probe, *, rerun_at: float = 0.0) -> CrashRow:
+        self._context.judged[evidence.point] = list(probe.operations)
         outcome = judge_error(evidence)
         is_decided = outcome is not ErrorOutcome.UNDECIDED
         effects = select_shown_effects(evidence)
@@ -135,30 +135,44 @@ class ErrorInjector(Crasher):
         )
 
 
-@contextmanager
-def watch_for_sweeper(follower: Follower, rows: Sequence[CrashRow]) -> Iterator[None]:
-    """Notice a process that finishes what the errors left, and that has nothing to do otherwise.
+def find_swept_errors(context: CrashContext, observer: Probe, rows: Sequence[CrashRow]) -> list[CrashPoint] | None:
+    """Return the errors whose work a process took up after they were judged; None if no such process appeared.
 
     All the errors share one wait, which is skipped if the application has neither beat nor a further service.
-    `rows` is the list that gets their rows meanwhile.
     """
-    judge = follower.judge
-    deadline = follower.system.tables.require.deadline
-    with follower.make_probe() as observer:
-        yield
-        unfinished = [row for row in rows if row.error and has_missing(row.effects)]
-        if not judge or judge.has_sweeper or not unfinished or rows[-1].breaks_later_requests:
-            return
+    follower = context.follower
+    judge = cast("EffectJudge", follower.judge)
+    unfinished = [row for row in rows if row.error and has_missing(row.effects)]
+    if judge.has_sweeper or not unfinished or rows[-1].breaks_later_requests:
+        return None
 
-        def has_acted() -> bool:
-            return judge.has_swept(observer) or (not judge.expects_relay and judge.has_relayed(observer))
+    def has_acted() -> bool:
+        return judge.has_swept(observer) or (not judge.expects_relay and judge.has_relayed(observer))
 
-        services = {service.process.name for service in find_services(follower.system)}
-        has_background = read_beats(follower.system.journals) or services - {follower.web}
-        due_at = unfinished[-1].sent_at + unfinished[-1].seconds + deadline
-        if observer.wait(has_acted, due_at - time.time() if has_background else 0.0, is_relay=True):
-            judge.has_sweeper = True
-            observer.follow(due_at - time.time(), is_relay=True)  # let it finish the other requests too
+    services = {service.process.name for service in find_services(follower.system)}
+    has_background = read_beats(follower.system.journals) or services - {follower.web}
+    due_at = unfinished[-1].sent_at + unfinished[-1].seconds + follower.system.tables.require.deadline
+    if not observer.wait(has_acted, due_at - time.time() if has_background else 0.0, is_relay=True):
+        return None
+    observer.follow(due_at - time.time(), is_relay=True)  # let it finish the other requests too
+    swept = [
+        row.point for row in rows if row.error and row.effects and _was_resumed(context.judged[row.point], observer)
+    ]
+    judge.has_standby_relay = True
+    judge.has_sweeper = not all(point.trial.hits_web for point in swept)
+    return swept
+
+
+def _was_resumed(judged: Sequence[Operation], observer: Probe) -> bool:
+    """Return whether the rows of some operations changed again later. Without rows, it may have been so."""
+    judged_at = max((operation.time for operation in judged), default=0)
+    later = [operation for operation in observer.operations if operation.time > judged_at]
+    rows = _list_rows(judged)
+    return not rows or not rows.isdisjoint(_list_rows(later))
+
+
+def _list_rows(operations: Sequence[Operation]) -> set[str]:
+    return {change.row for effect in list_effects(operations) for change in effect.changes or ()}
 
 
 def make_unended_row(point: CrashPoint, probe: Probe) -> CrashRow:

@@ -2,8 +2,8 @@
 
 import json
 import time
-from collections.abc import Collection, Mapping, Sequence
-from contextlib import nullcontext
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from itertools import groupby
 
@@ -22,7 +22,7 @@ from experimento.processes.services import find_services, has_pauses_enabled
 from experimento.proof.crasher import CrashContext, Crasher, NotInjectable
 from experimento.proof.estimate import Forecast
 from experimento.proof.follower import CrashPlan, Follower
-from experimento.proof.injector import watch_for_sweeper
+from experimento.proof.injector import find_swept_errors
 from experimento.proof.kinds import load_crasher
 from experimento.proof.pauses import PauseControl
 from experimento.proof.planning import order_crashes
@@ -228,7 +228,7 @@ class CrashTable:
         crashers = {trial: load_crasher(trial)(context) for trial in trials}
 
         for is_error, group in groupby(enumerate(points, start=1), lambda entry: bool(entry[1].fault)):
-            with watch_for_sweeper(self._follower, results.rows) if is_error else nullcontext():
+            with self._watch_for_sweeper(context) if is_error else nullcontext():
                 for number, point in group:
                     self._add_rows(crashers[point.trial], point, f"[{number}/{len(points)}]")
                     remaining = points[number:]
@@ -266,6 +266,19 @@ class CrashTable:
         if follow_up and not row.breaks_later_requests:
             results.points.insert(results.points.index(point) + 1, follow_up)
             self._add_rows(crasher, follow_up, label)
+
+    @contextmanager
+    def _watch_for_sweeper(self, context: CrashContext) -> Iterator[None]:
+        """Observe the application during the errors. If a sweeper appears, only those that it took up are outdated."""
+        rows = self._results.rows
+        with self._follower.make_probe() as observer:
+            yield
+            swept = find_swept_errors(context, observer, rows)
+        if swept is None:
+            return
+        for position, row in enumerate(rows):
+            if row.error:
+                self._sharing_by_row[position] = () if row.point in swept else self._get_known_sharing()
 
     def _make_crash(self, crasher: Crasher, point: CrashPoint) -> CrashRow:
         try:
