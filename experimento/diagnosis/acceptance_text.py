@@ -36,6 +36,8 @@ def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]
     }
     if risks := [risk for risk in table.risks if risk not in left]:
         yield _("Para esta tarea no cuentan: {risks}.", risks="; ".join(risk.title for risk in risks))
+    if report.is_errors_only and not table.errors:
+        yield _("No cubre ningún error, porque no tiene `errors`.")
     if table.has_occurred or table.risks:
         return
     if not table.is_known:

@@ -70,7 +70,8 @@ def _summarize_errors(rows: Sequence[CrashRow]) -> str:
     worst_first = sorted(rows, key=lambda row: list(CrashOutcome).index(row.outcome))
     outcomes = Counter(map(name_error_outcome, worst_first))
     counts = ", ".join(f"{name}: {count(number)}" for name, number in outcomes.items())
-    total = ngettext("{n} error provocado", "{n} errores provocados", len(rows), n=count(len(rows)))
+    injected = sum(row.was_made for row in rows)
+    total = ngettext("{n} error provocado", "{n} errores provocados", injected, n=count(injected))
     return f"{total} ({counts})"
 
 

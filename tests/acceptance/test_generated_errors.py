@@ -6,9 +6,13 @@
 import os
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
 
 import pytest
+import requests
 
+from tests.support import forks
 from tests.support.shops.deployment import running_shop
 from tests.support.shops.errors import HandlingShop, Score, Verdict
 from tests.support.shops.handlers import make_error_plan
@@ -55,6 +59,21 @@ def test_the_errors_of_a_generated_application_are_judged_as_its_sinks_show(tmp_
 
     check_scores(rows)
     assert {row.verdict for row in rows} >= {Verdict.REPEATED, Verdict.HALF_DONE, Verdict.NOTE}
+
+
+@pytest.mark.slow
+def test_behind_a_relay_the_tasks_of_another_client_never_fail(tmp_path):
+    with running_shop(tmp_path, make_error_plan(SAMPLE), HandlingShop) as shop, ThreadPoolExecutor(1) as pool:
+        file = tmp_path / "experiment.toml"
+        file.write_text(file.read_text().replace('json = "/id"', 'task = "shop.fulfil", within = "5s"'))
+        argv = shop.make_command("diagnose", "--errors")
+        proof = pool.submit(forks.run, argv, cwd=tmp_path, env=shop.environment, timeout=150)
+        while wait([proof], timeout=0.7).not_done:
+            with suppress(requests.ConnectionError):  # the proof restarts the server
+                requests.post(f"http://127.0.0.1:{shop.web_port}/orders", timeout=30)
+
+        assert "hay otros clientes" in proof.result().stdout
+        assert {state for truth in shop.read_truths() for state in truth.states.values()} == {"SUCCESS"}
 
 
 @pytest.mark.slow
