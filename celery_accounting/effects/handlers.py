@@ -25,7 +25,9 @@ def locate_failed_handler(error: BaseException, site: str) -> str:
     if is_raise_statement or is_last_retry:
         return ""
     _where, catch = catches[0]
-    return next((where for where, entry in reversed(entries) if entry.tb_frame is catch.tb_frame), "")
+    line = next((where for where, entry in reversed(entries) if entry.tb_frame is catch.tb_frame), "")
+    is_usual_effect = f" {line} " in f"{site} "  # every request may have it inside an `except` block
+    return "" if is_usual_effect else line
 
 
 def _find_handled_error(error: BaseException) -> BaseException | None:

@@ -137,7 +137,7 @@ class _FindingWriter:
         verdict = finding.verdicts[0]
         if verdict.risk and (verdict.diagnosis.cause.is_observed or not finding.harms):
             return [verdict.risk.remedy]
-        harms = [harm for harm in finding.harms if not _stores_name_of_file(harm, finding)]
+        harms = [harm for harm in finding.main_harms if not _stores_name_of_file(harm, finding)]
         return list(dict.fromkeys(harm.finding.remedy for harm in harms))
 
     def _list_remedy_texts(self, number: int, finding: RankedFinding, *, is_brief: bool) -> Iterator[str]:

@@ -1,7 +1,7 @@
 """Group the risks and harms of a diagnosis into one finding for each thing to fix, and put the worst first."""
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum, auto
@@ -18,6 +18,7 @@ from experimento.diagnosis.model import DiagnosisReport, RiskState, RiskVerdict,
 from experimento.proof.points import EffectDifference, RequestEffect, list_lines, name_effect
 
 _COSTLIEST_FIRST = (EffectKind.HTTP, EffectKind.MAIL, EffectKind.PUBLISH, EffectKind.SQL, EffectKind.REDIS)
+_MAX_ERROR_REMEDIES = 2
 _PAYMENT = re.compile(r"charge|pay(?!load)|card|billing|refund|transfer|pago|cobro", re.IGNORECASE)
 _UNACKNOWLEDGED = (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD)  # one change of the settings removes both
 
@@ -71,11 +72,19 @@ class RankedFinding:
         return list(distinct.values())
 
     @property
+    def main_harms(self) -> Sequence[Harm]:
+        """The harms whose remedies are shown. Of the losses after errors, they are those with the commonest ones."""
+        if not all(harm.is_error and harm.is_loss for harm in self.harms):
+            return self.harms
+        remedies = Counter(harm.finding.remedy for harm in self.harms).most_common(_MAX_ERROR_REMEDIES)
+        return [harm for remedy, _count in remedies for harm in self.harms if harm.finding.remedy is remedy]
+
+    @property
     def paths(self) -> list[list[str]]:
         """The calls to look at, the most telling first, each as its lines from the outside in. A setting has none."""
         paths = [list_lines(self.lock)] if self.lock else []
         paths += [[harm.failed_handler] for harm in self.harms if harm.failed_handler]
-        for harm in self.harms:
+        for harm in self.main_harms:
             if harm.finding.diagnosis in (Diagnosis.STUCK_AFTER_ERROR, Diagnosis.RETRY_SKIPS):
                 paths += [list_lines(effect) for effect in reversed(harm.left) if effect.kind.is_store]
         for verdict in self.verdicts:

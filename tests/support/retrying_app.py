@@ -81,3 +81,11 @@ def handle(self, url, way="raise"):
         if way == "retry":
             self.retry()
         raise
+
+
+@app.task(name="fall_back")
+def fall_back(url):
+    try:
+        int(url)
+    except ValueError:
+        Path("fallback").write_text(url)

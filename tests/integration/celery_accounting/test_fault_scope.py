@@ -150,6 +150,13 @@ def test_only_a_handler_that_fails_by_accident_is_located(bench, task, way, stat
     assert [source[line - 1].partition("#")[0].strip() for line in lines] == statements
 
 
+def test_a_usual_effect_inside_an_except_block_is_no_failed_handler(bench, task):
+    bench.request_fault(task, record_effect(bench, "fall_back").site)
+    start(bench, "fall_back", task_id=task)
+    wait_until(lambda: count_events(bench, task, "failed"), 60)
+    assert list_kinds(bench) == ["injected"]
+
+
 def test_an_endless_retry_is_hurried_only_so_often(bench, task):
     bench.request_fault(task, "")
     start(bench, "charge", path="/status/500", task_id=task)
