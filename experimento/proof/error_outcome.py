@@ -91,7 +91,7 @@ class ErrorEvidence:
         """Whether it gave up and left something that may turn another run away. `failed` does so on purpose."""
         if not self.own_missing or not (self.failure or self.remains.records):
             return False
-        if self.failure and not self.remains.is_marked_failed:
+        if (self.failure or self.remains.has_claim) and not self.remains.is_marked_failed:
             return any(effect.kind.is_store for _owner, effect in self.remains.left)
         return bool(self.remains.locks)
 

@@ -35,6 +35,7 @@ class Remains:
     records: Sequence[Effect] = ()  # what its handlers stored
     calls: Sequence[Effect] = ()  # their other effects, such as an alert or a refund
     is_marked_failed: bool = False  # a handler replaced a state that the usual work sets
+    has_claim: bool = False  # it stored something before the error and any other work, as a claim does
     has_started_over: bool = False  # the failed run went back to an earlier line
 
 
@@ -104,6 +105,7 @@ class UsualWork:
             records=records,
             calls=calls,
             is_marked_failed=not usual_states.isdisjoint(_list_updated_columns(records)),
+            has_claim=bool(left) and left[0].effect.kind.is_store and left[0].site not in self._later_sites,
             has_started_over=any(call in self._earlier_calls for call, *_content in suspects),
         )
 

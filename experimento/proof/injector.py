@@ -176,6 +176,7 @@ def _list_rows(operations: Sequence[Operation]) -> set[str]:
 
 
 def make_unended_row(point: CrashPoint, probe: Probe) -> CrashRow:
+    """Return the undecided row of an error after which a task did not end."""
     return CrashRow(point, CrashOutcome.UNKNOWN, probe.id, why=_("alguna de sus tareas no terminó"), is_compared=True)
 
 

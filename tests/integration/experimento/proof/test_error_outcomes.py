@@ -189,6 +189,14 @@ def test_only_a_state_that_stays_calls_for_another_run(bench, handler, may_be_st
     assert inject_error(bench, code, "2 refused").may_be_stuck is may_be_stuck
 
 
+@pytest.mark.parametrize(
+    ("start", "error", "may_be_stuck"), [("become('told')", "2 refused", True), (PAY, "3 refused", False)]
+)
+def test_a_recorded_failure_calls_for_another_run_if_the_work_began_with_a_claim(bench, start, error, may_be_stuck):
+    code = f"{start} | try: mail() | except OSError: log('failed')"
+    assert inject_error(bench, code, error).may_be_stuck is may_be_stuck
+
+
 def test_a_repeat_does_not_hide_the_work_that_the_retry_skipped(bench):
     evidence = inject_error(bench, "mail() | if not lock(): return | post() | unlock()", "retried 3 refused")
     assert [finding.diagnosis.value for finding in explain_error(evidence)] == ["retry_repeats", "retry_skips"]
