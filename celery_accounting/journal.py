@@ -13,7 +13,7 @@ from threading import RLock
 from time import monotonic, time_ns
 from typing import NamedTuple
 
-from celery_accounting.event import PROBE_ID_PREFIX, Kind, compose
+from celery_accounting.event import PROBE_ID_PREFIX, Kind, column, compose
 from celery_accounting.process_name import PROCESS_NAME
 from celery_accounting.segments import Segments
 
@@ -80,6 +80,14 @@ class Journal:
         """Skip a sequence number for an event that could not be built, and report the loss."""
         next(self._writer.numbers)
         self._report_loss(reason)
+
+    def has_unfinished_run(self, task_id: str) -> bool:
+        """Return whether this host's journal has a task's start, and no later `finished` line. Raises OSError."""
+        started, finished = (f"\t{kind}\t{column(task_id)}\t".encode() for kind in (Kind.STARTED, Kind.FINISHED))
+        for block in self._segments.read_backwards():
+            if started in block or finished in block:
+                return block.rfind(started) > block.rfind(finished)
+        return False
 
     @property
     def folder(self) -> Path:

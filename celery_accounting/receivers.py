@@ -31,6 +31,7 @@ from celery_accounting.identity import HEADER, belongs_to, carried_by, current
 from celery_accounting.journal import Journal
 from celery_accounting.masking import list_argument_secrets, mask_message
 from celery_accounting.publisher_record import PublisherRecord
+from celery_accounting.stored_results import watch_lost_processes, watch_redelivery
 from celery_accounting.worker_record import WorkerRecord
 
 LONGEST_TEXT = 200  # maximum characters of an exception message
@@ -171,6 +172,8 @@ class Receivers:
         queue = _strip_delay(request.delivery_info["routing_key"])
         self._update_record()  # first, so that a reconnection precedes the receipts that follow it
         self._write_message(Kind.RECEIVED, request.message.headers, request.id, request.type, queue)
+        if request.delivery_info.get("redelivered"):
+            watch_redelivery(request, self._on_stored_result)
 
     @_never_raises
     def _on_prerun(self, kwargs: _SignalArgs) -> None:
@@ -209,6 +212,13 @@ class Receivers:
                 self.journal.write(Kind.FINISHED, *columns, IGNORED if state == states.IGNORED else "")
         elif state == states.REJECTED:
             self.journal.write(Kind.REJECTED, *columns, self._describe_rejection(kwargs["task"], kwargs["retval"]))
+
+    @_never_raises
+    def _on_stored_result(self, kwargs: _SignalArgs) -> None:
+        """Record the end of a run for its dead process, unless that process lived long enough to do so."""
+        request = kwargs["request"]
+        if self.journal.has_unfinished_run(request.id):
+            self._write_message(Kind.FINISHED, request.message.headers, request.id, request.type, "")
 
     @_never_raises
     def _on_retry(self, kwargs: _SignalArgs) -> None:
@@ -259,6 +269,7 @@ class Receivers:
     def _on_worker_ready(self, kwargs: _SignalArgs) -> None:
         self._consumer = kwargs["sender"]
         self.journal.write(Kind.WORKER, "", "", "", "", self._consumer.hostname, "")
+        watch_lost_processes(self._on_stored_result)
         try:
             self._record = WorkerRecord(self.journal.folder, self.journal.process, describe(self._consumer))
         except Exception as exc:  # noqa: BLE001 - a custom pool or task class; no event is missing

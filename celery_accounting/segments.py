@@ -10,6 +10,7 @@ import errno
 import os
 import stat
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 _FLAGS = (
@@ -18,6 +19,7 @@ _FLAGS = (
     | getattr(os, "O_NONBLOCK", 0)  # fail on a FIFO instead of blocking
     | getattr(os, "O_BINARY", 0)  # Windows
 )
+_BLOCK = 1024 * 1024  # bytes read at a time
 _DIGITS = 20  # fixed width of a recorded length, so that each write fully replaces the last
 
 
@@ -49,6 +51,17 @@ class Segments:
             return os.path.samestat(path.lstat(), held) and held.st_size < self._size
         except OSError:
             return False
+
+    def read_backwards(self) -> Iterator[bytes]:
+        """Yield the segments in blocks, the newest first. Each line is whole in some block. Raises OSError."""
+        flags = _FLAGS & ~(os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+        for number in sorted(self._list_numbers(), reverse=True):
+            # Another process may rotate the segment away meanwhile.
+            with suppress(FileNotFoundError), os.fdopen(_open(self._get_path(number), flags), "rb") as file:
+                size = file.seek(0, os.SEEK_END)
+                for offset in reversed(range(0, size, _BLOCK)):
+                    file.seek(offset)
+                    yield file.read(_BLOCK) + file.readline(_BLOCK)
 
     def mark_incomplete(self) -> None:
         """Touch `<host>.incomplete`, whose modification time marks the last lost event. Raises OSError."""

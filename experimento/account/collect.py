@@ -26,12 +26,13 @@ from experimento.journal.containers import Container
 from experimento.journal.lazy import get_loaded
 from experimento.journal.reader import Journals
 from experimento.journal.rotation import pin_segments
-from experimento.journal.tasks import Task, find_request
+from experimento.journal.tasks import Stage, Task, find_request
 from experimento.journal.uncommitted import read_publications
 from experimento.journal.worker_records import Liveness, is_running, read_beats, read_workers
 from experimento.journal.workers import Worker
 
 _POLL_INTERVAL = 3.0  # seconds between polls: longer than a starved worker needs to record a message that it took
+_REPORT_POLLS = 5  # a worker looks for dead pool processes every 5 s, and may then wait `worker_lost_wait`, 10 s
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +88,7 @@ def _poll_until_stable(
     deadline = time.monotonic() + query.wait
     previous_tasks: Mapping[str, str] | None = None  # doubtful request → its task
     has_repeated = False  # whether the extra snapshot for missing times was taken
+    report_polls = 0
     while True:
         has_time = time.monotonic() < deadline  # before the snapshot: a slow witness must not use up the wait
         try:
@@ -104,6 +106,9 @@ def _poll_until_stable(
         }
         is_moving = len(stuck_ids) < len(doubtful) or bool(account.of(Outcome.UNDER_WAY))
         should_wait = has_time and not is_stopped() and (has_unrecorded or is_moving)
+        if not should_wait and not is_stopped() and report_polls < _REPORT_POLLS and _awaits_worker_report(account):
+            report_polls += 1
+            should_wait = True
         if not should_wait and (previous_tasks is not None or not doubtful):
             if has_repeated or not _has_done_without_end(account, journals):
                 return confirm_losses(account, stuck_ids)
@@ -112,6 +117,13 @@ def _poll_until_stable(
         previous_tasks = {name: ending.task for name, ending in doubtful.items()}
         on_wait(account)
         time.sleep(_POLL_INTERVAL)
+
+
+def _awaits_worker_report(account: Account) -> bool:
+    """Return whether a live worker has yet to say if the task of a dead pool process failed or had succeeded."""
+    endings = account.of(Outcome.LOST).values()
+    tasks = (account.tasks[ending.task] for ending in endings if ending.cause is Stage.BROKEN_OFF)
+    return any(account.alive.get(task.receiver) for task in tasks)
 
 
 def _has_done_without_end(account: Account, journals: Journals) -> bool:

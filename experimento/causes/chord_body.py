@@ -7,6 +7,7 @@ from celery_accounting.event import Role
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.account.workflow import is_poller
+from experimento.causes.acknowledgement import FIX_CRASH, KILLED_CHILD
 from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
 from experimento.journal.tasks import SECOND, Stage, Task
 from experimento.journal.workers import Worker
@@ -85,6 +86,8 @@ def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
     members = [member for member in context.members[body] if not is_poller(member)]
     if is_polling:
         return _find_ignored_result(context, members, body.name)
+    if any(member.was_killed_after_result for member in members):  # it died before it could publish the body
+        return KILLED_CHILD.blame(Fact("child_died"), remedy=FIX_CRASH)
     worker = context.worker_of(task)
     # The result backend renews the counter's expiry whenever a member finishes.
     times = sorted([min(member.first for member in members), *(member.ended for member in members if member.ended)])

@@ -204,6 +204,13 @@ class Task:
         return self.received > expected and (self.was_redelivered or self.published > self.resent)
 
     @property
+    def was_killed_after_result(self) -> bool:
+        """Whether a worker recorded its end, because the process that ran it died after storing the result."""
+        runners = {step.process for step in self.steps if step.kind == Kind.STARTED}
+        finishers = {step.process for step in self.steps if step.kind == Kind.FINISHED}
+        return bool(runners and finishers - runners)
+
+    @property
     def error_type(self) -> str:
         return self.why.partition(":")[0]
 

@@ -4,6 +4,7 @@
 - `CONFIG`: a JSON object of Celery settings, applied over the sound ones.
 - `WITHOUT`: the name of a task that this process does not register.
 - `DIE_AFTER_POP`: the worker kills itself between taking a message from the broker and recording it.
+- `DIE_AT`: a process kills itself at this signal of Celery, or at `chord`, before it counts the member of a chord.
 """
 
 import json
@@ -13,7 +14,7 @@ import time
 from pathlib import Path
 
 from amqp import Channel
-from celery import Celery
+from celery import Celery, signals
 from celery.worker.control import control_command
 from kombu.transport.redis import QoS
 
@@ -32,7 +33,7 @@ SOUND = {
 PROMPT_RESTORE = {"unacked_restore_interval": 0.2, "unacked_restore_throttle": 1, "unacked_mutex_expire": 2}
 
 
-def die(*_arguments):
+def die(*_arguments, **_options):
     os.kill(os.getpid(), signal.SIGKILL)
 
 
@@ -43,6 +44,10 @@ if os.environ["BROKER"].startswith("redis"):
 if os.environ.get("DIE_AFTER_POP"):
     QoS.append = die  # Redis: the step that records the message
     Channel._on_basic_deliver = die  # RabbitMQ
+if os.environ.get("DIE_AT") == "chord":
+    type(app.backend).on_chord_part_return = die
+elif os.environ.get("DIE_AT"):
+    getattr(signals, os.environ["DIE_AT"]).connect(die)
 
 
 def task(function):

@@ -3,6 +3,7 @@
 import errno
 import logging
 import os
+import random
 import shutil
 import subprocess
 import sys
@@ -206,3 +207,16 @@ def test_a_probe_of_a_queue_target_leaves_neither_a_line_nor_a_gap(tmp_path):
     journal.write(Kind.STARTED, f"{PROBE_ID_PREFIX}000012345678", *SAID[1:])
     write(journal)
     assert only(read(tmp_path)) == [1, 2]
+
+
+def test_an_unfinished_run_is_found_across_blocks_and_segments(tmp_path):
+    journal = Journal(tmp_path, segment_size=1_500_000)
+    rng = random.Random(1)
+    is_unfinished = {"never-started": False}
+    for number in range(8_000):
+        task = f"task-{number // 200}-{rng.randrange(2)}"
+        kind = rng.choice([Kind.STARTED, Kind.FINISHED])
+        journal.write(kind, task, "never-started", "", "", "shop.pack", "x" * rng.randrange(900))
+        is_unfinished[task] = kind is Kind.STARTED
+    assert len(list(tmp_path.glob("*.tsv"))) > 1
+    assert {task: journal.has_unfinished_run(task) for task in is_unfinished} == is_unfinished

@@ -7,9 +7,11 @@ from functools import partial
 
 import pytest
 
+from experimento.account.collect import AccountQuery, wait_for_account
 from experimento.account.outcomes import Outcome
 from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.findings import describe_finding, diagnose
+from experimento.journal.reader import Journals
 from tests.support.flawed import flawed as deploy
 from tests.support.rabbitmq import rabbitmq
 from tests.support.waiting import wait_until
@@ -110,6 +112,69 @@ def test_a_killed_pool_child(tmp_path):
         app.kill_child()
         app.open_gate()
         assert_sound(app, ids)
+
+
+AFTER_THE_RESULT = ["task_success", "task_postrun"]  # before the journal's entry, and after it
+
+
+def assert_done_once(app, worker, ids):
+    app.stop(worker)  # it writes no further line
+    assert app.effects() == dict.fromkeys(ids, 1)
+    assert [event.task for event in app.events("finished")] == ids
+    assert [ending.fate for ending in app.account().endings.values()] == [Outcome.DONE]
+
+
+@pytest.mark.parametrize("signal_name", AFTER_THE_RESULT)
+@pytest.mark.parametrize("config", [EARLY, {}], ids=["early", "late"])
+def test_a_pool_child_that_is_killed_after_storing_its_result_has_done_its_task(tmp_path, config, signal_name):
+    with flawed(tmp_path, **config) as app:
+        worker = app.start_worker(DIE_AT=signal_name)
+        ids = app.publish("work.delay()")
+        wait_until(lambda: "succeeded before the worker was lost" in (tmp_path / "w1.log").read_text(), 20)
+        assert_done_once(app, worker, ids)
+
+
+def test_the_account_waits_for_a_worker_that_has_not_noticed_its_dead_child(tmp_path):
+    with flawed(tmp_path, **EARLY) as app:
+        worker = app.start_worker(DIE_AT="task_success")
+        (request,) = app.publish(BLOCKED)
+        app.wait_for("started")
+        app.wait_until_acknowledged()
+        worker.send_signal(signal.SIGSTOP)
+        app.open_gate()
+        wait_until(lambda: app.account().count(Outcome.LOST), 20, step=0.2)
+        snapshots = []
+
+        def resume_after_two_snapshots(snapshot):
+            snapshots.append(snapshot)
+            if len(snapshots) == 2:  # enough to confirm any other loss
+                worker.send_signal(signal.SIGCONT)
+                app.wait_for("finished")
+
+        account = wait_for_account(Journals((app.journal,)), AccountQuery(app.url), waiting=resume_after_two_snapshots)
+        assert account.endings[request].fate is Outcome.DONE
+
+
+@pytest.mark.parametrize("signal_name", AFTER_THE_RESULT)
+def test_a_redelivery_that_is_skipped_for_its_stored_result_is_done(tmp_path, signal_name):
+    with flawed(tmp_path, worker_deduplicate_successful_tasks=True) as app:
+        killed = app.start_worker("--pool=solo", DIE_AT=signal_name)
+        ids = app.publish("work.delay()")
+        killed.wait(100)
+        app.age_deliveries(7200)
+        worker = app.start_worker()
+        app.wait_for("received", 2)
+        app.wait_until_acknowledged()
+        assert_done_once(app, worker, ids)
+
+
+def test_a_chord_whose_member_is_killed_after_storing_its_result_loses_its_body(tmp_path):
+    with flawed(tmp_path) as app:
+        app.start_worker(DIE_AT="chord")
+        app.publish("chord([part.s(), part.s()])(work.s())")
+        app.wait_for("finished", 2)
+        only_finding(app, Diagnosis.KILLED_CHILD, Remedy.FIX_CRASH, "lost")
+        assert not app.effects()
 
 
 def test_messages_held_until_the_visibility_timeout(tmp_path):
