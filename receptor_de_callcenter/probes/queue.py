@@ -339,7 +339,7 @@ class QueueProbe(BlockingProbe):
         """Run `count` probes, one after another, unless the application's own messages have been waiting."""
         if self._state.since or not self._may_send():
             return self._nonempty_since is not None and time.monotonic() - self._nonempty_since > self._reply_wait * 1.5
-        deadline = time.monotonic() + self._reply_wait
+        deadline = time.monotonic() + self._target.timeout / 4  # for all of them, also on a slow network
         state = self._state
         state.since = state.sent = self._now()
         self._save_state()

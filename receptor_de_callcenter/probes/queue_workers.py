@@ -86,6 +86,7 @@ class WorkerRoster:
         self._present: list[WorkerStatus] = []
         self._missing: dict[str, tuple[WorkerStatus, float]] = {}  # name → its last status, and when it was missed
         self._unnamed = 0  # connections that belonged to no surveyed worker while none was missing
+        self._last_unnamed = 0  # the same, by the latest survey alone
         self._suspects: list[WorkerStatus] = []
         self._offer: tuple[Survey, float] | None = None  # the survey before work was offered, and the offer's end
         self._strikes: dict[str, int] = {}
@@ -142,6 +143,7 @@ class WorkerRoster:
         names = {worker.name for worker in survey.workers}
         self._missing = {name: entry for name, entry in self._missing.items() if name not in names}
         gone = {worker.name: (worker, survey.started) for worker in self._present if worker.name not in names}
+        arrived = {worker.name for worker in own} - {worker.name for worker in self._present}
         self._present = own
         unnamed = (survey.connections or 0) - len(survey.workers) if consumers is None else consumers - len(own)
         # Once their connections have closed, a new one belongs to a worker that is starting.
@@ -152,4 +154,7 @@ class WorkerRoster:
         else:
             self._missing = {}
         if not self._missing:
-            self._unnamed = unnamed if own else 0
+            # Connections are counted after the answers. A worker that dies in between makes the count one too low, and
+            # would later seem to be still connected. So the count drops at once only for workers that got a name.
+            self._unnamed = max(0, unnamed, self._last_unnamed - len(arrived)) if own else 0
+            self._last_unnamed = unnamed if own else 0

@@ -48,6 +48,9 @@ def stop_polling(state):
     # The worker still lists its queues and answers every command, but the broker gives it nothing.
     state.consumer.task_consumer.cancel()
 
+if delay := float(os.environ.get("TASK_DELAY", 0)):
+    signals.task_prerun.connect(lambda **_: time.sleep(delay), weak=False)
+
 @signals.worker_ready.connect
 def note_ready(sender, **_):
     Path(f"ready-{sender.hostname}").touch()

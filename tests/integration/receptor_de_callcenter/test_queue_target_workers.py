@@ -12,6 +12,7 @@ from comun.causes import Cause, Code
 
 @pytest.mark.parametrize("fault", ["stop_polling", "freeze"])
 def test_one_stalled_worker_among_healthy_ones_is_named_and_one_that_leaves_is_not(app, watch, fault):
+    app.variables["TASK_DELAY"] = "0.07"  # as on a busy machine, four probes outlast the wait for a single one
     workers = [app.start_worker(name=name) for name in ("one", "two", "three")]
     target = watch(app, max_wait="8s")
     target.await_health(workers=3)

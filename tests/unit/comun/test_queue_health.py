@@ -62,6 +62,12 @@ def test_the_cause_follows_from_the_evidence(workers, redis, facts, code, is_cer
         ([([IDLE, SECOND], 2), ([SECOND], 2), ([SECOND], 2)], ["one"]),  # it fell silent beside another
         ([([IDLE], 1), ([], 1), ([], 1)], []),  # alone, the queue's own wait decides
         ([([IDLE, SECOND], 2), ([], 0), ([SECOND], 2)], []),  # both were killed, and it is still starting
+        # It was killed during a survey: after its answers, and before the connections were counted.
+        ([([IDLE, SECOND], 1), ([SECOND], 1), ([SECOND], 1)], []),
+        ([([IDLE, SECOND], 2), ([IDLE, SECOND], 1), ([SECOND], 1), ([SECOND], 1)], []),
+        ([([IDLE, SECOND], 3), ([IDLE, SECOND], 2), ([SECOND], 2), ([SECOND], 2)], []),  # beside another client
+        ([([SECOND], 2), ([IDLE, SECOND], 2), ([SECOND], 2), ([SECOND], 2)], ["one"]),  # it froze soon after its start
+        ([([IDLE, SECOND], None)] * 2 + [([SECOND], None)] * 2, []),  # Redis refuses to list its clients
     ],
 )
 def test_a_silent_worker_is_stalled_only_if_it_stayed_connected_beside_others(surveys, stalled):
