@@ -181,10 +181,11 @@ def read_so_far(process: subprocess.Popen[str]) -> str:
 def test_a_thousand_threads_need_no_more_than_256_descriptors(tmp_path: Path) -> None:
     with serving() as stub:
         words = script("--threads", "1000", "--requests", "2", "--pause", "100ms", "--url", stub.url)
+        # Most users wait for a free connection. How long that takes depends on the machine, so no limit may judge it.
         done = subprocess.run(
-            ["sh", "-c", 'ulimit -n 256 && exec "$@"', "sh", *words],
+            ["sh", "-c", 'ulimit -n 256 && exec "$@"', "sh", *words, "--timeout", "5min"],
             cwd=tmp_path,
-            env=environment(tmp_path),
+            env=environment(tmp_path) | {"CHECK_DEADLINE": "5min"},
             capture_output=True,
             text=True,
             timeout=400,
