@@ -7,8 +7,8 @@ UV ?= uv# the installer, fetched if it is missing; `make UV=` uses pip
 BIN := venv/bin
 # A worker takes whole files, so a module's fixtures are built once. tests/conftest.py orders the files.
 PARALLEL = -n $(JOBS) --dist loadfile --no-loadscope-reorder
-LOCK = $(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --annotation-style line \
-	--custom-compile-command 'make lock' $(UPGRADE)
+COMPILE = $(BIN)/uv pip compile --quiet --universal --custom-compile-command 'make lock' $(UPGRADE)
+LOCK = $(COMPILE) --python-version 3.11 --generate-hashes --annotation-style line
 
 # Message language, chosen as in comun/i18n/language.py. Usage: $(call say,en español,in English); $(,) is a comma.
 , := ,
@@ -76,6 +76,9 @@ faults: venv/.requirements-dev ## Ejecuta las pruebas largas de inyección de fa
 lock: venv/.requirements-dev ## Regenera los archivos de versiones fijadas, con hashes (UPGRADE=--upgrade las actualiza)| Regenerates the lock files, with hashes (UPGRADE=--upgrade updates the versions)
 	$(LOCK) -o requirements.txt pyproject.toml
 	$(LOCK) -c requirements.txt --no-strip-extras --extra chaos --group dev -o requirements-dev.txt pyproject.toml
+	@for name in $(basename $(notdir $(wildcard tests/locks/*.txt))); do \
+		case $$name in celery-5.2|build) oldest=3.9;; *) oldest=3.11;; esac; \
+		$(COMPILE) --python-version $$oldest --no-annotate --group tests/locks/pyproject.toml:$$name -o tests/locks/$$name.txt || exit; done
 
 sbom: venv/.requirements-dev ## Escribe sbom.cdx.json, el inventario de componentes de terceros (CycloneDX)| Writes sbom.cdx.json, the software bill of materials (CycloneDX)
 	$(BIN)/python tools/sbom.py > sbom.cdx.json

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from comun.installation import ROOT
-from tests.support.packaging import UV, find_python, run, user_environment
+from tests.support.packaging import UV, find_python, install_celery, run, user_environment
 from tests.support.servers import redis_server
 
 pytestmark = pytest.mark.elsewhere
@@ -39,13 +39,11 @@ def order():
 
 @pytest.mark.parametrize(
     ("pythons", "celery"),
-    [(["3.9"], "5.2.7"), (["3.14", "3.13", "3.12", "3.11"], "5.7.0")],
+    [(["3.9"], "5.2"), (["3.14", "3.13", "3.12", "3.11"], "5.7")],
     ids=["oldest", "newest"],
 )
 def test_it_changes_no_package_and_accounts_for_every_request(tmp_path, pythons, celery):
-    python = tmp_path / ".venv" / "bin" / "python"
-    run(UV, "venv", "--python", find_python(*pythons), cwd=tmp_path)
-    run(UV, "pip", "install", f"celery[redis]=={celery}", cwd=tmp_path)
+    python = install_celery(tmp_path / ".venv", celery, find_python(*pythons))
     before = set(run(UV, "pip", "freeze", cwd=tmp_path).splitlines())
     run(UV, "pip", "install", "--upgrade", ROOT / "celery_accounting", cwd=tmp_path)
     changed = before ^ set(run(UV, "pip", "freeze", cwd=tmp_path).splitlines())

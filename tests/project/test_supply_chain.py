@@ -92,6 +92,15 @@ def test_a_lock_names_every_extra_that_its_packages_ask_for(name: str) -> None:
     assert missing == set()
 
 
+def test_the_locks_of_the_tests_pin_what_their_groups_ask_for():
+    groups = tomllib.loads((ROOT / "tests/locks/pyproject.toml").read_text())["dependency-groups"]
+    assert groups.keys() - {path.stem for path in ROOT.glob("tests/locks/*.txt")} == {"application"}  # only included
+    for name in groups.keys() - {"application"}:
+        pins = locked(f"tests/locks/{name}")
+        for requirement in (Requirement(line) for line in groups[name] if isinstance(line, str)):
+            assert pins[canonicalize_name(requirement.name)] in requirement.specifier, name
+
+
 def test_what_runs_and_what_tests_have_the_same_versions() -> None:
     runtime, tests = locked("requirements"), locked("requirements-dev")
     assert {name: tests.get(name) for name in runtime} == runtime

@@ -11,11 +11,8 @@ from comun.installation import ROOT
 from tests.support.waiting import missing
 
 UV = Path(sys.executable).with_name("uv")
-CELERY_VERSIONS = {  # each with libraries of its time
-    "5.2": ("celery==5.2.7", "kombu==5.2.4", "redis<5", "setuptools<80"),
-    "5.4": ("celery==5.4.0", "kombu==5.4.2", "redis<6"),
-    "5.7": ("celery==5.7.0", "kombu==5.7.0", "redis", "packaging"),
-}
+LOCKS = ROOT / "tests" / "locks"
+CELERY_VERSIONS = ("5.2", "5.4", "5.7")  # their locks also have Django and the green pools
 _OURS = ("BROKER_URL", "VAR_DIR", "LOGS_DIR", "RUNS_DIR", "MONITOR_", "EXPERIMENT", "PYTHONPATH", "VIRTUAL_ENV")
 
 
@@ -23,6 +20,7 @@ def user_environment(**variables):
     """Return the environment of a user's terminal: no settings of the suite, and no path to the checkout."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith(_OURS)}
     path = [folder for folder in kept["PATH"].split(os.pathsep) if Path(folder) != UV.parent]
+    kept["UV_BUILD_CONSTRAINT"] = (LOCKS / "build.txt").as_uri()  # uv would split a path at its spaces
     return kept | {"PATH": os.pathsep.join(path)} | {name: str(value) for name, value in variables.items()}
 
 
@@ -44,12 +42,19 @@ def find_python(*versions):
     return missing(f"Python {versions[0]} is not installed: uv python install {versions[0]}")
 
 
-def install_celery(folder, version):
-    """Create an environment with a version in CELERY_VERSIONS, the green pools and Django; return its Python."""
+def install_celery(folder, version, base_python=None):
+    """Create an environment from the lock of a Celery version, and return its Python. Celery 5.2 gets the oldest."""
     python = folder / "bin" / "python"
-    run(UV, "venv", "--python", find_python("3.9") if version == "5.2" else sys.executable, folder)
-    run(UV, "pip", "install", "--python", python, *CELERY_VERSIONS[version], "django", "gevent", "eventlet")
+    base_python = base_python or (find_python("3.9") if version == "5.2" else sys.executable)
+    run(UV, "venv", "--python", base_python, folder)
+    run(UV, "pip", "sync", "--python", python, LOCKS / f"celery-{version}.txt")
     return python
+
+
+def install_lock(name, folder):
+    """Install a lock of tests/locks into a folder, for the PYTHONPATH of this environment's Python."""
+    run(UV, "pip", "install", "--python", sys.executable, "--target", folder, "--no-deps", "-r", LOCKS / f"{name}.txt")
+    return folder
 
 
 def git_repository(folder):

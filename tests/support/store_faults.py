@@ -4,14 +4,13 @@ import re
 import select
 import socket
 import socketserver
-import sys
 import textwrap
 import threading
 import uuid
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from tests.support.packaging import UV, run
+from tests.support.packaging import install_lock
 
 # `attempt(function)` returns a call's result, or its exception and the chain of causes.
 ATTEMPT = """
@@ -90,10 +89,9 @@ def cutting_proxy(target):
             proxy.shutdown()
 
 
-def install_packages(bench, *requirements):
-    """Give the bench's later processes these packages, in place of the environment's."""
-    folder = bench.folder / "site-packages"
-    run(UV, "pip", "install", "--python", sys.executable, "--target", folder, *requirements)
+def install_packages(bench, lock):
+    """Give the bench's later processes the packages of a lock, in place of the environment's."""
+    folder = install_lock(lock, bench.folder / "site-packages")
     bench.variables["PYTHONPATH"] += f":{folder}"
 
 

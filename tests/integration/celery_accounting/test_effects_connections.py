@@ -1,13 +1,11 @@
 """A transaction that ends on the driver's own connection is recorded as the database saw it."""
 
-import sys
-
 import pytest
 import sqlalchemy
 
 from tests.support.effects_bench import open_bench
 from tests.support.mariadb import mariadb
-from tests.support.packaging import UV, run
+from tests.support.packaging import install_lock
 from tests.support.postgres import postgres
 
 pytestmark = pytest.mark.elsewhere
@@ -134,7 +132,7 @@ def list_kinds(operations):
 )
 def test_the_recorded_writes_are_those_that_the_driver_committed(bench, servers, library, driver):
     if driver == "mysql+mysqldb":  # it needs a compiler and MariaDB's headers
-        run(UV, "pip", "install", "--python", sys.executable, "--target", bench.folder / "site-packages", "mysqlclient")
+        install_lock("mysqlclient", bench.folder / "site-packages")
     database = Database(servers, driver)
     cases = COMMON | CASES[driver]
     operations = bench.run_web(RUN_CASES, f"{database.setup}{LIBRARIES[library]}\nCASES = {list(cases)}")

@@ -1,7 +1,6 @@
 """The agent records exactly the committed writes. The truth is the rows that the database holds afterwards."""
 
 import sqlite3
-import sys
 from contextlib import closing
 
 import psycopg
@@ -9,7 +8,7 @@ import pytest
 
 from celery_accounting.effects.digests import Likeness, compare_values
 from tests.support.effects_bench import open_bench, summarise
-from tests.support.packaging import UV, run
+from tests.support.packaging import install_lock
 from tests.support.postgres import postgres
 
 TABLE = """CREATE TABLE item (id {key} PRIMARY KEY, name TEXT UNIQUE, n INTEGER, price NUMERIC(8, 2), data {json},
@@ -378,9 +377,7 @@ def test_a_driver_that_is_used_directly_is_unseen_in_every_run(bench, library, b
 @pytest.fixture(scope="module")
 def other_drivers(tmp_path_factory):
     """A folder with drivers that the project does not depend on."""
-    folder = tmp_path_factory.mktemp("drivers")
-    run(UV, "pip", "install", "--python", sys.executable, "--target", folder, "psycopg2-binary", "asyncpg", "aiosqlite")
-    return folder
+    return install_lock("async-drivers", tmp_path_factory.mktemp("drivers"))
 
 
 ENGINE = """
@@ -424,7 +421,7 @@ def test_other_drivers_are_seen_under_sqlalchemy_and_unseen_alone(bench, other_d
 
 @pytest.mark.elsewhere
 def test_sqlalchemy_1_4_is_recorded_with_its_own_autocommit(bench, other_drivers, tmp_path):
-    run(UV, "pip", "install", "--python", sys.executable, "--target", tmp_path, "--no-deps", "sqlalchemy==1.4.54")
+    install_lock("sqlalchemy-1.4", tmp_path)
     database = Database(bench, "sqlalchemy", "postgres")
     body = """
     engine = sqlalchemy.create_engine(POSTGRES)

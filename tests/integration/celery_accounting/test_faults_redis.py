@@ -74,8 +74,7 @@ def check_increments(case, proxy):
 def test_other_clients_and_pools_fail_as_after_a_real_cut(tmp_path, version, pool):
     with open_bench(tmp_path) as bench, cutting_proxy(urlsplit(bench.constants["REDIS"]).port) as proxy:
         bench.constants["PROXY"] = proxy.port
-        old_celery = ["celery==5.3.*", "kombu==5.3.*"] if version < 6 else []  # kombu 5.7 needs redis-py 6.1
-        install_packages(bench, f"redis=={version}.*", *old_celery)
+        install_packages(bench, f"redis-{version}")
         bench.start_worker("-P", pool, "-c", "1")
         for call in INCREMENTS:
             check_increments(make_case(bench, call), proxy)

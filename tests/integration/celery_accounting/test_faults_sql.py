@@ -55,7 +55,7 @@ def commit(): asyncio.run(add(2))
 TRIGGERS = {"write": b"INSERT INTO item", "commit": b"(?<!AUTO)COMMIT(?!TED)"}
 FAULTS = ["refused", "answer_lost"]
 POSTGRES = "postgresql+psycopg"
-PACKAGES = {"mysql+mysqldb": "mysqlclient", "postgresql+asyncpg": "asyncpg"}  # the environment lacks them
+PACKAGES = {"mysql+mysqldb": "mysqlclient", "postgresql+asyncpg": "async-drivers"}  # the environment lacks them
 
 
 class Server(NamedTuple):

@@ -9,7 +9,7 @@ import pytest
 from comun import store
 from comun.causes import Code, Obstacle
 from receptor_de_callcenter.once import check_once
-from tests.support.packaging import UV, run
+from tests.support.packaging import install_celery
 from tests.support.probed_shop import FOREIGN, RunningShop, Shop
 from tests.support.servers import redis_server
 from tests.support.waiting import wait_until
@@ -21,10 +21,7 @@ THREADS = {"pool": "threads", "queues": "no default"}
 
 @pytest.fixture(scope="module")
 def celery_5_5(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("celery")
-    run(UV, "venv", "--python", sys.executable, cwd=folder)
-    run(UV, "pip", "install", "celery[redis,auth]==5.5.3", cwd=folder)
-    return folder / ".venv" / "bin" / "python"
+    return install_celery(tmp_path_factory.mktemp("celery"), "5.5")
 
 
 @pytest.fixture

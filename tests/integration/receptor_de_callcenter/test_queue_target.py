@@ -2,7 +2,6 @@
 
 import re
 import signal
-import sys
 import time
 from contextlib import closing
 from urllib.parse import urlsplit
@@ -15,7 +14,7 @@ from comun.brokers.survey import diagnose_queues
 from comun.causes import Cause, Code
 from comun.installation import ROOT
 from tests.support import sentinels
-from tests.support.packaging import UV, run
+from tests.support.packaging import install_celery
 from tests.support.tls import certificate, ended_here
 from tests.support.waiting import free_port, wait_until
 from tests.support.watched_queue import Application
@@ -221,9 +220,8 @@ def test_a_queue_behind_sentinels_is_watched(make_app, watch, tmp_path):
 
 @pytest.mark.elsewhere
 def test_celery_5_2_runs_the_probe_and_shows_a_stuck_pool(url, watch, tmp_path):
-    run(UV, "venv", "--python", sys.executable, cwd=tmp_path)
-    run(UV, "pip", "install", "celery==5.2.7", "kombu==5.2.4", "redis==4.6.0", "setuptools<80", cwd=tmp_path)
-    with closing(Application(url, tmp_path, tmp_path / ".venv" / "bin" / "python")) as app:
+    python = install_celery(tmp_path / "venv", "5.2")
+    with closing(Application(url, tmp_path, python)) as app:
         app.start_worker()
         target = watch(app, max_wait="2s")
         target.await_health(workers=1)
