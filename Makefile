@@ -54,7 +54,7 @@ lint: venv/.requirements-dev ## Revisa estilo, tipos e importaciones: ruff, mypy
 bench: venv/.requirements-dev ## Mide el rendimiento: las cifras del README| Runs the benchmarks behind the README's figures
 	@exec $(BIN)/python -m benchmarks
 
-assets: venv/.requirements-dev ## Regenera las capturas del README ejecutando el programa| Regenerates the README's screenshots by running the program
+assets: venv/.requirements-dev ## Regenera las capturas del README y del manual ejecutando el programa| Regenerates the screenshots of the README and the manual by running the program
 	@exec $(BIN)/python -m assets.make_assets
 
 tour: ## Muestra la ruta de la página de arquitectura| Prints the path of the architecture page

@@ -23,7 +23,7 @@ URL = "http://127.0.0.1:5000/status"
 
 def commands_under(heading: str) -> list[str]:
     section = (ROOT / "README.md").read_text().split(f"### {heading}\n")[1].split("\n#")[0]
-    return re.findall(r"```(?:bash|bat)\n(.+?)\n```", section)
+    return re.search(r"(?s)```(?:bash|bat)\n(.+?)\n```", section)[1].splitlines()
 
 
 def is_free(port: int) -> bool:

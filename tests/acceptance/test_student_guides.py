@@ -46,7 +46,6 @@ def test_only_the_system_that_detects_and_masks_a_crash_passes(page: Page) -> No
     assert page.run("check").has("faults run crash --experiment experiment.toml")
 
     good = page.run("faults run crash", *([Exit.MET] if page.is_written else ANY_VERDICT)).keep(ANSWER)
-    page.copy(good, "README").keep(("^Veredicto|^Verdict", "^Tabla|^Table"))
     assert good.has(r"detection_p95<5s: .* false_alarms==0: .* masked>=99%: .*/faults\.html")
 
     page.run("stop monitor")

@@ -1,4 +1,4 @@
-"""Follow the engineer's tutorial to a passing proof, and write its output there, in the README and in the guides."""
+"""Follow the engineer's tutorial to a passing proof, and write its output there and in the guides."""
 
 import re
 import shutil
@@ -11,7 +11,7 @@ from comun.installation import ROOT
 from experimento.exits import Exit
 from experimento.supervision.broker import find_binary
 from tests.support.ci_templates import read_github_job
-from tests.support.manual import Output, Page, find_page, open_page
+from tests.support.manual import Output, Page, open_page
 from tests.support.servers import redis_server
 from tests.support.waiting import running_for
 
@@ -44,18 +44,8 @@ def start_and_diagnose(page: Page) -> Output:
     return diagnosis
 
 
-def assert_readme_has_the_same_commands(page: Page) -> None:
-    """The README's table is that of the tutorial's first proof, so it must follow the same commands."""
-    readme, tutorial = (find_page(name, page.language).read_text() for name in ("README", page.name))
-    (console,) = re.findall(r"(?s)```console\n(\$ pip install ./celery_accounting .*?)```", readme)
-    commands, followed = (re.findall(r"(?m)^\$ (.*)", text) for text in (console, tutorial))
-    before_the_proof = followed[: followed.index(commands[-1])]
-    assert commands[:-1] == [one for one in before_the_proof if not re.search(" check | diagnose ", one)]
-
-
 def test_the_engineer_gets_the_lines_to_paste(tmp_path: Path) -> None:
     with open_page("tutorial-celery", "es", tmp_path, write=False, ports=PORTS) as page:
-        assert_readme_has_the_same_commands(page)
         start_and_diagnose(page)
 
 
@@ -66,7 +56,6 @@ def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page,
     diagnosis = start_and_diagnose(page)
     losses = page.run("--prove", Exit.NOT_MET).keep((CRASHES, HARMLESS), OFFER, HEADLINE, FINDINGS, REPORT)
     assert losses.has(r"store\.ship (empezada trabajador ✕ perdida|started worker ✕ lost)")
-    page.copy(losses, "README").keep(FIRST_ROW, HEADLINE)
 
     module = page.directory / "shop" / "store.py"
     module.write_text(

@@ -7,7 +7,7 @@ import pytest
 from comun import store
 from comun.config.settings import ROOT
 
-PAGE = (ROOT / "docs" / "architecture.md").read_text()
+PAGE = (ROOT / "docs" / "delivery.md").read_text()
 KEYS_PAGE = (ROOT / "comun" / "store" / "README.md").read_text()
 CODE = ("comun", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter", "log_manager", "experimento")
 KEY = re.compile(r"suite:|_kombu\.")

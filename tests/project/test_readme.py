@@ -43,7 +43,7 @@ def commands(section: str) -> list[str]:
 
 
 def pictures(section: str) -> list[str]:
-    return [path.replace(".en.png", ".png") for path in re.findall(r"\((assets/\S+?)\)", section)]
+    return [path.replace(".en.png", ".png") for path in re.findall(r"\([./]*(assets/\S+?)\)", section)]
 
 
 @pytest.fixture(params=PAIRS)
