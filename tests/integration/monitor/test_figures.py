@@ -26,7 +26,7 @@ from monitor.observability.watcher import Watcher
 from monitor.targets.journal import Journal
 from tests.support.accepted import AcceptedResults
 from tests.support.unconfirmed import fails_once
-from tests.support.waiting import wait_until
+from tests.support.waiting import missing, wait_until
 
 
 class Bench:
@@ -137,8 +137,15 @@ def test_a_result_takes_as_much_as_the_documentation_says(bench: Bench) -> None:
         bench.results.settle(checks)
         return sum(bench.store.memory_usage(key, samples=0) for key in bench.store.keys("suite:results*")) / len(checks)
 
-    assert each(bench.checks(5_000)) == pytest.approx(133, rel=0.1)  # docs/storage.md
-    assert each([bench.checks(1, at=bench.now - 10 * n)[0] for n in range(5_000)]) == pytest.approx(400, rel=0.1)
+    server = bench.store.info("server")
+    name = "valkey" if "valkey_version" in server else "redis"
+    series = server[f"{name}_version"].rpartition(".")[0]
+    documented = {("valkey", "9.1"): (133, 400), ("redis", "7.0"): (172, 425)}  # docs/storage.md
+    if (name, series) not in documented or not server["os"].startswith("Linux"):  # other systems have other allocators
+        missing(f"docs/storage.md has no figures for {name} {series} on {server['os']}")
+    under_load = each(bench.checks(5_000))
+    one_at_a_time = each([bench.checks(1, at=bench.now - 10 * n)[0] for n in range(5_000)])
+    assert (under_load, one_at_a_time) == pytest.approx(documented[name, series], rel=0.1)
 
 
 def test_every_bucket_expires(bench: Bench) -> None:
