@@ -26,7 +26,9 @@ from experimento.supervision.protection import signal_process
 from experimento.system.reading import System
 
 BUSY_TIMEOUT = 20.0  # seconds to wait for a running task, and then for a reserved message
-_STALL = 1.5  # seconds that the pool stays suspended before the kill, while the main process acknowledges and reserves
+# Seconds that the pool stays suspended before the kill, while the main process acknowledges and reserves. With a
+# multiple of the load's period, such as 1.5 at 2/s, the kill would meet the worker as it takes a message, and lose it.
+_STALL = 1.65
 _DECAY = 4.0  # seconds over which the run time asked of a task in the main process falls from _STALL to zero
 _POLL = 0.0005  # seconds; a trivial task runs for about a millisecond
 _SHORT = 3  # tasks that end unseen before they are taken to be too short
