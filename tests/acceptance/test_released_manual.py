@@ -33,6 +33,7 @@ from tests.support.waiting import free_port, wait_until
 each_release = pytest.mark.parametrize("release", DOCUMENTED)
 each_language = pytest.mark.parametrize("language", ["es", "en"])
 SAMPLES = sorted(path.relative_to(FIXTURES) for path in FIXTURES.glob("*/samples/**/*.toml"))
+WITH_TARGETS = ("853cafe3", "253683bc", "6bb242ff")  # their READMEs show a targets file and its `status`
 EXAMPLE = "examples/store/experiment.toml"
 
 
@@ -154,7 +155,7 @@ def test_every_route_answers_with_its_released_fields_and_metrics(release, suite
 
 def test_the_targets_of_the_readme_and_a_released_service_run_as_they_did(launch_suite, tmp_path):
     """The service's file is from bce1f6a, which expanded no variables."""
-    targets = (FIXTURES / LAST / "samples" / "README-1.toml").read_text().replace("8001", str(free_port()))
+    targets = (FIXTURES / WITH_TARGETS[-1] / "samples" / "README-1.toml").read_text().replace("8001", str(free_port()))
     (tmp_path / "targets.toml").write_text(re.sub(r"(?m)^name = .*", r'\g<0>\ninterval = "0.5s"', targets))
     (tmp_path / "services.toml").write_text("""
         [services.logger]
@@ -174,5 +175,5 @@ def test_the_targets_of_the_readme_and_a_released_service_run_as_they_did(launch
     wait_until(lambda: read_states() == {"site": "down", "backup": "up"}, 60, step=0.2)
     for language in ("es", "en"):
         output = suite.run("status", LANGUAGE=language).stdout
-        for release in DOCUMENTED[1:]:
+        for release in WITH_TARGETS:
             assert_shows(output, release, language, "python -m experimento status")

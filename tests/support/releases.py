@@ -11,7 +11,7 @@ from pathlib import Path
 import redis
 
 FIXTURES = Path(__file__).parents[1] / "fixtures"
-RELEASES = ("789c1e5", "a53dd44", "bce1f6a", "853cafe3", "253683bc")
+RELEASES = ("789c1e5", "a53dd44", "bce1f6a", "853cafe3", "253683bc", "6bb242ff")
 FIRST, SECOND, *_, LAST = RELEASES
 DOCUMENTED = RELEASES[2:]  # those with `documented.json` and `samples/`
 
