@@ -2,11 +2,15 @@
 PYTHON ?= python3
 PORT ?=
 ARGS ?=# more options for `up`, such as --reload
-JOBS ?= $(if $(ALL),6,8)# parallel test workers; most tests wait on subprocesses, and those of ALL=1 start heavier ones
+JOBS ?= 6# parallel test workers; more than the cores, because many tests wait on subprocesses
+TESTS ?=# only these test files or folders
 UV ?= uv# the installer, fetched if it is missing; `make UV=` uses pip
 BIN := venv/bin
 # A worker takes whole files, so a module's fixtures are built once. tests/conftest.py orders the files.
-PARALLEL = -n $(JOBS) --dist loadfile --no-loadscope-reorder
+# A crashed worker ends the run: with whole files, xdist can wait forever after it has replaced one.
+PARALLEL = -n $(JOBS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0
+PYTEST = $(BIN)/python -m pytest $(PARALLEL) $(if $(AREA),--area=$(AREA)) -rfEs $(TESTS)
+QUICK = (smoke or not extended)
 COMPILE = $(BIN)/uv pip compile --quiet --universal --custom-compile-command 'make lock' $(UPGRADE)
 LOCK = $(COMPILE) --python-version 3.11 --generate-hashes --annotation-style line
 
@@ -17,25 +21,27 @@ SPOKEN := $(firstword $(filter es en,$(foreach each,$(ASKED),$(firstword $(subst
 say = $(if $(filter en,$(SPOKEN)),$(2),$(1))
 
 .DEFAULT_GOAL := help
-.PHONY: help docs tables run test test-unit coverage mutants lint bench assets tour catalogues faults lock sbom clean
+.PHONY: help docs tables run test test-extended test-unit coverage mutants lint bench assets tour catalogues faults lock sbom clean
 
 help: ## Muestra esta lista | Shows this list
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1|/' | while IFS='|' read -r name es en; do \
-		printf '  make %-10s %s\n' "$$name" "$${$(SPOKEN)# }"; done
+		printf '  make %-13s %s\n' "$$name" "$${$(SPOKEN)# }"; done
 
 run: venv/.requirements ## Arranca toda la suite (make run PORT=8080 elige otro puerto); Ctrl-C la detiene de forma ordenada| Starts the whole suite (make run PORT=8080 chooses another port); Ctrl-C stops it gracefully
 	@exec $(BIN)/python -m experimento up $(if $(PORT),--port $(PORT)) $(ARGS)
 
 # Allow bytecode caching: the tests start thousands of processes, and each would otherwise recompile the program.
-test test-unit coverage faults docs: export PYTHONDONTWRITEBYTECODE :=
+test test-extended test-unit coverage faults docs: export PYTHONDONTWRITEBYTECODE :=
 
-test: venv/.requirements-dev ## Ejecuta las pruebas de la suite (AREA=proof, solo un tema; ALL=1, también con otros brokers, máquinas, aplicaciones y herramientas)| Runs the test suite (AREA=proof: one subject; ALL=1: also with other brokers, hosts, applications and tools)
-	@exec $(BIN)/python -m pytest -m "not slow$(if $(ALL),, and not elsewhere)" $(if $(AREA),--area=$(AREA)) $(PARALLEL) --durations=15
+test: venv/.requirements-dev ## Ejecuta las pruebas rápidas (AREA=proof, solo un tema; ALL=1, también las de test-extended)| Runs the quick tests (AREA=proof: one subject; ALL=1: also those of test-extended)
+	@exec $(PYTEST) -m "not slow$(if $(ALL),, and $(QUICK))"
+
+test-extended: venv/.requirements-dev ## Ejecuta las demás pruebas de CI, con otros brokers, bases de datos y aplicaciones| Runs the rest of CI's tests, with other brokers, databases and applications
+	@exec $(PYTEST) -m "not slow and not $(QUICK)"
 
 test-unit: venv/.requirements-dev ## Ejecuta solo las pruebas unitarias: sin broker| Runs the unit tests only: no broker
 	@exec $(BIN)/python -m pytest tests/unit -n auto
 
-coverage: ALL = 1
 coverage: venv/.requirements-dev ## Ejecuta las pruebas (como ALL=1) y muestra las líneas sin cubrir| Runs the tests (as with ALL=1) and shows uncovered lines
 	@$(BIN)/python -m coverage erase
 	@ended=0; $(BIN)/python -m coverage run -m pytest -m "not slow" $(PARALLEL) || ended=$$?; \
@@ -70,15 +76,16 @@ tables: venv/.requirements-dev ## Regenera las tablas del manual a partir del c�
 docs: tables ## Regenera las tablas del manual y la salida de sus órdenes (PAGES=alerts,targets: solo esas páginas)| Regenerates the manual's tables and the output of its commands (PAGES=alerts,targets: only those pages)
 	@exec $(BIN)/python -m pytest tests/acceptance -m page --write-docs --pages "$(PAGES)"
 
-faults: venv/.requirements-dev ## Ejecuta las pruebas largas de inyección de fallos y genera la tabla de fallos| Runs the long fault-injection tests and produces the fault table
-	@exec $(BIN)/python -m pytest -m slow -rP
+faults: venv/.requirements-dev ## Ejecuta las pruebas de horas: más versiones, semillas y tamaños, y la tabla de fallos| Runs the tests that take hours: more versions, seeds and sizes, and the fault table
+	@exec $(BIN)/python -m pytest -m slow -rP $(TESTS)
 
 lock: venv/.requirements-dev ## Regenera los archivos de versiones fijadas, con hashes (UPGRADE=--upgrade las actualiza)| Regenerates the lock files, with hashes (UPGRADE=--upgrade updates the versions)
 	$(LOCK) -o requirements.txt pyproject.toml
 	$(LOCK) -c requirements.txt --no-strip-extras --extra chaos --group dev -o requirements-dev.txt pyproject.toml
 	@for name in $(basename $(notdir $(wildcard tests/locks/*.txt))); do \
 		case $$name in celery-5.2|build) oldest=3.9;; *) oldest=3.11;; esac; \
-		$(COMPILE) --python-version $$oldest --no-annotate --group tests/locks/pyproject.toml:$$name -o tests/locks/$$name.txt || exit; done
+		$(COMPILE) --python-version $$oldest --no-annotate --only-binary gevent,greenlet \
+			--group tests/locks/pyproject.toml:$$name -o tests/locks/$$name.txt || exit; done
 
 sbom: venv/.requirements-dev ## Escribe sbom.cdx.json, el inventario de componentes de terceros (CycloneDX)| Writes sbom.cdx.json, the software bill of materials (CycloneDX)
 	$(BIN)/python tools/sbom.py > sbom.cdx.json

@@ -102,14 +102,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _order_files(items: list[pytest.Item]) -> None:
-    long_files = {item.path for item in items if item.get_closest_marker("elsewhere")}
+    long_files = {item.path for item in items if item.get_closest_marker("extended")}
     files_with_suite = {item.path for item in items if "take_suite" in item.fixturenames}
     # The sorts are stable, so the last one counts most.
     items.sort(key=lambda item: item.path not in long_files)
     items.sort(key=lambda item: item.path in files_with_suite)  # together, because an idle suite takes CPU too
     items.sort(key=lambda item: TIERS.get(item.nodeid.split("/")[1], 0))
-    if not long_files:  # a run with ALL=1 is long enough to absorb the waits
-        items.sort(key=lambda item: not item.get_closest_marker("early"))
+    items.sort(key=lambda item: not item.get_closest_marker("early"))
 
 
 @pytest.hookimpl(tryfirst=True)

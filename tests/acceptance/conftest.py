@@ -30,6 +30,11 @@ OURS = ("BROKER_URL", "VAR_DIR", "LOGS_DIR", "LOG_FORMAT", "RUNS_DIR", "MONITOR_
 SHARED_SUITE = pytest.StashKey[list["Suite"]]()  # at most one
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Keep the tests of this folder out of `make test`, unless they are marked `smoke`."""
+    item.add_marker(pytest.mark.extended)
+
+
 def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> None:
     """Stop the shared suite after the last acceptance test: even idle, it takes a fifteenth of a core."""
     if nextitem and nextitem.path.parent != item.path.parent and (shared := item.config.stash.get(SHARED_SUITE, None)):

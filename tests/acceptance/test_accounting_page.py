@@ -8,8 +8,6 @@ from experimento.exits import Exit
 from tests.support.manual import Page
 from tests.support.servers import redis_server
 
-pytestmark = pytest.mark.elsewhere
-
 
 @pytest.mark.page("accounting")
 def test_account_gives_an_outcome_for_every_order_after_a_kill(page: Page, tmp_path: Path) -> None:

@@ -10,7 +10,6 @@ from comun.installation import ROOT
 from tests.support.packaging import UV, find_python, install_celery, run, user_environment
 from tests.support.servers import redis_server
 
-pytestmark = pytest.mark.elsewhere
 APPLICATION = """
 import os
 from celery import Celery, chain, chord

@@ -31,7 +31,6 @@ def test_the_scenarios_cover_every_possible_pair_of_values():
     assert covered == set(scenarios.list_pairs())
 
 
-@pytest.mark.elsewhere
 def test_the_printed_text_removes_the_harm_in_a_sample(tmp_path):
     known_harms = [
         make_scenario(fault="kill_worker", spelling="django", global_keyprefix="shop:"),

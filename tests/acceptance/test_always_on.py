@@ -5,13 +5,10 @@ import signal
 from collections.abc import Callable
 from typing import Any, cast
 
-import pytest
 import requests
 
 from tests.acceptance.conftest import Suite
 from tests.support.waiting import wait_until
-
-pytestmark = pytest.mark.elsewhere
 
 
 def state(suite: Suite) -> dict[str, Any]:

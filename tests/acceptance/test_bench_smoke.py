@@ -19,7 +19,6 @@ from comun.messages import Route
 from experimento.exits import Exit
 from tests.support.waiting import missing
 
-pytestmark = pytest.mark.elsewhere
 WITHOUT_QUEUE = ("ceiling", "asgi")
 
 

@@ -13,8 +13,6 @@ from tests.support.packaging import UV, git_repository, locked_versions, run, us
 from tests.support.servers import redis_server
 from tests.support.waiting import free_port, running_for
 
-pytestmark = pytest.mark.elsewhere
-
 
 def test_both_templates_run_the_same_commands():
     github_variables, github_steps = read_github_job(with_load=True)

@@ -25,7 +25,6 @@ from tests.support.fault_load import Load, Seen
 from tests.support.preload import WallClock
 from tests.support.waiting import free_port, wait_until
 
-pytestmark = pytest.mark.elsewhere
 HOUR = 3_600
 GRACE = "0.5"
 PAUSE = 0.1

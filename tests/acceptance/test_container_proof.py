@@ -32,7 +32,6 @@ def list_causes(report, step):
     return [finding.diagnosis for row in report.crashes if row.point.step == step for finding in row.findings]
 
 
-@pytest.mark.elsewhere
 def test_a_container_of_another_user_has_the_rows_of_a_local_worker(app):
     app.start_redis_container()
     app.deploy_container(wrapper="{}; true", grace=2)
@@ -102,7 +101,6 @@ def test_a_fault_under_load_names_its_cause_and_leaves_the_container_running(app
     assert len(app.list_workers()) == 1
 
 
-@pytest.mark.elsewhere
 def test_a_recreated_containers_old_settings_do_not_count(app):
     app.start_redis("--appendonly", "yes")
     app.deploy_container()
@@ -119,7 +117,6 @@ def test_a_recreated_containers_old_settings_do_not_count(app):
     assert "container_down" in {note.code for note in app.read_report().notes}
 
 
-@pytest.mark.elsewhere
 def test_commands_that_name_another_container_leave_everything_running(app):
     app.start_redis_container()
     app.deploy_container(pool="solo", process={"kill": list_commands("broker")["kill"]})
@@ -132,7 +129,6 @@ def test_commands_that_name_another_container_leave_everything_running(app):
     assert "entran en el mismo contenedor" in " ".join(run(app, "check").stdout.split())
 
 
-@pytest.mark.elsewhere
 def test_the_undo_record_of_a_killed_proof_starts_the_container_without_pauses(app):
     app.start_redis()
     kill = f"{list_commands('worker')['kill']} && touch killed && while [ -e killed ]; do sleep 0.1; done"
@@ -150,7 +146,6 @@ def test_the_undo_record_of_a_killed_proof_starts_the_container_without_pauses(a
     assert [worker.can_pause for worker in wait_until(app.list_workers, 60)] == [False]
 
 
-@pytest.mark.elsewhere
 def test_a_redis_container_that_would_forget_its_append_only_file_is_not_killed(app):
     app.start_redis_container()
     app.deploy_container(pool="solo")

@@ -23,7 +23,6 @@ from comun.messages import Role
 from experimento.__main__ import Commands
 from tests.support.waiting import free_port, missing, wait_until
 
-pytestmark = pytest.mark.elsewhere
 BIN = Path(sys.executable).parent
 IMAGE = "localhost/experimento-prueba"
 

@@ -76,7 +76,6 @@ def test_each_crash_of_a_task_with_celerys_defaults_has_its_outcome_and_cause(ap
     assert cases["single · resultado guardado · trabajador"].find("failure") is None
 
 
-@pytest.mark.elsewhere
 def test_late_acknowledgement_repeats_an_insert_and_another_clients_message_stays_held(app):
     app.start_redis("--appendonly", "yes")
     client = redis.Redis.from_url(app.redis)
@@ -140,7 +139,6 @@ def test_a_deploy_under_load_names_its_cause(app, fault, wrap, cause):
     assert len(app.list_workers()) == 1
 
 
-@pytest.mark.elsewhere
 def test_a_second_run_that_hits_its_own_unique_key_is_blamed_and_the_worker_keeps_its_environment(app):
     app.start_redis("--appendonly", "yes")
     app.deploy(config=SOUND, process={"wrapper": "^no-such-shell"}, UNIQUE="1", ONLY_IN_WORKER="kept")
@@ -160,7 +158,6 @@ def test_a_second_run_that_hits_its_own_unique_key_is_blamed_and_the_worker_keep
     assert psutil.Process(worker.pid).environ() | {"SHLVL": ""} == before | {"SHLVL": ""}
 
 
-@pytest.mark.elsewhere
 def test_an_old_start_does_not_undo_a_variable_and_a_changed_option_is_reported(app):
     app.start_redis()
     app.deploy(config=LATE, pool="threads", ADDED="a b")
@@ -173,7 +170,6 @@ def test_an_old_start_does_not_undo_a_variable_and_a_changed_option_is_reported(
     assert [note.values for note in report.notes] == [{"settings": "pool"}]
 
 
-@pytest.mark.elsewhere
 def test_a_task_that_no_witness_sees_is_lost_with_its_broker(app):
     app.start_redis(is_named=True)
     witness = "[[witness]]\nsql = \"SELECT request FROM log WHERE kind = 'effect' AND name = 'first'\"\n"
@@ -191,7 +187,6 @@ def test_a_cold_shutdown_is_no_error_of_the_task(app):
     assert list_causes(report, "running") == [Diagnosis.COLD_SHUTDOWN], done.stdout + done.stderr
 
 
-@pytest.mark.elsewhere
 def test_a_proof_that_gives_up_on_a_slow_start_leaves_a_worker_without_pauses(app):
     app.start_redis()
     wrap = 'test -z "$CELERY_ACCOUNTING_PAUSES" || sleep 25; exec {}'
@@ -202,7 +197,6 @@ def test_a_proof_that_gives_up_on_a_slow_start_leaves_a_worker_without_pauses(ap
     assert not [one for one in psutil.process_iter(["cmdline"]) if one.info["cmdline"] == ["sleep", "25"]]
 
 
-@pytest.mark.elsewhere
 def test_an_interrupt_leaves_one_worker_that_cannot_be_paused(app):
     app.start_redis()
     app.deploy(pool="solo")

@@ -19,7 +19,6 @@ from tests.support.faulty_system import CHAOS, ROOT, Service, Terminal
 from tests.support.releases import list_documented_shapes, to_shape
 from tests.support.waiting import consecutive_ports, wait_until
 
-pytestmark = pytest.mark.elsewhere
 PERIOD, THRESHOLD = 200_000, 3  # microseconds, and consecutive failed polls
 DRIFT = 50_000  # microseconds by which the observer's monotonic clock may differ from the wall clock
 FAULT = "[[fault]]\nname = 'crash'\ninject = 'touch broken'\nundo = 'rm -f broken'\n"

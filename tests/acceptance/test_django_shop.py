@@ -18,7 +18,6 @@ from tests.support import accounted, forks
 from tests.support.crashed import LATE, crashed_app
 from tests.support.waiting import free_port, is_gone, wait_until
 
-pytestmark = pytest.mark.elsewhere
 SOUND = {"broker_transport_options": {"visibility_timeout": 200}}
 DELAY = "task.delay(order.pk)"
 SETTINGS = """\

@@ -10,7 +10,6 @@ from experimento.exits import Exit
 from tests.support.edited_project import Project, copied
 from tests.support.waiting import free_port, wait_until
 
-pytestmark = pytest.mark.elsewhere
 RESTART = "python -m experimento restart "
 
 

@@ -11,7 +11,7 @@ from celery_accounting.settings import PAUSES_VARIABLE
 from experimento.exits import Exit
 from tests.support.manual_shop import manual_shop, read_examples, write_task
 
-pytestmark = pytest.mark.elsewhere
+pytestmark = pytest.mark.early
 ON_COMMIT, OUTBOX = read_examples("Publish after the commit"), read_examples("An outbox")
 STEPS = read_examples("A unique key") | read_examples("An idempotency key") | read_examples("A mail")
 CHARGE = ("from shop.payments import charge", "charge(order)")

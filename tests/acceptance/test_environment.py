@@ -12,7 +12,6 @@ import pytest
 
 from comun.config.settings import ROOT
 
-pytestmark = pytest.mark.elsewhere
 ENTER = "from experimento import environment\nenvironment.enter({})\nimport click\nprint('con click')\n"
 FIRST_SHARED_MODULES = ("aliases.py", "installation.py", "dependencies.py", "secrets.py", "secret_patterns.py")
 
@@ -85,7 +84,6 @@ def test_the_program_makes_its_environment_once_and_says_what_is_wrong_with_one_
     assert "Se crea" not in bare(project, "-m", "experimento", "up").stderr
 
 
-@pytest.mark.elsewhere
 def test_an_environment_that_could_not_be_made_is_not_left_half_done(project: Path) -> None:
     (project / "requirements.txt").write_text("click\n")  # without its hash pip refuses it
     done = bare(project, "-m", "experimento", "up")

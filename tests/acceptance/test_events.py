@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any, cast
 
 import psutil
-import pytest
 import requests
 
 from comun.store import heartbeat
@@ -22,8 +21,6 @@ from experimento.supervision import event_log
 from experimento.supervision.exit_events import NAME
 from tests.acceptance.conftest import ROOT, Suite
 from tests.support.waiting import wait_until
-
-pytestmark = pytest.mark.elsewhere
 
 
 def state(suite: Suite) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from tests.acceptance.conftest import OURS, ROOT, Suite
 from tests.support.broker_process import BrokerProcess
 from tests.support.waiting import free_port, is_gone, missing, running_for, wait_until
 
-pytestmark = pytest.mark.elsewhere
+pytestmark = pytest.mark.early
 README = ROOT / "examples" / "README.en.md"
 
 

@@ -3,8 +3,6 @@
 import re
 from pathlib import Path
 
-import pytest
-
 from comun.installation import ROOT
 from tests.support.edited_project import Project, copied
 from tests.support.waiting import free_port, wait_until
@@ -55,7 +53,6 @@ class Reader:
         return ""
 
 
-@pytest.mark.elsewhere
 def test_the_guide_works_as_written(tmp_path: Path) -> None:
     with copied(tmp_path) as project:
         project.env |= {"no_proxy": "127.0.0.1", "FLOWER_UNAUTHENTICATED_API": "true"}  # the API is the test's view

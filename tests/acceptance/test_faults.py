@@ -127,7 +127,6 @@ def broker_url(tmp_path: Path) -> Iterator[str]:
     process.kill()
 
 
-@pytest.mark.elsewhere
 def test_a_suite_in_two_parts_with_three_receptors_loses_and_repeats_nothing_when_one_is_killed(
     launch_suite: Callable[..., Suite], broker_url: str
 ) -> None:
@@ -155,7 +154,6 @@ def test_a_suite_in_two_parts_with_three_receptors_loses_and_repeats_nothing_whe
     account(suite, load.seen)
 
 
-@pytest.mark.elsewhere
 def test_with_rabbitmq_killing_each_process_and_the_server_loses_and_repeats_nothing(
     launch_suite: Callable[..., Suite], tmp_path: Path
 ) -> None:
@@ -174,7 +172,6 @@ def test_with_rabbitmq_killing_each_process_and_the_server_loses_and_repeats_not
         report("rabbitmq, the server and each process, kill -9", seen, account(suite, seen), recoveries)
 
 
-@pytest.mark.elsewhere
 def test_a_primary_cut_off_from_its_replicas_and_killed_loses_nothing_that_was_accepted(
     launch_suite: Callable[..., Suite], tmp_path: Path
 ) -> None:
@@ -187,7 +184,6 @@ def test_a_primary_cut_off_from_its_replicas_and_killed_loses_nothing_that_was_a
         report("sentinels, a primary without replicas, kill -9", seen, account(suite, seen), recoveries)
 
 
-@pytest.mark.elsewhere
 def test_a_cable_between_two_hosts_that_is_cut_for_eight_seconds_loses_and_repeats_nothing(tmp_path: Path) -> None:
     folder = tmp_path / "broker-var"
     folder.mkdir()

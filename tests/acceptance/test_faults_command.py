@@ -49,6 +49,7 @@ def table(runs: Path) -> list[dict[str, Any]]:
     return list(json.loads(path.read_text())["faults"])
 
 
+@pytest.mark.smoke
 def test_a_fault_on_the_running_suite_loses_nothing_and_leaves_a_table(suite: Suite, tmp_path: Path) -> None:
     killed = suite.pid("platform")
     done = suite.run("faults", "run", "platform-kill", "--here", "--out", str(tmp_path / "runs"), *SHORT)
@@ -59,7 +60,6 @@ def test_a_fault_on_the_running_suite_loses_nothing_and_leaves_a_table(suite: Su
     assert suite.pid("platform") != killed
 
 
-@pytest.mark.elsewhere
 def test_three_faults_lose_nothing_and_leave_a_table_and_no_process(
     environment: dict[str, str], tmp_path: Path
 ) -> None:
@@ -92,7 +92,6 @@ def paused(suite: Suite, tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
         process.kill()
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize(
     "how",
     [signal.SIGTERM, *(pytest.param(how, marks=pytest.mark.slow) for how in (signal.SIGINT, signal.SIGHUP))],
@@ -107,7 +106,6 @@ def test_interrupted_in_the_middle_it_undoes_the_fault_at_once(
     assert suite.run("verify").returncode == 0
 
 
-@pytest.mark.elsewhere
 def test_interrupted_it_ends_the_suite_of_its_own_and_leaves_nothing_of_it(
     environment: dict[str, str], tmp_path: Path
 ) -> None:
@@ -123,7 +121,6 @@ def test_interrupted_it_ends_the_suite_of_its_own_and_leaves_nothing_of_it(
     assert list((tmp_path / "var" / rollback.FOLDER).iterdir()) == []
 
 
-@pytest.mark.elsewhere
 def test_what_a_killed_experiment_left_is_undone_by_the_next(
     suite: Suite, paused: subprocess.Popen[str], tmp_path: Path
 ) -> None:
@@ -138,7 +135,6 @@ def test_what_a_killed_experiment_left_is_undone_by_the_next(
     assert table(tmp_path / "after")[0]["lost"] == 0
 
 
-@pytest.mark.elsewhere
 def test_a_receptor_that_a_fault_left_in_the_brokers_files_is_undone_once_the_broker_is_up(
     start_suite: Callable[..., Suite], tmp_path: Path
 ) -> None:
@@ -164,7 +160,6 @@ def test_a_receptor_that_a_fault_left_in_the_brokers_files_is_undone_once_the_br
     assert not path.exists()
 
 
-@pytest.mark.elsewhere
 def test_a_plain_chaos_run_plays_the_same_document(suite: Suite, tmp_path: Path) -> None:
     document, journal = tmp_path / "broker-drop.json", tmp_path / "journal.json"
     words = ("--out", str(tmp_path / "out"), "--require", "service>=90%", *SHORT)
@@ -183,7 +178,6 @@ def test_a_plain_chaos_run_plays_the_same_document(suite: Suite, tmp_path: Path)
     assert '"injected", "name": "broker-drop"' in events
 
 
-@pytest.mark.elsewhere
 def test_the_panel_and_the_report_say_which_fault_it_was(suite: Suite, tmp_path: Path) -> None:
     done = suite.run("faults", "run", "receptor-down", "--here", "--out", str(tmp_path / "out"), *SHORT)
     assert done.returncode in TOO_FEW, done.stdout + done.stderr

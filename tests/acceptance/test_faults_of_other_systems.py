@@ -15,7 +15,6 @@ from tests.support.faulty_system import CELERY_APP, CHAOS, Service, Terminal, ki
 from tests.support.forks import Fork
 from tests.support.waiting import free_port, wait_until
 
-pytestmark = pytest.mark.elsewhere
 LOAD = "[load]\nrate = '20/s'\nduration = '4s'\n"  # 80 requests
 MET = "[require]\nthat = ['service>=90%', 'lost==0']\n"
 NOT_MET = "[require]\nthat = ['service>=90%', 'p50<0.001ms']\n"

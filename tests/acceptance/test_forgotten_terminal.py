@@ -16,7 +16,6 @@ from tests.support.waiting import free_port, wait_until
 
 ANSWERING = ("platform", "callcenter", "monitor")
 LOAD = ("--threads", "10", "--requests", "40", "--pause", "0")
-elsewhere = pytest.mark.elsewhere
 
 
 class Classroom(Terminals):
@@ -113,7 +112,6 @@ def test_without_workers_the_test_is_not_met_and_the_commands_that_it_prints_cur
     wait_until(lambda: not room.read_panel_problems(), 30)
 
 
-@elsewhere
 @pytest.mark.parametrize("queue", ANSWERING)
 def test_a_worker_that_is_missing_or_has_another_broker_is_named(room, queue):
     room.open_all(but=queue, deadline=1)
@@ -126,7 +124,6 @@ def test_a_worker_that_is_missing_or_has_another_broker_is_named(room, queue):
     assert room.read_summary()["service"]["good"] == room.count_answers() == 0
 
 
-@elsewhere
 @pytest.mark.parametrize("queue", ANSWERING)
 def test_a_worker_that_stops_half_way_is_named(room, queue):
     room.open_all(deadline=1)
@@ -136,7 +133,6 @@ def test_a_worker_that_stops_half_way_is_named(room, queue):
     assert list_blamed_queues(room.run("experimento", "verify").stdout) == [queue]
 
 
-@elsewhere
 @pytest.mark.parametrize(
     ("queue", "folder"),
     [("platform", "monitor"), ("callcenter", "plataforma_de_mensajes"), ("monitor", "receptor_de_callcenter")],
@@ -149,7 +145,6 @@ def test_a_worker_that_was_started_in_the_folder_of_another_is_named(room, queue
     assert f"PID {room.get_pid(queue)} toma mensajes de la cola «{queue}», pero no tiene sus tareas" in output
 
 
-@elsewhere
 def test_answered_checks_meet_the_requirement_without_the_log_manager_which_is_named(room):
     room.open_all(but="logs")
     results = [room.run_test()]
@@ -160,7 +155,6 @@ def test_answered_checks_meet_the_requirement_without_the_log_manager_which_is_n
         assert "Conciliación:" not in output
 
 
-@elsewhere
 def test_a_log_manager_that_stops_half_way_is_named(room):
     room.open_all()
     code, output = room.run_test_and_stop("logs")
@@ -168,7 +162,6 @@ def test_a_log_manager_that_stops_half_way_is_named(room):
     assert room.read_summary()["service"]["good"] == 600 > room.count_answers()
 
 
-@elsewhere
 def test_a_test_with_another_folder_or_broker_reads_the_answers_from_the_monitor(room):
     room.open_all()
     unreachable = f"redis://127.0.0.1:{free_port()}/0"
@@ -194,7 +187,6 @@ def test_a_test_with_another_folder_or_broker_reads_the_answers_from_the_monitor
     assert (code, room.read_summary()["service"]["basis"]) == (Exit.MET, "answered"), output
 
 
-@elsewhere
 def test_an_api_that_is_missing_stops_half_way_or_has_another_broker_is_named(room):
     cure = f"flask --app monitor.app run --port={room.port}\n"
     room.open_all(but="api", deadline=1)
@@ -215,7 +207,6 @@ def test_an_api_that_is_missing_stops_half_way_or_has_another_broker_is_named(ro
         assert "usa otro broker que los trabajadores" in text
 
 
-@elsewhere
 def test_a_broker_that_stops_half_way_or_is_missing_is_named(room):
     room.open_all(deadline=1)
     halfway = room.run_test_and_stop("broker", "--requests", "8", "--pause", "500ms", "--timeout", "1s")
@@ -226,7 +217,6 @@ def test_a_broker_that_stops_half_way_or_is_missing_is_named(room):
     assert "La API del monitor no llega a su broker" in room.read_status()
 
 
-@elsewhere
 def test_checks_that_a_restarted_broker_forgot_are_not_met_by_acceptance(room):
     room.open("broker", "api")
     room.type("test", "test_monitor", *LOAD, "--out", str(room.directory / "runs"))
@@ -238,7 +228,6 @@ def test_checks_that_a_restarted_broker_forgot_are_not_met_by_acceptance(room):
     assert "ya no conoce 400 de las consultas que aceptó" in room.output("test")
 
 
-@elsewhere
 def test_status_names_a_suspended_api_and_the_folder_of_the_log_manager(room):
     folder = room.directory / "other"
     folder.mkdir()
@@ -251,7 +240,6 @@ def test_status_names_a_suspended_api_and_the_folder_of_the_log_manager(room):
     assert f"Archivos: {folder}\n" in status
 
 
-@elsewhere
 def test_results_that_the_monitor_trimmed_are_no_loss(room):
     room.env["MONITOR_RESULTS_KEPT"] = "100"
     room.open_all()
@@ -259,7 +247,6 @@ def test_results_that_the_monitor_trimmed_are_no_loss(room):
     assert (code, "Cumple (solo la aceptación" in output) == (Exit.MET, True), output
 
 
-@elsewhere
 def test_a_second_log_manager_in_another_folder_is_named_and_loses_nothing(room):
     room.open_all(but="logs")
     room.simulate("")

@@ -53,7 +53,6 @@ def check_scores(rows):
     assert 10 * scores[Score.UNDECIDED] <= len(rows)
 
 
-@pytest.mark.elsewhere
 def test_the_errors_of_a_generated_application_are_judged_as_its_sinks_show(tmp_path):
     rows = score_shop(tmp_path, SAMPLE)
 

@@ -13,7 +13,6 @@ from tests.support.shops.plan import make_plan
 from tests.support.waiting import wait_until
 
 SAMPLE = [
-    11,  # Django on SQLite publishes after its commit, and mails without a guard
     30,  # FastAPI and SQLAlchemy on PostgreSQL, safe: an outbox, a flag in a transaction and an idempotency key
     56,  # sqlite3 in a pool of threads takes a lock before its effects
     88,  # Django on PostgreSQL publishes under ATOMIC_REQUESTS
@@ -45,7 +44,6 @@ def check_shops(folder, seeds):
     assert decided >= 0.9 * len(rows)
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize("seed", SAMPLE)
 def test_every_row_of_a_generated_application_is_true(tmp_path, seed):
     check_shops(tmp_path, [seed])

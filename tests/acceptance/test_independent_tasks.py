@@ -15,7 +15,7 @@ from tests.support import forks
 from tests.support.crashed import EARLY, LATE, crashed_app, list_outcomes
 from tests.support.waiting import free_port, wait_until
 
-pytestmark = pytest.mark.elsewhere
+pytestmark = pytest.mark.early
 SOUND = LATE | {"broker_transport_options": {"visibility_timeout": 200}}
 
 

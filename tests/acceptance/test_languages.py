@@ -187,7 +187,6 @@ def test_make_lists_its_targets_in_one_language(language: str, environment: dict
     check(language, [re.sub(r"^ *make [a-z-]+|make \w+ [A-Z]+=\S+|make faults", "", line) for line in lines])
 
 
-@pytest.mark.elsewhere
 def test_everything_about_a_running_suite_is_said_in_one_language(
     language: str, environment: dict[str, str], launch_suite: Callable[..., Suite], tmp_path: Path
 ) -> None:

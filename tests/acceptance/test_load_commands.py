@@ -39,6 +39,7 @@ def run(directory: Path, *words: str) -> subprocess.CompletedProcess[str]:
     return forks.run([sys.executable, "-m", "experimento", *words], cwd=directory, env=environment(directory))
 
 
+@pytest.mark.smoke
 def test_an_open_load_keeps_its_rate_and_its_requirements_are_judged(tmp_path: Path) -> None:
     with serving("slow:0.02") as stub:
         words = ["--rate", "200/s", "--duration", "2s", "--url", stub.url, "--name", "abierta"]
@@ -61,7 +62,6 @@ def test_a_load_that_may_stop_early_does_once_the_matter_is_decided(tmp_path: Pa
     assert "prueba secuencial" in done.stdout
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize(
     ("behaviour", "code", "sentence"),
     [
@@ -107,7 +107,6 @@ def this_host() -> Iterator[OtherHost]:
     yield OtherHost(())
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize(
     ("hosts", "address"), [(this_host, "127.0.0.1"), (partial(another_host, "second"), HERE)], ids=["one", "two"]
 )

@@ -196,6 +196,7 @@ def test_a_thousand_threads_need_no_more_than_256_descriptors(tmp_path: Path) ->
     assert stub.most_at_once <= 256
 
 
+@pytest.mark.smoke
 def test_on_the_running_suite_every_check_is_accounted_for(suite: Suite, tmp_path: Path) -> None:
     done = forks.run(script("--threads", "50", "--requests", "10", "--pause", "50ms"), cwd=tmp_path, env=suite.env)
     assert done.returncode == Exit.MET, done.stdout[-3_000:] + done.stderr

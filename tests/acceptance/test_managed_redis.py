@@ -36,7 +36,6 @@ def test_the_page_lists_the_commands_that_are_checked():
     assert documented == checked | {"SELECT", "MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"}
 
 
-@pytest.mark.elsewhere
 def test_the_documented_permissions_are_enough(admin, start_suite):
     suite = start_suite(BROKER_URL=url_of_user(admin, *DOCUMENTED))
     assert suite.run("restart", "platform").returncode == 0

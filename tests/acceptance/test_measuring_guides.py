@@ -6,7 +6,6 @@ import pytest
 
 from experimento.exits import Exit
 
-pytestmark = pytest.mark.elsewhere
 JUDGED = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE)  # a saturated machine can delay any request
 VERDICT = ("^Veredicto|^Verdict", "^Informe|^Report")
 

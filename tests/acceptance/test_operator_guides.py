@@ -11,8 +11,6 @@ from tests.support.manual import Page
 from tests.support.servers import redis_server
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.elsewhere
-
 STARTED = "[Ll]isto en|Ready (after|in)"
 READY = "otra terminal|another terminal"  # the last lines that `up` prints once a whole suite is ready
 PANEL = (STARTED, "Panel")

@@ -140,7 +140,6 @@ def test_signals_fire_and_opentelemetry_traces_a_check_across_workers(project: P
     wait_until(is_one_trace, timeout=30)
 
 
-@pytest.mark.elsewhere
 def test_inspect_shows_registered_and_active_tasks_while_checks_go_on(project: Project) -> None:
     registered = project.inspect("registered")
     assert {"saludar", "monitor_callback"} <= set(registered["monitor"])
@@ -152,7 +151,6 @@ def test_inspect_shows_registered_and_active_tasks_while_checks_go_on(project: P
     project.suite.store().set("inspected", 1)
 
 
-@pytest.mark.elsewhere
 def test_a_worker_that_is_busy_with_long_tasks_is_not_killed_as_hanging(project: Project) -> None:
     client = project.suite.store()
     project.send("monitor", "for _ in range(8): esperar.delay('long')")
@@ -164,7 +162,6 @@ def test_a_worker_that_is_busy_with_long_tasks_is_not_killed_as_hanging(project:
     assert project.suite.pid("monitor") == pid
 
 
-@pytest.mark.elsewhere
 def test_flower_shows_workers_and_tasks(project: Project) -> None:
     port = free_port()
     argv = [sys.executable, "-m", "celery", "-A", "monitor.app.celery", "flower", "--address=127.0.0.1"]

@@ -25,7 +25,6 @@ from tests.support.panel_stub import PanelStub, make_check, make_current, make_f
 from tests.support.waiting import missing
 from tests.support.words import spanish
 
-pytestmark = pytest.mark.elsewhere  # the panel of the suite itself: test_panel_of_the_suite.py
 AXE = Path(__file__).resolve().parents[1] / "vendor" / "axe.min.js"
 RECEPTOR_ROW = '#targets [data-id="default"]'
 RECEPTOR = f'{RECEPTOR_ROW} [data-fill="status"]'

@@ -8,7 +8,6 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-import pytest
 import requests
 from playwright.sync_api import expect
 
@@ -18,7 +17,6 @@ from tests.support.stub import Handler, serving
 from tests.support.waiting import wait_until
 
 __all__ = ("browser", "visit")  # fixtures
-pytestmark = pytest.mark.elsewhere
 TARGETS = """
 [[target]]
 name = "orders"

@@ -18,6 +18,7 @@ __all__ = ("browser", "visit")  # fixtures
 TOKEN = "un-token-de-prueba"  # noqa: S105 the test's own
 
 
+@pytest.mark.smoke
 def test_the_real_suite_shows_a_check_a_receptor_set_to_nothing_and_its_own_absence(
     start_suite: Callable[..., Suite], visit: Visit
 ) -> None:
@@ -52,7 +53,6 @@ def test_the_real_suite_shows_a_check_a_receptor_set_to_nothing_and_its_own_abse
     assert serious_faults(page) == []
 
 
-@pytest.mark.elsewhere
 def test_a_run_is_started_followed_read_compared_and_stopped(start_suite: Callable[..., Suite], visit: Visit) -> None:
     suite = start_suite(MONITOR_TOKEN=TOKEN)
     assert requests.post(f"{suite.url}/api/runs", json={}, timeout=60).status_code == 401

@@ -13,7 +13,6 @@ from tests.support.panel_stub import PanelStub, make_down, make_incident, make_t
 from tests.support.words import spanish
 
 __all__ = ("browser", "stub", "visit")  # fixtures
-pytestmark = pytest.mark.elsewhere
 NAMES = '#targets [data-fill="name"]'
 HAS_BAND = """() => {
     const canvas = document.querySelector('#chart canvas');

@@ -39,7 +39,6 @@ def shop(tmp_path):
         yield application
 
 
-@pytest.mark.elsewhere
 def test_every_request_that_loses_the_race_with_its_commit_is_counted(shop):
     view = write_view(
         "with transaction.atomic():",

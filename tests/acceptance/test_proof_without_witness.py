@@ -12,6 +12,7 @@ from tests.support import forks
 from tests.support.crashed import crashed_app
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.smoke
 SHOP = """\
 import os
 from celery import Celery

@@ -80,7 +80,7 @@ def open_terminal(command: str, project: Path, output: Path, bin_dir: Path) -> s
         )
 
 
-@pytest.mark.parametrize("heading", ["Linux y macOS", pytest.param("Windows", marks=pytest.mark.elsewhere)])
+@pytest.mark.parametrize("heading", [pytest.param("Linux y macOS", marks=pytest.mark.smoke), "Windows"])
 def test_the_six_terminals_of_the_readme_bring_a_check_from_the_url_to_both_files(
     heading: str, fresh_copy: Path, tmp_path: Path, terminals: list[subprocess.Popen[bytes]]
 ) -> None:

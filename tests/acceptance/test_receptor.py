@@ -4,15 +4,12 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-import pytest
 import requests
 
 from experimento.exits import Exit
 from tests.acceptance.conftest import Suite
 from tests.support.stub import serving
 from tests.support.waiting import wait_until
-
-pytestmark = pytest.mark.elsewhere
 
 
 def state(suite: Suite) -> dict[str, Any]:

@@ -16,7 +16,6 @@ from experimento.exits import Exit
 from tests.support.waiting import free_port, wait_until
 from tests.support.watched import serving_world
 
-pytestmark = pytest.mark.elsewhere
 PROGRAM = "/opt/experimento/bin/experimento"
 UNIT = (ROOT / "deploy" / "experimento.service").read_text()
 TOKEN = "change-me-0123456789"  # noqa: S105 the example of the manual

@@ -18,7 +18,7 @@ if "celery_accounting.effects.hooks" in sys.modules and {word!r} in sys.orig_arg
 @pytest.mark.parametrize(
     ("name", "word", "delay"),
     [
-        pytest.param("worker", "worker", 0, marks=pytest.mark.elsewhere),
+        ("worker", "worker", 0),
         pytest.param("web", "runserver", 0, marks=pytest.mark.slow),
         pytest.param("relay", "shop.relay", 0, marks=pytest.mark.slow),
         pytest.param("relay", "shop.relay", 8, marks=pytest.mark.slow),  # after the others are ready

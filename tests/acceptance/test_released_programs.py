@@ -11,7 +11,6 @@ from tests.support.edited_project import copied
 from tests.support.releases import FIRST, FIXTURES, RELEASES
 from tests.support.waiting import free_port, wait_until
 
-pytestmark = pytest.mark.elsewhere
 FIRST_PROGRAMS = FIXTURES / FIRST / "programs"
 COPIES = ("test_monitor.py", "locustfile.py", "monitor/app.py", "plataforma_de_mensajes/app.py")
 
@@ -30,6 +29,12 @@ def project(programs, tmp_path_factory):
         project.env["PYTHONPATH"] = str(project.folder)  # for `chaos`, which does not search the working directory
         project.up()
         yield project
+
+
+def list_releases_with_own_fault_file():
+    """Of the releases that exported the very same file, return only the last."""
+    by_content = {(FIXTURES / name / "programs" / "platform-kill.json").read_text(): name for name in RELEASES[1:]}
+    return list(by_content.values())
 
 
 def latest_accounting(runs):
@@ -68,6 +73,7 @@ def test_the_load_scripts_of_the_first_release_write_reconciled_runs(project):
         assert accounting["clean"]
 
 
+@pytest.mark.parametrize("programs", list_releases_with_own_fault_file(), indirect=True, scope="module")
 def test_the_released_fault_file_kills_the_platform_and_loses_nothing(project, programs):
     document = (programs / "platform-kill.json").read_text().replace("/srv/suite", str(project.folder))
     (project.folder / "fault.json").write_text(document)

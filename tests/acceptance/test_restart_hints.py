@@ -3,13 +3,10 @@
 import shlex
 from pathlib import Path
 
-import pytest
-
 from experimento.exits import Exit
 from tests.support.watched import serving_world
 
 
-@pytest.mark.elsewhere
 def test_the_command_that_stop_prints_restores_the_run_and_a_bare_up_warns(start_suite, tmp_path: Path):
     with serving_world() as world:
         file, var_dir = tmp_path / "my targets.toml", str(tmp_path / "var")
@@ -36,7 +33,6 @@ def test_the_command_that_stop_prints_restores_the_run_and_a_bare_up_warns(start
         assert "ni esta terminal ni la suite" in refused.stderr
 
 
-@pytest.mark.elsewhere
 def test_test_alert_uses_the_running_suites_channels_and_no_secret_reaches_the_disk(start_suite):
     with serving_world() as world:
         suite = start_suite(ALERT_WEBHOOK=f"{world.url}/hook-s3cr3t-path", ALERT_COMMAND="false")

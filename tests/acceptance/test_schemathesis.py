@@ -5,11 +5,8 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-import pytest
-
 from tests.acceptance.conftest import ROOT, Suite
 
-pytestmark = pytest.mark.elsewhere
 TOKEN = "un-token-de-prueba"  # noqa: S105 the test's own
 COMMAND = "from schemathesis.cli import schemathesis; schemathesis()"
 

@@ -94,7 +94,7 @@ def check_proof(mailroom):
 @pytest.mark.parametrize(
     "shape",
     [
-        pytest.param("identical", marks=pytest.mark.elsewhere),  # only the rows tell the requests apart
+        "identical",  # only the rows tell the requests apart
         pytest.param("personal", marks=pytest.mark.slow),
         pytest.param("late", marks=pytest.mark.slow),  # the crashed task runs again
         pytest.param("argument", marks=pytest.mark.slow),  # nothing suggests shared work until it happens
@@ -131,7 +131,6 @@ def test_shared_work_without_rows_is_undecided_rather_than_wrong(mailroom):
     assert any(row.is_undecided for row in check_proof(mailroom))
 
 
-@pytest.mark.elsewhere
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize(
     ("shape", "counts"),

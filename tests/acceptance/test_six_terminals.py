@@ -13,8 +13,6 @@ from tests.support.terminals import Terminals
 from tests.support.waiting import wait_until
 from tests.support.workers import APPS
 
-pytestmark = pytest.mark.elsewhere
-
 SPAWN = "from billiard import context as c\nc._default_context._default_context = c.SpawnContext()\n"  # as on macOS
 WINDOWS = SPAWN + "import celery\ncelery.Celery.IS_WINDOWS = True\n"  # which turns Celery's event loop off
 

@@ -11,7 +11,6 @@ from tests.support.manual import Page
 from tests.support.portal import Portal, serving
 from tests.support.waiting import consecutive_ports
 
-pytestmark = pytest.mark.elsewhere
 ANSWER = ("^Veredicto|^Verdict", None)
 ANY_VERDICT = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE)  # a saturated machine can fail a ping or a request
 

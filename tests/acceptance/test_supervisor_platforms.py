@@ -30,9 +30,10 @@ multiprocessing.set_start_method("spawn")
 """
 # The libraries are imported first: they would look for Windows' own extension modules.
 WINDOWS = """
-import asyncio, ctypes, functools, multiprocessing, os, runpy, signal, socket, subprocess, sys, uuid
+import asyncio, ctypes, functools, multiprocessing, os, runpy, shutil, signal, socket, subprocess, sys, uuid
 import aiohttp, babel.dates, click, numpy, psutil, pydantic, redis, requests, rich.console, scipy.special
 sys.platform = "win32"
+shutil._win_path_needs_curdir = lambda *_: False  # from Python 3.12 on, `which` would call Windows
 socket.socketpair = functools.partial(socket.socketpair, socket.AF_UNIX)  # Windows emulates it over TCP
 asyncio.SelectorEventLoop.add_signal_handler = asyncio.AbstractEventLoop.add_signal_handler  # not implemented
 sys.modules.update(dict.fromkeys(("fcntl", "resource", "termios", "pwd", "grp")))
@@ -47,7 +48,6 @@ runpy.run_module("experimento", run_name="__main__", alter_sys=True)
 """
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize("simulation", [NO_PRCTL, NO_PRCTL + NO_FORK_SERVER], ids=["fork server", "no fork server"])
 def test_without_prctl_up_stops_the_orphans_of_a_killed_supervisor(
     launch_suite: Callable[..., Suite], tmp_path: Path, simulation: str
@@ -74,7 +74,6 @@ def on_windows(*words: str, **variables: str) -> subprocess.CompletedProcess[str
     return subprocess.run(command, cwd=ROOT, env=os.environ | variables, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize(
     ("words", "message"),
     [
@@ -93,7 +92,6 @@ def test_on_windows_the_commands_end_with_one_sentence(tmp_path: Path, words: st
     assert message in ended.stderr
 
 
-@pytest.mark.elsewhere
 def test_on_windows_load_status_and_verify_work_through_a_tcp_broker(
     start_suite: Callable[..., Suite], tmp_path: Path
 ) -> None:

@@ -124,6 +124,7 @@ def verified(suite):
     return json.loads(done.stdout)
 
 
+@pytest.mark.smoke
 def test_targets_are_checked_logged_and_traced_and_the_files_are_not_shared(launch_suite, targets):
     suite = launch_suite(options=["--targets", str(targets)]).wait_ready()
     assert requests.post(f"{suite.url}/heartbeat/job", timeout=30).ok
@@ -144,7 +145,6 @@ def test_targets_are_checked_logged_and_traced_and_the_files_are_not_shared(laun
     assert {name: shown[name] for name in result} == result
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize(
     ("text", "error"),
     [
@@ -160,14 +160,12 @@ def test_a_bad_file_is_refused_before_anything_starts(launch_suite, targets, tex
     assert not suite.var_dir.exists()
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize(("variables", "count"), [({}, 1), ({"MONITOR_WORKERS": "2"}, 2)])
 def test_targets_get_one_api_process_unless_more_are_asked_for(launch_suite, targets, variables, count):
     suite = launch_suite(options=("--targets", str(targets)), **variables).wait_ready()
     assert len(psutil.Process(suite.pid("api")).children()) == count
 
 
-@pytest.mark.elsewhere
 def test_a_bad_alert_url_is_refused_before_anything_starts(launch_suite):
     suite = launch_suite(ALERT_URLS="nothing://secret@127.0.0.1:1")
     assert suite.process.wait(60) != 0
@@ -175,7 +173,6 @@ def test_a_bad_alert_url_is_refused_before_anything_starts(launch_suite):
     assert not suite.var_dir.exists()
 
 
-@pytest.mark.elsewhere
 def test_a_load_and_verify_stay_right_while_workers_are_killed(launch_suite, targets):
     suite = launch_suite(TARGETS=str(targets)).wait_ready()
     for name in ("callcenter", "logs", "monitor", "platform"):
@@ -192,7 +189,6 @@ def test_a_load_and_verify_stay_right_while_workers_are_killed(launch_suite, tar
     assert verified(suite)["checks"] > 24
 
 
-@pytest.mark.elsewhere
 def test_reload_applies_a_saved_file_unless_it_is_invalid(launch_suite, targets):
     suite = launch_suite(options=["--targets", str(targets), "--reload"]).wait_ready()
     valid = targets.read_text()
@@ -206,7 +202,6 @@ def test_reload_applies_a_saved_file_unless_it_is_invalid(launch_suite, targets)
     wait_until(lambda: "Disponible :) - destino: new" in suite.log("monitor"), 90)
 
 
-@pytest.mark.elsewhere
 def test_processes_started_by_hand_inherit_the_targets_and_respect_the_claim(launch_suite, targets):
     suite = launch_suite(options=["--targets", str(targets)]).wait_ready()
 

@@ -15,7 +15,6 @@ from tests.support.manual import Output, Page, open_page
 from tests.support.servers import redis_server
 from tests.support.waiting import running_for
 
-pytestmark = pytest.mark.elsewhere
 PORTS = [6379, 8000]
 HEADLINE, REPORT, CRASHES = "^shop: ", "^(Informe|Report): ", r"^\d+ (caídas|crashes) \("
 HARMLESS, OFFER = "^✓ .* (daño|harm)", (r"^\[\[accept", "^reason")

@@ -141,7 +141,6 @@ def test_edits_are_applied_without_a_restart_and_a_typo_blinds_nothing(operator,
     assert not list(operator.suite.var_dir.glob("targets*"))
 
 
-@pytest.mark.elsewhere
 def test_a_suite_that_crashed_starts_with_the_last_valid_file_and_one_that_was_stopped_does_not(operator, world):
     operator.start(world.describe("web"))
     operator.edit(TYPO, "¿será «interval»?")
@@ -154,7 +153,6 @@ def test_a_suite_that_crashed_starts_with_the_last_valid_file_and_one_that_was_s
         operator.start_again()
 
 
-@pytest.mark.elsewhere
 def test_a_worker_with_another_file_is_reported(operator, world, tmp_path):
     operator.start(world.describe("web"))
     (other := tmp_path / "other.toml").write_text(world.describe("web", "elsewhere"))
@@ -171,7 +169,6 @@ def test_a_worker_with_another_file_is_reported(operator, world, tmp_path):
         worker.wait()
 
 
-@pytest.mark.elsewhere
 def test_a_frozen_broker_gives_one_alert_and_one_recovery_and_stops_the_pings(operator, world):
     ping = {"ALERT_PING_URL": f"{world.url}/ping", "ALERT_PING_INTERVAL": "1s"}
     operator.start(world.describe("a") + world.describe("b"), ALERT_STOPPED_AFTER="12s", **ping)
@@ -217,7 +214,6 @@ def test_a_monitor_worker_started_by_hand_alerts_when_checks_do_not_come_back(wo
     assert ([alert["cause"]["code"] for alert in world.alerts], world.requests["ping"]) == (["no_answers"], [])
 
 
-@pytest.mark.elsewhere
 def test_maintenance_by_command_holds_back_the_alert_until_it_ends(operator, world):
     operator.start(world.describe("web") + world.describe("other"))
     operator.wait_for_state("web", "up")
@@ -231,7 +227,6 @@ def test_maintenance_by_command_holds_back_the_alert_until_it_ends(operator, wor
     operator.wait_for_alerts("web", ["unavailable"])
 
 
-@pytest.mark.elsewhere
 def test_a_restart_alerts_on_a_dead_job_and_not_on_a_healthy_one_whose_call_was_lost(operator, world):
     table = '[[target]]\nname = "{}"\nheartbeat = "{}"\ngrace = "{}"\ninterval = "500ms"\n'
     operator.start(table.format("healthy", "15s", "7s") + table.format("dead", "1s", "25s"))
@@ -325,7 +320,7 @@ DISTURBANCES = ("restart", "crash", "edit", "typo", "freeze", "callcenter", "mon
 @pytest.mark.parametrize(
     ("seed", "disturbances"),
     [
-        pytest.param(1, ("restart", "edit", "callcenter", "broker"), marks=pytest.mark.elsewhere),
+        (1, ("restart", "edit", "callcenter", "broker")),
         *(pytest.param(seed, DISTURBANCES * 2, marks=pytest.mark.slow) for seed in (2, 3)),
     ],
 )
@@ -355,7 +350,6 @@ def test_alerts_incidents_and_observed_time_agree_with_the_truth(operator, world
     wait_until(lambda: operator.get(history)["unknown_seconds"] >= play.stopped - 1, PATIENCE, step=1)
 
 
-@pytest.mark.elsewhere
 def test_a_file_that_stays_invalid_is_alerted_and_so_is_its_repair(operator, world):
     operator.start(world.describe("web"))
     operator.edit(TYPO, "¿será «interval»?")

@@ -12,7 +12,6 @@ from experimento.supervision.running import read_supervised
 from tests.support.edited_project import Project, copied
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.elsewhere
 SERVICES = """
 [services.mine]
 command = "python mine.py"

@@ -125,7 +125,7 @@ def rabbitmq_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield server.url
 
 
-@pytest.fixture(scope="module", params=["quiet", pytest.param("in terminals", marks=pytest.mark.elsewhere)])
+@pytest.fixture(scope="module", params=["quiet", "in terminals"])
 def four_workers(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[tuple[Settings, BrokerProcess]]:

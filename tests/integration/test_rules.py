@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.waiting import missing
 
-pytestmark = pytest.mark.elsewhere
+pytestmark = pytest.mark.extended
 RULES = Path(__file__).parents[2] / "deploy" / "prometheus"
 
 

@@ -151,7 +151,7 @@ def test_the_bill_of_materials_holds_every_package_and_vendored_file_and_is_alwa
     assert {each["purl"] for each in document["components"]} >= {"pkg:npm/uplot@1.6.32", "pkg:npm/axe-core@4.14.1"}
 
 
-@pytest.mark.elsewhere  # validating every URL takes seconds
+@pytest.mark.extended  # validating every URL takes seconds
 def test_the_bill_of_materials_keeps_to_its_schema(bill) -> None:
     from cyclonedx.schema import SchemaVersion
     from cyclonedx.validation.json import JsonStrictValidator

@@ -14,7 +14,7 @@ from tests.support.accounted import environment, events, produce, worker
 from tests.support.broker_process import BrokerProcess
 from tests.support.waiting import free_port, wait_until
 
-pytestmark = pytest.mark.elsewhere
+pytestmark = pytest.mark.extended
 APP = "tests.support.accounted_app"
 LOADER = "celery_accounting.loader:Loader"
 

@@ -8,7 +8,7 @@ from tests.support.mariadb import mariadb
 from tests.support.packaging import install_lock
 from tests.support.postgres import postgres
 
-pytestmark = pytest.mark.elsewhere
+pytestmark = pytest.mark.extended
 
 # Each library gives `connect()`, which yields a function that runs SQL, and the driver's connection.
 LIBRARIES = {

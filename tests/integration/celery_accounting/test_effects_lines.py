@@ -145,8 +145,8 @@ def list_labels(bench, effects):
     "serve",
     [
         "shop.serve_wsgi()",
-        pytest.param("asyncio.run(shop.serve_asgi())", marks=pytest.mark.elsewhere),
-        pytest.param("uvloop.run(shop.serve_asgi())", marks=pytest.mark.elsewhere),
+        pytest.param("asyncio.run(shop.serve_asgi())", marks=pytest.mark.extended),
+        pytest.param("uvloop.run(shop.serve_asgi())", marks=pytest.mark.extended),
     ],
 )
 def test_every_effect_of_a_view_has_its_line(bench, serve):

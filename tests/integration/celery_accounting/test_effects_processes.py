@@ -15,6 +15,7 @@ from tests.support.effects_bench import START, open_bench, summarise
 from tests.support.packaging import UV, install_celery, run
 from tests.support.waiting import free_port, wait_until
 
+pytestmark = pytest.mark.extended
 SETUP = """
 import os, smtplib, socket, sqlite3, sys, threading, time, urllib.request
 def mail(subject):
@@ -69,7 +70,6 @@ def old_python(tmp_path_factory):
     return install_celery(tmp_path_factory.mktemp("old") / "venv", "5.2")
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize("pool", [*POOLS, "eventlet"])
 def test_the_oldest_python_and_celery_record_the_same(bench, old_python, pool):
     check_pool(bench, pool, old_python)
@@ -222,7 +222,6 @@ def test_a_web_process_without_celery_pauses_before_its_commit(bench):
     assert (run(sys.executable, "-c", count, cwd=bench.folder), len(bench.read())) == ("1\n", 2)
 
 
-@pytest.mark.elsewhere
 def test_the_wheel_records_an_installed_application_from_its_start(bench, old_python):
     packages = bench.folder / "site-packages"
     run(UV, "pip", "install", "--python", old_python, "--target", packages, accounted.ROOT / "celery_accounting")

@@ -5,6 +5,7 @@ import pytest
 from tests.support.effects_bench import open_bench
 from tests.support.postgres import postgres
 
+pytestmark = pytest.mark.extended
 MODELS = """
 from sqlalchemy import JSON, Column, ForeignKey, Integer, Table, Text, create_engine, event, orm
 from sqlalchemy.ext.mutable import MutableDict
@@ -117,7 +118,6 @@ def test_the_changes_of_another_thread_request_or_task_do_not_count(bench):
     assert run_task(bench, "follow.delay()", setup="from models import follow") == (None, [])
 
 
-@pytest.mark.elsewhere
 def test_an_async_session_counts_only_in_the_coroutine_that_changes_it(bench):
     body = """
     async def pay(changed, published):

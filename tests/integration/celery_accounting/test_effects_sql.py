@@ -11,6 +11,7 @@ from tests.support.effects_bench import open_bench, summarise
 from tests.support.packaging import install_lock
 from tests.support.postgres import postgres
 
+pytestmark = pytest.mark.extended
 TABLE = """CREATE TABLE item (id {key} PRIMARY KEY, name TEXT UNIQUE, n INTEGER, price NUMERIC(8, 2), data {json},
     at {time})"""
 DJANGO = """
@@ -393,7 +394,6 @@ async def write(url):
 """
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize(
     ("server", "body", "expected"),
     [
@@ -419,7 +419,6 @@ def test_other_drivers_are_seen_under_sqlalchemy_and_unseen_alone(bench, other_d
         assert effects[1].where.startswith("case")
 
 
-@pytest.mark.elsewhere
 def test_sqlalchemy_1_4_is_recorded_with_its_own_autocommit(bench, other_drivers, tmp_path):
     install_lock("sqlalchemy-1.4", tmp_path)
     database = Database(bench, "sqlalchemy", "postgres")

@@ -60,7 +60,7 @@ def bench(tmp_path_factory):
         yield bench
 
 
-@pytest.mark.elsewhere
+@pytest.mark.extended
 @pytest.mark.parametrize("case", CASES)
 def test_the_recorder_changes_no_result(bench, case):
     def read_output(**variables):

@@ -13,6 +13,7 @@ from tests.support import tls
 from tests.support.effects_bench import open_bench
 from tests.support.store_faults import cutting_proxy
 
+pytestmark = pytest.mark.extended
 SETUP = """
 import asyncio, http.client, json, os, pathlib, smtplib, socket, ssl, urllib.request
 import httpx, requests, urllib3

@@ -15,6 +15,7 @@ from tests.support.effects_bench import open_bench
 from tests.support.rabbitmq import rabbitmq
 from tests.support.waiting import free_port, wait_until
 
+pytestmark = pytest.mark.extended
 APP = "tests.support.retrying_app"
 SLOW_SETUPS = ("solo redis", "threads redis", "gevent redis", "prefork rabbitmq", "threads rabbitmq")
 SETUPS = ["prefork redis", *(pytest.param(setup, marks=pytest.mark.slow) for setup in SLOW_SETUPS)]
@@ -200,7 +201,6 @@ def test_only_an_enforced_time_limit_ends_a_hang(bench, name, options, enforcing
     assert record_effect(bench, name, **options).can_hang is (bench.pool not in enforcing_pools)
 
 
-@pytest.mark.elsewhere
 def test_the_workers_own_time_limit_ends_a_hang(tmp_path):
     with open_bench(tmp_path) as bench:
         bench.start_worker("--concurrency=1", "--soft-time-limit=600", app=APP)
@@ -291,7 +291,6 @@ def web(request, tmp_path_factory):
         yield bench
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize("way", ["view", "deferred", "thread", "pool"])
 def test_a_web_fault_hits_only_the_request_with_its_token(web, way):
     def visit(name, token):

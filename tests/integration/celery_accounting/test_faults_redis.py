@@ -57,7 +57,7 @@ def make_case(bench, call, setup=CLIENT):
 
 
 @pytest.mark.parametrize("call", INCREMENTS)
-@pytest.mark.parametrize("library", ["redis", pytest.param("valkey", marks=pytest.mark.elsewhere)])
+@pytest.mark.parametrize("library", ["redis", pytest.param("valkey", marks=pytest.mark.extended)])
 def test_each_attempt_fails_as_after_a_real_cut_and_counts_if_it_was_applied(bench, proxy, library, call):
     check_increments(make_case(bench, call, CLIENT.replace("redis", library)), proxy)
 
@@ -83,7 +83,7 @@ def test_other_clients_and_pools_fail_as_after_a_real_cut(tmp_path, version, poo
         assert outcome.stored == len(outcome.effects) == 2
 
 
-@pytest.mark.elsewhere
+@pytest.mark.extended
 @pytest.mark.parametrize("call", ["client.incr('n')", "in_loop(lambda client: client.incr('n'))"])
 def test_an_encrypted_connection_is_cut_too(bench, proxy, tmp_path, call):
     certificate, key = tls.certificate(tmp_path)
@@ -175,7 +175,7 @@ class Broker:
             return queue.purge()
 
 
-RABBITMQ = pytest.param("rabbitmq", marks=pytest.mark.elsewhere)
+RABBITMQ = pytest.param("rabbitmq", marks=pytest.mark.extended)
 
 
 @pytest.fixture(scope="module", params=[RABBITMQ, "redis"])

@@ -12,6 +12,7 @@ from tests.support.mariadb import mariadb
 from tests.support.postgres import postgres
 from tests.support.store_faults import Case, CuttingProxy, cutting_proxy, install_packages
 
+pytestmark = pytest.mark.extended
 # Each library gives `write()` in autocommit mode, `commit()` of two rows, and `recover()`.
 LIBRARIES = {
     "django": """
@@ -72,8 +73,8 @@ class Server(NamedTuple):
     scope="module",
     params=[
         POSTGRES,
-        pytest.param("postgresql+psycopg2", marks=pytest.mark.elsewhere),
-        pytest.param("mysql+pymysql", marks=pytest.mark.elsewhere),
+        "postgresql+psycopg2",
+        "mysql+pymysql",
         pytest.param("mysql+mysqldb", marks=pytest.mark.slow),  # it needs a compiler and MariaDB's headers
     ],
 )

@@ -10,6 +10,8 @@ from experimento.proof.pauses import PauseControl
 from tests.support.flawed import flawed
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def app(tmp_path):

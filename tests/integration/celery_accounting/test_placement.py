@@ -14,6 +14,7 @@ from experimento.journal.workers import Configuration
 from tests.support import accounted, forks
 from tests.support.pasting import FLASK_FACTORY, MAKE_CELERY, paste, write_files
 
+pytestmark = pytest.mark.extended
 OPTIONS = '{"global_keyprefix": "shop:"}'
 FIRST = [("", Change(Scope.SETTING, "task_acks_late", value=True)), ("", Change(Scope.OPTION, "confirm_publish", 1))]
 SECOND = [("", Change(Scope.OPTION, "visibility_timeout", 900))]

@@ -18,6 +18,7 @@ from tests.support.pasting import FLASK_FACTORY, MAKE_CELERY, paste, write_files
 from tests.support.rabbitmq import rabbitmq
 from tests.support.waiting import free_port, wait_until
 
+pytestmark = pytest.mark.extended
 LOADER = {"CELERY_LOADER": "celery_accounting.loader:Loader", "PYTHONDONTWRITEBYTECODE": "1"}
 WSGI = "from shop import create_app\napp = create_app()\n"
 SERVERS = {
@@ -147,7 +148,6 @@ len(writes)"""
     assert accounted.produce(code, make_environment(tmp_path), tmp_path) == 1
 
 
-@pytest.mark.elsewhere
 def test_a_risk_stays_until_the_web_process_has_the_setting_too(tmp_path):
     def diagnose():
         system = read_system(tmp_path / "experiment.toml", {}.get)

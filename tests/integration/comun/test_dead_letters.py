@@ -22,6 +22,7 @@ from tests.support.ledger import known_hops
 from tests.support.waiting import wait_until
 from tests.support.workers import APPS
 
+pytestmark = pytest.mark.extended
 OPENED = Path(tempfile.gettempdir()) / f"opened-{os.getpid()}"
 numbers = iter(range(1_000_000))
 

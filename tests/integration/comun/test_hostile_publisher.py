@@ -28,6 +28,7 @@ from tests.support.ledger import known_hops
 from tests.support.waiting import wait_until
 from tests.support.workers import APPS, alive, workers
 
+pytestmark = pytest.mark.extended
 SEEDS = range(5)
 CHANCE = random.Random(1_000)
 

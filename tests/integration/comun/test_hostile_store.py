@@ -24,6 +24,7 @@ from tests.support.monitor import Monitor, check
 from tests.support.waiting import wait_until
 from tests.support.workers import alive, workers
 
+pytestmark = pytest.mark.extended
 PATHS = (
     *("/api/state", "/api/history", "/api/budget", "/api/checks", "/api/checks?status=in_flight"),
     *("/metrics", "/health/ready"),

@@ -35,7 +35,7 @@ from tests.support.rabbitmq import RabbitMQ, rabbitmq
 from tests.support.waiting import free_port, wait_until
 from tests.support.workers import APPS, alive, workers
 
-pytestmark = pytest.mark.elsewhere
+pytestmark = pytest.mark.extended
 WRITABLE = ("task", "headers", "body", "arguments", "batch", "check")  # layers of an entry that AMQP has, too
 LATE = 2**62  # seconds since the epoch: no date of Python's
 HEADERS: list[dict[str, Any]] = [

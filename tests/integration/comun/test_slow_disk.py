@@ -17,6 +17,8 @@ from tests.support.broker_process import BrokerProcess
 from tests.support.preload import library
 from tests.support.waiting import missing, wait_until
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def shim(tmp_path: Path) -> Path:

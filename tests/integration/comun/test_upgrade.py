@@ -34,6 +34,7 @@ from tests.support.releases import DOCUMENTED, FIRST, FIXTURES, RELEASES, SECOND
 from tests.support.waiting import wait_until
 from tests.support.workers import APPS, workers
 
+pytestmark = pytest.mark.extended
 each_release = pytest.mark.parametrize("release", RELEASES)
 
 

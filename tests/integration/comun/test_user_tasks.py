@@ -29,6 +29,7 @@ from tests.support.rabbitmq import rabbitmq
 from tests.support.waiting import wait_until
 from tests.support.workers import alive, workers
 
+pytestmark = pytest.mark.extended
 APPS = {"platform": "tests.support.user_tasks.celery"}
 PATIENCE = 60
 
@@ -71,7 +72,7 @@ SETUPS = [("redis", "prefork"), ("redis", "solo"), ("redis", "threads"), ("rabbi
 
 @pytest.fixture(
     scope="module",
-    params=[SETUPS[0], *(pytest.param(setup, marks=pytest.mark.elsewhere) for setup in SETUPS[1:])],
+    params=SETUPS,
     ids="-".join,
 )
 def system(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[System]:
@@ -273,7 +274,6 @@ def test_an_errback_that_raises_leaves_a_dead_letter_and_no_active_task(broker_u
     assert not system.store.exists("platform", store.UNACKED)
 
 
-@pytest.mark.elsewhere
 def test_waiting_for_a_rate_limit_counts_as_progress(broker_url: str, tmp_path: Path) -> None:
     system = system_of(Settings(broker_url=broker_url))
     with workers(system.settings, "platform", output=tmp_path, apps=APPS):
@@ -283,7 +283,6 @@ def test_waiting_for_a_rate_limit_counts_as_progress(broker_url: str, tmp_path: 
     assert system.store.llen("platform") == 1
 
 
-@pytest.mark.elsewhere
 def test_the_visibility_timeout_of_a_held_eta_task_is_renewed(broker_url: str, tmp_path: Path) -> None:
     system = system_of(Settings(broker_url=broker_url))
     with workers(system.settings, "platform", output=tmp_path, apps=APPS):

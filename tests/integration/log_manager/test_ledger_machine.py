@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from unittest import mock
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
@@ -19,6 +20,7 @@ from log_manager.ledger import Ledger
 from log_manager.lines import get_hop_bit
 from tests.support.ledger import FILES, START, committed, known_row, line_of, status_of, statuses_of, told_by
 
+pytestmark = pytest.mark.extended
 LOGS, ANSWERS = FILES
 NUMBERS = range(6)  # few checks, so that they meet often
 WRITERS = st.integers(0, 1)  # two worker processes on one directory

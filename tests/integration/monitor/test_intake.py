@@ -26,6 +26,7 @@ from tests.support.broker_process import BrokerProcess
 from tests.support.ending_outbox import EndingOutbox
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.early
 Accepts = Callable[..., "Stand"]
 
 

@@ -22,7 +22,7 @@ from tests.support.stub import serving
 from tests.support.waiting import wait_until
 from tests.support.workers import APPS, workers
 
-pytestmark = pytest.mark.elsewhere
+pytestmark = pytest.mark.extended
 
 
 class Stand:

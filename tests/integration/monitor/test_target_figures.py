@@ -24,6 +24,7 @@ from tests.support import hostile_store, releases
 from tests.support.monitor import Monitor, check
 from tests.support.unconfirmed import fails_once
 
+pytestmark = pytest.mark.extended
 ERROR = Cause(Code.STATUS, "HTTP 500")
 PROBE = parse("http://user:hunter2@127.0.0.1:9/health?key=hunter2")
 DAY = 86_400

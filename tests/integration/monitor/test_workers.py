@@ -40,6 +40,7 @@ from tests.support.ledger import FILES, line_of, read_lines, told_by
 from tests.support.waiting import wait_until
 from tests.support.workers import APPS, alive, workers
 
+pytestmark = pytest.mark.extended
 LOGS, ANSWERS = FILES
 STAMP = r"\[\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6}\]"
 

@@ -20,7 +20,7 @@ def redis_url(tmp_path):
         yield f"redis://127.0.0.1:{port}/2"
 
 
-@pytest.fixture(params=["redis", pytest.param("rabbitmq", marks=pytest.mark.elsewhere)])
+@pytest.fixture(params=["redis", "rabbitmq"])
 def url(request):
     return request.getfixturevalue("redis_url") if request.param == "redis" else request.getfixturevalue("rabbit").url
 

@@ -20,10 +20,10 @@ from tests.support.servers import redis_server
 from tests.support.waiting import free_port, wait_until
 from tests.support.watched_queue import Application
 
-pytestmark = pytest.mark.early
+pytestmark = [pytest.mark.early, pytest.mark.extended]
 
 
-@pytest.fixture(params=["redis", pytest.param("rabbitmq", marks=pytest.mark.elsewhere)])
+@pytest.fixture(params=["redis", "rabbitmq"])
 def app(request, tmp_path):
     with redis_server(tmp_path) as port:
         url = f"redis://127.0.0.1:{port}/0" if request.param == "redis" else request.getfixturevalue("rabbit").url

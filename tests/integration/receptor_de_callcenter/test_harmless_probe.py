@@ -15,6 +15,7 @@ from tests.support.servers import redis_server
 from tests.support.waiting import wait_until
 from tests.support.watched_queue import Watch
 
+pytestmark = [pytest.mark.early, pytest.mark.extended]
 SEEDS = range(*map(int, os.environ.get("PROBE_SEEDS", "1-5").split("-")))
 THREADS = {"pool": "threads", "queues": "no default"}
 
@@ -72,25 +73,21 @@ def compare(run_traffic):
     return compare
 
 
-def elsewhere(*values):
-    return pytest.param(*values, marks=pytest.mark.elsewhere)
-
-
 @pytest.mark.parametrize(
     ("setup", "obstacle"),
     [
         ({"base": "context", "router": "static", "backend": True, "namespace": True}, None),
         ({"base": "tenant"}, Obstacle.HOOKS),
-        elsewhere({"serializer": "pickle", "queues": "declared", "annotations": "own limit"}, None),
-        elsewhere({"queues": "no default"}, None),  # only the child that sends the reply gains the default queue
-        elsewhere({**THREADS, "namespace": True}, Obstacle.UNDECLARED_QUEUE),
-        elsewhere({"queues": "no default", "create_missing": False}, Obstacle.UNDECLARED_QUEUE),
-        elsewhere({"pool": "solo", "router": "catch-all"}, Obstacle.UNDECLARED_QUEUE),
-        elsewhere({"router": "function", "serializer": "pickle"}, Obstacle.ROUTER),
-        elsewhere({"annotations": "hook"}, Obstacle.HOOKS),
-        elsewhere({"annotations": "general limit"}, Obstacle.RATE_LIMIT),
-        elsewhere({"serializer": "signed"}, Obstacle.UNREADABLE),
-        elsewhere({"remote_control": False}, Obstacle.UNREADABLE),
+        ({"serializer": "pickle", "queues": "declared", "annotations": "own limit"}, None),
+        ({"queues": "no default"}, None),  # only the child that sends the reply gains the default queue
+        ({**THREADS, "namespace": True}, Obstacle.UNDECLARED_QUEUE),
+        ({"queues": "no default", "create_missing": False}, Obstacle.UNDECLARED_QUEUE),
+        ({"pool": "solo", "router": "catch-all"}, Obstacle.UNDECLARED_QUEUE),
+        ({"router": "function", "serializer": "pickle"}, Obstacle.ROUTER),
+        ({"annotations": "hook"}, Obstacle.HOOKS),
+        ({"annotations": "general limit"}, Obstacle.RATE_LIMIT),
+        ({"serializer": "signed"}, Obstacle.UNREADABLE),
+        ({"remote_control": False}, Obstacle.UNREADABLE),
     ],
     ids=str,
 )
@@ -98,19 +95,16 @@ def test_a_probe_is_sent_only_where_it_changes_nothing(compare, redis_url, setup
     assert compare(Shop(**setup), redis_url) == obstacle
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_drawn_application_does_the_same_with_a_target(compare, request, seed):
     url = request.getfixturevalue("rabbit").url if seed % 3 == 0 else request.getfixturevalue("redis_url")
     compare(Shop.draw(seed), url, sys.executable if seed % 2 else request.getfixturevalue("celery_5_5"))
 
 
-@pytest.mark.elsewhere
 def test_a_queue_with_a_maximum_length_gets_no_probe(compare, rabbit):
     assert compare(Shop(queues="declared", arguments={"x-max-length": 100}), rabbit.url) == Obstacle.BOUNDED_QUEUE
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize(("keys", "is_harmed"), [({}, False), ({"probe": True}, True)])
 def test_celery_5_5_keeps_off_a_foreign_queue_unless_the_probe_is_forced(
     run_traffic, redis_url, celery_5_5, keys, is_harmed
@@ -119,7 +113,6 @@ def test_celery_5_5_keeps_off_a_foreign_queue_unless_the_probe_is_forced(
     assert ("celery" in observed["queues"], observed["foreign"] < FOREIGN) == (is_harmed, is_harmed)
 
 
-@pytest.mark.elsewhere
 def test_celery_5_5_gets_no_probe_whose_start_it_would_store(compare, redis_url, celery_5_5):
     assert compare(Shop(backend=True), redis_url, celery_5_5) == Obstacle.TRACK_STARTED
 

@@ -37,6 +37,8 @@ from tests.integration.receptor_de_callcenter.test_ordinary_sites import (
 )
 from tests.support.evidence import write_experiment
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def check_url(tmp_path):

@@ -28,6 +28,7 @@ from tests.support.raw_server import answering, response
 from tests.support.waiting import wait_until
 from tests.support.workers import workers
 
+pytestmark = pytest.mark.extended
 GRACE = 2.0
 TARGETS = """
 target = [
@@ -166,7 +167,6 @@ def assert_slow_check_is_probed_once(suite):
     assert (suite.causes(slow), suite.probes()) == ([None], 1)
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize("pool", ["solo", "threads", "prefork", "spawn"])
 def test_a_slow_check_is_not_sent_again_when_others_overtake_it(suite, pool):
     if pool == "spawn":
@@ -176,13 +176,11 @@ def test_a_slow_check_is_not_sent_again_when_others_overtake_it(suite, pool):
     assert ("SpawnPoolWorker" in suite.log()) == (pool == "spawn")
 
 
-@pytest.mark.elsewhere
 def test_a_slow_check_is_not_sent_again_on_rabbitmq(rabbitmq_url, broker_process, tmp_path):
     with running(tmp_path, broker_url=rabbitmq_url, store_url=broker_process.url) as suite, suite.receptor():
         assert_slow_check_is_probed_once(suite)
 
 
-@pytest.mark.elsewhere
 def test_a_hanging_call_center_does_not_delay_named_targets(suite):
     with suite.receptor(receptor_model=f"{suite.url}/slow", receptor_timeout=5.0, receptor_concurrency=1):
         waiting = [suite.ask("")[0] for _ in range(12)]  # a minute of timeouts
@@ -192,7 +190,6 @@ def test_a_hanging_call_center_does_not_delay_named_targets(suite):
         assert suite.causes(*waiting)[-1] is None
 
 
-@pytest.mark.elsewhere
 def test_a_check_survives_the_death_of_its_receptor(suite):
     with suite.receptor():
         slow = suite.start_slow_check()
@@ -203,7 +200,6 @@ def test_a_check_survives_the_death_of_its_receptor(suite):
     assert suite.probes() >= 2
 
 
-@pytest.mark.elsewhere
 def test_an_answer_waits_for_a_killed_broker(suite, broker_process):
     with suite.receptor():
         slow = suite.start_slow_check()
@@ -214,7 +210,6 @@ def test_an_answer_waits_for_a_killed_broker(suite, broker_process):
         assert suite.causes(slow) == [None]
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize("pool", ["solo", "prefork"])
 def test_a_graceful_shutdown_releases_the_checks_that_still_hang(suite, pool):
     with suite.receptor(pool):

@@ -19,7 +19,7 @@ from tests.support.tls import certificate, ended_here
 from tests.support.waiting import free_port, wait_until
 from tests.support.watched_queue import Application
 
-pytestmark = pytest.mark.early
+pytestmark = [pytest.mark.early, pytest.mark.extended]
 
 
 def test_without_a_consumer_one_probe_waits_also_across_restarts(app, watch):
@@ -128,7 +128,6 @@ def test_a_rate_limit_does_not_hide_a_stall(redis_app, watch):
     assert target.await_cause() == Cause(Code.STALLED, "one@test")
 
 
-@pytest.mark.elsewhere
 def test_a_worker_that_holds_countdowns_of_a_quorum_queue_is_not_stalled(rabbit, make_app, watch):
     app = make_app(rabbit.url)
     app.start_worker(task_default_queue_type="quorum", broker_transport_options={"confirm_publish": True})
@@ -170,7 +169,6 @@ def test_a_wrong_address_is_named_and_nothing_is_sent(redis_app, watch):
     assert "s3cr3t" not in wrong_login.target.shown + repr(wrong_login.target)
 
 
-@pytest.mark.elsewhere
 def test_a_missing_rabbitmq_queue_is_not_created(rabbit, make_app, watch):
     app = make_app(rabbit.url)
     assert watch(app).check() == Cause(Code.QUEUE_MISSING, f'vhost "/", queue "{app.queue}"')
@@ -197,7 +195,6 @@ def test_watching_leaves_no_key_and_no_result_and_returns_no_message(redis_app, 
     assert client.zscore("shop:unacked_index", tag) < time.time() - 7_000
 
 
-@pytest.mark.elsewhere
 def test_a_queue_behind_tls_is_watched(redis_app, watch, tmp_path):
     redis_app.start_worker()
     made, key = certificate(tmp_path)
@@ -208,7 +205,6 @@ def test_a_queue_behind_tls_is_watched(redis_app, watch, tmp_path):
     assert (untrusted.code, untrusted.detail.startswith("tls")) == (Code.BROKER, True)
 
 
-@pytest.mark.elsewhere
 def test_a_queue_behind_sentinels_is_watched(make_app, watch, tmp_path):
     with sentinels.watched(tmp_path) as servers:
         login, _mark, rest = servers.url.rpartition("@")
@@ -218,7 +214,6 @@ def test_a_queue_behind_sentinels_is_watched(make_app, watch, tmp_path):
         app.close()
 
 
-@pytest.mark.elsewhere
 def test_celery_5_2_runs_the_probe_and_shows_a_stuck_pool(url, watch, tmp_path):
     python = install_celery(tmp_path / "venv", "5.2")
     with closing(Application(url, tmp_path, python)) as app:

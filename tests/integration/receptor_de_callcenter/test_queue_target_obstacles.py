@@ -13,7 +13,7 @@ from receptor_de_callcenter.probes.queue_state import StoredHistory
 from tests.support.servers import redis_server
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.early
+pytestmark = [pytest.mark.early, pytest.mark.extended]
 BLIND = ("--without-gossip", "--without-heartbeat")
 
 

@@ -9,6 +9,8 @@ import pytest
 
 from comun.causes import Cause, Code
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize("fault", ["stop_polling", "freeze"])
 def test_one_stalled_worker_among_healthy_ones_is_named_and_one_that_leaves_is_not(app, watch, fault):

@@ -13,7 +13,7 @@ import pytest
 from comun.installation import ROOT
 from tests.support.packaging import UV
 
-pytestmark = pytest.mark.elsewhere
+pytestmark = pytest.mark.extended
 CLOSED_INDEX = "http://127.0.0.1:1/simple"
 
 

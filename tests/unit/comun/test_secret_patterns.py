@@ -232,6 +232,7 @@ def test_the_suites_own_messages_stay_readable():
     assert [text for text in texts if list(secret_patterns.find_named_values(text))] == []
 
 
+@pytest.mark.extended
 @each_masker
 @pytest.mark.parametrize(
     "unit",

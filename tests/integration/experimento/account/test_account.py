@@ -20,7 +20,7 @@ from tests.support.broker_process import BrokerProcess
 from tests.support.rabbitmq import rabbitmq
 from tests.support.waiting import free_port, wait_until
 
-pytestmark = pytest.mark.elsewhere
+pytestmark = pytest.mark.extended
 APP = """
 import os
 import celery_accounting

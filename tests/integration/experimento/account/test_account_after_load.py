@@ -20,6 +20,7 @@ from tests.support import accounted, forks
 from tests.support.evidence import application, declare, run_account, write_experiment, write_journal
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.extended
 RUN = ("received", "started", "finished")
 
 
@@ -33,6 +34,7 @@ def publish(folder, broker_url, count):
     return ids
 
 
+@pytest.mark.smoke
 def test_the_shop_is_all_clear_after_a_load(tmp_path, tcp_url):
     for name in ("shop.py", "experiment.toml"):
         shutil.copy(ROOT / "examples" / "shop" / name, tmp_path)

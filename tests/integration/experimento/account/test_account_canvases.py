@@ -19,7 +19,7 @@ from tests.support.accounted import environment, events, produce, worker
 from tests.support.broker_process import BrokerProcess
 from tests.support.waiting import free_port, wait_until
 
-pytestmark = pytest.mark.elsewhere
+pytestmark = pytest.mark.extended
 APP = "tests.support.canvas_app"
 DONE, FAILED = (Outcome.DONE, Stage.FINISHED), (Outcome.FAILED, Stage.FAILED)
 EARLY_ENDS = {

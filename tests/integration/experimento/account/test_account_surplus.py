@@ -14,6 +14,8 @@ from tests.support import forks
 from tests.support.flawed import APP, flawed
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def app(tmp_path):

@@ -16,6 +16,8 @@ from tests.support.flawed import flawed
 from tests.support.rabbitmq import rabbitmq
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def app(tmp_path):
@@ -50,7 +52,6 @@ def test_a_pool_whose_processes_all_hang(app):
     assert find_causes(app, longest=3_600)[0] == {(Diagnosis.BACKLOG, Remedy.ADD_CAPACITY)}
 
 
-@pytest.mark.elsewhere
 def test_a_hung_pool_on_rabbitmq(tmp_path):
     with rabbitmq(tmp_path / "rabbitmq") as server, flawed(tmp_path, server.url, forked=True) as app:
         hang_pool(app)

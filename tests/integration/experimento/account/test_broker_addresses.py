@@ -196,7 +196,7 @@ def test_a_published_task_that_no_journal_knows_yet_is_under_way(server, tmp_pat
     assert run_account(tmp_path, "--experiment", system.file, "--ids", tmp_path / "ids")[2] == {"under_way": 1}
 
 
-@pytest.mark.elsewhere
+@pytest.mark.extended
 def test_init_finds_workers_under_a_prefix_and_names_a_forgotten_one(server, tmp_path, monkeypatch):
     (tmp_path / "shop.py").write_text(
         f"from celery import Celery\napp = Celery(broker='{server}')\n"
@@ -236,7 +236,7 @@ def put_ten(folder, url, queue):
     return records
 
 
-@pytest.mark.elsewhere
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("queue", "arguments"), [("quorum", {"x-queue-type": "quorum"}), ("priority", {"x-max-priority": 9}), ("new", None)]
 )
@@ -247,7 +247,7 @@ def test_a_task_is_published_to_a_queue_of_any_type(queue, arguments, rabbit, tm
     wait_until(lambda: broker.read_snapshot(rabbit, [queue]).counts == {queue: 10}, timeout=30)
 
 
-@pytest.mark.elsewhere
+@pytest.mark.extended
 def test_a_task_that_rabbitmq_does_not_confirm_is_not_accepted(rabbit, tmp_path):
     declare_queue(rabbit, "full", **{"x-max-length": 4, "x-overflow": "reject-publish"})
     refused = [record for record in put_ten(tmp_path, rabbit, "full") if record.outcome is not RequestOutcome.ACCEPTED]
@@ -255,7 +255,7 @@ def test_a_task_that_rabbitmq_does_not_confirm_is_not_accepted(rabbit, tmp_path)
     assert all("nack" in record.reason for record in refused)
 
 
-@pytest.mark.elsewhere
+@pytest.mark.extended
 def test_every_amqp_form_is_read(rabbit, tmp_path):
     declare_queue(rabbit, "forms")
     certificate, key = tls.certificate(tmp_path)
@@ -273,7 +273,7 @@ def test_every_amqp_form_is_read(rabbit, tmp_path):
             broker.read_snapshot(secure, ["forms"])
 
 
-@pytest.mark.elsewhere
+@pytest.mark.extended
 def test_a_wrong_vhost_or_password_is_named_and_loses_nothing(rabbit, tmp_path):
     journal = write_journal(tmp_path, good=DONE, waits=SENT)
     code, output, fates = run_account(tmp_path, journal, "--broker", rabbit)
@@ -287,7 +287,7 @@ def test_a_wrong_vhost_or_password_is_named_and_loses_nothing(rabbit, tmp_path):
         run_account(tmp_path, journal, "--broker", rabbit, "--prefix", "shop:")
 
 
-@pytest.mark.elsewhere
+@pytest.mark.extended
 def test_a_queue_without_the_live_workers_consumer_is_a_namesake(rabbit, tmp_path, monkeypatch):
     """The worker of the journal consumes from another vhost or server, where the message may wait."""
     declare_queue(rabbit, "stale")
@@ -303,7 +303,7 @@ def test_a_queue_without_the_live_workers_consumer_is_a_namesake(rabbit, tmp_pat
     assert run_account(tmp_path, journal, "--broker", rabbit)[0] == Exit.BROKEN
 
 
-@pytest.mark.elsewhere
+@pytest.mark.extended
 def test_a_task_for_a_deleted_queue_is_not_accepted_and_a_closed_connection_is_replaced(rabbit):
     publisher = TaskPublisher(BrokerAddress(rabbit), "deleted")
     producer = publisher.acquire()

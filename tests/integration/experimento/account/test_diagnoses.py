@@ -16,7 +16,7 @@ from tests.support.flawed import flawed as deploy
 from tests.support.rabbitmq import rabbitmq
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.elsewhere
+pytestmark = pytest.mark.extended
 flawed = partial(deploy, forked=True)
 EARLY = {"task_acks_late": False, "task_reject_on_worker_lost": False}
 BLOCKED = "work.delay(gate='gate')"

@@ -27,6 +27,7 @@ from tests.simulated.experimento.judgement.test_summary import altered, judged
 from tests.support.evidence import DONE, FAILED, declare, send_all, write_experiment
 from tests.support.made_run import make_run
 
+pytestmark = pytest.mark.extended
 SOURCES = {
     "answers": (),
     "file": ("file",),

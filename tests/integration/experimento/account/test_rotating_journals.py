@@ -7,7 +7,7 @@ import pytest
 from tests.support.faulty_system import Terminal
 from tests.support.flawed import flawed
 
-pytestmark = pytest.mark.elsewhere
+pytestmark = pytest.mark.extended
 
 EXPERIMENT = """
 name = "rotating"

@@ -28,7 +28,7 @@ def note_publication(folder, host, process, parent=""):
             file.write(record.compose(operation))
 
 
-@pytest.mark.elsewhere
+@pytest.mark.extended
 def test_the_record_of_a_pool_process_counts_until_its_worker_ends(tmp_path):
     def inspect(**options):
         report = inspect_settings(system, read_current_workers(system), **options)

@@ -376,7 +376,7 @@ def pay():
 """
 
 
-@pytest.mark.elsewhere
+@pytest.mark.extended
 def test_a_load_whose_tasks_all_raise_has_36_failed_although_each_has_a_result_key(server, tmp_path):
     (tmp_path / "shop.py").write_text(RAISING)
     variables = environment(tmp_path, BROKER_URL=server, CELERY_LOADER="celery_accounting.loader:Loader")

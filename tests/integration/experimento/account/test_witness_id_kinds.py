@@ -21,6 +21,7 @@ from tests.support.evidence import DONE, SENT, declare, run_account, write_exper
 from tests.support.raw_server import answering, response
 from tests.support.servers import redis_server
 
+pytestmark = pytest.mark.extended
 TASKS = [str(uuid.uuid5(uuid.NAMESPACE_OID, f"task {number}")) for number in range(4)]
 NUMBERS = ["101", "102", "103", "104"]
 UUIDS = [str(uuid.uuid5(uuid.NAMESPACE_OID, number)) for number in NUMBERS]

@@ -28,6 +28,7 @@ from tests.support.flawed import APP, flawed
 from tests.support.portal import PASSWORD, Portal, serving
 from tests.support.waiting import free_port, is_gone, wait_until
 
+pytestmark = pytest.mark.extended
 LOGIN = "curl URL/login -b visitor=v1 -d csrf_token=old --data-urlencode " + shlex.quote(f"password={PASSWORD}")
 UPLOAD = "curl 'URL/?answer=ANSWER' -b 'sid=s1' -H 'Referer: URL/' -F csrf_token=old -F video=@clip.bin"
 
@@ -125,7 +126,6 @@ def test_without_journals_it_prints_how_to_enable_them_and_overwrites_nothing(tm
     assert (log.read_text().count("GET"), (tmp_path / "experiment.toml").read_text()) == (1, text)
 
 
-@pytest.mark.elsewhere
 def test_a_wrong_password_writes_no_file(tmp_path):
     (tmp_path / "clip.bin").write_bytes(b"\0")
     with serving(Portal()) as portal:
@@ -136,6 +136,7 @@ def test_a_wrong_password_writes_no_file(tmp_path):
     assert [path.name for path in tmp_path.iterdir()] == ["clip.bin"]
 
 
+@pytest.mark.smoke
 def test_a_login_and_an_upload_pass_check_with_or_without_an_id(tmp_path):
     (tmp_path / "clip.bin").write_bytes(b"\0\xff")
     with flawed(tmp_path) as app, web(app, CELERY_ACCOUNTING_DIR=str(tmp_path / "web")) as url:
@@ -157,7 +158,6 @@ def test_a_login_and_an_upload_pass_check_with_or_without_an_id(tmp_path):
             assert code == 0, output
 
 
-@pytest.mark.elsewhere
 def test_the_written_process_finds_and_restarts_only_this_worker(tmp_path):
     with flawed(tmp_path / "other") as other, flawed(tmp_path / "own", task_ignore_result=True) as app:
         app.client.config_set("requirepass", "hidden")
@@ -188,7 +188,6 @@ def test_the_written_process_finds_and_restarts_only_this_worker(tmp_path):
                     wait_until(lambda pid=pid: is_gone(pid), 30)
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize("is_nested", [False, True])  # whether its journal is inside the application's
 def test_a_busy_application_in_a_subfolder_is_never_adopted(is_nested, tmp_path):
     with flawed(tmp_path) as app, flawed(tmp_path / "other") as other:
@@ -212,7 +211,6 @@ def test_a_busy_application_in_a_subfolder_is_never_adopted(is_nested, tmp_path)
             assert (system.tables.app, pids) == (None, []), output
 
 
-@pytest.mark.elsewhere
 def test_behind_a_proxy_a_response_without_an_id_is_followed_in_this_directorys_journal(tmp_path):
     with flawed(tmp_path) as app, flawed(tmp_path / "other") as other, busy(other):
         app.journal = tmp_path / "celery-accounting"
@@ -222,7 +220,6 @@ def test_behind_a_proxy_a_response_without_an_id_is_followed_in_this_directorys_
         assert (system.broker.url, system.journals, pids[0]) == (app.url, (app.journal,), worker.pid), output
 
 
-@pytest.mark.elsewhere
 def test_a_server_without_a_journal_is_followed_by_its_id_alone(tmp_path):
     with flawed(tmp_path) as app, flawed(tmp_path / "other") as other, busy(other):
         worker = app.start_worker()
@@ -234,7 +231,6 @@ def test_a_server_without_a_journal_is_followed_by_its_id_alone(tmp_path):
             assert (system.tables.app, pids) == (None, []), output
 
 
-@pytest.mark.elsewhere
 def test_a_shared_broker_is_written_commented_out_with_the_reason(tmp_path):
     with flawed(tmp_path) as app, web(app) as url:
         worker = app.start_worker()
@@ -255,7 +251,6 @@ def test_a_shared_broker_is_written_commented_out_with_the_reason(tmp_path):
         assert find_pids(broker, system.folder) == [app.client.info()["process_id"]]
 
 
-@pytest.mark.elsewhere
 def test_the_workers_and_journals_of_all_independent_tasks_are_listed(tmp_path):
     with flawed(tmp_path) as app, web(app, ALSO_TO="mail") as url:
         first, own_journal = app.start_worker(), app.journal

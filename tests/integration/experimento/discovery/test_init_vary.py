@@ -17,7 +17,7 @@ from tests.support.accounted import ROOT
 from tests.support.flawed import flawed
 from tests.support.waiting import free_port
 
-pytestmark = pytest.mark.elsewhere
+pytestmark = pytest.mark.extended
 PASSWORD = "Correct-horse-9"  # noqa: S105 - made up
 QUICK = ("--wait", "2s")
 

@@ -17,7 +17,7 @@ from tests.support.flawed import APP, flawed
 from tests.support.pasting import write_files
 from tests.support.waiting import free_port, is_gone, wait_until
 
-pytestmark = pytest.mark.elsewhere
+pytestmark = pytest.mark.extended
 PYTHON = shlex.quote(sys.executable)
 FILES = {
     "shop.py": f"""

@@ -24,7 +24,10 @@ from tests.support.accounted import ROOT
 from tests.support.curl_lines import FILES, SECRET, STYLES, generate_arguments, restrict, spell
 from tests.support.raw_server import answering, response
 
-pytestmark = pytest.mark.skipif(not (shutil.which("curl") and shutil.which("bash")), reason="needs curl and bash")
+pytestmark = [
+    pytest.mark.extended,
+    pytest.mark.skipif(not (shutil.which("curl") and shutil.which("bash")), reason="needs curl and bash"),
+]
 LINES = int(os.environ.get("CURL_LINES", "70"))
 
 

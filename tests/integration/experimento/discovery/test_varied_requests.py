@@ -21,6 +21,7 @@ from experimento.system.reading import parse_system
 from experimento.workload.client import send_one_request
 from tests.support.signups import create_app
 
+pytestmark = pytest.mark.extended
 UUID4 = "[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}"
 UNIQUE = [  # the names of a field, and its values with the shapes that the application accepts
     (

@@ -20,6 +20,7 @@ from tests.support.composed import COMPOSE, USER, composed_app, list_commands
 from tests.support.crashed import _format_table
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.extended
 COMMANDS = {"stop": "a", "kill": "b", "start": "c", "exec": "d"}
 
 
@@ -116,7 +117,6 @@ def test_a_kill_that_fails_is_explained_and_leaves_nothing_to_restore(app):
     assert (app.read_state(), list(app.folder.glob("**/undo-*"))) == (before, [])
 
 
-@pytest.mark.elsewhere
 def test_a_kill_that_hits_something_else_is_no_crash(app):
     with pytest.raises(SuiteError, match="sigue en marcha después de su «kill»"):
         require_instance(describe(app, kill="true"), "worker").kill()

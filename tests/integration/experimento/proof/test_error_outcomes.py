@@ -17,6 +17,7 @@ from experimento.proof.recording import OwnedEffect, Recording, Site
 from experimento.proof.steps import CrashStep
 from tests.support.effects_bench import open_bench
 
+pytestmark = pytest.mark.extended
 TASK = "execute"
 SETUP = """
 import smtplib, sqlite3, redis, requests

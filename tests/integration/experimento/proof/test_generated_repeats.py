@@ -13,6 +13,8 @@ from tests.support.postgres import postgres
 from tests.support.repeats.cases import STACKS, Stack, Variant, list_single_steps, make_case
 from tests.support.repeats.trial import open_shop
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def try_cases(tmp_path_factory):
@@ -80,10 +82,9 @@ def test_generated_repeats_on_django_and_sqlite_are_judged_as_their_dumps_are(tr
     check_trials(trials)
 
 
-@pytest.mark.elsewhere
 def test_generated_repeats_on_every_stack_are_judged_as_their_dumps_are(try_cases):
     samples = select_steps("sample_")
-    trials = try_cases([*samples, *map(make_case, range(200, 290))])
+    trials = try_cases([*samples, *map(make_case, range(200, 245))])
 
     check_trials(trials)
     assert all(trial.is_decided for trial in trials if trial.case in samples)

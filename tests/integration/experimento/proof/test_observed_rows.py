@@ -16,6 +16,7 @@ from tests.support.mariadb import mariadb
 from tests.support.postgres import postgres
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.extended
 SETUP = """
 import contextlib, threading, time, sqlalchemy
 engine = sqlalchemy.create_engine({url!r}, poolclass=sqlalchemy.NullPool)
@@ -24,14 +25,13 @@ def sql(text):
     with engine.begin() as connection: connection.execute(sqlalchemy.text(text), {{"id": ID}})
 """
 SERIALS = {"sqlite": "INTEGER", "postgres": "SERIAL", "mariadb": "INTEGER AUTO_INCREMENT"}
-MARIADB = pytest.param("mariadb", marks=pytest.mark.elsewhere)
 
 
 def on(*servers):
     return pytest.mark.parametrize("database", servers, indirect=True)
 
 
-everywhere = on("sqlite", "postgres", MARIADB)
+everywhere = on("sqlite", "postgres", "mariadb")
 
 
 @pytest.fixture(scope="module")
@@ -162,7 +162,7 @@ def test_a_trigger_is_seen_on_a_row_that_the_old_values_do_not_name(database, co
     ("database", "column", "amount"),
     [
         ("postgres", "TIMESTAMPTZ DEFAULT '2031-01-01'", "interval '2 seconds'"),  # within the same minute
-        pytest.param("mariadb", "FLOAT DEFAULT 1000000", "1", marks=pytest.mark.elsewhere),  # printed with six digits
+        ("mariadb", "FLOAT DEFAULT 1000000", "1"),  # printed with six digits
     ],
     indirect=["database"],
 )
@@ -171,7 +171,7 @@ def test_a_small_increment_is_not_lost_in_rounding(database, column, amount):
     assert database.judge_repeat(f'sql("UPDATE orders SET v = v + {amount} WHERE id = :id")') == ["repeated orders.v"]
 
 
-@on(MARIADB)
+@on("mariadb")
 def test_a_trigger_that_writes_to_a_hidden_table_is_undecided_until_the_user_may_read_it(database):
     database.add_trigger("INSERT INTO audit (n) VALUES (1)")
     database.query("GRANT SELECT, UPDATE ON orders TO clerk IDENTIFIED BY 'secret'")
@@ -181,7 +181,7 @@ def test_a_trigger_that_writes_to_a_hidden_table_is_undecided_until_the_user_may
     assert database.judge_repeat(PAY) == ["repeated audit"]
 
 
-@on(MARIADB)
+@on("mariadb")
 def test_the_second_connection_does_not_use_up_a_users_limit(database):
     database.query("GRANT ALL ON orders TO frugal IDENTIFIED BY 'secret' WITH MAX_USER_CONNECTIONS 2")
     database.url = database.url.replace("root@", "frugal:secret@")
@@ -313,7 +313,7 @@ def test_a_table_that_another_connection_has_locked_does_not_stop_the_applicatio
     assert ([row.table for row in effect.changes], effect.unread) == (["orders"], {})
 
 
-@on(MARIADB)
+@on("mariadb")
 def test_the_reads_leave_the_session_of_mysql_alone(database):
     body = """
     with engine.begin() as connection:

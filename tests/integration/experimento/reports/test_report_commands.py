@@ -27,6 +27,8 @@ from experimento.runs.records import RequestOutcome, UnreadableRun
 from tests.support import forks
 from tests.support.made_run import START, make_run, write_run
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:

@@ -21,6 +21,7 @@ from experimento.supervision.running import Running, read_supervised, take_lock
 from experimento.supervision.supervisor import Supervisor
 from tests.support.waiting import is_gone, wait_until
 
+pytestmark = pytest.mark.extended
 STAYS = "trap 'echo adiós; exit 0' TERM; echo hola; while :; do sleep 0.02; done"
 STUBBORN = "trap '' TERM; echo terca; while :; do sleep 0.02; done"
 DIES = "echo 'falta un módulo'; exit 3"

@@ -19,6 +19,8 @@ from tests.integration.experimento.workload.test_load_against_stub import NOW
 from tests.support.hostile_server import attacking, hanging, stalling
 from tests.support.monitored import monitor_at
 
+pytestmark = pytest.mark.extended
+
 
 def judged(tmp_path: Path, url: str, model: ClosedModel | OpenModel, text: str, timeout: float) -> dict[str, Any]:
     order = RunSpec(monitor_at(url), model, timeout=timeout, settle=0, requirements=(parse_requirement(text),))

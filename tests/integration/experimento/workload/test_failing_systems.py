@@ -17,6 +17,7 @@ from tests.support.accounted import ROOT
 from tests.support.evidence import write_experiment
 from tests.support.waiting import free_port, wait_until
 
+pytestmark = pytest.mark.extended
 SHOP = """
 import itertools, os
 from celery import Celery

@@ -20,6 +20,8 @@ from tests.support.monitored import monitor_at
 from tests.support.stub import Stub
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.extended
+
 
 def put_on(url: str, *, timeout: float = 10.0, threads: int = 2) -> list[Record]:
     made: list[Record] = []

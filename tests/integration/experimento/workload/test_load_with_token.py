@@ -16,6 +16,7 @@ from experimento.cli import report as cli_report
 from experimento.exits import Exit
 from tests.support.stub import Handler, Stub, serving
 
+pytestmark = pytest.mark.extended
 TOKEN = "un-token-de-prueba-bastante-largo"  # noqa: S105
 LOCUSTFILE = Path(test_monitor.__file__).with_name("locustfile.py")
 SHORT = ["--threads", "2", "--requests", "3", "--pause", "0"]
@@ -107,7 +108,6 @@ def test_a_service_that_refuses_somebody_now_and_then_is_judged(
     assert "no deja entrar" not in capsys.readouterr().err
 
 
-@pytest.mark.elsewhere
 @pytest.mark.parametrize(("own_address", "code"), [(True, Exit.MET), (False, Exit.DENIED)])
 def test_locust_shows_the_token_to_the_suites_own_address_only(
     own: pytest.MonkeyPatch, own_address: bool, code: Exit, tmp_path: Path

@@ -20,6 +20,8 @@ from tests.integration.experimento.workload.test_load_against_stub import NOW
 from tests.support.monitored import monitor_at
 from tests.support.stub import serving
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize("model", [ClosedModel(40, 25, 0.02), OpenModel(400, 2.5)], ids=["closed", "open"])
 def test_a_service_whose_failures_hang_is_never_said_to_comply(tmp_path: Path, model: ClosedModel | OpenModel) -> None:

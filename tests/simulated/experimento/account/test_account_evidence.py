@@ -118,6 +118,7 @@ def test_with_whole_evidence_every_planted_outcome_is_found(tmp_path):
     assert seen == set(PLANTS)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("damage", DAMAGES, ids=lambda damage: damage.__name__)
 def test_with_damaged_evidence_the_account_is_right_or_unknown(damage, tmp_path):
     wrong = []

@@ -279,6 +279,7 @@ def refuse_to_unfold(_index):
     raise AssertionError("every request was replayed")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("change", CHANGES, ids=lambda change: change.__name__)
 def test_a_folded_account_equals_the_plain_one(change, broker, tmp_path, monkeypatch):
     for seed in SEEDS:

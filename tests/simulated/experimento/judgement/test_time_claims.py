@@ -7,6 +7,7 @@ from benchmarks.simulate_time import CLAIMS, PLANS, SECOND, USERS, claimed, judg
 from experimento.judgement.downtime import find_outages, judge_time
 from experimento.judgement.wording import describe_requirement_verdict
 
+pytestmark = pytest.mark.extended
 SHORT = {"threads": 4, "pause": 1.0, "outage": "5s"}
 
 

@@ -66,6 +66,7 @@ def play_fault(run):
     return FaultRun(FAULT, run, result)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(60))
 def test_every_figure_of_a_load_lies_inside_its_interval(seed):
     run = draw_run(random.Random(seed))

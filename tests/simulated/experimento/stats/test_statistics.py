@@ -41,6 +41,7 @@ from benchmarks.simulate_verdicts import (
 from experimento.stats.intervals import ALPHA, exact
 from experimento.stats.verdict import count_requests_needed
 
+pytestmark = pytest.mark.extended
 RUNS, REQUESTS = 400, 1_000
 
 
