@@ -7,7 +7,7 @@ import logging
 import os
 import socket
 from contextlib import suppress
-from itertools import count
+from itertools import count, islice
 from pathlib import Path
 from threading import RLock
 from time import monotonic, time_ns
@@ -18,6 +18,7 @@ from celery_accounting.process_name import PROCESS_NAME
 from celery_accounting.segments import Segments
 
 LOOKED_AFTER = 256  # events between checks for a full or removed segment; also checked after a second
+_SEARCHED_BLOCKS = 32  # of 1 MiB; a search of the whole journal would hold up the worker's main process
 _SECOND = 1_000_000  # microseconds
 _WARNING_INTERVAL = 60  # seconds between two warnings
 
@@ -82,9 +83,9 @@ class Journal:
         self._report_loss(reason)
 
     def has_unfinished_run(self, task_id: str) -> bool:
-        """Return whether this host's journal has a task's start, and no later `finished` line. Raises OSError."""
+        """Return whether this host's recent lines have a task's start, and no later `finished` line. Raises OSError."""
         started, finished = (f"\t{kind}\t{column(task_id)}\t".encode() for kind in (Kind.STARTED, Kind.FINISHED))
-        for block in self._segments.read_backwards():
+        for block in islice(self._segments.read_backwards(), _SEARCHED_BLOCKS):
             if started in block or finished in block:
                 return block.rfind(started) > block.rfind(finished)
         return False

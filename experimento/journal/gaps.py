@@ -82,9 +82,8 @@ def infer_gaps(
     gaps: dict[tuple[Damage, str], Gap] = {}
     has_receipts = any(task.received for task in tasks.values())  # a custom task strategy sends no such signal
     for task in tasks.values():
-        skips_a_step = task.received < task.started or task.started < task.finished + task.ignored
         is_garbled = task.is_mixed and task.published < 2 and task.received < 2 and not task.replaced
-        if task.is_shared or is_garbled or (skips_a_step and has_receipts):
+        if task.is_shared or is_garbled or (has_receipts and _skips_a_step(task)):
             damage = Damage.CORRUPT
             name = ""
         elif task.request and task.parent and task.parent not in tasks and task.parent not in ignored:
@@ -123,6 +122,19 @@ def reads_other_queues(gap: Gap, tasks: Collection[Task]) -> bool:
         if task.received and task.first > gap.since:
             received[task.queue] += task.copies
     return all(received[task.queue] >= _UNSHARED_STREAK for task in tasks)
+
+
+def _skips_a_step(task: Task) -> bool:
+    """Return whether a task has an attempt without a delivery, or an end without a run.
+
+    The counts need not match. If a child dies before it has confirmed a task, the pool starts the same delivery in
+    another. A worker that finds a stored result ends a redelivery without starting it.
+    """
+    ends = task.finished + task.ignored
+    if not task.started:
+        return ends > 0
+    attempts = task.attempts.bit_count() or task.started  # older journals do not number them
+    return task.received < attempts or max(task.started, task.received) < ends
 
 
 def _has_ended(task: Task | None) -> bool:

@@ -189,6 +189,7 @@ class Task:
     def repeated(self) -> bool:
         """Whether it ran again without a retry, replacement or requeue."""
         is_forked = self.has_canvas and self.finished > 1  # a run that retries or is replaced does not finish
+        is_forked &= self.started > 1  # a worker that skips a redelivery may record an end before the run does
         return (is_forked or self.started > 1 + self.continued + self.requeued) and not self.is_broadcast
 
     @property

@@ -65,6 +65,12 @@ def work(*_results, seconds=0.0, gate=""):
         effects.write(f"{celery_accounting.request_id()}\n")
 
 
+@app.task(name="linger", shared=False, on_success=lambda *_arguments: part.run("gate"))
+def linger():
+    """Have the effect, and wait for the gate once the result is stored."""
+    work.run()
+
+
 @task
 def part(gate=""):
     """A member of a chord's header, without an effect."""

@@ -168,6 +168,19 @@ def test_a_redelivery_that_is_skipped_for_its_stored_result_is_done(tmp_path, si
         assert_done_once(app, worker, ids)
 
 
+def test_a_redelivery_that_is_skipped_while_the_first_run_is_ending_is_no_repeat(tmp_path):
+    with flawed(tmp_path, worker_deduplicate_successful_tasks=True) as app:
+        app.start_worker()
+        ids = app.publish("linger.delay()")
+        wait_until(lambda: app.client.exists(f"celery-task-meta-{ids[0]}"), 20)
+        app.age_deliveries(7200)
+        app.wait_for("finished")
+        app.open_gate()
+        app.wait_for("finished", 2)
+        assert app.effects() == dict.fromkeys(ids, 1)
+        assert_sound(app, ids)
+
+
 def test_a_chord_whose_member_is_killed_after_storing_its_result_loses_its_body(tmp_path):
     with flawed(tmp_path) as app:
         app.start_worker(DIE_AT="chord")

@@ -25,6 +25,7 @@ from experimento.causes.findings import (
     to_document,
 )
 from experimento.causes.model import Fact
+from experimento.journal.gaps import infer_gaps
 from experimento.journal.tasks import Stage, Task
 from experimento.journal.workers import Configuration, TaskSettings, Worker
 from experimento.output import markdown, terminal
@@ -386,6 +387,29 @@ def test_a_redelivery_names_the_other_worker_whose_timeout_caused_it(other, is_n
     named = [(fact.values["node"], fact.values["limit"]) for fact in finding.evidence if fact.code == "others_timeout"]
     assert named == [("w7.7@vm", 60)] * is_named
     assert finding.evidence[0].code == ("still_running" if is_named else "early_redelivery")
+
+
+def test_a_child_that_is_killed_after_publishing_its_retry_suggests_no_shorter_timeout():
+    killed_run = [received(), started(), ("published", 3, CHILD, "q")]
+    retry = [received(4), started(5, OTHER, "attempt 2"), finished(6, OTHER)]
+    redelivery = [received(7), started(8, OTHER, "attempt 1 redelivered"), finished(9, OTHER)]
+    assert only([*killed_run, *retry, *redelivery], [worker()]).diagnosis is Diagnosis.NOT_IDEMPOTENT
+
+
+@pytest.mark.parametrize(
+    ("steps", "is_damaged"),
+    [
+        ([received(), started(), started(3, OTHER), finished(4, OTHER)], False),  # the pool replaced a dead child
+        ([received(), started(), received(3), finished(4, MAIN), finished(5)], False),  # a skipped redelivery
+        ([received(), started(), started(3, OTHER, "attempt 2")], True),
+        ([received(), started(), finished(), finished(4)], True),
+        ([received(), finished()], True),
+        ([started(), finished()], True),
+    ],
+)
+def test_only_a_history_that_celery_cannot_produce_is_damage(steps, is_damaged):
+    tasks = {"a": task("a", *steps), "b": task("b", received())}
+    assert bool(infer_gaps(tasks, ())) is is_damaged
 
 
 def test_a_worker_that_returns_its_message_at_shutdown_suggests_no_shorter_timeout():
