@@ -13,6 +13,7 @@ from tests.support.shops.plan import make_plan
 from tests.support.waiting import wait_until
 
 SAMPLE = [
+    11,  # Django on SQLite publishes after its commit, and mails without a guard
     30,  # FastAPI and SQLAlchemy on PostgreSQL, safe: an outbox, a flag in a transaction and an idempotency key
     56,  # sqlite3 in a pool of threads takes a lock before its effects
     88,  # Django on PostgreSQL publishes under ATOMIC_REQUESTS

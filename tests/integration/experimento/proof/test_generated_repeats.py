@@ -84,7 +84,7 @@ def test_generated_repeats_on_django_and_sqlite_are_judged_as_their_dumps_are(tr
 
 def test_generated_repeats_on_every_stack_are_judged_as_their_dumps_are(try_cases):
     samples = select_steps("sample_")
-    trials = try_cases([*samples, *map(make_case, range(200, 245))])
+    trials = try_cases([*samples, *map(make_case, range(200, 290))])
 
     check_trials(trials)
     assert all(trial.is_decided for trial in trials if trial.case in samples)
