@@ -34,7 +34,7 @@ run: venv/.requirements ## Arranca toda la suite (make run PORT=8080 elige otro 
 test test-extended test-unit coverage faults docs: export PYTHONDONTWRITEBYTECODE :=
 
 test: venv/.requirements-dev ## Ejecuta las pruebas rápidas (AREA=proof, solo un tema; ALL=1, también las de test-extended)| Runs the quick tests (AREA=proof: one subject; ALL=1: also those of test-extended)
-	@exec $(PYTEST) -m "not slow$(if $(ALL),, and $(QUICK))"
+	@exec $(PYTEST) -m "not slow$(if $(filter-out 0,$(ALL)),, and $(QUICK))"
 
 test-extended: venv/.requirements-dev ## Ejecuta las demás pruebas de CI, con otros brokers, bases de datos y aplicaciones| Runs the rest of CI's tests, with other brokers, databases and applications
 	@exec $(PYTEST) -m "not slow and not $(QUICK)"
@@ -48,7 +48,7 @@ coverage: venv/.requirements-dev ## Ejecuta las pruebas (como ALL=1) y muestra l
 		$(BIN)/python -m coverage combine --quiet; $(BIN)/python -m coverage report; exit $$ended
 
 mutants: venv/.requirements-dev ## Ejecuta pruebas de mutación del núcleo y lista los mutantes que sobreviven (una muestra; ALL=1, todos)| Runs mutation tests on the core and lists surviving mutants (a sample; ALL=1: all)
-	@exec nice -n 15 $(BIN)/python -m tools.mutants $(if $(ALL),--sample 0) $(if $(SEED),--seed $(SEED)) $(FILES)
+	@exec nice -n 15 $(BIN)/python -m tools.mutants $(if $(filter-out 0,$(ALL)),--sample 0) $(if $(SEED),--seed $(SEED)) $(FILES)
 
 lint: venv/.requirements-dev ## Revisa estilo, tipos e importaciones: ruff, mypy, import-linter y hadolint| Checks style, types and imports: ruff, mypy, import-linter and hadolint
 	$(BIN)/ruff check

@@ -123,7 +123,7 @@ def run_with_kills(setup: str, *, orders: int, kills: int, seed: int) -> Result:
         _wait_for_work(shop.journal)
         _wait_until_still(shop.journal, url)
         journals = Journals((shop.journal,))
-        witness = f"{sys.executable} {SHOP} shipped"
+        witness = f"'{sys.executable}' '{SHOP}' shipped"
         query = AccountQuery(
             url, witness=make_command_witness(f"SHOP={shop.variables['SHOP']} {witness}"), accepted=accepted
         )

@@ -45,6 +45,18 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--area", choices=AREAS, help="collect only the test files of this subject")
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    """Reject a wrong path before the parallel workers start, since they would not report it."""
+    for argument in config.args:
+        if not (config.invocation_params.dir / argument.partition("::")[0]).exists():
+            raise pytest.UsageError(f"file or directory not found: {argument}")
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int) -> None:
+    if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        terminalreporter.line("`make test ALL=1` includes the extended tests, and `make faults` runs the slow ones.")
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
     """Let one parallel worker per core collect at a time, so that the later ones find the bytecode of the first."""

@@ -92,7 +92,7 @@ class Shop:
         self.code = SHOP.format(config=config, publication=publication, rest=rest)
         (self.app.folder / "shop.py").write_text(self.code)
         (self.app.folder / "settings.py").write_text(SETTINGS.format(mail_port=self._mail_port))
-        python = f"CELERY_LOADER=celery_accounting.loader:Loader {variables} exec {sys.executable} -B"
+        python = f"CELERY_LOADER=celery_accounting.loader:Loader {variables} exec '{sys.executable}' -B"
         self.app.run(f"{python} shop.py runserver --noreload {self._port}")
         self.app.run(f"{python} -m celery -A shop worker -c 1 --without-mingle --without-gossip")
         wait_until(lambda: self.app.list_workers() and self._list_listeners(), 60, step=0.1)

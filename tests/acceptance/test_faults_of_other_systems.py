@@ -176,7 +176,7 @@ def test_tasks_that_die_with_their_worker_belong_to_the_fault_and_recovery_inclu
     (tmp_path / "shop.py").write_text(CELERY_APP)
     # The PID is there at once, and the worker three seconds later: only the journals show that.
     (tmp_path / "worker.sh").write_text(
-        f"echo $$ > worker.pid; sleep $1; exec {sys.executable} -m celery -A shop worker -P threads -c 40 "
+        f"echo $$ > worker.pid; sleep $1; exec '{sys.executable}' -m celery -A shop worker -P threads -c 40 "
         "--without-mingle --without-gossip --loglevel info > worker.log 2>&1"
     )
     (tmp_path / "experiment.toml").write_text(

@@ -33,7 +33,7 @@ def open_shop(app, tasks, config=EARLY, pool="threads", *, witnessed=(), tables=
         tables += f'[[witness]]\nname = "{name}"\nsql = "{query}"\ndatabase = "sqlite:///app.db"\n'
     app.deploy(config=config, pool=pool, witness="", tables=tables, **options)
     port, file = free_port(), app.folder / "experiment.toml"
-    app.run(f"exec {sys.executable} -m tests.support.crash_app {port}")
+    app.run(f"exec '{sys.executable}' -m tests.support.crash_app {port}")
     wait_until(lambda: any(one.laddr.port == port for one in psutil.net_connections("tcp")), 60)
     put = f'[put]\nurl = "http://127.0.0.1:{port}/{{id}}/{",".join(tasks)}"\nmethod = "POST"\n'
     file.write_text(re.sub(r"\[put\]\n(\w+ = .*\n)+", put, file.read_text()))

@@ -378,7 +378,7 @@ def test_the_broker_alone_says_what_to_type_in_the_other_terminals(tmp_path: Pat
         wait_until(lambda: "export BROKER_URL=" in console.read_text(), timeout=20)
         (typed,) = re.findall("export BROKER_URL=(.*)", console.read_text())
         terminal = (
-            f"{sys.executable} -c 'from comun.config.settings import Settings; print(Settings.load().broker_url)'"
+            f"'{sys.executable}' -c 'from comun.config.settings import Settings; print(Settings.load().broker_url)'"
         )
         url = subprocess.check_output(
             ["sh", "-c", f"export BROKER_URL={typed}; {terminal}"], cwd=ROOT, text=True

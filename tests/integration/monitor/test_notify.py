@@ -93,12 +93,12 @@ def test_a_failed_delivery_logs_its_http_status(broker_url, hook, monkeypatch, c
 def test_a_command_gets_the_alert_on_its_input(tmp_path: Path) -> None:
     script = tmp_path / "guardar.py"
     script.write_text("import sys; open(sys.argv[1], 'w').write(sys.stdin.read())")
-    settings = Settings(alert_command=f"{sys.executable} {script} '{tmp_path}/con espacio.json'")
+    settings = Settings(alert_command=f"'{sys.executable}' {script} '{tmp_path}/con espacio.json'")
     notify.channels(settings)["command"](ALERT)
     assert json.loads((tmp_path / "con espacio.json").read_text()) == ALERT
 
 
-@pytest.mark.parametrize("command", ["/no/existe", f"{sys.executable} -c 1/0", "comillas 'sin cerrar"])
+@pytest.mark.parametrize("command", ["/no/existe", f"'{sys.executable}' -c 1/0", "comillas 'sin cerrar"])
 def test_an_alert_that_cannot_be_delivered_is_given_up_in_the_end_without_telling_its_address(
     command: str, broker_url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -138,7 +138,7 @@ def test_a_command_gets_none_of_the_secrets(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setenv("LANG", "C.UTF-8")
     script = tmp_path / "guardar.py"
     script.write_text("import json, os, sys; json.dump(dict(os.environ), open(sys.argv[1], 'w'))")
-    notify.run(f"{sys.executable} {script} {tmp_path}/entorno.json", ALERT)
+    notify.run(f"'{sys.executable}' {script} {tmp_path}/entorno.json", ALERT)
     given = json.loads((tmp_path / "entorno.json").read_text())
     assert set(given) - {"LC_CTYPE", "__CF_USER_TEXT_ENCODING"} <= {"PATH", "HOME", "LANG"}
     assert given["LANG"] == "C.UTF-8"

@@ -66,7 +66,7 @@ def test_each_check_becomes_one_trace_of_five_spans(collector: Collector) -> Non
     assert collector.traces == {check.id.replace("-", ""): 5 for check in checks}
 
 
-def test_a_collector_that_hangs_never_holds_up_a_check() -> None:
+def test_a_collector_that_hangs_never_holds_up_a_check(caplog) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(60)
         trace = make_tracer(f"http://127.0.0.1:{server.getsockname()[1]}")
@@ -80,3 +80,5 @@ def test_a_collector_that_hangs_never_holds_up_a_check() -> None:
             with pytest.raises(BlockingIOError):
                 while connection.recv(65_536):
                     pass
+    # The exporter gives up on every queued batch. Wait for that, or it would log into the next test.
+    wait_until(lambda: caplog.text.count("traces=lost") == 1 + MAX_QUEUED_BATCHES, 60)

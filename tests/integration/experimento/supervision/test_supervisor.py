@@ -394,7 +394,7 @@ def test_what_the_observer_chokes_on_ends_nothing(stage: Stage, monkeypatch: pyt
 
     async def meanwhile() -> None:
         await until(lambda: "No se entiende lo que hay en el broker" in stage.output())
-        assert stage.pid("platform")
+        await until(lambda: stage.pid("platform"))
         interrupt()
 
     assert stage.run([shell("platform", STAYS)], meanwhile, Choking()) is Exit.MET

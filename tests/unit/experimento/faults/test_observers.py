@@ -202,7 +202,7 @@ def test_a_failed_command_is_named_with_its_first_and_last_line_and_without_its_
 def test_a_command_that_does_not_exit_is_an_error(tmp_path):
     with pytest.raises(SuiteError, match="en segundo plano"):
         target.run_fault_command(
-            f"exec {sys.executable} -c 'import time; time.sleep(600)'", tmp_path, key="undo", timeout=0.1
+            f"exec '{sys.executable}' -c 'import time; time.sleep(600)'", tmp_path, key="undo", timeout=0.1
         )
 
 
