@@ -29,7 +29,7 @@ def main() -> None:
             report(pictures)
             panel.after_a_run(pictures, running)
         panel.with_targets(pictures, Path(folder, "targets"))
-        with suite(Path(folder, "overloaded"), MONITOR_MAX_IN_FLIGHT="60") as running:
+        with suite(Path(folder, "overloaded"), MONITOR_MAX_IN_FLIGHT="10") as running:
             overload(pictures, running)
 
 
@@ -76,7 +76,7 @@ def overload(pictures: Camera, running: Suite) -> None:
     output = load(running, "300", "--lockstep")
     lines = output.splitlines()
     screens = [lines[start : start + 16] for start in range(len(lines))]
-    mixed = next(screen for screen in screens if sum(": 503" in line for line in screen) == 6)
+    mixed = min(screens, key=lambda screen: abs(sum(": 503" in line for line in screen) - 6))
     pictures.terminal("status_500", "Prueba de disponibilidad", "\n".join(mixed))
     pictures.terminal("not_availability", "Prueba de disponibilidad", abridged(output))
     successes = next(int(line.split(": ")[1]) for line in lines if "con éxito: " in line)
