@@ -117,7 +117,7 @@ def command(
     code = int(done.exit)
     meaning = MEANINGS[done.exit]
     echo(_("El porcentaje por sí solo no decide. Código de salida {code}: {meaning}.", code=code, meaning=meaning))
-    if step := describe_next_step(done.summary, order, "python test_monitor.py", sys.argv[1:]):
+    if step := describe_next_step(done.summary, order, "python test_monitor.py", sys.argv[1:], done.attack.records):
         echo(step)
     return done.exit
 

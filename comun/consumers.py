@@ -7,6 +7,7 @@ from comun.i18n.language import _
 from comun.installation import spell_script
 from comun.messages import QUEUES, Role
 from comun.store.heartbeat import filter_running
+from comun.store.role_errors import RoleError, describe_errors
 
 # The README's names for `celery -A`, where they differ from the role's module.
 _APPLICATIONS = {Role.MONITOR: "monitor.app", Role.LOGS: "log_manager"}
@@ -43,12 +44,19 @@ def _get_queues(beat: Mapping[str, Any]) -> Mapping[str, bool]:
     return {beat["role"]: True} if queues is None else queues
 
 
-def describe_problems(all_consumers: Sequence[QueueConsumers]) -> list[str]:
-    """Return one message for each missing or wrong worker, with its cure."""
-    problems = []
+def describe_problems(
+    all_consumers: Sequence[QueueConsumers], errors: Sequence[RoleError] = (), supervised: Collection[str] = ()
+) -> list[str]:
+    """Return the messages for each error in a role's code and each missing or wrong worker, with their cures.
+
+    `supervised` names further processes that `up` runs, such as the API, which has no queue.
+    """
+    supervised_queues = [consumers.queue for consumers in all_consumers if consumers.is_supervised]
+    problems = describe_errors(errors, [*supervised, *supervised_queues])
+    explained_queues = {error.role for error in errors}.intersection(supervised_queues)
     for consumers in all_consumers:
         problems += [_describe_wrong_worker(consumers.queue, pid) for pid in consumers.wrong_workers]
-        if not consumers.workers:
+        if not consumers.workers and consumers.queue not in explained_queues:
             problems.append(_describe_missing_worker(consumers))
     if any(consumers.is_abandoned for consumers in all_consumers):
         problems.append(

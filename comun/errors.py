@@ -24,6 +24,19 @@ class MalformedMessage(SuiteError):
     """Raised when a message or an id is malformed. Retrying cannot help."""
 
 
+class WrongResult(SuiteError):
+    """Raised when a function of a role returns the wrong type. The message names both types, and no value."""
+
+    def __init__(self, function: object, result: object, expected: str, shape: str = "{}") -> None:
+        """`shape` shows where the wrong `result` is in the returned value, as in `([{}], …)`."""
+        name = f"{type(result).__module__}.{type(result).__name__}".removeprefix("builtins.")
+        super().__init__(f"{shape.format('None' if result is None else name)} ≠ {shape.format(expected)}")
+        self.function = function
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return TypeError, self.args  # a pool child sends its error to the worker, and a function may not pickle
+
+
 class StoreUnavailable(SuiteError):
     """Raised when the store or the broker is unreachable, times out or temporarily refuses writes."""
 

@@ -61,6 +61,7 @@ def claim_at_start(bus: Bus, directory: Path, store_url: str) -> None:
 
 def register(bus: Bus, ledger: Ledger, outbox: Outbox, retention: Retention | None = None) -> None:
     @bus.celery.task(name=Route.WRITE_LOG.task, bind=True, ignore_result=True)  # type: ignore[untyped-decorator]
+    @bus.code_watch.watch_task
     def write_log(task: Any, *args: object, **named: object) -> None:
         """Handle `(hop, batch)` from the suite's roles, or `(component, message, date)` from a user's component."""
         if len(args) != 2 or named:

@@ -19,6 +19,7 @@ from comun.config.discovery import list_supervised_processes
 from comun.log_lines import configure_log_format
 from comun.messages import Role
 from comun.messaging import queues
+from comun.messaging.code_watch import CodeWatch
 from comun.store import heartbeat
 from comun.store import requirements as store_requirements
 from comun.store.target_calls import TargetCalls
@@ -33,7 +34,7 @@ from monitor.heartbeats import make_heartbeats, map_heartbeat_tokens
 from monitor.middleware import make_guard, protect
 from monitor.serving.asgi import make_asgi_app, make_flask_cli_app
 from monitor.serving.shortcut import LateBound
-from monitor.web import create_app
+from monitor.web import create_app, watch_routes
 from monitor.worker import bus, celery, figures, intake, journal, outbox, results, settings, targets
 
 __all__ = ["app", "application", "celery", "server"]
@@ -78,7 +79,9 @@ refusal = make_guard(
     hosts=(settings.monitor_host, *settings.monitor_hosts.split(",")),
     heartbeat_tokens=map_heartbeat_tokens(targets),
 )
-beat = heartbeat.make_server_callback(bus.store, Role.API.id)
+code_watch = CodeWatch(bus.store, Role.API)
+watch_routes(app, code_watch)
+beat = heartbeat.make_server_callback(bus.store, Role.API.id, code_watch.start)
 protect(app, refusal=refusal, beat=beat)
 # Both look up `app` for each request, so that `app = Middleware(app)` takes effect.
 server = make_asgi_app(

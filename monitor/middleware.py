@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Any
 from urllib.parse import urlsplit
 
-from flask import Flask, Response, request
+from flask import Flask, Response, current_app, has_app_context, request
 from werkzeug.datastructures import Authorization, WWWAuthenticate
 from werkzeug.exceptions import Forbidden, HTTPException, InternalServerError, Unauthorized
 from werkzeug.wrappers import Request
@@ -38,6 +38,7 @@ OPEN_PREFIX = "/health/"  # health probes need no token
 CACHED_PREFIXES = ("/static/", "/badge/")  # cacheable, except for error responses
 REPORTS = "/runs/"  # reports set their own Content-Security-Policy
 UNTRANSLATED_PREFIXES = ("/static/", "/metrics", REPORTS)  # independent of the language, except for error responses
+CODE_WATCH = "code_watch"  # its key in `Flask.extensions`
 PROBLEM = "application/problem+json"
 # The monitor's own routes and static files. Those that a user adds get none of our headers.
 OWN_PATHS = re.compile(
@@ -175,7 +176,11 @@ def handle_error(error: Exception) -> Response:
     500. That is this function again, unless the user has registered another.
     """
     is_transient = isinstance(error, SuiteError) and error.retry_after is not None
-    if is_transient or isinstance(error, HTTPException):
+    is_expected = is_transient or isinstance(error, HTTPException)
+    unexpected = getattr(error, "original_exception", None) if is_expected else error
+    if unexpected and has_app_context() and CODE_WATCH in current_app.extensions:
+        current_app.extensions[CODE_WATCH].report(unexpected)
+    if is_expected:
         return build_problem_response(error)
     raise error
 

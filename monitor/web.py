@@ -1,5 +1,6 @@
 """The monitor's Flask routes for checks and health probes. Errors are returned as problem+json."""
 
+import inspect
 import math
 import threading
 import time
@@ -19,15 +20,24 @@ from comun.i18n.language import _, use_language
 from comun.ids import get_key, parse_id
 from comun.ledger_format import format_lines
 from comun.messages import Check, Status
+from comun.messaging.code_watch import CodeWatch
 from comun.store.outbox import Outbox
 from comun.store.target_calls import TargetCalls
 from comun.text import clean
 from monitor.check_view import Accept, CheckView, Query, read_query
 from monitor.intake import Intake
-from monitor.middleware import build_accepted_response, build_problem_response, handle_error
+from monitor.middleware import CODE_WATCH, build_accepted_response, build_problem_response, handle_error
 from monitor.results import Results
 
-__all__ = ["LONGEST_WAIT", "MAX_WAITERS", "allow_parameters", "build_problem_response", "create_app", "wait_for_result"]
+__all__ = [
+    "LONGEST_WAIT",
+    "MAX_WAITERS",
+    "allow_parameters",
+    "build_problem_response",
+    "create_app",
+    "wait_for_result",
+    "watch_routes",
+]
 
 LONGEST_WAIT = 30.0  # seconds
 MAX_WAITERS = 16  # requests per process that may wait for a result; each occupies a thread
@@ -115,6 +125,14 @@ def create_app(
         return response
 
     return app
+
+
+def watch_routes(app: Flask, code_watch: CodeWatch) -> None:
+    """Report the exceptions of every route, and an endless loop in `GET /status`."""
+    app.extensions[CODE_WATCH] = code_watch
+    for view in map(inspect.unwrap, app.view_functions.values()):
+        if isinstance(view, CheckView):
+            code_watch.add_entry_point(view.handler)
 
 
 def allow_parameters(*known: str) -> None:

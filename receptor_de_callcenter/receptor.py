@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from comun.causes import SIMULATED, Cause
 from comun.config.receptor_model import Component, Model
 from comun.config.settings import Settings
-from comun.errors import exit_if_misconfigured
+from comun.errors import WrongResult, exit_if_misconfigured
 from comun.store.receptor_choice import ActiveReceptor
 from receptor_de_callcenter.asking import Answer, answer_for
 from receptor_de_callcenter.availability import bernoulli, simulate_response
@@ -45,7 +45,11 @@ class Receptor:
             failures = self._get_queue(model, since).run_all(ids, self._answered)
             return [failure.cause if failure else None for failure in failures]
         if model.kind == "bernoulli" and not model.malformed:
-            return [None if bernoulli(model.p, model.seed, check_id) else SIMULATED for check_id in ids]
+            answers: list[object] = [bernoulli(model.p, model.seed, check_id) for check_id in ids]
+            for answer in answers:
+                if not isinstance(answer, int):  # after an edit, the text "No disponible" would count as true
+                    raise WrongResult(bernoulli, answer, "bool | Status")
+            return [None if answer else SIMULATED for answer in answers]
         now = time.time()
         return [simulated_cause(simulate_response(model, check_id, now, since).status) for check_id in ids]
 

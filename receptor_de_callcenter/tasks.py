@@ -2,19 +2,22 @@
 
 import logging
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
 from celery import signals
 
-from comun.causes import SIMULATED
+from comun.causes import SIMULATED, Cause, Code
+from comun.errors import WrongResult
 from comun.ids import get_key
 from comun.messages import Check, Route, Status
 from comun.messaging.bus import Bus
 from comun.store.probe_leases import ProbeLeases
+from comun.store.role_errors import ErrorKind
 from receptor_de_callcenter.availability import AnswerModel
 from receptor_de_callcenter.background import Background, with_answer
+from receptor_de_callcenter.components import Ask
 from receptor_de_callcenter.named_targets import NamedTargets
 from receptor_de_callcenter.receptor import Receptor
 
@@ -23,15 +26,15 @@ __all__ = ["Receptor", "register"]
 log = logging.getLogger(__name__)
 
 
-def register(bus: Bus, receptor: Receptor | AnswerModel, named: NamedTargets | None = None) -> None:
-    """Register the receptor's task. `receptor` may also be a plain function from a check's id to its status.
+def register(bus: Bus, receptor: Receptor | AnswerModel | Ask, named: NamedTargets | None = None) -> None:
+    """Register the receptor's task. `receptor` may also be a function from a check's id to a bool or a Status.
 
     Without `named`, a `Receptor` answers a check of a named target as unknown.
     """
     if isinstance(receptor, Receptor):
         answer_checks = _Dispatcher(bus, receptor, named).answer_checks
     else:
-        answer_checks = partial(_answer_from_model, receptor)
+        answer_checks = partial(_answer_from_model, bus, receptor)
 
     # A probe takes time, so its answer gets the timestamp of its end.
     @bus.task(Route.CALLCENTER_REQUEST, stamp_last=isinstance(receptor, Receptor))
@@ -74,7 +77,7 @@ class _Dispatcher:
             self._background.start([(check, probe_queue) for check in checks])
             return []
         causes = self._receptor.causes([check.id for check in checks])
-        return list(map(with_answer, checks, causes))
+        return [with_answer(check, cause) for check, cause in zip(checks, causes, strict=True)]
 
     def _forward_answers(self, answers: list[Check]) -> None:
         self._bus.forward(answers, Route.CALLCENTER_REQUEST)
@@ -85,10 +88,18 @@ class _Dispatcher:
         self._targets.close()
 
 
-def _answer_from_model(model: AnswerModel, checks: list[Check]) -> list[Check]:
+def _answer_from_model(bus: Bus, model: Callable[[str], object], checks: list[Check]) -> list[Check]:
     answers = []
     for check in checks:
-        cause = None if model(check.id) is Status.AVAILABLE else SIMULATED
+        answer = model(check.id)
+        if isinstance(answer, Status):
+            cause = None if answer is Status.AVAILABLE else SIMULATED
+        elif isinstance(answer, bool):
+            cause = None if answer else Cause(Code.REPORTED)
+        else:  # the check still gets an answer, as from a `python:` probe
+            error = WrongResult(model, answer, "bool | Status")
+            bus.code_watch.report(error, ErrorKind.WRONG_ANSWER)
+            cause = Cause(Code.PROTOCOL, str(error))
         answers.append(with_answer(check, cause))
     return answers
 

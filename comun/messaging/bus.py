@@ -2,8 +2,9 @@
 
 import logging
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from operator import attrgetter
 from typing import Any
 
 from celery import signals
@@ -11,8 +12,10 @@ from celery.worker import state as worker_state
 
 from comun.clock import Clock
 from comun.config.settings import Settings
-from comun.messages import MAX_BATCH, Check, Hop, Role, Route, decode, encode, stamp
+from comun.errors import WrongResult
+from comun.messages import MAX_BATCH, Check, Hop, Role, Route, Status, decode, encode, stamp
 from comun.messaging.celery_app import SUITE_TASKS, SuiteCelery
+from comun.messaging.code_watch import CodeWatch
 from comun.messaging.delayed_hops import DelayedHops
 from comun.messaging.envelope import build_task_headers, wrap
 from comun.messaging.interface import Put
@@ -40,13 +43,14 @@ class Bus:
         self.store = self.celery.store
         self.queues = self.celery.queues
         self.clock = clock or Clock()
+        self.code_watch = CodeWatch(self.store, role)
         self.takes_time: Callable[[], bool] = lambda: False  # whether the role's tasks wait for slow answers
         self._role = role
         self._delayed_hops = DelayedHops(self.send, Outbox(self.store).in_flight)
         self._progress = 0
         self._heartbeat: Loop | None = None  # set when the worker starts consuming
         self._rate_limits: dict[str, Any] = {}  # task → token bucket or None; set when the worker starts consuming
-        self._when_ready: list[Callable[[], object]] = [self._start_heartbeat]
+        self._when_ready: list[Callable[[], object]] = [self.code_watch.start, self._start_heartbeat]
         signals.worker_ready.connect(self._on_ready, weak=False)
 
     def task(
@@ -63,7 +67,8 @@ class Bus:
           hop to the log manager.
         4. Log the console message.
 
-        A malformed batch raises MalformedMessage and becomes a dead letter.
+        A malformed batch becomes a dead letter. So does one for which the function raises or returns the wrong type,
+        and `status` then names the function's line.
         """
         hop = route.hop
         next_route = route.then
@@ -72,13 +77,14 @@ class Bus:
 
         def register(work: Work) -> Work:
             @self.celery.task(name=route.task, ignore_result=True)  # type: ignore[untyped-decorator]
+            @self.code_watch.watch_task
             def arrive(batch: object) -> None:
                 checks = decode(batch, hop - 1)
                 if self._heartbeat and self.takes_time():
                     self._heartbeat.wake()  # report these checks now, or they look lost when later ones overtake them
                 if not stamp_last:
                     checks = self._add_timestamps(checks)
-                outgoing, message = work(checks)
+                outgoing, message = _validate_result(work, work(checks), route)
                 if stamp_last:
                     outgoing = self._add_timestamps(outgoing)
                 self.send(outgoing, hop, next_route, portion())
@@ -182,3 +188,24 @@ class Bus:
                 batches = [request.args[0] for request in worker_state.reserved_requests if request.type in SUITE_TASKS]
                 return [check_id for batch in batches for check_id, *_rest in batch]
         return []
+
+
+def _validate_result(work: Work, result: Any, route: Route) -> tuple[Sequence[Check], str]:
+    """Return a task's checks and message. Raises WrongResult, since the next role would blame only the message."""
+    if not isinstance(result, tuple | list) or len(result) != 2:
+        raise WrongResult(work, result, "(list[Check], str)")
+    checks, message = result
+    checks = checks or []
+    if isinstance(checks, str | Check) or not isinstance(checks, Collection):
+        raise WrongResult(work, checks, "list[Check]", "({}, …)")
+    # A batch has few types and statuses, so one example of each is enough.
+    for check in dict(zip(map(type, checks), checks, strict=True)).values():
+        if not isinstance(check, Check):
+            raise WrongResult(work, check, "Check", "([{}], …)")
+    statuses = list(map(attrgetter("status"), checks))
+    needs_answer = route is not Route.PLATFORM_REQUEST
+    for status in dict(zip(map(type, statuses), statuses, strict=True)).values():
+        is_valid = type(status) in (Status, int) if needs_answer else status is None
+        if not is_valid:
+            raise WrongResult(work, status, "Status" if needs_answer else "None", "Check(status={})")
+    return list(checks), message

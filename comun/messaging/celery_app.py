@@ -30,6 +30,7 @@ from comun.i18n.language import _, use_session_language
 from comun.log_lines import JsonLines, install_record_factory
 from comun.messages import Route
 from comun.messaging import queues, remote_control
+from comun.messaging.code_watch import describe_exception
 from comun.messaging.dead_letters import DeadLetters
 from comun.messaging.envelope import ENTRY, REFUSED
 from comun.messaging.interface import Queues
@@ -207,7 +208,7 @@ class SuiteCelery(Celery):
 
     def bury(self, exc: Exception, **letter: Any) -> None:
         """Store a queue entry as a dead letter, retrying until the store is available."""
-        letter["reason"] = f"{type(exc).__name__}: {exc}"
+        letter["reason"] = describe_exception(exc)
         log.warning("dead_letter queue=%(queue)s task=%(task)s reason=%(reason)s", letter)
         retry_with_backoff(lambda: DeadLetters(self.store).bury(**letter))
 

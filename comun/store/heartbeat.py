@@ -94,10 +94,12 @@ def start(
     return make_loop(client, role, done, in_hand=in_hand, queues=queues).start()
 
 
-def make_server_callback(client: redis.Redis, role: str) -> Callable[[object], object]:
+def make_server_callback(
+    client: redis.Redis, role: str, on_start: Callable[[], object] = bool
+) -> Callable[[object], object]:
     """Return a callback that a web server calls with the port of each request. The first call starts the heartbeat.
 
-    By then the server has forked, and only a request reveals its port.
+    By then the server has forked, and only a request reveals its port. That call also runs `on_start`.
     """
     port = None
     begun = False
@@ -109,6 +111,7 @@ def make_server_callback(client: redis.Redis, role: str) -> Callable[[object], o
             port = _parse_port(asked)
             begun = True
             loop.start()
+            on_start()
 
     return beat
 

@@ -17,6 +17,7 @@ from comun.http.client import REDIRECTS, Response, parse_url
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.installation import accounting_install_command, shell_join
+from comun.store.role_errors import describe_errors
 from comun.text import clean
 from experimento.account.directory import may_stand_for_request
 from experimento.account.effects import advise_on_other_ids, advise_on_task_ids
@@ -46,7 +47,7 @@ from experimento.runs import trails
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.formatting import format_duration
 from experimento.supervision import running
-from experimento.supervision.external_workers import read_consumers
+from experimento.supervision.external_workers import read_consumers, read_errors
 from experimento.system import sources, suite
 from experimento.system.answers import Answer
 from experimento.system.application import ApplicationEvidence, get_declared_longest
@@ -291,6 +292,8 @@ def _follow_in_ledger(system: System, settings: Settings, record: Record, wait: 
         yield True, _("terminada en {time}, en {n} saltos", time=elapsed, n=len(trail.times))
     else:
         yield False, _("no terminó en {time}", time=spoken(wait))
+        for problem in describe_errors(read_errors(running_suite), running_suite.processes):
+            yield False, problem
 
 
 def _list_independent_tasks(system: System, name: str, published: Sequence[JournalEntry]) -> dict[str, str]:

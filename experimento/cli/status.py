@@ -4,7 +4,6 @@ import time
 
 from comun import store
 from comun.config.settings import Settings
-from comun.consumers import describe_problems
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import N_, _
 from comun.messages import Role
@@ -41,7 +40,7 @@ def command() -> Exit:
     if targets := suite.receptor.get("TARGETS"):
         echo(_("Destinos: {file}", file=targets))
     echo(storage.describe_size(settings.var_dir, storage.measure_directory(settings.var_dir)))
-    for problem in api_problems or describe_problems(external_workers.read_consumers(suite)):
+    for problem in api_problems or external_workers.list_problems(suite):
         echo(problem)
     has_given_up = any(process.state == "given up" for process in processes.values())
     return Exit.UNAVAILABLE if has_given_up else Exit.MET
@@ -60,7 +59,7 @@ def _ask_unseen_api(suite: Running, settings: Settings, *, is_expected: bool) ->
     local_consumers = external_workers.read_consumers(suite)
     api = MonitorApi.at(suite.url, settings)
     if is_expected and (silence := api.explain_silence()):
-        return [silence, *describe_problems(local_consumers)]
+        return [silence, *external_workers.list_problems(suite)]
     state = api.read_state()
     return state.list_problems(local_consumers) if state else []
 

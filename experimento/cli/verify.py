@@ -10,7 +10,6 @@ from rich.table import Table
 from rich.text import Text
 
 from comun.config.settings import Settings
-from comun.consumers import describe_problems
 from comun.errors import MalformedMessage
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
@@ -23,7 +22,7 @@ from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen
 from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES, Kind, ReconciliationReport
 from experimento.reconciliation.verify import reconcile_suite
-from experimento.supervision.external_workers import read_consumers
+from experimento.supervision.external_workers import list_problems
 from experimento.supervision.running import explain_store_errors, find
 
 MAX_SAMPLES = 10  # findings of each kind in the table
@@ -63,7 +62,7 @@ def command(ids: list[str] | None, logs_dir: Path | None, as_json: bool) -> Exit
     else:
         _print_report(report, make_screen())
         if report.in_flight:
-            for problem in describe_problems(read_consumers(suite)):
+            for problem in list_problems(suite):
                 echo(problem)
     return Exit.MET if report.clean else Exit.BROKEN
 

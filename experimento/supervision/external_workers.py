@@ -9,12 +9,12 @@ from typing import Any
 import psutil
 
 from comun import store
-from comun.consumers import QueueConsumers, list_consumers
+from comun.consumers import QueueConsumers, describe_problems, list_consumers
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
 from comun.logs_claim import CLAIM
 from comun.messages import Role
-from comun.store import heartbeat
+from comun.store import heartbeat, role_errors
 from comun.text import clean
 from experimento.supervision.running import Process, Running, is_alive
 
@@ -76,6 +76,19 @@ def read_consumers(suite: Running) -> list[QueueConsumers]:
     except (ConfigurationError, StoreUnavailable):
         return []
     return list_consumers(beats.values(), time.time(), suite.processes)
+
+
+def read_errors(suite: Running) -> list[role_errors.RoleError]:
+    """Return the errors in the roles' code; none if the store is unreachable."""
+    try:
+        return role_errors.read_errors(store.connect(suite.store))
+    except (ConfigurationError, StoreUnavailable):
+        return []
+
+
+def list_problems(suite: Running) -> list[str]:
+    """Return what keeps the suite from answering checks, with the cures."""
+    return describe_problems(read_consumers(suite), read_errors(suite), suite.processes)
 
 
 def _is_local(beat: dict[str, Any]) -> bool:

@@ -16,7 +16,7 @@ from comun.messages import Role, Status
 from comun.messaging import queues
 from comun.messaging.dead_letters import DeadLetters
 from comun.secrets import mask_url
-from comun.store import entries, heartbeat
+from comun.store import entries, heartbeat, role_errors
 from comun.store.outbox import Outbox
 from experimento.supervision.dead_letter_notices import NewestLetter
 from experimento.supervision.running import is_alive
@@ -32,6 +32,7 @@ class WorkSnapshot(NamedTuple):
     ended: int | None = None  # checks finished since the store was created
     heard: bool = True  # False while the store rejects writes, which blocks heartbeats
     dead_letter: NewestLetter | None = None
+    errors: Sequence[role_errors.RoleError] = ()
 
 
 class ProcessExit(NamedTuple):
@@ -119,6 +120,7 @@ class Probes:
                 ended=sum(map(_count, totals or ())),
                 heard=self._accepts_writes(),
                 dead_letter=self._read_newest_dead_letter(),
+                errors=role_errors.read_errors(self._store),
             )
         return None
 

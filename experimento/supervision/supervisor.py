@@ -24,6 +24,7 @@ from experimento.supervision.exit_events import ExitReporter
 from experimento.supervision.forkserver import ForkServer
 from experimento.supervision.plan import API, BROKER, LOGS, WORKERS, ChildSpec
 from experimento.supervision.probes import ProcessExit, WorkSnapshot
+from experimento.supervision.problem_notices import ProblemNotices
 from experimento.supervision.running import Process, Running, publish, take_supervisor_lock, withdraw
 
 T = TypeVar("T")
@@ -161,6 +162,7 @@ class Supervisor:
     async def _watch(self) -> None:
         reported_missing: list[str] = []
         dead_letters = Notices(self._state.started)
+        problems = ProblemNotices(self._state.started, [child.spec.name for child in self._children])
         while not self._stop.is_set():
             await _wait(self._stop, PROGRESS_POLL)
             polled_at = time.time()
@@ -168,6 +170,8 @@ class Supervisor:
             self._events.note_broker(answers=work is not None, asked=polled_at)
             self._console.count(work)
             if work and (notice := dead_letters.poll(work.dead_letter, time.monotonic())):
+                self._console.say(notice)
+            for notice in problems.poll(work) if work else ():
                 self._console.say(notice)
             self._kill_hung_workers(work)
             serving = (child for child in self._children if child.spec.stage == API and not child.is_ending)

@@ -5,7 +5,9 @@ start-up time.
 """
 
 import sys
+import time
 import warnings
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +15,13 @@ from celery.app.utils import find_app
 from celery.concurrency import get_implementation
 from celery.utils.nodenames import default_nodename, host_format
 
+from comun import store
+from comun.config.settings import Settings
+from comun.errors import SuiteError
+from comun.messages import Role
 from comun.messaging.celery_app import SuiteCelery
+from comun.messaging.code_watch import build_error
+from comun.store.role_errors import ErrorKind, write_error
 
 
 def main(application: str, queue: str, name: str) -> int:
@@ -24,10 +32,22 @@ def main(application: str, queue: str, name: str) -> int:
     # Celery's eight-line warning about running as root concerns pickle, which this suite never accepts.
     warnings.filterwarnings("ignore", "You're running the worker with superuser")
     node = host_format(default_nodename(f"{name}@%h"))
-    app = find_app(application)
+    try:
+        app = find_app(application)
+    except Exception as exc:
+        _report_import_error(queue, exc)
+        raise
     worker = app.Worker(hostname=node, loglevel="INFO", queues=queue, quiet=True, **_choose_pool(app))
     worker.start()
     return int(worker.exitcode or 0)
+
+
+def _report_import_error(queue: str, exc: Exception) -> None:
+    """Tell `status` and the panel why a role does not start, as after a syntax error."""
+    for role in Role:
+        if role.id == queue:
+            with suppress(SuiteError):
+                write_error(store.connect(Settings.load().store), build_error(role, exc, time.time(), ErrorKind.START))
 
 
 def _choose_pool(app: Any) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 import json
 import socket
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -16,6 +17,7 @@ from comun.http.client import HttpError, Response, fetch, fetch_all
 from comun.i18n.language import _, current
 from comun.ids import requested_at
 from comun.messages import PATH_HOPS, QUEUES, Role, Status
+from comun.store.role_errors import RoleError, parse_error
 from experimento.runs.detection import MonitorIncident
 from experimento.runs.trails import Trail
 from experimento.system.suite import describe_stopped_api, get_host_and_port, is_local_url, is_own_suite
@@ -37,6 +39,7 @@ class MonitorState(NamedTuple):
     has_broker: bool
     consumers: list[QueueConsumers]  # empty without the broker
     deadline: float | None  # seconds
+    errors: Sequence[RoleError] = ()  # their `at` is on this machine's clock
 
     @property
     def is_stalled(self) -> bool:
@@ -64,7 +67,7 @@ class MonitorState(NamedTuple):
                     "Reiníciela con el mismo BROKER_URL que ellos."
                 )
             ]
-        return describe_problems(self.consumers)
+        return describe_problems(self.consumers, self.errors)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,9 +94,11 @@ class MonitorApi:
             stations = {station["queue"]: station for station in document["stations"]}
             consumers = [_parse_consumers(stations[queue]) for queue in QUEUES] if has_broker else []
             deadline = float(document["deadline"]) if "deadline" in document else None
+            errors = [parse_error(fields) for fields in document.get("errors", ())]
+            errors = [error._replace(at=time.time() - (document["now"] - error.at)) for error in errors]
         except (HttpError, KeyError, TypeError, ValueError, OverflowError):
             return None
-        return MonitorState(has_broker, consumers, deadline)
+        return MonitorState(has_broker, consumers, deadline, errors)
 
     def explain_silence(self) -> str:
         """Return the cure for an API on this machine that is stopped or suspended; otherwise ""."""

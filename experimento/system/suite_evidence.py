@@ -23,6 +23,7 @@ from comun.messages import QUEUES, Role
 from comun.secrets import mask_url
 from comun.store import heartbeat, receptor_choice
 from comun.store.outbox import Outbox
+from comun.store.role_errors import ErrorKind, RoleError
 from comun.text import clean
 from experimento.reconciliation import verify
 from experimento.runs import records, run_folder, trails
@@ -92,21 +93,25 @@ class SuiteEvidence:
         return {"interrupted": interrupted, "receptor_availability": self._fetch_receptor_setting()}
 
     def find_problems(self, folder: Path, requests: Sequence[Record]) -> dict[str, Any]:
-        """Return the `run.json` fields about the parts of the suite that are not running after a load."""
+        """Return the `run.json` fields about the parts of the suite that failed in a load, or are not running."""
         suite = running.find(self.settings)
         is_supervised = self._is_supervised(suite)
+        is_own = is_own_suite(self.url, self.settings)
+        start = min((request.intended for request in requests), default=0) / 1e6
+        local_consumers = external_workers.read_consumers(suite) if is_own else []
+        local_errors = _select_errors(external_workers.read_errors(suite), start) if is_own else []
         if is_supervised:  # its processes restart by themselves, as in a fault run
+            if local_errors:
+                return {"problems": describe_problems(local_consumers, local_errors, suite.processes)}
             reconciliation = records.read_model(folder / run_folder.RECONCILIATION, Reconciliation)
             if not (reconciliation and reconciliation.get("in_flight")):
                 return {}
-        is_own = is_own_suite(self.url, self.settings)
-        local_consumers = external_workers.read_consumers(suite) if is_own else []
         if state := self.api.read_state():
-            problems = state.list_problems(local_consumers)
+            problems = state._replace(errors=_select_errors(state.errors, start)).list_problems(local_consumers)
             return {"problems": problems, "stalled": state.is_stalled and not is_supervised} if problems else {}
         is_monitor = is_own or any(request.id for request in requests)
         if is_monitor and not is_supervised and (silence := self.api.explain_silence()):
-            return {"problems": [silence, *describe_problems(local_consumers)], "stalled": True}
+            return {"problems": [silence, *describe_problems(local_consumers, local_errors)], "stalled": True}
         return {}
 
     def happened(self, start: int, end: int) -> tuple[str | None, list[Event]]:
@@ -270,6 +275,11 @@ class SuiteEvidence:
             **made_with,
             "versions": {**made_with["versions"], "broker": provenance.read_broker_version(suite.broker_url)},
         }
+
+
+def _select_errors(errors: Sequence[RoleError], start: float) -> list[RoleError]:
+    """Return the errors of a load that began at `start` (epoch seconds). A role that cannot start failed earlier."""
+    return [error for error in errors if error.at >= start or error.kind is ErrorKind.START]
 
 
 def _parse_event(event: Any) -> Event:

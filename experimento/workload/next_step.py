@@ -9,17 +9,21 @@ from comun.installation import shell_join
 from comun.secrets import mask
 from experimento.exits import Exit
 from experimento.judgement.models import RequirementResult, Summary
-from experimento.judgement.requirements import parse_requirement
+from experimento.judgement.requirements import MetricKind, parse_requirement
 from experimento.reports.advice import build_open_load_command
+from experimento.runs.records import Record
 from experimento.stats.verdict import Verdict
 from experimento.workload.arrivals import LONGEST, MOST_PER_USER
 from experimento.workload.load import ClosedModel
 from experimento.workload.run import RunSpec, count_requests_to_prove
 
 _CAPACITY_OPTIONS = ("--url", "--require", "--timeout", "--settle", "--outage")  # it judges the same as the load did
+_BUSY_CODES = (429, 502, 503, 504)  # of a server or a proxy that sheds load
 
 
-def describe_next_step(summary: Summary, order: RunSpec, program: str, words: Sequence[str]) -> str:
+def describe_next_step(
+    summary: Summary, order: RunSpec, program: str, words: Sequence[str], records: Sequence[Record] = ()
+) -> str:
     """Return a line that ends with a command, or "". The run was started as `program` with the arguments `words`."""
     if summary["run"]["interrupted"]:
         return ""
@@ -35,7 +39,7 @@ def describe_next_step(summary: Summary, order: RunSpec, program: str, words: Se
             or _advise_open_load(summary, order, words)
         )
     if summary["exit"] == Exit.NOT_MET:
-        return _advise_after_failure(summary, order, file, words)
+        return _advise_after_failure(summary, order, file, words, records)
     if summary["exit"] == Exit.MET:
         return _("Para probarlo con fallos: python -m experimento faults list{options}", options=file)
     return _advise_after_mismatch(order, file)
@@ -47,7 +51,9 @@ def _advise_after_mismatch(order: RunSpec, file: str) -> str:
     return _("Para ver cuáles: python -m experimento account{options}", options=file) if order.system.journals else ""
 
 
-def _advise_after_failure(summary: Summary, order: RunSpec, options: str, words: Sequence[str]) -> str:
+def _advise_after_failure(
+    summary: Summary, order: RunSpec, options: str, words: Sequence[str], records: Sequence[Record]
+) -> str:
     """A smaller load cannot help if no request was accepted or ended well, or if the load is not the cause."""
     if all(item["subject"] in ("reported", "unexpected") for item in summary["requirements"] if item["refutes"]):
         return ""
@@ -60,9 +66,7 @@ def _advise_after_failure(summary: Summary, order: RunSpec, options: str, words:
     if ends and not order.system.is_suite and 0 < ends["in_flight"] == ends["accepted"]:
         return _("Ninguna petición terminó. Pruebe una sola: python -m experimento check{options}", options=options)
     if summary["requests"]["accepted"]:
-        if criteria := _keep_options(words, _CAPACITY_OPTIONS):
-            options += f" {mask(shell_join(*criteria))}"
-        return _("Para hallar la carga con la que cumple: python -m experimento capacity{options}", options=options)
+        return _advise_capacity(options, words) if _shows_overload(summary, records) else _advise_search(options)
     if not order.system.is_suite:
         return _(
             "No se aceptó ninguna petición. Pruebe una sola: python -m experimento check{options}", options=options
@@ -72,6 +76,33 @@ def _advise_after_failure(summary: Summary, order: RunSpec, options: str, words:
         'su petición con: python -m experimento init --curl "curl URL"',
         url=order.system.shown_url,
     )
+
+
+def _advise_capacity(options: str, words: Sequence[str]) -> str:
+    if criteria := _keep_options(words, _CAPACITY_OPTIONS):
+        options += f" {mask(shell_join(*criteria))}"
+    return _("Para hallar la carga con la que cumple: python -m experimento capacity{options}", options=options)
+
+
+def _advise_search(options: str) -> str:
+    command = f"check{options}" if options else "status"
+    return _("Nada indica una sobrecarga. Busque la causa con: python -m experimento {command}", command=command)
+
+
+def _shows_overload(summary: Summary, records: Sequence[Record]) -> bool:
+    """Return whether the system works but falls behind: it sheds load, times out, is slow or builds a backlog.
+
+    An HTTP 500, a wrong answer, or no answer to any request would be the same under a smaller load.
+    """
+    if ends := summary["accounting"]:
+        answered = ends["available"] + ends["unavailable"]
+        if not answered:
+            return False
+        if ends["in_flight"] or answered > summary["service"]["good"]:
+            return True
+    is_slow = any(item["refutes"] and item["kind"] == MetricKind.TIME.value for item in summary["requirements"])
+    timeouts = summary["requests"]["unknown"] - summary["requests"].get("unjudged", 0)
+    return is_slow or timeouts > 0 or any(record.code in _BUSY_CODES for record in records)
 
 
 def _advise_check(summary: Summary, order: RunSpec, options: str) -> str:

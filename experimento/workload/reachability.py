@@ -9,11 +9,13 @@ from comun.http.client import parse_url
 from comun.http.connection import Route
 from comun.http.errors import describe
 from comun.i18n.language import _
+from comun.messages import Role
+from comun.store.role_errors import describe_errors
 from experimento.stats.formatting import format_duration
 from experimento.supervision import external_workers, running
 from experimento.supervision.last_run import advise_start
 from experimento.system.reading import System
-from experimento.system.suite import describe_stopped_api, is_local_url
+from experimento.system.suite import describe_stopped_api, is_local_url, is_own_suite
 
 
 class Unreachable(SuiteError):
@@ -57,9 +59,22 @@ def _check_connection(system: System, timeout: float) -> None:
             )
             if is_local_url(system.tables.put.url) and _lacks_only_api():
                 message = describe_stopped_api(system.tables.put.url)
+            if errors := _describe_role_errors(system.tables.put.url):
+                message = "\n".join(
+                    [_("No se puede conectar con {url}: {why}.", url=system.shown_url, why=why), *errors]
+                )
         else:
             message = _("No se puede conectar con {url}: {why}.", url=system.shown_url, why=why)
         raise Unreachable(message) from exc
+
+
+def _describe_role_errors(url: str) -> list[str]:
+    """Return the errors that may keep the API that `up` runs at this URL from starting."""
+    settings = Settings.load()
+    suite = running.find(settings)
+    if Role.API.id not in suite.processes or not is_own_suite(url, settings):
+        return []
+    return describe_errors(external_workers.read_errors(suite), suite.processes)
 
 
 def _lacks_only_api() -> bool:

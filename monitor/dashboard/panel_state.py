@@ -113,6 +113,7 @@ def build_state(
     samples = {name: sample_window(plan.windows[name], facts.chunks) for name in VERDICT_WINDOWS}
     verdict_window = choose_verdict_window(samples, target)
     consumers = list_consumers(facts.workers, now, supervised)
+    problems = describe_problems(consumers, facts.errors, supervised)
     return {
         "now": now,
         "version": VERSION,
@@ -132,7 +133,8 @@ def build_state(
         "timeline": build_timeline(facts, plan.timeline),
         "events": [format_event(event) for event in sorted(facts.events, key=lambda event: event["at"], reverse=True)],
         "stations": [_describe_station(facts, now, station, consumers) for station in STATIONS],
-        "problems": describe_problems(consumers) if broker["ok"] else [],
+        "problems": problems if broker["ok"] else [],
+        "errors": [cast("responses.CodeError", error._asdict()) for error in facts.errors],
         "outbox": {"size": facts.outbox, "oldest_ms": _estimate_longest_wait(facts, plan.timeline, now)},
         "dead_letters": facts.dead_letters,
         "failing": [
@@ -238,6 +240,7 @@ def _describe_station(
         "workers": workers,
         "wrong_workers": list(consumers.wrong_workers) if consumers else [],
         "supervised": bool(consumers and consumers.is_supervised),
+        "has_error": any(error.role == role.id for error in snapshot.errors),
         "queue": queue,
         "depth": depth,
         "oldest_ms": None if isnan(age) else age * 1e3,

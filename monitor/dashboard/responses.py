@@ -380,6 +380,7 @@ class Station(TypedDict):
     workers: Count
     wrong_workers: list[int]  # the PIDs of workers that consume the queue without having its tasks
     supervised: bool  # `up` restarts the queue's worker
+    has_error: bool  # its role is in `errors`
     queue: str | None
     depth: Count | None
     oldest_ms: Amount | None
@@ -413,6 +414,16 @@ class UnreadableEntries(TypedDict):
     entries: Count
 
 
+@_described(N_("El último error del código de un rol; `places` da su archivo y su línea."))
+class CodeError(TypedDict):
+    role: str
+    kind: str
+    detail: str
+    places: list[str]
+    at: float
+    loaded: float
+
+
 @_described(N_("Todo lo que muestra el panel; horas en segundos desde 1970, duraciones en milisegundos."))
 class State(TargetSummary):
     now: float
@@ -425,7 +436,8 @@ class State(TargetSummary):
     timeline: Timeline
     events: list[Event]
     stations: list[Station]
-    problems: list[str]  # missing or wrong workers, each with its cure
+    problems: list[str]  # what needs mending, each with its cure
+    errors: list[CodeError]
     outbox: Outbox
     dead_letters: Count
     failing: list[FailingLoop]

@@ -13,9 +13,10 @@ from comun import store
 from comun.ids import parse_id, requested_at
 from comun.messages import QUEUES, Check
 from comun.messaging.queues import Queues
-from comun.store import entries, heartbeat
+from comun.store import entries, heartbeat, role_errors
 from comun.store.receptor_choice import Choice
 from comun.store.receptor_choice import decode as decode_choice
+from comun.store.role_errors import RoleError
 from monitor.counters.call_center import (
     decode_recent,
     decode_second,
@@ -51,6 +52,7 @@ class Snapshot(NamedTuple):
     legs: list[int]  # the latency sketches of the four legs, over this minute and the previous one
     chunks: Mapping[Chunk, Sequence[int]]
     unreadable: dict[str, int]  # key → number of invalid entries skipped
+    errors: Sequence[RoleError] = ()
 
 
 class _Field(NamedTuple):
@@ -69,6 +71,9 @@ def _list_fields(minute: int, chunks: Sequence[Chunk]) -> dict[str, _Field]:
         "oldest": _Field([store.OUTBOX], lambda pipe, key: pipe.zrange(key, 0, 0), _decode_oldest),
         "dead_letters": _Field([store.DEAD_LETTERS], Pipeline.llen, _decode_count),
         "workers": _Field([store.WORKERS], Pipeline.hgetall, lambda reply: list(heartbeat.decode(reply).values())),
+        "errors": _Field(
+            list(role_errors.KEYS.values()), Pipeline.get, lambda *reply: role_errors.decode_errors(reply)
+        ),
         "totals": _Field([store.TOTALS], Pipeline.hgetall, decode_totals),
         "events": _Field([store.EVENTS], _queue_newest, decode_events),
         "recent": _Field([store.RECENT], _queue_newest, decode_recent),

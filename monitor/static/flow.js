@@ -8,7 +8,7 @@ const STUCK_MS = 2000; // age at which a queued message counts as stuck
 export function showPath(state) {
   state.stations.forEach((station) => showStation(isLive(state) || (station.id === 'api' && !state.isLost)
     ? station
-    : { ...station, state: 'silent', depth: null, oldest_ms: null }));
+    : { ...station, state: 'silent', has_error: false, depth: null, oldest_ms: null }));
   offerTargets($('ask-target'), state, $('ask-target').value || (state.targets.idle_default && state.targets.items[0]?.name) || DEFAULT);
   showFlow(state);
   showProblems(isLive(state) ? state.problems : []);
@@ -16,7 +16,7 @@ export function showPath(state) {
   showFacts(state);
 }
 
-/** Show the missing workers. A problem may end with ": " and the command that cures it. */
+/** Show what needs mending. A problem may end with ": " and an error, or the command that cures it. */
 function showProblems(problems) {
   const banner = $('problems');
   banner.hidden = !problems.length;
@@ -34,13 +34,14 @@ function showStation(station) {
     const place = element.querySelector(`[data-fill="${name}"]`);
     if (place) write(place, text);
   };
-  element.dataset.state = station.state;
+  element.dataset.state = station.has_error ? 'down' : station.state;
   element.classList.toggle('busy', station.depth > 0);
   element.classList.toggle('stuck', isStuck(station));
   fill('queue', station.queue);
   fill('depth', count(station.depth));
   fill('age', station.depth > 0 && age !== 0 ? _('espera {time}', { time: age == null ? '—' : lasting(age) }) : '');
-  mark(element.querySelector('.alive'), station.state,
+  if (station.has_error) mark(element.querySelector('.alive'), 'down', _('Falla'));
+  else mark(element.querySelector('.alive'), station.state,
     station.state === 'up' && station.workers ? _('{n} en marcha', { n: count(station.workers) }) : WORDS[station.state]);
   fill('median', station.median_ms == null ? '' : _('mediana {time}', { time: lasting(station.median_ms) }));
   for (const rank of ['p95', 'p99']) fill(rank, station[`${rank}_ms`] == null ? '' : `${rank} ${lasting(station[`${rank}_ms`])}`);
@@ -57,6 +58,8 @@ function showFlow({ isLost, broker, stations }) {
   const parts = [];
   const names = down.join(', ');
   if (down.length) parts.push(ngettext('Está detenido: {names}.', 'Están detenidos: {names}.', down.length, { names }));
+  const failing = stations.filter((station) => station.has_error).map(({ title }) => title);
+  if (failing.length) parts.push(_('Hay un error en el código de: {names}.', { names: failing.join(', ') }));
   if (waiting.length) parts.push(_('Mensajes que esperan: {list}.', { list: waiting.join(', ') }));
   const time = lasting(STUCK_MS, 0);
   const isHidden = stations.some(({ depth, oldest_ms: age }) => depth > 0 && age == null);
@@ -64,7 +67,7 @@ function showFlow({ isLost, broker, stations }) {
   else if (!parts.length) parts.push(_('Todo está en marcha y ningún mensaje espera más de {time}.', { time }));
   if (isLost) mark($('flow-note'), 'silent', WORDS.outdated);
   else if (!broker.ok) mark($('flow-note'), 'down', _('El broker no responde: no se sabe qué sigue en marcha ni cuánto espera.'));
-  else mark($('flow-note'), down.length ? 'down' : waiting.length ? 'waiting' : 'up', parts.join(' '));
+  else mark($('flow-note'), down.length || failing.length ? 'down' : waiting.length ? 'waiting' : 'up', parts.join(' '));
 }
 
 function showPending({ isLost, broker, outbox, deadline }) {

@@ -195,6 +195,23 @@ class Suite:
         return left
 
 
+def copy_project(folder: Path) -> Path:
+    """Copy the suite's code to a folder in which a test may edit it."""
+    for package in (
+        "comun",
+        "experimento",
+        "log_manager",
+        "monitor",
+        "plataforma_de_mensajes",
+        "receptor_de_callcenter",
+    ):
+        shutil.copytree(ROOT / package, folder / package)
+    shutil.copy(ROOT / "test_monitor.py", folder)
+    for name in ("pyproject.toml", "requirements.in", "requirements.txt", "celery_accounting"):
+        (folder / name).symlink_to(ROOT / name)
+    return folder
+
+
 @contextmanager
 def launching(directory: Path) -> Iterator[Callable[..., Suite]]:
     """Yield a function that starts suites in `directory` without waiting; stop them all on exit."""

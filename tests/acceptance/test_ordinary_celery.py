@@ -1,7 +1,6 @@
 """Tasks, signal handlers and Celery's tools work under `up`, in a copy of the project that a user has edited."""
 
 import json
-import shutil
 import subprocess
 import sys
 import time
@@ -14,10 +13,9 @@ import requests
 
 from comun import store
 from experimento.supervision.policy import HANG_TIMEOUT
-from tests.acceptance.conftest import ROOT, Suite, launching
+from tests.acceptance.conftest import Suite, copy_project, launching
 from tests.support.waiting import free_port, wait_until
 
-PACKAGES = ("comun", "experimento", "log_manager", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter")
 GREETING = """
 import time
 
@@ -91,11 +89,7 @@ class Project(NamedTuple):
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Project]:
     directory = tmp_path_factory.mktemp("celery")
-    folder = directory / "project"
-    for package in PACKAGES:
-        shutil.copytree(ROOT / package, folder / package)
-    for name in ("pyproject.toml", "requirements.in", "requirements.txt", "celery_accounting"):
-        (folder / name).symlink_to(ROOT / name)
+    folder = copy_project(directory / "project")
     for role, text in EDITS.items():
         with (folder / role / "app.py").open("a") as launcher:
             launcher.write(text)

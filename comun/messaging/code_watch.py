@@ -1,0 +1,211 @@
+"""Watch a role's code for exceptions, wrong results and endless loops, and store where they are."""
+
+import inspect
+import os
+import sys
+import sysconfig
+import time
+import traceback
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import wraps
+from itertools import takewhile
+from pathlib import Path
+from types import CodeType, FrameType
+from typing import Any, ParamSpec, TypeVar
+
+import redis
+from celery.exceptions import TaskPredicate
+
+from comun.config.settings import get_user_environment
+from comun.errors import MalformedMessage, WrongResult
+from comun.installation import ROOT
+from comun.messages import Role
+from comun.secrets import is_secret, mask
+from comun.store import role_errors
+from comun.store.retry import Loop
+from comun.store.role_errors import STUCK_SECONDS, ErrorKind, RoleError
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Stack = list[FrameType]  # the outermost frame first
+
+_TICK = 1.0  # seconds between two samples of the stacks
+_STUCK_LIFETIME = 15  # seconds; time for a killed worker's replacement to get stuck too
+_RECOVERY = 60  # seconds for which an error stays after a success, so that an intermittent one does not flicker
+_MAX_TEXT = 2_000  # characters of an exception
+_PACKAGES = {"comun", *(role.module.partition(".")[0] for role in Role)}
+_PLUMBING = ("comun.messaging.", "comun.store.", "experimento.", "__main__")  # modules that only call a role's code
+# These functions of the suite wait on purpose, each up to a limit of its own.
+_WAITS = frozenset(("wait_for_result", "Intake._wait", "ProbeQueue.run_all", "Background.wait_for_room"))
+
+
+class CodeWatch:
+    """Reports the errors of one role from a background thread, so that no task or request waits for the store."""
+
+    def __init__(self, client: redis.Redis, role: Role, *, tick: float = _TICK) -> None:
+        self._client = client
+        self._role = role
+        self._tick = tick
+        self._loaded = time.time()
+        self._entry_points: set[CodeType] = set()
+        self._loops: dict[int, Loop] = {}  # by PID: a pool child needs a thread of its own
+        self._samples: deque[dict[int, Stack]] = deque(maxlen=STUCK_SECONDS + 1)  # each by thread
+        self._sampled_at = 0.0  # monotonic seconds
+        self._error: tuple[RoleError, int] | None = None  # the latest, with its lifetime
+        self._written_error: tuple[RoleError, int] | None = None
+        self._has_polled = False
+        self._is_stuck = False
+
+    def start(self) -> Loop:
+        """Start this process's thread, unless it runs already."""
+        pid = os.getpid()
+        if pid not in self._loops:
+            self._loops.setdefault(pid, Loop("code-watch", self._poll, lambda: self._tick)).wake()
+        return self._loops[pid]
+
+    def add_entry_point(self, function: Callable[..., object]) -> None:
+        """Report a call of this function that does not return."""
+        if code := getattr(inspect.unwrap(function), "__code__", None):
+            self._entry_points.add(code)
+
+    def watch_task(self, task: Callable[P, T]) -> Callable[P, T]:
+        """Decorate a task's function, to report its exceptions and the calls that do not return."""
+        self.add_entry_point(task)
+        own_error = None
+
+        @wraps(task)
+        def run(*args: P.args, **kwargs: P.kwargs) -> T:
+            nonlocal own_error
+            self.start()
+            try:
+                result = task(*args, **kwargs)
+            except (MalformedMessage, TaskPredicate):  # the sender's mistake, or Celery's `Retry` and the like
+                raise
+            except Exception as exc:
+                self.report(exc)
+                own_error = self._error
+                raise
+            if own_error and own_error is self._error:
+                self._error = own_error[0], _RECOVERY
+            return result
+
+        return run
+
+    def report(self, exc: BaseException, kind: ErrorKind | None = None) -> None:
+        """Store an exception as the role's error. Does not block."""
+        self._error = build_error(self._role, exc, self._loaded, kind), role_errors.LIFETIME
+        self.start().wake()
+
+    def _poll(self) -> None:
+        if not self._has_polled:
+            self._forget_earlier_error()
+            self._has_polled = True
+        if (error := self._error) and error is not self._written_error:
+            role_errors.write_error(self._client, *error)
+            self._written_error = error
+        if time.monotonic() - self._sampled_at >= self._tick:
+            self._sampled_at = time.monotonic()
+            self._report_stuck_call()
+
+    def _forget_earlier_error(self) -> None:
+        """A new process may have new code. But `up` also restarts a stuck worker whose files nobody has edited."""
+        for error in role_errors.read_errors(self._client):
+            is_earlier = error.role == self._role.id and error.at < self._loaded
+            if is_earlier and (error.kind is not ErrorKind.STUCK or _was_edited(error)):
+                role_errors.expire_error(self._client, self._role, 0)
+
+    def _report_stuck_call(self) -> None:
+        innermost_frames = sys._current_frames()  # documented, despite its name
+        self._samples.append({thread: self._cut_stack(frame) for thread, frame in innermost_frames.items()})
+        if places := next(filter(None, map(self._find_stuck_places, innermost_frames)), None):
+            self._is_stuck = True
+            error = RoleError(self._role.id, ErrorKind.STUCK, "", places, time.time(), self._loaded)
+            role_errors.write_error(self._client, error, _STUCK_LIFETIME)
+        elif self._is_stuck:
+            role_errors.expire_error(self._client, self._role, 0)
+            self._is_stuck = False
+
+    def _cut_stack(self, frame: FrameType | None) -> Stack:
+        """Return a thread's frames from an entry point inwards; none if it is not in one."""
+        frames = []
+        while frame:
+            frames.append(frame)
+            if frame.f_code in self._entry_points:
+                return frames[::-1]
+            frame = frame.f_back
+        return []
+
+    def _find_stuck_places(self, thread: int) -> list[str]:
+        """Locate the innermost call that is in every sample. For `while True: step()` that is the loop, not `step`."""
+        if len(self._samples) != self._samples.maxlen:
+            return []
+        pairs = zip(self._samples[0].get(thread, []), self._samples[-1][thread], strict=False)
+        lasting = [first for first, _last in takewhile(lambda pair: pair[0] is pair[1], pairs)]
+        own = [frame for frame in lasting if not _is_library(frame)]
+        if not own or _is_plumbing(own[-1]):  # it waits for the broker or the disk
+            return []
+        if any(frame.f_code.co_qualname in _WAITS for frame in own):
+            return []
+        return _list_places([(frame, frame.f_lineno or frame.f_code.co_firstlineno) for frame in own])
+
+
+def build_error(role: Role, exc: BaseException, loaded: float, kind: ErrorKind | None = None) -> RoleError:
+    """Describe an exception of a role whose code was `loaded` at that time (epoch seconds)."""
+    detail = describe_exception(exc)
+    frames = [(frame, line) for frame, line in traceback.walk_tb(exc.__traceback__) if not _is_library(frame)]
+    places = _list_places(frames)
+    if isinstance(exc, WrongResult):
+        kind = kind or ErrorKind.WRONG_RESULT
+        detail = str(exc)
+        places = _locate_function(exc.function) or places
+    elif isinstance(exc, SyntaxError) and str(exc.filename).endswith(".py"):
+        detail = f"{type(exc).__name__}: {mask(exc.msg)}"
+        places = [_format_place(str(exc.filename), exc.lineno or 1)]
+    return RoleError(role.id, kind or ErrorKind.RAISED, detail, places, time.time(), loaded)
+
+
+def describe_exception(exc: BaseException) -> str:
+    """Return an exception's class and message. Edited code may quote any variable, such as `PAYMENTS_TOKEN`."""
+    secrets = [value for name, value in get_user_environment().items() if is_secret(name)]
+    return mask(f"{type(exc).__name__}: {exc}", secrets, end=_MAX_TEXT).removesuffix(": ")
+
+
+def _list_places(frames: Sequence[tuple[FrameType, int]]) -> list[str]:
+    """Return the innermost line of each of the two innermost files."""
+    role_frames = [(frame, line) for frame, line in frames if not _is_plumbing(frame)]
+    lines: dict[str, int] = {}
+    for frame, line in reversed(role_frames or frames[-1:]):
+        lines.setdefault(frame.f_code.co_filename, line)
+    return [_format_place(file, line) for file, line in lines.items()][:2]
+
+
+def _locate_function(function: Any) -> list[str]:
+    """Return the first line of a function, of a partial's function, or of an object's `__call__`."""
+    function = inspect.unwrap(getattr(function, "func", function))
+    code = getattr(function, "__code__", None) or getattr(function.__call__, "__code__", None)
+    return [_format_place(code.co_filename, code.co_firstlineno)] if code else []
+
+
+def _format_place(file: str, line: int) -> str:
+    path = Path(file).resolve()
+    return f"{path.relative_to(ROOT) if path.is_relative_to(ROOT) else path}:{line}"
+
+
+def _is_library(frame: FrameType) -> bool:
+    if frame.f_globals.get("__name__", "").partition(".")[0] in _PACKAGES:  # they may be installed like a library
+        return False
+    file = frame.f_code.co_filename
+    is_installed = "site-packages" in file or "dist-packages" in file
+    return is_installed or file.startswith(("<", sysconfig.get_path("stdlib")))
+
+
+def _is_plumbing(frame: FrameType) -> bool:
+    return str(frame.f_globals.get("__name__")).startswith(_PLUMBING)
+
+
+def _was_edited(error: RoleError) -> bool:
+    with suppress(OSError):
+        return any((ROOT / place.rpartition(":")[0]).stat().st_mtime > error.loaded for place in error.places)
+    return True

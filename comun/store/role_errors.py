@@ -1,0 +1,114 @@
+"""The latest error in each role's own code, and its cure. `status`, the panel, `up` and the verdict share both."""
+
+import json
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from enum import StrEnum
+from typing import Any, NamedTuple
+
+import redis
+
+from comun import store
+from comun.i18n.language import N_, _
+from comun.messages import Role
+from comun.store import entries
+from comun.text import clean
+
+KEYS = {role: store.ROLE_ERRORS + role.id for role in Role}
+LIFETIME = 86_400  # seconds for which an error is shown, if nothing shows that it was fixed
+STUCK_SECONDS = 5  # half of what `up` waits before it kills a hung worker
+_ROLES = {role.id: role for role in Role}
+_MAX_DETAIL = 300  # characters
+
+
+class ErrorKind(StrEnum):
+    """What a role's code did."""
+
+    RAISED = "raised"  # an exception; a worker keeps the message as a dead letter
+    WRONG_RESULT = "wrong_result"  # a function returned the wrong type; the message is a dead letter too
+    WRONG_ANSWER = "wrong_answer"  # likewise, but the check was answered as unavailable
+    STUCK = "stuck"  # one call has not returned for STUCK_SECONDS
+    START = "start"  # it could not be imported
+
+
+_WRONG_TYPE = N_("{role} falla porque la función de {place} devuelve un tipo incorrecto: {detail}")
+_TEXTS = {
+    ErrorKind.RAISED: N_("{role} falla en {place}: {detail}"),
+    ErrorKind.WRONG_RESULT: _WRONG_TYPE,
+    ErrorKind.WRONG_ANSWER: _WRONG_TYPE,
+    ErrorKind.STUCK: N_("{role} no avanza en {place}. Busque allí un bucle sin fin o una espera larga."),
+    ErrorKind.START: N_("{role} no arranca por un error en {place}: {detail}"),
+}
+
+
+class RoleError(NamedTuple):
+    """An error in a role's code. Times are epoch seconds."""
+
+    role: str
+    kind: ErrorKind
+    detail: str  # such as `NameError: name 'random' is not defined`, without secrets
+    places: Sequence[str]  # its `file:line`, and then that of the nearest caller in another file
+    at: float
+    loaded: float  # when the process loaded its code
+
+    def describe(self) -> str:
+        place, *callers = self.places or ["?"]
+        if callers:
+            place = _("{place} (llamado desde {caller})", place=place, caller=callers[0])
+        return _(_TEXTS[self.kind], role=_(_ROLES[self.role].title), place=place, detail=self.detail)
+
+    @property
+    def leaves_dead_letters(self) -> bool:
+        return self.kind in (ErrorKind.RAISED, ErrorKind.WRONG_RESULT) and self.role != Role.API.id
+
+
+def describe_errors(errors: Sequence[RoleError], supervised: Collection[str]) -> list[str]:
+    """Return a message for each error and for its cure. `supervised` names the processes that `up` runs."""
+    messages = []
+    for error in errors:
+        cure = _("Corrija el código y reinicie ese proceso en su terminal.")
+        if error.role in supervised:
+            cure = _(
+                "Corrija el código y reinicie el proceso con: python -m experimento restart {name}", name=error.role
+            )
+        messages += [error.describe(), cure]
+    if any(error.leaves_dead_letters for error in errors):
+        messages.append(
+            _("Después, reenvíe los mensajes que fallaron con: python -m experimento dead-letters --resend")
+        )
+    return messages
+
+
+def write_error(client: redis.Redis, error: RoleError, lifetime: int = LIFETIME) -> None:
+    """Store a role's error for `lifetime` seconds, in place of its previous one. Raises StoreUnavailable."""
+    with store.translate_errors():
+        client.set(KEYS[_ROLES[error.role]], json.dumps(error._asdict()), ex=lifetime)
+
+
+def expire_error(client: redis.Redis, role: Role, seconds: int) -> None:
+    """Remove a role's error after this time; at once if it is 0. Raises StoreUnavailable."""
+    with store.translate_errors():
+        client.expire(KEYS[role], seconds)
+
+
+def read_errors(client: redis.Redis) -> list[RoleError]:
+    """Return the roles' errors in the order of the request path. Raises StoreUnavailable."""
+    pipe = client.pipeline(transaction=False)
+    for key in KEYS.values():
+        pipe.get(key)
+    return decode_errors(entries.fetch_replies(pipe))
+
+
+def decode_errors(texts: Iterable[str | None]) -> list[RoleError]:
+    return entries.decode_entries(store.ROLE_ERRORS, filter(None, texts), lambda text: parse_error(json.loads(text)))
+
+
+def parse_error(fields: Mapping[str, Any]) -> RoleError:
+    """Parse the JSON of the store or of the monitor's API. Raises one of `entries.DECODE_ERRORS`."""
+    return RoleError(
+        role=_ROLES[fields["role"]].id,
+        kind=ErrorKind(fields["kind"]),
+        detail=clean(fields["detail"], _MAX_DETAIL),
+        places=[clean(place, _MAX_DETAIL) for place in fields["places"][:2]],
+        at=entries.parse_time(fields["at"]),
+        loaded=entries.parse_time(fields["loaded"]),
+    )

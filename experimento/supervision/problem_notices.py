@@ -1,0 +1,22 @@
+"""Notices about errors in the roles' code, for the console of `up`."""
+
+from collections.abc import Collection, Iterator
+
+from comun.store.role_errors import ErrorKind, describe_errors
+from experimento.supervision.probes import WorkSnapshot
+
+
+class ProblemNotices:
+    """Announces each problem once, for as long as it lasts."""
+
+    def __init__(self, started: float, supervised: Collection[str]) -> None:
+        """Errors from before `started` (epoch seconds) are of other code. `supervised` are names of processes."""
+        self._started = started
+        self._supervised = supervised
+        self._errors: set[tuple[str, ErrorKind]] = set()
+
+    def poll(self, work: WorkSnapshot) -> Iterator[str]:
+        errors = {(error.role, error.kind): error for error in work.errors if error.at >= self._started}
+        if new_errors := [error for key, error in errors.items() if key not in self._errors]:
+            yield "\n".join(describe_errors(new_errors, self._supervised))
+        self._errors = set(errors)

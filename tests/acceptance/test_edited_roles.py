@@ -1,0 +1,151 @@
+"""A student edits a role and makes a mistake. The test, its report, `status` and the panel name it, until it is fixed."""
+
+import html
+import re
+import subprocess
+import sys
+from contextlib import suppress
+
+import pytest
+import requests
+
+from experimento.exits import Exit
+from tests.acceptance.conftest import copy_project, launching
+from tests.acceptance.test_forgotten_terminal import Classroom
+from tests.support.terminals import IN_FOLDERS
+from tests.support.waiting import wait_until
+
+ROLES = {  # its title, its file, and the line before which the mistake goes
+    "api": ("La API del monitor", "monitor/web.py", "        wait = _parse_wait("),
+    "platform": (
+        "La plataforma de mensajes",
+        "plataforma_de_mensajes/tasks.py",
+        '        return checks, f"Solicitudes',
+    ),
+    "callcenter": ("El receptor de call center", "receptor_de_callcenter/tasks.py", "        answers = answer_checks("),
+    "monitor": ("El trabajador del monitor", "monitor/tasks.py", "        outcomes, is_new = "),
+    "logs": ("El log manager", "log_manager/tasks.py", "        number, batch = args"),
+}
+MISTAKES = {
+    "exception": ("random.random()", "NameError: name 'random' is not defined"),
+    "syntax": ("if True", "SyntaxError: expected ':'"),
+    "result": ("return True", "bool ≠ (list[Check], str)"),
+    "loop": ("while True: __import__('time').sleep(0.01)", "bucle sin fin"),
+}
+SAMPLE = [
+    ("up", "callcenter", "exception"),
+    ("up", "monitor", "syntax"),
+    ("up", "platform", "result"),
+    ("up", "logs", "loop"),
+    ("up", "api", "exception"),
+    ("terminals", "platform", "loop"),
+    ("terminals", "monitor", "result"),
+]
+# Nobody reads what `write_log` returns, and Flask words a view's wrong result. `up` finds a syntax error of the API
+# through the monitor's worker. In six terminals, Python itself shows it in that of the role.
+OTHERS = [
+    pytest.param(way, role, mistake, marks=pytest.mark.slow)
+    for way in ("up", "terminals")
+    for role in ROLES
+    for mistake in MISTAKES
+    if (way, role, mistake) not in SAMPLE
+    and (role, mistake) not in [("logs", "result"), ("api", "result"), ("api", "syntax")]
+    and (way, mistake) != ("terminals", "syntax")
+]
+
+
+class Project:
+    """A copy of the code, and the suite that runs it."""
+
+    def __init__(self, folder, suite):
+        self.folder = folder
+        self.suite = suite
+
+    def run(self, *words):
+        argv = [sys.executable, *words]
+        done = subprocess.run(argv, cwd=self.folder, env=self.suite.env, capture_output=True, text=True, check=False)
+        return done.returncode, done.stdout + done.stderr
+
+    def run_test(self, *options):
+        return self.run("test_monitor.py", "--threads", "10", "--pause", "0", "--out", "runs", *options)
+
+    def read_status(self):
+        return self.run("-m", "experimento", "status")[1]
+
+    def restart(self, role):
+        if isinstance(self.suite, Classroom):
+            self.suite.kill(role)
+            self.open_terminal(role)
+        else:
+            self.run("-m", "experimento", "restart", role)
+
+    def open_terminal(self, role):
+        """Start a role as the README does, with Celery's default pool."""
+        package = ROLES[role][1].partition("/")[0]
+        words = ["celery", "-A", f"{package}.app.celery", "worker", "-l", "info", "-c", "2", "-Q", role]
+        if role == "api":
+            words = ["flask", "--app", "monitor.app", "run", f"--port={self.suite.port}"]
+        self.suite.spawn(role, "sh", "-c", 'cd "$0" && exec "$@"', str(self.folder), sys.executable, "-m", *words)
+        wait_until(lambda: re.search(r"Running on| ready\.", self.suite.output(role)), 90)
+
+
+@pytest.fixture(scope="module")
+def up(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("up")
+    folder = copy_project(directory / "project")
+    with launching(directory) as launch:
+        yield Project(folder, launch(prefix=("sh", "-c", 'cd "$0" && exec "$@"', str(folder))).wait_ready(timeout=90))
+
+
+@pytest.fixture(scope="module")
+def terminals(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("terminals")
+    project = Project(copy_project(directory / "project"), Classroom(directory))
+    try:
+        project.suite.open("broker")
+        for role in ("api", *IN_FOLDERS):
+            project.open_terminal(role)
+        yield project
+    finally:
+        project.suite.end()
+
+
+@pytest.mark.parametrize(("way", "role", "mistake"), [*SAMPLE, *OTHERS])
+def test_a_mistake_is_named_everywhere_until_it_is_fixed(request, way, role, mistake):
+    project = request.getfixturevalue(way)
+    title, file, anchor = ROLES[role]
+    statement, error = MISTAKES[mistake]
+    original = (project.folder / file).read_text()
+    before = original[: original.index(anchor)]
+    line = (before.rpartition("@bus.task")[0] if mistake == "result" else before).count("\n") + 1
+    try:
+        (project.folder / file).write_text(original.replace(anchor, f"        {statement}\n{anchor}"))
+        project.restart(role)
+        with suppress(requests.Timeout):
+            requests.get(f"{project.suite.url}/status", timeout=2)
+        wait_until(lambda: error in project.read_status(), 60, step=1)
+        code, output = project.run_test("--requests", "2", "--settle", "3s", "--timeout", "5s")
+        surfaces = [
+            output,
+            html.unescape((project.folder / "runs/latest/report.html").read_text()),
+            project.read_status(),
+        ]
+        if (role, mistake) != ("api", "loop"):
+            surfaces.append(" ".join(requests.get(f"{project.suite.url}/api/state", timeout=60).json()["problems"]))
+    finally:
+        (project.folder / file).write_text(original)
+        project.restart(role)
+
+    assert code != Exit.MET
+    assert "capacity" not in output
+    for text in surfaces:
+        assert re.search(rf"{title} [^:]*{file}:{line}\b", text), text[-2_000:]
+        assert error in text
+        assert ("dead-letters --resend" in text) == (mistake in ("exception", "result") and role != "api")
+    if way == "up":
+        assert f"{file}:{line}" in project.suite.output()
+
+    project.run("-m", "experimento", "dead-letters", "--resend")
+    code, output = project.run_test("--requests", "40")
+    assert code == Exit.MET, output
+    assert title not in output + project.read_status()
