@@ -272,7 +272,14 @@ def detect_redelivery(context: Context, ending: Ending, task: Task) -> Case | No
         is_run = wait_time is not None and wait_time < MIN_VISIBLE_SHARE * timeout
         remedy = VISIBILITY_ABOVE_RUN if is_run else VISIBILITY_ABOVE_WAIT
         return RUN_BEYOND_TIMEOUT.blame(evidence, *others, Fact.of_deliveries(task), remedy=remedy, weight=held_for)
-    return unexplained
+    return None if _has_dead_runner(context, task) else unexplained
+
+
+def _has_dead_runner(context: Context, task: Task) -> bool:
+    """Return whether a process died with the task unfinished, as just after `retry()`. Its worker then requeues it."""
+    starters = {step.process for step in task.steps if step.kind == "started"}
+    finishers = {step.process for step in task.steps if step.kind == "finished"}
+    return any(context.is_alive(process) is False for process in starters - finishers)
 
 
 def _suspect_unrecorded_worker(task: Task, redelivery: _Redelivery, timeout: float, delay: float) -> Case | None:
@@ -299,17 +306,12 @@ def _find_redeliveries(context: Context, task: Task) -> Iterator[_Redelivery]:
     receipts = [index for index, step in enumerate(steps) if step.kind == "received"]
     for number, (first, second) in enumerate(pairwise(receipts), 1):
         ends = sum(step.kind not in ("received", "started") for step in steps[:second])
-        ends += sum(_is_killed_run(context, task, step) for step in steps[:first])
         start = next((step for step in steps[first:second] if step.kind == "started"), None)
         if ends < number and _was_held(context, task, steps[first], steps[second], start):
             delivered_at = steps[first].time / SECOND
             again_at = steps[second].time / SECOND
             wait_time = start.time / SECOND - delivered_at if start else None
             yield _Redelivery(context.worker(steps[first].process), delivered_at, again_at - delivered_at, wait_time)
-
-
-def _is_killed_run(context: Context, task: Task, step: WorkerEvent) -> bool:
-    return step.kind == "started" and step.process in task.runners and context.is_alive(step.process) is False
 
 
 def _was_held(context: Context, task: Task, first: WorkerEvent, second: WorkerEvent, start: WorkerEvent | None) -> bool:
@@ -320,7 +322,7 @@ def _was_held(context: Context, task: Task, first: WorkerEvent, second: WorkerEv
         first.time < time * SECOND < second.time + _RECONNECTION_DELAY for time in worker.reconnected
     ):
         return False
-    if start and _is_killed_run(context, task, start):
+    if start and start.process in task.runners and context.is_alive(start.process) is False:
         return False
     is_alive = worker.is_alive or (worker.stopped or 0) * SECOND > second.time
     return bool(is_alive or second.process == first.process or task.finished > 1)

@@ -389,9 +389,10 @@ def test_a_redelivery_names_the_other_worker_whose_timeout_caused_it(other, is_n
     assert finding.evidence[0].code == ("still_running" if is_named else "early_redelivery")
 
 
-def test_a_child_that_is_killed_after_publishing_its_retry_suggests_no_shorter_timeout():
+@pytest.mark.parametrize("countdown", [0, 30])
+def test_a_child_that_is_killed_after_publishing_its_retry_suggests_no_shorter_timeout(countdown):
     killed_run = [received(), started(), ("published", 3, CHILD, "q")]
-    retry = [received(4), started(5, OTHER, "attempt 2"), finished(6, OTHER)]
+    retry = [received(4), started(5 + countdown, OTHER, "attempt 2"), finished(6 + countdown, OTHER)]
     redelivery = [received(7), started(8, OTHER, "attempt 1 redelivered"), finished(9, OTHER)]
     assert only([*killed_run, *retry, *redelivery], [worker()]).diagnosis is Diagnosis.NOT_IDEMPOTENT
 
