@@ -21,7 +21,7 @@ SPOKEN := $(firstword $(filter es en,$(foreach each,$(ASKED),$(firstword $(subst
 say = $(if $(filter en,$(SPOKEN)),$(2),$(1))
 
 .DEFAULT_GOAL := help
-.PHONY: help docs tables run test test-extended test-unit coverage mutants lint bench assets tour catalogues faults lock sbom clean
+.PHONY: help docs tables run test tests test-extended test-unit coverage mutants lint bench assets tour catalogues faults lock sbom clean
 
 help: ## Muestra esta lista | Shows this list
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1|/' | while IFS='|' read -r name es en; do \
@@ -35,6 +35,8 @@ test test-extended test-unit coverage faults docs: export PYTHONDONTWRITEBYTECOD
 
 test: venv/.requirements-dev ## Ejecuta las pruebas rápidas (AREA=proof, solo un tema; ALL=1, también las de test-extended)| Runs the quick tests (AREA=proof: one subject; ALL=1: also those of test-extended)
 	@exec $(PYTEST) -m "not slow$(if $(filter-out 0,$(ALL)),, and $(QUICK))"
+
+tests: test # otherwise make finds the folder, and reports success
 
 test-extended: venv/.requirements-dev ## Ejecuta las demás pruebas de CI, con otros brokers, bases de datos y aplicaciones| Runs the rest of CI's tests, with other brokers, databases and applications
 	@exec $(PYTEST) -m "not slow and not $(QUICK)"
