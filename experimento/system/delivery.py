@@ -15,8 +15,9 @@ from comun.http.client import HttpError
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.ids import requested_at
-from comun.messages import Role, Status
+from comun.messages import QUEUES, Role, Status
 from comun.store.outbox import Outbox
+from comun.store.role_errors import ErrorKind
 from experimento.interrupt import Interrupt
 from experimento.output.progress import ProgressBar
 from experimento.runs.run_folder import FINDINGS
@@ -33,7 +34,7 @@ _MAX_CHECKS = 100_000  # each takes a request, and by default the monitor keeps 
 
 
 class WorkerWatch:
-    """Names missing workers during a wait, and ends the wait when none can still answer in time."""
+    """Names missing and failing workers during a wait, and ends the wait when none can still answer in time."""
 
     def __init__(self, read_state: Callable[[], MonitorState | None], deadline: float) -> None:
         self.deadline = deadline  # seconds within which a check must end
@@ -42,6 +43,7 @@ class WorkerWatch:
         self._started = time.monotonic()
         self._next_poll = self._started + _WATCH_PERIOD
         self._abandoned: list[QueueConsumers] = []
+        self._failing_roles: set[str] = set()
 
     def poll(self, bar: ProgressBar) -> None:
         """Print the missing workers whenever they change: the user may still start them in time."""
@@ -55,6 +57,11 @@ class WorkerWatch:
         if abandoned and abandoned != self._abandoned:
             bar.print(Text("\n".join(describe_problems(abandoned))))
         self._abandoned = abandoned
+        errors = [error for error in state.errors if error.role in QUEUES and error.kind is not ErrorKind.WRONG_ANSWER]
+        for error in errors:
+            if error.role not in self._failing_roles:
+                bar.print(Text(error.describe()))
+        self._failing_roles = {error.role for error in errors}
         self._next_poll = time.monotonic() + _WATCH_PERIOD
 
     @property
@@ -63,8 +70,8 @@ class WorkerWatch:
 
     @property
     def is_too_late(self) -> bool:
-        """Whether the broker or a worker is still missing after the deadline of the last check."""
-        is_incomplete = bool(self._abandoned) or not self._has_broker
+        """Whether the broker or a worker is still missing, or failing, after the deadline of the last check."""
+        is_incomplete = bool(self._abandoned or self._failing_roles) or not self._has_broker
         return is_incomplete and time.monotonic() > self._started + self.deadline
 
 

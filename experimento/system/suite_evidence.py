@@ -69,7 +69,7 @@ class SuiteEvidence:
         and LedgerUnreadable or StoreUnavailable if they fail.
         """
         end = time.monotonic() + longest
-        watch = WorkerWatch(self._read_unsupervised_state, self.settings.check_deadline)
+        watch = WorkerWatch(self._read_worker_state, self.settings.check_deadline)
 
         def ask_monitor(why: str) -> dict[str, Any]:
             time_left = end - time.monotonic()
@@ -173,8 +173,13 @@ class SuiteEvidence:
             "receptor_availability": self._fetch_receptor_setting(),
         }
 
-    def _read_unsupervised_state(self) -> MonitorState | None:
-        return None if self._is_supervised(running.find(self.settings)) else self.api.read_state()
+    def _read_worker_state(self) -> MonitorState | None:
+        suite = running.find(self.settings)
+        if self._is_supervised(suite):  # a missing process comes back by itself
+            return MonitorState(
+                has_broker=True, consumers=[], deadline=None, errors=external_workers.read_errors(suite)
+            )
+        return self.api.read_state()
 
     def _is_supervised(self, suite: Running) -> bool:
         """Return whether one `up` runs the monitor that got the load and all of its workers."""

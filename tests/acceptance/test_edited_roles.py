@@ -1,4 +1,4 @@
-"""A student edits a role and makes a mistake. The test, its report, `status` and the panel name it, until it is fixed."""
+"""A student edits a role and makes a mistake. The test, its report, `status` and the panel name it."""
 
 import html
 import re
@@ -6,6 +6,7 @@ import subprocess
 import sys
 from contextlib import suppress
 
+import psutil
 import pytest
 import requests
 
@@ -13,7 +14,7 @@ from experimento.exits import Exit
 from tests.acceptance.conftest import copy_project, launching
 from tests.acceptance.test_forgotten_terminal import Classroom
 from tests.support.terminals import IN_FOLDERS
-from tests.support.waiting import wait_until
+from tests.support.waiting import running_for, wait_until
 
 ROLES = {  # its title, its file, and the line before which the mistake goes
     "api": ("La API del monitor", "monitor/web.py", "        wait = _parse_wait("),
@@ -61,20 +62,26 @@ class Project:
         self.folder = folder
         self.suite = suite
 
-    def run(self, *words):
+    def run(self, *words, **variables):
         argv = [sys.executable, *words]
-        done = subprocess.run(argv, cwd=self.folder, env=self.suite.env, capture_output=True, text=True, check=False)
+        done = subprocess.run(
+            argv, cwd=self.folder, env=self.suite.env | variables, capture_output=True, text=True, check=False
+        )
         return done.returncode, done.stdout + done.stderr
 
-    def run_test(self, *options):
-        return self.run("test_monitor.py", "--threads", "10", "--pause", "0", "--out", "runs", *options)
+    def run_test(self, *options, **variables):
+        return self.run("test_monitor.py", "--threads", "10", "--pause", "0", "--out", "runs", *options, **variables)
 
     def read_status(self):
         return self.run("-m", "experimento", "status")[1]
 
     def restart(self, role):
         if isinstance(self.suite, Classroom):
+            children = psutil.Process(self.suite.get_pid(role)).children()
             self.suite.kill(role)
+            for child in children:
+                with suppress(psutil.NoSuchProcess):
+                    child.kill()
             self.open_terminal(role)
         else:
             self.run("-m", "experimento", "restart", role)
@@ -85,7 +92,7 @@ class Project:
         words = ["celery", "-A", f"{package}.app.celery", "worker", "-l", "info", "-c", "2", "-Q", role]
         if role == "api":
             words = ["flask", "--app", "monitor.app", "run", f"--port={self.suite.port}"]
-        self.suite.spawn(role, "sh", "-c", 'cd "$0" && exec "$@"', str(self.folder), sys.executable, "-m", *words)
+        self.suite.type(role, *words, folder=self.folder)
         wait_until(lambda: re.search(r"Running on| ready\.", self.suite.output(role)), 90)
 
 
@@ -101,6 +108,7 @@ def up(tmp_path_factory):
 def terminals(tmp_path_factory):
     directory = tmp_path_factory.mktemp("terminals")
     project = Project(copy_project(directory / "project"), Classroom(directory))
+    project.suite.simulate("")  # start new interpreters, which load the copy
     try:
         project.suite.open("broker")
         for role in ("api", *IN_FOLDERS):
@@ -108,6 +116,9 @@ def terminals(tmp_path_factory):
         yield project
     finally:
         project.suite.end()
+        for child in running_for(directory / "var"):
+            with suppress(psutil.NoSuchProcess):
+                child.kill()
 
 
 @pytest.mark.parametrize(("way", "role", "mistake"), [*SAMPLE, *OTHERS])
@@ -124,7 +135,7 @@ def test_a_mistake_is_named_everywhere_until_it_is_fixed(request, way, role, mis
         with suppress(requests.Timeout):
             requests.get(f"{project.suite.url}/status", timeout=2)
         wait_until(lambda: error in project.read_status(), 60, step=1)
-        code, output = project.run_test("--requests", "2", "--settle", "3s", "--timeout", "5s")
+        code, output = project.run_test("--requests", "2", "--timeout", "5s", CHECK_DEADLINE="1")
         surfaces = [
             output,
             html.unescape((project.folder / "runs/latest/report.html").read_text()),
