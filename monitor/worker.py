@@ -36,7 +36,7 @@ bus.when_ready(watcher.start)
 bus.when_ready(Scheduler(settings.monitor_interval, intake.accept, watcher.lease).start)
 bus.when_ready(TargetScheduler(targets, intake.accept_for, watcher.lease, bus.store).start)
 for name, deliver in channels.items():
-    bus.when_ready(notify.Notifier(name, deliver, journal, watcher.lease).start)
+    bus.when_ready(notify.Notifier(name, deliver, journal, watcher.lease, watcher.has_checked_channels).start)
 if (channels or settings.alert_ping_url) and not notify.is_supervised(settings):
     from comun.alerts.watchdog import make_worker_watchdog
 

@@ -1,5 +1,6 @@
 """The configured alert channels: a webhook, a command, and one for each Apprise URL."""
 
+import hashlib
 import json
 import logging
 import shlex
@@ -20,8 +21,9 @@ from comun.shell import running_command
 
 log = logging.getLogger(__name__)
 TIMEOUT = 10.0  # seconds for one attempt
-ATTEMPTS = 10
-FIRST_PAUSE = 1.0  # seconds before the first retry; doubles each time, for 8.5 minutes in all
+ATTEMPTS = 22  # 8.5 minutes in all
+FIRST_PAUSE = 1.0  # seconds before the first retry; doubles each time
+LONGEST_PAUSE = 30.0  # seconds; a mended channel should not stay silent for longer
 LONGEST_RETRY_AFTER = 3_600.0  # seconds
 RATE_LIMIT_PAUSE = 30.0  # seconds
 FAILURES = (OSError, ValueError, subprocess.SubprocessError)  # the errors of a failed delivery
@@ -52,6 +54,12 @@ def channels(settings: Settings) -> dict[str, Deliver]:
     return configured
 
 
+def hash_destination(settings: Settings, channel: str) -> str:
+    """Identify where a channel delivers, without its secret. The name of an Apprise channel already does."""
+    destination = {"webhook": settings.alert_webhook, "command": settings.alert_command}.get(channel, channel)
+    return hashlib.sha256(destination.encode(errors="replace")).hexdigest()[:8]
+
+
 def deliver_with_retries(
     name: str,
     deliver: Callable[[Any], None],
@@ -71,7 +79,8 @@ def deliver_with_retries(
             deliver(alert)
         except FAILURES as exc:
             report(f"alert channel={name} attempt={attempt} failed={describe(exc)}")
-            pause = max(first_pause * 2 ** (attempt - 1), read_retry_after(exc, time.time()))
+            backoff = min(first_pause * 2 ** (attempt - 1), LONGEST_PAUSE)
+            pause = max(backoff, read_retry_after(exc, time.time()))
         else:
             return True
         if attempt < attempts:

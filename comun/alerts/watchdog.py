@@ -24,10 +24,10 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from comun import files, store
-from comun.alerts import channels
+from comun.alerts import channels, health
 from comun.alerts.refusal import RefusalJudge
 from comun.alerts.stoppage import Facts, Stoppage, StoppageJudge, build_alert
-from comun.alerts.wording import STOPPAGES
+from comun.alerts.wording import FAILED_START, STOPPAGES
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
 from comun.i18n.language import _
@@ -38,6 +38,7 @@ from comun.store.retry import Loop
 TICK = 1.0  # seconds between polls
 LEASE = 5  # seconds after which another watchdog takes over
 TOUCH = 5.0  # seconds between updates of the state file's time
+INFORMED_SUFFIX = ".informed"  # of the file beside the state file
 log = logging.getLogger(__name__)
 
 
@@ -66,7 +67,11 @@ class Watchdog:
         self._saved: Stoppage | None = None  # in the state file, until every channel has had its recovery
         self._name = f"{socket.gethostname()}:{state_file}" if state_file and is_supervisor else uuid.uuid4().hex
         self._say: Callable[[str], object] = partial(log.warning, "%s")
-        self._outlets = [_Outlet(name, deliver) for name, deliver in deliveries.items()]
+        self._outlets = [
+            _Outlet(name, partial(health.deliver_and_record, self._client, name, deliver))
+            for name, deliver in deliveries.items()
+        ]
+        self._informed: list[str] | None = None  # the channels that have every alert, as last saved
         self._judge = StoppageJudge(settings.alert_stopped_after, settings.alert_reminder, time.monotonic())
         self._refusals = refusals or RefusalJudge()
         self._holds_lease = self._is_sender = self._is_refusal_sender = True
@@ -80,6 +85,7 @@ class Watchdog:
         """Start polling. `say` shows a message to the user; by default it is logged."""
         self._say = say or self._say
         self._restore()
+        self._inform_new_channels()
         self._loop.start()
 
     def stop(self) -> None:
@@ -147,6 +153,7 @@ class Watchdog:
 
     def _forget_delivered(self) -> None:
         """Forget an interruption once its recovery is out. Until then, the next start would send it again."""
+        self._save_informed()
         if not all(outlet.is_idle for outlet in self._outlets):
             return
         if self._outlets and self._is_refusal_sender:
@@ -176,6 +183,30 @@ class Watchdog:
         if self._is_supervisor or self._judge.stoppage:
             self._save()
 
+    def _save_informed(self) -> None:
+        """Record which channels have had every alert, for the next start."""
+        informed = [
+            channels.hash_destination(self._settings, outlet.name) for outlet in self._outlets if outlet.is_idle
+        ]
+        has_open_alert = self._judge.stoppage or self._refusals.alerted
+        if self._state_file and has_open_alert and informed != self._informed:
+            with suppress(OSError):
+                files.replace(self._state_file.with_suffix(INFORMED_SUFFIX), json.dumps(informed))
+                self._informed = informed
+
+    def _inform_new_channels(self) -> None:
+        """Send the open alerts of the last run to each channel that did not get them. Without a list, all did."""
+        if self._state_file is None:
+            return
+        open_alerts = filter(None, (self._judge.stoppage, self._refusals.alerted))
+        alerts = [build_alert(stoppage) for stoppage in open_alerts if stoppage.code != FAILED_START]
+        with suppress(OSError, *entries.DECODE_ERRORS):
+            informed = json.loads(files.read_text(self._state_file.with_suffix(INFORMED_SUFFIX)))
+            for outlet in self._outlets:
+                if not outlet.was_used and channels.hash_destination(self._settings, outlet.name) not in informed:
+                    for alert in alerts:
+                        outlet.put(alert, self._say)
+
     def _ping(self) -> None:
         failure = ping(self._settings.alert_ping_url)
         if failure and failure != self._ping_failure:
@@ -197,7 +228,8 @@ class _Outlet:
     """Delivers one channel's alerts in order, from memory."""
 
     def __init__(self, name: str, deliver: channels.Deliver) -> None:
-        self._name = name
+        self.name = name
+        self.was_used = False
         self._deliver = deliver
         self._alerts: deque[tuple[Mapping[str, Any], Callable[[str], object]]] = deque()
         self._loop = Loop(f"watchdog-{name}", self._drain, lambda: None)
@@ -207,6 +239,7 @@ class _Outlet:
         return not self._alerts
 
     def put(self, alert: Mapping[str, Any], report: Callable[[str], object]) -> None:
+        self.was_used = True
         self._alerts.append((alert, report))
         self._loop.wake()
 
@@ -214,7 +247,12 @@ class _Outlet:
         while self._alerts:
             alert, report = self._alerts[0]
             try:
-                channels.deliver_with_retries(self._name, self._deliver, alert, report=report)
+                is_delivered = channels.deliver_with_retries(self.name, self._deliver, alert, report=report)
+                while not is_delivered and len(self._alerts) == 1:  # the latest alert is never given up
+                    time.sleep(channels.LONGEST_PAUSE)
+                    with suppress(*channels.FAILURES):
+                        self._deliver(alert)
+                        is_delivered = True
             finally:
                 self._alerts.popleft()
 

@@ -20,10 +20,17 @@ STOPPAGES = {  # the causes of an alert about the monitoring itself, by code
     "start": N_("la suite no pudo arrancar"),
     "some_targets": N_("algunos destinos no se pueden consultar"),
     "targets_file": N_("el archivo de destinos tiene un error"),
+    "channel": N_("un canal de alertas no entrega"),
 }
+FAILING_CHANNEL = "channel"
 FAILED_START = "start"
 INVALID_FILE = "targets_file"
 PARTIAL = "some_targets"
+_TITLES = {  # of the alert and of its recovery, for the causes that do not stop all monitoring
+    FAILING_CHANNEL: (N_("Falla un canal de alertas"), N_("El canal de alertas ya no falla")),
+    INVALID_FILE: (N_("Archivo de destinos inválido"), N_("Archivo de destinos corregido")),
+    PARTIAL: (N_("Vigilancia incompleta"), N_("Vigilancia reanudada")),
+}
 
 
 def describe_alert(alert: Mapping[str, Any]) -> tuple[str, str]:
@@ -55,11 +62,9 @@ def build_title(alert: Mapping[str, Any]) -> str:
         return _("Alerta de prueba")
     name = alert.get("target", DEFAULT)
     is_up = alert["status"] == "available"
-    if _is_about_invalid_file(alert):
-        return _("Archivo de destinos corregido") if is_up else _("Archivo de destinos inválido")
     if name is None:
-        stopped = _("Vigilancia incompleta") if alert["cause"]["code"] == PARTIAL else _("Vigilancia detenida")
-        return _("Vigilancia reanudada") if is_up else stopped
+        opening, closing = _TITLES.get(alert["cause"]["code"], (N_("Vigilancia detenida"), N_("Vigilancia reanudada")))
+        return _(closing if is_up else opening)
     name = _("Receptor call center") if name == DEFAULT else name
     if is_up:
         return _("Recuperado: {name}", name=name)

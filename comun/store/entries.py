@@ -53,6 +53,8 @@ KINDS = {
     store.TARGET_ANSWERS: "list",
     store.TARGET_TOTALS: "hash",
     store.INCIDENTS: "list",
+    store.CHANNELS: "string",
+    store.CHANNEL_FAILURES: "hash",
     **{f"{store.RECENT}:{status:d}": "list" for status in Status},
     **{f"{store.ALERTS}:{channel}": "list" for channel in ("webhook", "command")},
     **dict.fromkeys(QUEUES, "list"),

@@ -80,6 +80,12 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Hay consultas aceptadas hace más de un minuto que no terminan"
+      - alert: SuiteAlertChannelFailing
+        expr: max by (channel) (suite_alert_channel_failing_since_timestamp_seconds)
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "El canal de alertas «{{ $labels.channel }}» no entrega nada"
       - alert: SuiteDeadLetters
         expr: delta(suite_dead_letters[15m]) > 0
         labels: {severity: ticket}

@@ -211,3 +211,19 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: "Destinos cuyas consultas ya no reciben respuesta: 2"
+
+  - name: a failing alert channel pages until it delivers
+    interval: 1m
+    input_series:
+      - series: 'suite_alert_channel_failing_since_timestamp_seconds{channel="webhook",error="HTTP 404"}'
+        values: "1x3 stale"
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: SuiteAlertChannelFailing
+        exp_alerts:
+          - exp_labels: {severity: page, channel: webhook}
+            exp_annotations:
+              summary: "El canal de alertas «webhook» no entrega nada"
+      - eval_time: 5m
+        alertname: SuiteAlertChannelFailing
+        exp_alerts: []

@@ -1,8 +1,10 @@
 """`python -m experimento status`: list the processes of the running suite."""
 
 import time
+from contextlib import suppress
 
 from comun import store
+from comun.alerts.health import read_failures
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import N_, _
@@ -42,6 +44,9 @@ def command() -> Exit:
     echo(storage.describe_size(settings.var_dir, storage.measure_directory(settings.var_dir)))
     for problem in api_problems or external_workers.list_problems(suite):
         echo(problem)
+    with suppress(StoreUnavailable):
+        for failure in read_failures(store.connect(suite.store)).values():
+            echo(failure.describe())
     has_given_up = any(process.state == "given up" for process in processes.values())
     return Exit.UNAVAILABLE if has_given_up else Exit.MET
 

@@ -3,7 +3,7 @@
 import http.client
 import socket
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, cast
 from urllib.parse import urlsplit
@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 import redis
 
 from comun import store
+from comun.alerts.health import ChannelFailure, read_failures
 from comun.errors import StoreUnavailable
 from comun.messages import Role, Status
 from comun.messaging import queues
@@ -33,6 +34,7 @@ class WorkSnapshot(NamedTuple):
     heard: bool = True  # False while the store rejects writes, which blocks heartbeats
     dead_letter: NewestLetter | None = None
     errors: Sequence[role_errors.RoleError] = ()
+    failing_channels: Mapping[str, ChannelFailure] = {}
 
 
 class ProcessExit(NamedTuple):
@@ -121,6 +123,7 @@ class Probes:
                 heard=self._accepts_writes(),
                 dead_letter=self._read_newest_dead_letter(),
                 errors=role_errors.read_errors(self._store),
+                failing_channels=read_failures(self._store),
             )
         return None
 

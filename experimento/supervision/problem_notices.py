@@ -1,7 +1,8 @@
-"""Notices about errors in the roles' code, for the console of `up`."""
+"""Notices about errors in the roles' code and about failing alert channels, for the console of `up`."""
 
 from collections.abc import Collection, Iterator
 
+from comun.i18n.language import _
 from comun.store.role_errors import ErrorKind, describe_errors
 from experimento.supervision.probes import WorkSnapshot
 
@@ -14,9 +15,17 @@ class ProblemNotices:
         self._started = started
         self._supervised = supervised
         self._errors: set[tuple[str, ErrorKind]] = set()
+        self._channels: set[str] = set()
 
     def poll(self, work: WorkSnapshot) -> Iterator[str]:
         errors = {(error.role, error.kind): error for error in work.errors if error.at >= self._started}
         if new_errors := [error for key, error in errors.items() if key not in self._errors]:
             yield "\n".join(describe_errors(new_errors, self._supervised))
         self._errors = set(errors)
+
+        # A restart may have mended a channel, so wait for an attempt of this run.
+        failures = {name: failure for name, failure in work.failing_channels.items() if failure.at >= self._started}
+        yield from (failure.describe() for name, failure in failures.items() if name not in self._channels)
+        for name in sorted(self._channels - failures.keys()):
+            yield _("El canal de alertas «{channel}» vuelve a entregar.", channel=name)
+        self._channels = set(failures)

@@ -54,6 +54,7 @@ class StoreCollector(Collector):
         yield from _collect_counters(totals)
         yield from _collect_histograms(totals)
         yield from _collect_gauges(snapshot, now)
+        yield _collect_failing_channels(snapshot)
         yield from _collect_budgets(budget.build_budget(plan, snapshot.chunks, snapshot.watched_since, self._target))
 
 
@@ -153,6 +154,14 @@ def _collect_gauges(snapshot: Snapshot, now: float) -> Iterator[Metric]:
     if snapshot.receptor.status is not None:
         up = snapshot.receptor.status is Status.AVAILABLE
         yield GaugeMetricFamily("suite_receptor_available", "Whether the receptor is considered available.", up)
+
+
+def _collect_failing_channels(snapshot: Snapshot) -> Metric:
+    name = "suite_alert_channel_failing_since_timestamp_seconds"
+    family = GaugeMetricFamily(name, "When a failing alert channel began to fail.", labels=["channel", "error"])
+    for failure in snapshot.failing_channels.values():
+        family.add_metric([failure.channel, failure.errors["en"]], failure.since)
+    return family
 
 
 def _collect_budgets(report: Mapping[str, Any]) -> Iterator[Metric]:

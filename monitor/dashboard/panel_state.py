@@ -114,6 +114,7 @@ def build_state(
     verdict_window = choose_verdict_window(samples, target)
     consumers = list_consumers(facts.workers, now, supervised)
     problems = describe_problems(consumers, facts.errors, supervised)
+    problems += [failure.describe() for failure in facts.failing_channels.values()]
     return {
         "now": now,
         "version": VERSION,

@@ -10,6 +10,7 @@ import redis
 from redis.client import Pipeline
 
 from comun import store
+from comun.alerts.health import ChannelFailure, decode_failures
 from comun.ids import parse_id, requested_at
 from comun.messages import QUEUES, Check
 from comun.messaging.queues import Queues
@@ -53,6 +54,7 @@ class Snapshot(NamedTuple):
     chunks: Mapping[Chunk, Sequence[int]]
     unreadable: dict[str, int]  # key → number of invalid entries skipped
     errors: Sequence[RoleError] = ()
+    failing_channels: Mapping[str, ChannelFailure] = {}
 
 
 class _Field(NamedTuple):
@@ -74,6 +76,7 @@ def _list_fields(minute: int, chunks: Sequence[Chunk]) -> dict[str, _Field]:
         "errors": _Field(
             list(role_errors.KEYS.values()), Pipeline.get, lambda *reply: role_errors.decode_errors(reply)
         ),
+        "failing_channels": _Field([store.CHANNEL_FAILURES], Pipeline.hgetall, decode_failures),
         "totals": _Field([store.TOTALS], Pipeline.hgetall, decode_totals),
         "events": _Field([store.EVENTS], _queue_newest, decode_events),
         "recent": _Field([store.RECENT], _queue_newest, decode_recent),

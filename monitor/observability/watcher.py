@@ -60,6 +60,9 @@ class Watcher:
         """Start a background thread that polls every `tick` seconds."""
         return start_periodic(tick, self._poll_if_leader, name="watcher")
 
+    def has_checked_channels(self) -> bool:
+        return self._targets.has_checked_channels
+
     def _poll_if_leader(self) -> None:
         now = time.time()
         try:

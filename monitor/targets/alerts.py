@@ -28,7 +28,7 @@ Receptor = TargetState  # the call center's state
 class Alert(TypedDict):
     """The JSON payload of a notification. Times are epoch seconds. Earlier releases queued only the first four keys."""
 
-    kind: Literal["flip", "reminder", "removed"]
+    kind: Literal["flip", "reminder", "removed", "monitoring"]
     status: str
     since: float
     text: str

@@ -21,6 +21,7 @@ from monitor.counters.call_center import CounterStore
 from monitor.counters.named import RETENTION, TargetCounters
 from monitor.targets import alerts, journal
 from monitor.targets.alerts import Alert
+from monitor.targets.channel_keeper import ChannelKeeper
 from monitor.targets.events import Event
 from monitor.targets.reporter import Reporter
 from monitor.targets.roster import WatchedTarget, build_roster
@@ -55,6 +56,8 @@ class TargetWatcher:
         self._settings = settings
         self._call_center = figures
         self._channels = tuple(channels)
+        self._channel_keeper = ChannelKeeper(settings, client, self._channels)
+        self.has_checked_channels = False
         self._client = client
         self._source = targets
         self._targets = targets.current()
@@ -75,7 +78,7 @@ class TargetWatcher:
         """
         self._adopt_edit(clock())
         self._note_poll(clock())
-        states = self._store.states()
+        states = self._update_channels(self._store.states(), clock())
         answers, waiting = self._store.answers()
         updates = {
             DEFAULT_KEY: self._follow_default(states.of(DEFAULT_KEY), clock(), had_time=had_time),
@@ -106,6 +109,14 @@ class TargetWatcher:
         if not 0 <= now - self._cleaned_at < CLEANUP:
             self._forget_removed(now)
             self._cleaned_at = now
+
+    def _update_channels(self, states: States, now: float) -> States:
+        """Queue what a new channel has missed, before this poll can close an incident. Return the current states."""
+        if commands := self._channel_keeper.plan_update(states, self._watched, now):
+            self._store.commit(states.revision, {}, besides=commands)
+            states = self._store.states()
+        self.has_checked_channels = True
+        return states
 
     def _index_roster(self) -> dict[str, WatchedTarget]:
         return {target.key: target for target in build_roster(self._settings, self._targets).values()}

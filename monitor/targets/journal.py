@@ -7,6 +7,7 @@ from typing import cast
 import redis
 
 from comun import store
+from comun.config.targets import DEFAULT
 from comun.messages import Status
 from comun.store import Command, entries
 from monitor.counters.commands import push_items
@@ -74,6 +75,31 @@ class Journal:
         with store.translate_errors():
             self._client.lrem(_make_alerts_key(channel), -1, json.dumps(alert))
 
+    def settle_alert(self, channel: str, alert: Alert, *, is_delivered: bool) -> None:
+        """Remove an alert from a channel's queue, and defer it unless it was delivered. Raises StoreUnavailable.
+
+        It replaces its target's deferred alert: "down" must not arrive after "recovered".
+        """
+        text = json.dumps(alert)
+        key = store.DEFERRED_ALERTS + channel
+        subject = str(alert.get("target", DEFAULT) or alert.get("first_failure"))  # one about a channel has no target
+        deferral = ("HDEL", key, subject) if is_delivered else ("HSET", key, subject, text)
+        commands = [("LREM", _make_alerts_key(channel), -1, text), deferral]
+        with store.translate_errors():
+            self._client.eval(f"{store.RUN} run(ARGV[1])", 0, json.dumps(commands))
+
+    def list_deferred(self, channel: str) -> list[Alert]:
+        """Return a channel's deferred alerts, oldest first. Raises StoreUnavailable."""
+        stored = entries.fetch_reply(self._client, "HGETALL", store.DEFERRED_ALERTS + channel) or {}
+        deferred = entries.decode_entries(store.DEFERRED_ALERTS, stored.values(), _decode_alert)
+        return sorted(deferred, key=lambda alert: alert["since"])
+
+    def list_undelivered(self, channel: str) -> list[Alert]:
+        """Return a channel's queued and deferred alerts. Raises StoreUnavailable."""
+        key = _make_alerts_key(channel)
+        queued = entries.fetch_reply(self._client, "LRANGE", key, 0, -1) or ()
+        return entries.decode_entries(key, queued, _decode_alert) + self.list_deferred(channel)
+
 
 def build_commands(events: Sequence[Event], alerts: Sequence[Alert], channels: Iterable[str]) -> list[Command]:
     """Return the Redis commands that add events, and queue alerts for each channel."""
@@ -115,7 +141,7 @@ def _decode_alert(text: str) -> Alert:
     if (
         json.dumps(alert) != text
         or not isinstance(alert["text"], str)
-        or alert["kind"] not in ("flip", "reminder", "removed")
+        or alert["kind"] not in ("flip", "reminder", "removed", "monitoring")
     ):
         raise ValueError("not an alert of ours")  # `drop_alert` finds an alert only by its exact JSON
     return cast(Alert, alert)

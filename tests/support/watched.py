@@ -11,7 +11,7 @@ from typing import Any
 
 
 class World(ThreadingHTTPServer):
-    """`GET /NAME` answers 200, or 500 while NAME is in `broken`. `POST /alerts` is the webhook."""
+    """`GET /NAME` answers 200, or 500 while NAME is in `broken`. `POST /alerts` is the webhook; broken, 404."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
@@ -42,6 +42,9 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         alert = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        if "alerts" in self.server.broken:
+            self._answer(404)
+            return
         if alert not in self.server.alerts:  # a worker that is killed during a delivery repeats it exactly
             self.server.alerts.append(alert)
         self._answer(200)

@@ -42,6 +42,7 @@ def test_a_crash_of_the_whole_suite_is_alerted_at_the_next_start_and_a_graceful_
     first, second = make_watchdog(broker_url, alerts, file), make_watchdog(broker_url, alerts, file)
     first.start()
     wait_until(lambda: alerts, 10)
+    wait_until(lambda: (informed := file.with_suffix(".informed")).exists() and informed.read_text() != "[]", 10)
     first.stop()  # with the alert still open
     second.start()
     try:
@@ -82,6 +83,21 @@ def test_a_recovery_that_a_restart_interrupts_is_sent_by_the_next_worker(broker_
         first.stop()
         second.stop()
     assert [(alert["status"], alert["first_failure"]) for alert in alerts] == [("available", 1_790_000_000.25)]
+
+
+def test_a_channel_that_is_added_during_an_interruption_hears_of_it_before_its_end(broker_url, tmp_path):
+    alerts, file = [], tmp_path / "watchdog.json"
+    file.write_text('["broker", "", 1790000000.25, 1790000060.0]')
+    without_channel = Watchdog(Settings(broker_url=broker_url), {}, bool, file)
+    without_channel.start()
+    without_channel.stop()
+    with_channel = make_watchdog(broker_url, alerts, file)
+    with_channel.start()
+    try:
+        keep_reporting(store.connect(broker_url), alerts, 2)
+    finally:
+        with_channel.stop()
+    assert [alert["status"] for alert in alerts] == ["unavailable", "available"]
 
 
 def test_a_failed_ping_is_described_without_its_url(monkeypatch):

@@ -8,6 +8,7 @@ from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
+from comun.alerts.health import ChannelFailure
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
 from comun.incidents import Incident
@@ -32,8 +33,8 @@ def page(**values: object) -> str:
     return generate_latest(build_registry(read, 0.99)).decode()
 
 
-def samples() -> list[Sample]:
-    return [sample for family in text_string_to_metric_families(page()) for sample in family.samples]
+def samples(**values: object) -> list[Sample]:
+    return [sample for family in text_string_to_metric_families(page(**values)) for sample in family.samples]
 
 
 def target_samples() -> list[Sample]:
@@ -46,7 +47,8 @@ def target_samples() -> list[Sample]:
 
 
 def names() -> set[str]:
-    return {sample.name for sample in (*samples(), *target_samples())}
+    failing = {"webhook": ChannelFailure("webhook", {"en": "HTTP 404"}, 1.0, 1)}
+    return {sample.name for sample in (*samples(failing_channels=failing), *target_samples())}
 
 
 def test_a_histogram_adds_up_and_ends_at_infinity():
