@@ -34,6 +34,7 @@ from experimento.discovery.redirects import read_redirect
 from experimento.discovery.repetition import advise_choosing_fields, list_likely_fields, warn_of_fixed_addresses
 from experimento.discovery.toml_text import format_value
 from experimento.exits import Exit
+from experimento.faults.confirmation import Confirmation
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.tasks import SECOND, Stage, Task, find_request
 from experimento.journal.trace import Trace
@@ -150,11 +151,19 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
             yield from _check_process(system, process)
         except SuiteError as exc:
             yield False, f"[[process]] {exc}"
+    yield from _check_confirmations(system)
     if system.tables.monitor is not None and not system.is_suite:
         from experimento.faults import detection, target  # noqa: PLC0415 only a file with [monitor] needs them
 
         passed, message = detection.check_monitor(target.FaultScope(settings, system.file, system))
         yield passed, f"[monitor] {message}"
+
+
+def _check_confirmations(system: System) -> Iterator[CheckResult]:
+    for table in system.tables.fault:
+        if table.confirm_key:
+            failure = Confirmation(table, system.folder).find_failure()
+            yield not failure, f"[[fault]] {table.name}, {table.confirm_key}: " + (failure or _("funciona"))
 
 
 def _check_unconfirmed_response(system: System, response: Answer) -> Iterator[CheckResult]:
@@ -314,7 +323,7 @@ def _follow_in_application(
     evidence = ApplicationEvidence(system, settings)
     tables = system.tables
     if tables.app is None and not tables.witness:
-        yield False, _("ni [app] ni [[witness]]: solo se conocerá la respuesta de cada petición")
+        yield None, _("ni [app] ni [[witness]]: solo se conocerá la respuesta de cada petición")
         return
     if why := describe_unreadable_journals(system):
         yield False, f"[app] {why}"

@@ -252,13 +252,18 @@ def _inject(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int,
     target = scope.target(fault)
     if _states and (pointer := _states[0].pointer) and pointer.exists():  # written before the load's first request
         target.load_began = pointer.stat().st_mtime_ns // 1_000
+    if confirmation := scope.find_confirmation(fault):
+        confirmation.require_working()
     _active.add(fault)
     fault_events.record_fault_event(
         "" if scope.system else target.broker_url, target.history, fault, EventKind.INJECTED
     )
     start = now()
     INJECTIONS[definition.action](target, **definition.arguments)
-    return start, now()
+    end = now()  # the confirmation takes time, which would make the monitor look faster
+    if confirmation:
+        confirmation.require_broken()
+    return start, end
 
 
 def _undo(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int, int]:
@@ -276,6 +281,8 @@ def _undo(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int, i
         fault_events.record_fault_event(
             "" if scope.system else get_running_suite(scope.settings).store, scope.history, fault, EventKind.UNDONE
         )
+        if confirmation := scope.find_confirmation(fault):
+            confirmation.require_repaired()
     return start, end
 
 

@@ -46,6 +46,11 @@ class Fault:
     excuse: str = ""  # why the default requirements exclude the fault and its recovery time
 
     @property
+    def is_unchecked(self) -> bool:
+        """Whether it is a user's command whose effect nothing confirms."""
+        return self.action == "command" and not self.arguments.get("confirm_key")
+
+    @property
     def component(self) -> str:
         """The name of the process or component that it breaks, which replaces `{component}` in `[monitor]`."""
         return str(self.arguments.get("component") or self.arguments.get("process") or self.name.partition("-")[0])
@@ -181,10 +186,11 @@ class _Catalogue(Mapping[str, Fault]):
 FAULTS: Mapping[str, Fault] = _Catalogue()
 
 
-def make_command_fault(name: str, component: str, lasts: float, recovers: float) -> Fault:
+def make_command_fault(name: str, component: str, lasts: float, recovers: float, confirm_key: str = "") -> Fault:
     """Return the fault of a `[[fault]]` table. Its commands stay in the file, because they may hold secrets."""
     title = _("las órdenes «inject» y «undo» del archivo")
-    return Fault(name, title, "command", {"name": name, "component": component or name}, lasts, recovers=recovers)
+    arguments = {"name": name, "component": component or name, "confirm_key": confirm_key}
+    return Fault(name, title, "command", arguments, lasts, recovers=recovers)
 
 
 def build_application_faults(processes: Collection[str], *, has_redis: bool) -> dict[str, Fault]:

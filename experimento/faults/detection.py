@@ -321,4 +321,5 @@ def create_observations(fault: Fault, repeat: RepeatPlan, monitor: Monitor, sour
         "healthy": 0,
         "blind": 0,
         "stopped": None,
+        "unchecked": fault.is_unchecked,
     }

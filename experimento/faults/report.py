@@ -230,14 +230,21 @@ def _list_checks(fault_run: FaultRun, *, explains_met: bool) -> list[Item]:
         title: Text = [Styled(item["text"], code=True), ": ", Styled(verdict.text, bold=True)]
         sentences = [_quote(format_sentences(text, list_quotations(summary))) for text in reasons if text]
         checks.append(Item(title, sentences, Tone(verdict)))
-    if _is_unconfirmed(fault_run):
-        warning = _(
-            "Aviso: nada confirma que «inject» rompiera algo, porque no falló ninguna petición y no se observó ningún "
-            "monitor. Compruébelo en su sistema, o exija también misses==0 para que lo confirme el [monitor]."
-        )
-        checks.append(Item(warning, tone=Tone.UNSURE))
+    opening = [Item(_doubt_injection(summary), tone=Tone.UNSURE)] if _is_unconfirmed(fault_run) else []
     doubts = [Item(_quote(text), tone=Tone.UNSURE) for text in _iter_doubts(fault_run, fault_run.result)]
-    return doubts + checks if tone is Tone.UNSURE else checks + doubts
+    return opening + (doubts + checks if tone is Tone.UNSURE else checks + doubts)
+
+
+def _doubt_injection(summary: Summary) -> str:
+    if "detection" in summary:
+        return _(
+            "Aviso: nada confirma que «inject» rompiera algo, porque no falló ninguna petición y el monitor no avisó "
+            "de ninguna inyección. Pruebe «inject» a mano, o añada confirm_url o confirm_command al [[fault]]."
+        )
+    return _(
+        "Aviso: nada confirma que «inject» rompiera algo, porque no falló ninguna petición y no se observó ningún "
+        "monitor. Compruébelo en su sistema, o añada confirm_url o confirm_command al [[fault]]."
+    )
 
 
 def _list_run_caveats(summary: Summary) -> list[str]:
@@ -247,7 +254,7 @@ def _list_run_caveats(summary: Summary) -> list[str]:
 def _is_unconfirmed(fault_run: FaultRun) -> bool:
     """Return whether a user's command was masked so well that it may have done nothing."""
     summary = _get_summary(fault_run)
-    if fault_run.fault.action != "command" or fault_run.exit is not Exit.MET or "service" not in summary:
+    if not fault_run.fault.is_unchecked or not _was_injected(fault_run) or "service" not in summary:
         return False
     was_detected = bool((detection := summary.get("detection")) and detection["failures"]["seen"])
     return not was_detected and summary["service"]["good"] == summary["service"]["total"]
@@ -417,7 +424,12 @@ def build_answer(fault_runs: Sequence[FaultRun], path: str = "", rerun: str = ""
         ]
     blocks: list[Block] = [Paragraph([scope]), OnPage([_describe_subject(fault_runs)]), Bullets(checks)]
     location = [_("Tabla: {path}", path=path)] if path else []
-    if rerun and code is Exit.INCONCLUSIVE:
+    deciding_runs = [fault_run for fault_run in fault_runs if fault_run.exit is code]
+    was_missed = [_is_unconfirmed(fault_run) and "detection" in _get_summary(fault_run) for fault_run in deciding_runs]
+    if code is Exit.NOT_MET and all(was_missed):
+        step = _("Siguiente paso: compruebe que «inject» rompe el componente, antes de corregir el monitor.")
+        blocks.append(Paragraph([*location, step]))
+    elif rerun and code is Exit.INCONCLUSIVE:
         step = _("Siguiente paso: repita la prueba con más peticiones.")
         if count_deciding_repetitions(fault_runs):
             step = _("Siguiente paso: repita el fallo más veces.")

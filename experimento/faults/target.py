@@ -23,6 +23,7 @@ from experimento.faults.busy_worker import (
     list_busy_faults,
 )
 from experimento.faults.catalogue import FAULTS, Fault, build_application_faults, make_command_fault
+from experimento.faults.confirmation import Confirmation
 from experimento.processes.find import find_instances, is_process_running, is_table_running, require_instance
 from experimento.processes.instance import Instance
 from experimento.processes.pids import find_pids
@@ -85,6 +86,13 @@ class FaultScope:
             raise SuiteError(describe_missing_fault(self.system, name))
         return fault
 
+    def find_confirmation(self, fault: str) -> Confirmation | None:
+        """Return what confirms a fault, if it is a `[[fault]]` table that has such a key."""
+        if self.system is None:
+            return None
+        tables = [table for table in self.system.tables.fault if table.name == fault and table.confirm_key]
+        return Confirmation(tables[0], self.system.folder) if tables else None
+
     def target(self, fault: str) -> "FaultTarget":
         """Return the target of a fault. Raises SuiteError."""
         if self.system is None:
@@ -101,7 +109,8 @@ def list_faults(system: System | None) -> dict[str, Fault]:
     process_names = [process.name for process in system.tables.process]
     faults = build_application_faults(process_names, has_redis=system.tables.app is not None and system.broker.is_redis)
     command_faults = [
-        make_command_fault(table.name, table.component, table.lasts, table.recovers) for table in system.tables.fault
+        make_command_fault(table.name, table.component, table.lasts, table.recovers, table.confirm_key)
+        for table in system.tables.fault
     ]
     faults = {name: fault for name, fault in faults.items() if name not in _list_signal_faults(system)}
     return faults | list_busy_faults(system) | {fault.name: fault for fault in command_faults}

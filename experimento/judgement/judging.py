@@ -111,10 +111,10 @@ def _judge_requests(
     if run.plan.get("abandoned"):
         items = [_downgrade_if_aborted(item) for item in items]
     if run.missing_records:
-        items = [_downgrade_unproven(item, _("faltan registros de peticiones")) for item in items]
+        items = [downgrade_unproven(item, _("faltan registros de peticiones")) for item in items]
     elif run.expects_reconciliation and not run.reconciled:
         items = [
-            item if item["subject"] == GET else _downgrade_unproven(item, explain_unreconciled(run)) for item in items
+            item if item["subject"] == GET else downgrade_unproven(item, explain_unreconciled(run)) for item in items
         ]
     return items
 
@@ -169,7 +169,7 @@ def _downgrade_if_aborted(item: Item) -> Item:
     return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
 
 
-def _downgrade_unproven(item: Item, why: str) -> Item:
+def downgrade_unproven(item: Item, why: str) -> Item:
     """Turn a MET into INCONCLUSIVE, because evidence that could refute it is missing."""
     if item["verdict"] != Verdict.MET:
         return item
@@ -265,7 +265,7 @@ def _judge_masked(run: Run, measures: Measures, requirement: Requirement, assump
     item["by_time"] = by_time
     item = _weigh_closed_load(item, run.plan, measures, measures.served, assumption, selection=requests.during)
     doubt = explain_masking_doubt(run, measures, requirement.value)
-    return _downgrade_unproven(item, doubt) if doubt else item
+    return downgrade_unproven(item, doubt) if doubt else item
 
 
 def _attach_time_claim(item: Item, times: NDArray[np.int64], good: Flags, plan: RunPlan, pace: float) -> Item:

@@ -23,8 +23,13 @@ from experimento.judgement.accounting import (
 from experimento.judgement.detection import describe_detection, explain_early_end
 from experimento.judgement.downtime import Outages, find_outages, judge_time, list_outages
 from experimento.judgement.incidents import CALL_CENTER, find_incidents
-from experimento.judgement.judging import is_closed_model, judge_requirements
-from experimento.judgement.masking import estimate_masked_share, explain_masking_doubt, select_requests
+from experimento.judgement.judging import downgrade_unproven, is_closed_model, judge_requirements
+from experimento.judgement.masking import (
+    estimate_masked_share,
+    explain_masking_doubt,
+    explain_unseen_fault,
+    select_requests,
+)
 from experimento.judgement.measures import (
     Measures,
     compute_share_by_time,
@@ -131,6 +136,9 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         gaps.append(_("faltan respuestas, y una parte de la suite no está en marcha"))
     if gaps and verdict is Verdict.MET:
         verdict = Verdict.INCONCLUSIVE
+    unseen_fault = explain_unseen_fault(run, measures)
+    if unseen_fault and verdict is not Verdict.MET:  # perfect masking looks the same, so a run that passes only warns
+        results = [downgrade_unproven(item, unseen_fault) if item["subject"] == MASKED else item for item in results]
     service = estimate_rate(measures.served, count_affected_requests(read_declared_outage(run.plan), measures.clock))
     source = run.plan.get("events_from")
     outages = find_outages(measures.clock, measures.served | flag_unjudged(run, measures))
@@ -181,7 +189,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
             measures.served[requests.counted], count_affected_requests(read_declared_outage(run.plan), measures.clock)
         )
         stray = int(requests.stray.sum())
-        doubt = explain_masking_doubt(run, measures)
+        doubt = explain_masking_doubt(run, measures) or unseen_fault
         summary["masked"] = {**_serialise_share(masked), "bounded": True, "stray": stray, "doubt": doubt}
     if run.observations is not None:
         summary["detection"] = describe_detection(run.observations, requirements)

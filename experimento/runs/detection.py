@@ -88,6 +88,7 @@ class Observations(TypedDict):
     healthy: Integer  # time in which a false alarm would have been seen
     blind: Integer  # time without a fault in which the monitor could not be read
     stopped: Obstacle | None  # the reason for ending before `planned`
+    unchecked: NotRequired[bool]  # the fault is a command whose effect nothing confirmed; absent in older runs
 
 
 class Injection(TypedDict):

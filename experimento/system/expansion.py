@@ -8,7 +8,7 @@ from experimento.system import shell
 
 SHELL_KEYS = {("put", "command"), ("witness", "command")}
 SHELL_KEYS |= {("process", key) for key in ("start", "stop", "kill", "exec")}
-SHELL_KEYS |= {("fault", "inject"), ("fault", "undo"), ("monitor", "command")}
+SHELL_KEYS |= {("fault", "inject"), ("fault", "undo"), ("fault", "confirm_command"), ("monitor", "command")}
 BODIES = (("put", "body"), ("setup", "body"))
 _FILLED = {"url", "token", "headers", "cookies", "body", "form"}  # keys of a request that take `{placeholders}`
 
@@ -52,7 +52,7 @@ def _escape_for_regex(value: str, _before: str, _after: str) -> str:
 
 _ESCAPES: Mapping[tuple[str, ...], Escape] = {
     **dict.fromkeys((("put", "url"), ("app", "broker"), ("request", "known_as", "database")), escape_for_url),
-    **dict.fromkeys((("setup", "url"), ("monitor", "url")), escape_for_url),
+    **dict.fromkeys((("setup", "url"), ("monitor", "url"), ("fault", "confirm_url")), escape_for_url),
     **dict.fromkeys((("request", "text"), ("monitor", "down"), ("monitor", "up")), _escape_for_regex),
     **{("witness", key): escape_for_url for key in ("url", "database", "redis", "result_backend")},
     **dict.fromkeys((("witness", "sql"), ("request", "known_as", "sql")), _escape_for_sql),

@@ -10,10 +10,11 @@ from pydantic import Field, model_validator
 from comun.i18n.language import _
 from comun.inputs.typed_file import Scalar, Table
 from experimento.runs.records import NAME, NAME_RULE
-from experimento.system.values import Address, Command, Count, Expression, Pointer, PositiveTime
+from experimento.system.values import Address, Command, ComponentAddress, Count, Expression, Pointer, PositiveTime
 
 COMPONENT = "{component}"  # placeholder for the process or component that a fault breaks
 MOST_REPETITIONS = 10_000
+_CONFIRM_KEYS = ("confirm_url", "confirm_command")
 _SOURCES = ("log", "command", "url", "target")
 _ONLY_FOR = {  # key of `[monitor]` → the sources that use it
     **dict.fromkeys(("status", "where", "headers", "token"), ("url",)),
@@ -35,6 +36,10 @@ class CommandFault(Table):
     """Time from `inject` to `undo`; the minimum, if the fault is repeated. `masked` may raise the default."""
     recovers: PositiveTime = 30.0
     """Time that the service may take to recover after `undo`."""
+    confirm_url: ComponentAddress = ""
+    """The component's own HTTP or `tcp://HOST:PORT` address. It must fail after `inject`, and work after `undo`."""
+    confirm_command: Command = ""
+    """Instead of `confirm_url`: a shell command that exits with 0 only while the component works."""
 
     @model_validator(mode="after")
     def _is_complete(self) -> Self:
@@ -43,7 +48,14 @@ class CommandFault(Table):
         for key in ("inject", "undo"):
             if not getattr(self, key):
                 raise ValueError(_("«{key}» no puede estar vacío", key=key))
+        if self.confirm_key:
+            self._one_of(*_CONFIRM_KEYS)
         return self
+
+    @property
+    def confirm_key(self) -> str:
+        """The key that confirms each injection; empty if there is none."""
+        return next((key for key in _CONFIRM_KEYS if getattr(self, key)), "")
 
 
 class Monitor(Table):

@@ -179,7 +179,7 @@ def parse_system(text: str, path: Path, variable: Callable[[str], str | None]) -
 class _ExperimentFile(TypedFile):
     private_keys = frozenset(
         ("url", "headers", "token", "cookies", "body", "form", "files", "args", "kwargs", "where", "text", "down", "up")
-    ) | {"command", "inject", "undo", "database", "redis", "result_backend", "sql"}
+    ) | {"command", "inject", "undo", "confirm_url", "confirm_command", "database", "redis", "result_backend", "sql"}
     stored: Mapping[str, str] = {}  # the variables of `env_file`
     lacks_env_file = False
 

@@ -84,6 +84,16 @@ def _make_address_validator(check: Callable[[str], str]) -> AfterValidator:
     return AfterValidator(validate)
 
 
+def _check_http_or_tcp(text: str) -> str:
+    if not text.startswith("tcp://"):
+        return addresses.http(text)
+    port = re.fullmatch(r"tcp://[^/@]+:(\d+)/?", text)
+    if not port or not 0 < int(port[1]) < 2**16:
+        raise ValueError("tcp://HOST:PORT")
+    addresses.http(text.replace("tcp", "http", 1))  # checks the host
+    return text
+
+
 def _check_pointer(value: str) -> str:
     if value and not value.startswith("/"):
         raise ValueError(_("un puntero empieza por «/», como /{value}", value=value))
@@ -128,6 +138,7 @@ def _make_schema(kind: str, example: object) -> WithJsonSchema:
 
 
 Address = Annotated[str, _make_address_validator(addresses.http)]
+ComponentAddress = Annotated[str, _make_address_validator(_check_http_or_tcp)]
 Store = Annotated[str, _make_address_validator(_check_redis_url)]
 Expression = Annotated[str, AfterValidator(_check_regex)]
 Pointer = Annotated[str, AfterValidator(_check_pointer)]

@@ -1,0 +1,103 @@
+"""An `inject` that breaks nothing, on a Flask server under its reloader."""
+
+import json
+import re
+import subprocess
+import sys
+from contextlib import suppress
+
+import psutil
+import pytest
+import requests
+
+from experimento.exits import Exit
+from tests.acceptance.conftest import ROOT
+from tests.integration.experimento.discovery.test_init_curl import experimento
+from tests.support.raw_server import answering, response
+from tests.support.waiting import free_port, wait_until
+
+SERVER = "import flask\napp = flask.Flask(__name__)\napp.get('/')(lambda: 'ok')\napp.run(port={port}, debug=True)\n"
+RECIPE = re.search(r"`(kill -9 .*?)` and `python (.*?)`", (ROOT / "docs" / "tutorial-student.md").read_text())
+KILL = RECIPE[1]
+START = f"'{sys.executable}' {RECIPE[2]}"
+
+
+def is_up(url):
+    with suppress(requests.ConnectionError):
+        return requests.get(url, timeout=30).ok
+    return False
+
+
+@pytest.fixture
+def payments(tmp_path):
+    port = free_port()
+    url = f"http://127.0.0.1:{port}/"
+    (tmp_path / "payments.py").write_text(SERVER.format(port=port))
+    try:
+        subprocess.run(["/bin/sh", "-c", START], cwd=tmp_path, check=True)
+        wait_until(lambda: is_up(url), 60)
+        yield url
+    finally:
+        for process in psutil.process_iter():
+            with suppress(psutil.Error):
+                if process.cwd() == str(tmp_path) and "payments.py" in " ".join(process.cmdline()):
+                    process.kill()
+
+
+def run_fault(folder, url, *options, **keys):
+    """Run a fault beside a monitor that always says "up"."""
+    fault = "".join(f"{key} = {json.dumps(value)}\n" for key, value in {"name": "crash", "lasts": "2s", **keys}.items())
+    with answering(response(b"up")) as monitor:
+        tables = (
+            f"[put]\nurl = '{url}'\n[monitor]\nurl = '{monitor.url}'\nperiod = 0.1\ntimeout = 1\n[[fault]]\n{fault}"
+        )
+        (folder / "experiment.toml").write_text(f"name = 'homework'\n{tables}")
+        words = ("--experiment", str(folder / "experiment.toml"), "--rate", "30/s", "--require", "masked>=50%")
+        code, output = experimento(folder, "faults", "run", "crash", *words, "--repeat", "2", *options)
+    return code, " ".join(output.rpartition("Veredicto:")[2].split())
+
+
+def test_the_tutorials_recipe_kills_and_restarts_a_server_under_a_reloader(tmp_path, payments):
+    code, answer = run_fault(tmp_path, payments, inject=KILL, undo=START, confirm_url=payments)
+    assert code == Exit.NOT_MET, answer
+    assert "se inyectó 2 veces" in answer
+    assert "los clientes notan el fallo" in answer
+    assert is_up(payments)
+
+
+def test_the_run_stops_at_the_first_injection_that_kills_only_the_reloader(tmp_path, payments):
+    keys = {"inject": "kill -9 $(cat payments.pid); echo inject >> steps", "undo": "echo undo >> steps"}
+    code, answer = run_fault(tmp_path, payments, **keys, confirm_url=payments.replace("http", "tcp"))
+    assert code == Exit.UNAVAILABLE
+    assert "no rompió nada" in answer
+    assert (tmp_path / "steps").read_text().split() == ["inject", "undo"]
+
+
+@pytest.mark.parametrize(
+    ("command", "error", "was_injected"),
+    [("false", "falla antes de «inject»", False), ("test ! -e broken", "el fallo sigue activo", True)],
+)
+def test_a_component_must_work_before_the_fault_and_after_it(tmp_path, payments, command, error, was_injected):
+    code, answer = run_fault(
+        tmp_path, payments, inject="touch broken", undo="true", confirm_command=command, recovers=1
+    )
+    assert (code, (tmp_path / "broken").exists()) == (Exit.UNAVAILABLE, was_injected)
+    assert error in answer
+
+
+@pytest.mark.parametrize(
+    ("options", "keys", "exit_code", "masking"),
+    [
+        (["--require", "misses==0"], {}, Exit.NOT_MET, "no concluyente"),
+        ([], {}, Exit.MET, "cumple"),
+        (["--require", "misses==0"], {"confirm_command": "test ! -e broken"}, Exit.NOT_MET, "cumple"),
+    ],
+)
+def test_a_fault_that_nothing_noticed_opens_with_a_doubt(tmp_path, payments, *, options, keys, exit_code, masking):
+    code, answer = run_fault(tmp_path, payments, *options, inject="touch broken", undo="rm broken", **keys)
+    assert code == exit_code, answer
+    assert f"masked>=50%: {masking}" in answer
+    assert ("2 veces. ≈ Aviso: nada confirma que «inject»" in answer) is not bool(keys)
+    page = next(tmp_path.glob("runs/*/faults.html")).read_text()
+    marks = re.findall(r'<rect class="injected" [^>]* y="(-\d+)" [^>]* height="(\d+)"', page)
+    assert [int(y) + int(height) < 0 for y, height in marks] == [True, True]  # above the requests
