@@ -125,7 +125,8 @@ def _tabulate_samples(report: ReconciliationReport) -> Table:
             hop = f"{finding.hop:d}" if finding.hop else "—"
             name = f"{finding.ids[0]}\n{more}".rstrip() if finding.ids else "—"
             detail = Text(clean(finding.detail))
-            table.add_row(Text(f"{title}{times}", style), finding.witness.value, hop, name, detail)
+            label = _("Otra redacción") if finding.is_reworded else title
+            table.add_row(Text(f"{label}{times}", style), finding.witness.value, hop, name, detail)
         rest = report.counts[kind] - sum(finding.count for finding in findings[:MAX_SAMPLES])
         if rest > 0:
             table.add_row(Text(title, style), "", "", "", _("… y {rest} más", rest=count(rest)))

@@ -33,6 +33,7 @@ _COUNT_LABELS = {  # count label for each kind
     "duplicated": N_("duplicados: {n}"),
     "unexpected": N_("inesperados: {n}"),
     "altered": N_("alterados: {n}"),
+    "reworded": N_("líneas con otra redacción: {n}"),
 }
 _PUBLISHED = ("clean", "accepted", "checks", *END_TITLES, "leaving", "archived")  # fields in `as_dict`
 
@@ -65,6 +66,7 @@ class Discrepancy:
     ids: tuple[str, ...]
     detail: str
     count: int = 1
+    is_reworded: bool = False  # whole lines that differ only in a text of the code
 
     def as_dict(self) -> dict[str, Any]:
         """Return the JSON sample. It includes `candidates` if more than one id is possible."""
@@ -131,9 +133,16 @@ class ReconciliationReport:
     def clean(self) -> bool:
         return not any(self.counts.values())
 
+    @property
+    def reworded(self) -> int:
+        """The number of altered lines that only have another wording."""
+        return sum(finding.count for finding in self.findings if finding.is_reworded)
+
     def told(self) -> str:
         """Format the number of discrepancies of each kind."""
-        return ", ".join(_(_COUNT_LABELS[kind.value], n=count(n)) for kind, n in self.counts.items() if n)
+        counts = {kind.value: n for kind, n in self.counts.items()} | {"reworded": self.reworded}
+        counts[Kind.ALTERED.value] -= self.reworded
+        return ", ".join(_(_COUNT_LABELS[kind], n=count(n)) for kind, n in counts.items() if n)
 
     def as_dict(self, samples: int = 20) -> dict[str, Any]:
         """Return the machine-readable report, with at most `samples` samples of each kind."""

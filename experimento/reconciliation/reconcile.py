@@ -10,6 +10,7 @@ from experimento.reconciliation.findings import Discrepancies, Discrepancy, Kind
 from experimento.reconciliation.id_columns import IdColumns, Integers
 from experimento.reconciliation.reconcile_answers import compare_answers
 from experimento.reconciliation.reconcile_events import compare_events
+from experimento.reconciliation.rewording import adopt_reworded_lines, advise_new_files
 
 # Required and forbidden hop bits for each status. A row with any other status counts as altered.
 _REQUIRED = {Status.UNAVAILABLE: 0b011111, Status.AVAILABLE: 0b011111, Status.UNANSWERED: 0b100001, Status.IN_FLIGHT: 0}
@@ -44,8 +45,9 @@ def reconcile(evidence: SuiteSnapshot, wanted: IdColumns | None = None) -> Recon
     cut = int(was_cut.sum())
     _report_lost_checks(rows, np.flatnonzero(lost), vanished, findings)
     _check_rows(rows, scope.rows, findings)
+    evidence, reworded_statuses = adopt_reworded_lines(evidence, scope, findings)
     compare_events(evidence, scope, findings)
-    compare_answers(evidence, scope, findings)
+    compare_answers(evidence, scope, findings, reworded_statuses)
     lines = {Witness.LOGS: evidence.logs.count if evidence.logs is not None else 0}
     lines[Witness.ANSWERS] = len(evidence.answers) if evidence.answers is not None else 0
     by_status = {status: int((scope.rows & (rows.status == status)).sum()) for status in Status}
@@ -65,6 +67,7 @@ def reconcile(evidence: SuiteSnapshot, wanted: IdColumns | None = None) -> Recon
         findings=tuple(findings.kept),
         notes=(
             *evidence.notes,
+            *([advise_new_files()] if any(finding.is_reworded for finding in findings.kept) else []),
             *_describe_named_checks(int((scope.rows & rows.ids.named).sum() + scope.outside.named.sum())),
         ),
     )

@@ -10,13 +10,16 @@ from experimento.reconciliation.alignment import Region, find_differences
 from experimento.reconciliation.evidence import NO_LINE, Mask, Scope, SuiteSnapshot
 from experimento.reconciliation.findings import MAX_CANDIDATES, Discrepancies, Discrepancy, Kind, Witness
 from experimento.reconciliation.id_columns import Integers
-from experimento.reconciliation.log_lines import Statuses
+from experimento.reconciliation.log_lines import UNKNOWN, Statuses
+from experimento.reconciliation.rewording import report_rewording
 
 GAP = -2  # a line number that the ledger counts but no row has
 
 
-def compare_answers(evidence: SuiteSnapshot, scope: Scope, findings: Discrepancies) -> None:
-    """Report every missing, surplus or altered line of the answers file."""
+def compare_answers(
+    evidence: SuiteSnapshot, scope: Scope, findings: Discrepancies, reworded: Sequence[Status] = ()
+) -> None:
+    """Report every missing, surplus or altered line. `reworded` statuses have another text in `logs.txt`."""
     if evidence.answers is None:
         return
     expected, owners = _build_expected_answers(evidence, scope, findings, len(evidence.answers))
@@ -24,8 +27,14 @@ def compare_answers(evidence: SuiteSnapshot, scope: Scope, findings: Discrepanci
         in_scope = np.full(len(owners), scope.everything)
         known = owners >= 0
         in_scope[known] = scope.rows[owners[known]]
-        classifier = _RegionClassifier(evidence, expected, owners, evidence.answers, in_scope)
-        for region in find_differences(expected, evidence.answers):
+        actual = evidence.answers
+        if len(actual) == len(expected):
+            is_reworded = (actual == UNKNOWN) & np.isin(expected, reworded)
+            detail = _("el texto de la respuesta no es el de comun/messages.py")
+            report_rewording(findings, Witness.ANSWERS, Hop.RECEIVED, detail, int((is_reworded & in_scope).sum()))
+            actual = np.where(is_reworded, expected, actual)
+        classifier = _RegionClassifier(evidence, expected, owners, actual, in_scope)
+        for region in find_differences(expected, actual):
             # Attribute a region of purely surplus lines to the checks on both sides of it.
             margin = 0 if region.b > region.a else 1
             if scope.everything or in_scope[max(region.a - margin, 0) : region.b + margin].any():

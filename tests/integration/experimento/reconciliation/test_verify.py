@@ -274,3 +274,26 @@ def test_without_a_ledger_or_with_a_broken_one_it_says_so(tmp_path: Path) -> Non
     (tmp_path / LEDGER).write_bytes(b"esto no es SQLite" * 100)
     with pytest.raises(LedgerUnreadable, match="no se puede leer"):
         reconcile_directory(tmp_path, nothing_in_flight)
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("words", ["reenviando solicitud", "Plataforma de mensajes - ", "Disponible :)"])
+def test_lines_with_an_earlier_wording_are_told_apart_from_altered_ones(tmp_path, seed, words):
+    world = World(seed, 200)
+    world.write(tmp_path)
+    plain_lines = {line for _task, line in world.evidence().plain}
+    changed = 0
+    for name in (LOGS, ANSWERS):
+        lines = (tmp_path / name).read_text().splitlines(keepends=True)
+        earlier = [line if line in plain_lines else line.replace(words, words.upper()) for line in lines[:-20]]
+        changed += sum(old != new for old, new in zip(earlier, lines, strict=False))
+        (tmp_path / name).write_text("".join(earlier + lines[-20:]))
+
+    report = reconcile_directory(tmp_path, lambda: world.outbox)
+    assert report.told() == f"líneas con otra redacción: {changed}"
+    assert words.upper() in report.findings[0].detail
+    assert any("empiece archivos nuevos" in note for note in report.notes)
+
+    for name in (LOGS, ANSWERS):
+        (tmp_path / name).unlink()
+    assert reconcile_directory(tmp_path, lambda: world.outbox).clean
