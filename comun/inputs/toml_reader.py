@@ -33,6 +33,7 @@ _PASTED = re.compile("[\u00a0\u200b\u202f\u2018\u2019\u201c\u201d]")
 _UNQUOTED = re.compile(r"^[^\"'=]*=\s*[0-9][0-9.]*\s*[,%/a-z]")  # `duration = 30s`
 _UNQUOTED_SCHEDULE = re.compile(r"^[^\"'=]*=\s*(?:[@*]|[0-9]+ +[0-9*]|[0-9]{4}-[0-9]|[0-9]+:)")  # `cron = 30 3 * * *`
 _UNQUOTED_TEXT = re.compile(r"^[^\"'=]*=\s*(?!(?i:true|false)\b)[A-Za-z$/]")  # `task = shop.ship`
+_CAPITAL_BOOLEAN = re.compile(r"\b(True|False|TRUE|FALSE)\s*(?:[,\]}]|$)")  # `errors = True`
 KeyPath = Sequence[str | int]  # path to a value: table names, keys and list indices
 
 
@@ -51,12 +52,14 @@ def parse(text: str, path: Path) -> dict[str, Any]:
     except tomllib.TOMLDecodeError as exc:
         match = _LINE.search(str(exc))
         line = match[1] if match else text.count("\n") + 1
+        content = text.split("\n")[int(line) - 1]
         if _REPEATED.search(str(exc)):
-            raise ConfigurationError(
-                _("{path}, línea {line}: repite lo que ya está dicho", path=path, line=line)
-            ) from exc
+            message = _("{path}, línea {line}: repite lo que ya está dicho", path=path, line=line)
+            if head := _HEAD.match(content):
+                message += _("; si puede haber varias, cada tabla empieza con [[{name}]]", name=head[1])
+            raise ConfigurationError(message) from exc
         message = _("{path}, línea {line}: no es TOML", path=path, line=line)
-        raise ConfigurationError(message + _guess_cause(text.split("\n")[int(line) - 1], str(exc))) from exc
+        raise ConfigurationError(message + _guess_cause(content, str(exc))) from exc
 
 
 def _guess_cause(line: str, error: str) -> str:
@@ -67,6 +70,12 @@ def _guess_cause(line: str, error: str) -> str:
         return _("; quite las líneas ``` del bloque que copió")
     if pasted := _PASTED.search(line):
         return _("; lleva un espacio o unas comillas de un procesador de textos (U+{code:04X})", code=ord(pasted[0]))
+    if boolean := _CAPITAL_BOOLEAN.search(_STRING_OR_COMMENT.sub("", line)):
+        return _("; escriba {word} en minúsculas", word=boolean[1].lower())
+    return _guess_missing_quotes(line, error)
+
+
+def _guess_missing_quotes(line: str, error: str) -> str:
     if _UNQUOTED_SCHEDULE.search(line) and not _UNQUOTED.search(line):
         return _("; una fecha, una hora o una expresión de cron va entre comillas")
     if _UNQUOTED_TEXT.search(line) and "Invalid value" in error:

@@ -262,7 +262,7 @@ class TypedFile:
             return key_path, _("puede ser {most} como máximo", most=context["le"])
         if kind == "literal_error":
             return key_path, _("debe ser {allowed}", allowed=context["expected"].replace(" or ", ", "))
-        return key_path, _(_REASONS.get(kind, _WRONG_TYPE))
+        return key_path, _explain_brackets(error, model, key_path) or _(_REASONS.get(kind, _WRONG_TYPE))
 
     def _suggest_key(self, key: str, known: list[str]) -> str:
         synonym = self.synonyms.get(key.lower())
@@ -292,6 +292,19 @@ def _is_word(text: str) -> bool:
 def _is_file_or_program(text: str) -> bool:
     """Return whether a value starts with the path of something that exists."""
     return os.path.lexists(text) or os.path.lexists(text.partition(" ")[0])
+
+
+def _explain_brackets(error: ErrorDetails, model: type[BaseModel], key_path: KeyPath) -> str:
+    """Give the right spelling for `[fault]`, which may be repeated, and for `[[put]]`, which may not."""
+    name = clean(".".join(step for step in key_path if isinstance(step, str)))
+    value = error["input"]
+    if error["type"] in ("tuple_type", "list_type") and isinstance(value, dict):
+        holds_tables = any(_list_keys(model, (*key_path, 0)))
+        return _("cada tabla empieza con [[{name}]], entre corchetes dobles", name=name) if holds_tables else ""
+    is_table_array = isinstance(value, list) and any(isinstance(item, dict) for item in value)
+    if error["type"] in ("model_type", "dict_type") and is_table_array:
+        return _("es una sola tabla, y empieza con [{name}], entre corchetes simples", name=name)
+    return ""
 
 
 def _drop_type_labels(error: ErrorDetails, data: Any) -> KeyPath:
