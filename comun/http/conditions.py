@@ -10,7 +10,7 @@ import math
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from comun.causes import Cause, Code
 from comun.config.targets import Conditions, JsonValue
@@ -50,13 +50,13 @@ def decode_text(body: bytes) -> str:
     return body.decode(errors="replace").removeprefix("\ufeff")
 
 
-def parse_json(body: bytes, default: Any = None) -> Any:
-    """Return the value of a JSON body, or `default` if it is not JSON."""
+def parse_json(body: bytes | str, default: Any = None) -> Any:
+    """Return the value of an outside answer, or `default` if it is not JSON or is nested too deeply."""
     try:
         try:
             return json.loads(body)  # also detects UTF-16 and UTF-32
         except UnicodeDecodeError:
-            return json.loads(decode_text(body))
+            return json.loads(decode_text(cast(bytes, body)))
     except (ValueError, RecursionError):
         return default
 

@@ -1,6 +1,5 @@
 """`python -m experimento init`: inspect a running application and write a starter experiment file."""
 
-import json
 import os
 import re
 import socket
@@ -23,6 +22,7 @@ from comun.brokers.connection import connect
 from comun.config.settings import Settings, variable
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.http.client import HttpError, fetch
+from comun.http.conditions import parse_json
 from comun.i18n.language import N_, _
 from comun.inputs import text_reader
 from comun.installation import accounting_install_command
@@ -234,7 +234,7 @@ def _fetch_operation(url: str) -> Operation | None:
             )
         )
     try:
-        return pick_operation(json.loads(answer.body)) if answer.status == 200 and parts.path in ("", "/") else None
+        return pick_operation(parse_json(answer.body)) if answer.status == 200 and parts.path in ("", "/") else None
     except (ValueError, LookupError, TypeError, AttributeError):
         return None
 

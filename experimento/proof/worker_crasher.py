@@ -1,6 +1,5 @@
 """What the faults that end a whole worker have in common: the messages that it held must be delivered again."""
 
-import json
 from collections import Counter
 from collections.abc import Collection, Iterable
 from contextlib import suppress
@@ -10,6 +9,7 @@ from celery_accounting import pause
 from celery_accounting.event import Kind
 from comun.brokers.address import BrokerAddress
 from comun.brokers.connection import connect, get_redis_channel, make_redis_client
+from comun.http.conditions import parse_json
 from experimento.account.brokers.snapshot import read_snapshot
 from experimento.journal.tasks import SECOND, Stage
 from experimento.journal.worker_records import read_workers
@@ -92,7 +92,7 @@ def _restore_unacknowledged(broker: BrokerAddress, tasks: Collection[str], befor
         for tag in client.zrangebyscore(index_key, 0, before):
             task = ""
             with suppress(ValueError, LookupError, TypeError):  # acknowledged meanwhile, or not a Celery task
-                message = json.loads(client.hget(messages_key, tag))[0]
+                message = parse_json(client.hget(messages_key, tag))[0]
                 task = message["headers"].get("id") or message["properties"]["correlation_id"]
             if task in tasks:
                 channel.qos.restore_by_tag(tag)

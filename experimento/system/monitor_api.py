@@ -1,6 +1,5 @@
 """A client of the monitor's HTTP API, on this machine or another."""
 
-import json
 import socket
 import time
 from collections.abc import Sequence
@@ -12,11 +11,13 @@ from urllib.parse import quote, urlsplit
 
 from comun.config.settings import Settings
 from comun.consumers import QueueConsumers, describe_problems
-from comun.errors import ConfigurationError, MalformedMessage
+from comun.errors import ConfigurationError
 from comun.http.client import HttpError, Response, fetch, fetch_all
+from comun.http.conditions import parse_json
 from comun.i18n.language import _, current
 from comun.ids import requested_at
 from comun.messages import PATH_HOPS, QUEUES, Role, Status
+from comun.store.entries import DECODE_ERRORS
 from comun.store.role_errors import RoleError, parse_error
 from experimento.runs.detection import MonitorIncident
 from experimento.runs.trails import Trail
@@ -96,7 +97,7 @@ class MonitorApi:
             deadline = float(document["deadline"]) if "deadline" in document else None
             errors = [parse_error(fields) for fields in document.get("errors", ())]
             errors = [error._replace(at=time.time() - (document["now"] - error.at)) for error in errors]
-        except (HttpError, KeyError, TypeError, ValueError, OverflowError):
+        except (HttpError, *DECODE_ERRORS):
             return None
         return MonitorState(has_broker, consumers, deadline, errors)
 
@@ -120,7 +121,7 @@ class MonitorApi:
         path = f"/api/history?from={start // 1_000_000}&to={end // 1_000_000 + 1}"
         try:
             return int(self.fetch_json(path, _SLOW_TIMEOUT)["service"]["total"])
-        except (HttpError, KeyError, TypeError, ValueError, OverflowError):
+        except (HttpError, *DECODE_ERRORS):
             return None
 
     def read_checks(self, ids: Sequence[str]) -> dict[str, Trail | None]:
@@ -139,7 +140,7 @@ class MonitorApi:
                 f"/api/incidents?from={start // 1_000_000}&to={end // 1_000_000 + 1}&limit={_MAX_INCIDENTS}"
             )
             incidents = [_parse_incident(entry) for entry in document["incidents"]]
-        except (HttpError, KeyError, TypeError, ValueError, OverflowError):
+        except (HttpError, *DECODE_ERRORS):
             return None
         return [
             incident
@@ -154,10 +155,10 @@ class MonitorApi:
             raise NotFound(f"HTTP {response.status}")
         if response.status != HTTPStatus.OK:
             raise HttpError(f"HTTP {response.status}")
-        try:
-            return dict(json.loads(response.body))
-        except (TypeError, ValueError) as exc:
-            raise HttpError(str(exc)) from exc
+        document = parse_json(response.body)
+        if not isinstance(document, dict):
+            raise HttpError(_("su respuesta no es un objeto JSON"))
+        return document
 
     @property
     def _headers(self) -> dict[str, str]:
@@ -189,14 +190,14 @@ def _parse_check(check_id: str, response: Response) -> Trail | None:
     if response.status not in (HTTPStatus.OK, HTTPStatus.ACCEPTED):
         raise HttpError(f"HTTP {response.status}")
     try:
-        document = json.loads(response.body)
+        document = parse_json(response.body)
         if document["id"] != check_id:
             raise ValueError("another check")
         status = Status[document["status"].upper()]
         hops = document.get("hops", {})
         later_times = [_parse_time(hops.get(hop.name.lower())) for hop in PATH_HOPS[1:]]
         times = (requested_at(check_id), *later_times)
-    except (KeyError, TypeError, ValueError, AttributeError, MalformedMessage) as exc:
+    except DECODE_ERRORS as exc:
         raise HttpError(_("su respuesta no describe la consulta")) from exc
     return Trail(None if status is Status.IN_FLIGHT else status, times)
 

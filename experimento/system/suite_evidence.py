@@ -22,6 +22,7 @@ from comun.ledger_format import LEDGER
 from comun.messages import QUEUES, Role
 from comun.secrets import mask_url
 from comun.store import heartbeat, receptor_choice
+from comun.store.entries import DECODE_ERRORS
 from comun.store.outbox import Outbox
 from comun.store.role_errors import ErrorKind, RoleError
 from comun.text import clean
@@ -129,7 +130,7 @@ class SuiteEvidence:
             path = f"/api/history?from={start // 1_000_000}&to={end // 1_000_000 + 1}"
             events = [_parse_event(entry) for entry in self.api.fetch_json(path)["events"]]
             return "monitor", [event for event in events if start <= event.at <= end]
-        except (HttpError, ValueError, KeyError, TypeError, OverflowError):
+        except (HttpError, *DECODE_ERRORS):
             return None, []
 
     def _ask_monitor(
@@ -260,7 +261,7 @@ class SuiteEvidence:
             return None
         try:
             return float(self.api.fetch_json("/api/state")["receptor"]["setting"])
-        except (HttpError, ValueError, KeyError, TypeError):
+        except (HttpError, *DECODE_ERRORS):
             return None
 
     def _collect_provenance(self) -> dict[str, Any]:
@@ -283,8 +284,8 @@ class SuiteEvidence:
 
 
 def _select_errors(errors: Sequence[RoleError], start: float) -> list[RoleError]:
-    """Return the errors of a load that began at `start` (epoch seconds). A role that cannot start failed earlier."""
-    return [error for error in errors if error.at >= start or error.kind is ErrorKind.START]
+    """Return the errors of a load that began at `start` (epoch seconds). Some last from before it."""
+    return [error for error in errors if error.at >= start or error.kind in (ErrorKind.START, ErrorKind.STUCK)]
 
 
 def _parse_event(event: Any) -> Event:

@@ -1,6 +1,5 @@
 """Take a read-only snapshot of an application's broker. No message is consumed, moved or marked as delivered."""
 
-import json
 import time
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
@@ -24,6 +23,7 @@ from comun.brokers.connection import (
 from comun.brokers.health import is_probe
 from comun.brokers.queues import measure_queue, read_queue_state
 from comun.errors import ConfigurationError, StoreUnavailable
+from comun.http.conditions import parse_json
 from comun.i18n.language import _
 from comun.text import clean
 from experimento.account.evidence import BrokerDetails, Doubt, Source
@@ -191,7 +191,7 @@ def _parse_task_ids(messages: Iterable[str | bytes]) -> Iterable[str]:
     """Yield the task id of each message, skipping messages that are not Celery tasks, and probes."""
     for text in messages:
         try:
-            message: Any = json.loads(text)
+            message: Any = parse_json(text)
             message = message[0] if isinstance(message, list) else message  # unacknowledged: [message, exchange, key]
             headers = message["headers"]
             task_id = headers["id"] if "id" in headers else message["properties"]["correlation_id"]  # protocol 1
@@ -283,7 +283,7 @@ def _read_deliveries(client: Any, channel: Any) -> Iterator[tuple[str, float, fl
     times = dict(client.zscan_iter(f"{prefix}{channel.unacked_index_key}", count=1_000))
     for tag, text in client.hscan_iter(f"{prefix}{channel.unacked_key}", count=1_000) if times else ():
         with suppress(ValueError, LookupError, TypeError, AttributeError):  # not a Celery task
-            message = json.loads(text)[0]
+            message = parse_json(text)[0]
             headers = message["headers"]
             eta = parse_time(headers["eta"]) if headers.get("eta") else None
             yield str(headers.get("id") or message["properties"]["correlation_id"]), times[tag], eta

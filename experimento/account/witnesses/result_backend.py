@@ -1,6 +1,5 @@
 """Read task states from a Celery result backend. Only JSON and the status column are read: nothing is unpickled."""
 
-import json
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -10,6 +9,7 @@ from comun import files
 from comun.brokers.address import BrokerAddress
 from comun.brokers.connection import TIMEOUT
 from comun.errors import ConfigurationError
+from comun.http.conditions import parse_json
 from comun.i18n.language import _
 from comun.inputs.id_spelling import other_spellings
 from comun.text import clean
@@ -152,7 +152,7 @@ def make_database_reader(database: str, table: str = "") -> BackendReader:
 
 def _parse_result(raw: bytes | str) -> StoredResult:
     try:
-        meta = json.loads(raw)
+        meta = parse_json(raw)
         return StoredResult(
             _STATES.get(meta["status"], TaskState.UNFINISHED), tuple(_parse_child_ids(meta.get("children")))
         )

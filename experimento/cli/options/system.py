@@ -42,7 +42,7 @@ application = _experiment(default=lambda: DEFAULT_FILE if DEFAULT_FILE.is_file()
 
 
 def _parse_json_object(_ctx: click.Context, _param: click.Parameter, text: str | None) -> dict[str, Any]:
-    with suppress(ValueError):
+    with suppress(ValueError, RecursionError):
         if isinstance(options := json.loads(text or "{}"), dict):
             return options
     raise click.BadParameter(_("se espera un objeto JSON, como {example}", example='{"master_name": "main"}'))

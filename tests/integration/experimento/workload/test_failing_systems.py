@@ -2,19 +2,24 @@
 
 import json
 import os
+import re
 import sys
 import threading
+import time
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import count
 
 import pytest
 
+from comun.ids import new_id
+from comun.messages import Hop
 from experimento.exits import Exit
 from tests.integration.experimento.discovery.test_init_curl import experimento, running
 from tests.support import forks
 from tests.support.accounted import ROOT
 from tests.support.evidence import write_experiment
+from tests.support.raw_server import answering, response
 from tests.support.waiting import free_port, wait_until
 
 pytestmark = pytest.mark.extended
@@ -132,3 +137,33 @@ def test_the_mails_of_refused_orders_are_unexpected(place, tmp_path, tcp_url):
         worker.wait()
     assert code == Exit.NOT_MET, output
     assert f"unexpected==0: no cumple ({mails.read_text().count('False')}, comprobado id por id)" in output
+
+
+@pytest.mark.parametrize("path", ["/", "/api", "/status/"])
+def test_deeply_nested_json_at_any_route_still_gets_a_verdict(path, tmp_path):
+    def answer(request):
+        accepted = json.dumps({"status": Hop.REQUESTED.message(), "id": new_id(time.time_ns() // 1_000, 0)})
+        return response(b"[" * 200_000 if request.path.startswith(path) else accepted.encode())
+
+    with answering(answer) as server:
+        code, output = experimento(tmp_path, "load", "--url", server.url, "--threads", "2", "--pause", "0")
+    assert code in (Exit.NOT_MET, Exit.INCONCLUSIVE), output
+    assert "Veredicto" in output
+
+
+@pytest.mark.parametrize(("status", "command"), [(500, "check"), (404, "check"), (429, "capacity")])
+def test_capacity_is_advised_only_for_a_server_that_sheds_load(status, command, tmp_path):
+    numbers = count()
+    with answering(lambda _request: response(status=status if next(numbers) % 2 else 200)) as server:
+        file = write_experiment(tmp_path, f"[put]\nurl = '{server.url}'")
+        code, output = experimento(tmp_path, "load", "--experiment", str(file), "--threads", "10", "--pause", "0")
+    assert code == Exit.NOT_MET
+    assert re.findall(r"experimento (check|capacity)", output) == [command]
+
+
+def test_an_id_that_nothing_follows_is_only_a_note(tmp_path):
+    with answering(response(b"{}")) as server:
+        file = write_experiment(tmp_path, f"[put]\nurl = '{server.url}?order={{id}}'")
+        code, output = experimento(tmp_path, "check", str(file))
+    assert code == Exit.MET
+    assert "! ni [app] ni [[witness]]" in output
