@@ -43,6 +43,7 @@ configure_log_format(settings.log_format, Role.API.id)  # in a worker, Celery's 
 client = store.connect(settings.store, timeout=0.5)  # the panel's requests time out after 2.5 s
 read = partial(snapshot.read_snapshot, client, queues.connect(settings.broker_url, client, patience=1.0))
 list_supervised = partial(list_supervised_processes, settings.var_dir, settings.broker_url)
+read_durability = partial(store_requirements.read_durability, client)
 calls = TargetCalls(bus.store)
 app = create_app(
     intake=intake,
@@ -57,7 +58,7 @@ app.register_blueprint(make_heartbeats(targets, calls.record, calls.has_started)
 app.register_blueprint(
     make_api(
         Sources(
-            panel=Panel(read, settings.monitor_target, settings.check_deadline, list_supervised),
+            panel=Panel(read, settings.monitor_target, settings.check_deadline, list_supervised, read_durability),
             figures=figures,
             journal=journal,
             outbox=outbox,

@@ -37,6 +37,8 @@ class MonitoringReport(NamedTuple):
     awaiting_heartbeat_names: Sequence[str] = ()
     unconfirmed: int = 0  # the rest: not checked yet, or failing since the first check but not often enough
     unconfirmed_names: Sequence[str] = ()
+    unchecked: int = 0  # of the late ones, those whose first answer since a restart is not due yet
+    unchecked_names: Sequence[str] = ()
 
 
 def publish_report(client: redis.Redis, report: MonitoringReport) -> None:
@@ -93,7 +95,9 @@ def _decode_report(text: str) -> MonitoringReport:
     known = {name: values[name] for name in MonitoringReport._fields if name in values}  # an older worker has fewer
     report = MonitoringReport(**known)
     counts = (report.total, report.up, report.down, report.late, report.in_maintenance)
-    if not all(type(count) is int for count in (*counts, report.awaiting_heartbeat, report.unconfirmed)):
+    if not all(
+        type(count) is int for count in (*counts, report.awaiting_heartbeat, report.unconfirmed, report.unchecked)
+    ):
         raise ValueError("not a count")
     return report._replace(
         at=entries.parse_time(report.at),
@@ -102,6 +106,7 @@ def _decode_report(text: str) -> MonitoringReport:
         maintenance_causes=_decode_causes(values.get("maintenance_causes", {})),
         awaiting_heartbeat_names=[clean(name, 64) for name in report.awaiting_heartbeat_names],
         unconfirmed_names=[clean(name, 64) for name in report.unconfirmed_names],
+        unchecked_names=[clean(name, 64) for name in report.unchecked_names],
         versions={clean(name, 100): clean(version, 16) for name, version in report.versions.items()},
     )
 

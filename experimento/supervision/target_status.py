@@ -58,10 +58,14 @@ def summarize(report: MonitoringReport | None) -> str:
     """Return the targets' state in one line, with the unavailable ones first."""
     if report is None:
         return _("no se sabe: ningún trabajador del monitor los está evaluando")
+    late_names = [name for name in report.late_causes if name not in report.unchecked_names]
+    unchecked = report.unchecked - len(report.down_causes.keys() & report.unchecked_names)
+    available = _("{up} de {total} disponibles", up=count(report.up), total=count(report.total))
     parts = [
         report.down and _("no disponibles: {names}", names=list_names(report.down_causes, report.down)),
-        report.late_causes and _("sin datos recientes: {names}", names=list_names(report.late_causes, report.late)),
-        _("{up} de {total} disponibles", up=count(report.up), total=count(report.total)),
+        late_names and _("sin datos recientes: {names}", names=list_names(late_names, report.late - report.unchecked)),
+        (report.up or not unchecked) and available,
+        unchecked and _("{n} de {total} aún sin consultar", n=count(unchecked), total=count(report.total)),
         report.in_maintenance and _("{n} en mantenimiento", n=count(report.in_maintenance)),
     ]
     return "; ".join(part for part in parts if isinstance(part, str))

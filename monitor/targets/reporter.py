@@ -52,6 +52,7 @@ class Reporter:
         others = [target for target, _state in named if target.key not in explained]
         awaiting = [target.name for target in others if self._is_waiting(target, now)]
         unconfirmed = [target.name for target in others if not self._is_waiting(target, now)]
+        unchecked = [target.name for target, state in late if self._awaits_first_answer(target, state, waited, spread)]
         report = MonitoringReport(
             at=now,
             total=len(named),
@@ -72,8 +73,16 @@ class Reporter:
             awaiting_heartbeat_names=awaiting[:NAMES_KEPT],
             unconfirmed=len(unconfirmed),
             unconfirmed_names=unconfirmed[:NAMES_KEPT],
+            unchecked=len(unchecked),
+            unchecked_names=unchecked[:NAMES_KEPT],
         )
         monitoring.publish_report(self._client, report)
+
+    def _awaits_first_answer(self, target: WatchedTarget, state: TargetState, waited: float, spread: float) -> bool:
+        """Return whether a target's first check since the restart, `waited` seconds ago, may still be on its way."""
+        interval = target.interval or 0.0
+        answer_time = target.normal_gap - interval
+        return state.failed / 1e6 < self._scheduled_since and 0 <= waited < min(interval, spread) + answer_time
 
     def _find_late(self, named: Sequence[Observed], targets: Targets, now: float) -> list[Observed]:
         """Return the targets without a recent answer. A heartbeat target that waits for a call gets no checks."""

@@ -88,17 +88,32 @@ class TargetState:
 
 
 def apply_check(
-    state: TargetState, check: Check, thresholds: Thresholds, longest_gap: float = inf, pause: Pause = NO_PAUSE
+    state: TargetState,
+    check: Check,
+    thresholds: Thresholds,
+    longest_gap: float = inf,
+    pause: Pause = NO_PAUSE,
+    *,
+    streak_gap: float | None = None,
 ) -> tuple[TargetState, list[Flip]]:
     """Apply one ended or overdue check. Return the new state and the flip, if there is one.
 
     The very first answer sets the state without a flip. More than `longest_gap` seconds between two answers count as
-    unobserved time, and so does the part of a shorter gap that falls within `pause`.
+    unobserved time, and so does the part of a shorter gap that falls within `pause`. More than `streak_gap` seconds, by
+    default the same, end a streak of failures that has not caused a flip yet.
     """
     status = check.status or Status.UNAVAILABLE
     at = check.trail[0 if status is Status.UNANSWERED else -1]
     is_success = status is Status.AVAILABLE
-    state = _record_answer(_add_gap(state, check, at, longest_gap, pause), check, at)
+    is_after_gap = (
+        not is_success and state.failing > 0 and _measure_gap(state, check, at) > (streak_gap or longest_gap) * 1e6
+    )
+    # If the failures outlast a second gap, checks are just rare, as from a cron job. They must still raise an alert.
+    is_persistent = is_after_gap and state.failing > state.against > 0 and state.failing + 1 >= thresholds.failures
+    state = _add_gap(state, check, at, longest_gap, pause)
+    if is_after_gap and not is_persistent:
+        state = _restart_streak(state, at)
+    state = _record_answer(state, check, at)
     if state.status is None or (state.is_unconfirmed and state.failing == 1):
         # After a maintenance, a success continues the uptime that began at the last recovery.
         earlier_gaps = state.unobserved + state.against_unobserved if is_success else 0
@@ -112,7 +127,7 @@ def apply_check(
     since = state.against_since if state.against else at
     state = replace(state, against=state.against + 1, against_since=since)
     needed = 1 if state.is_unconfirmed else thresholds.successes if state.is_down else thresholds.failures
-    if state.against < needed:
+    if state.against < needed and not is_persistent:
         return state, []
     after = replace(
         state, status=status, since=since, against=0, unobserved=state.against_unobserved, against_unobserved=0
@@ -158,7 +173,7 @@ def apply_named_answers(
             state = _add_gap(state, check, check.trail[-1], min(normal_gap, longest_gap), pause)
             state = _record_answer(replace(state, status=None, against=0, said=0.0), check, check.trail[-1])
             continue
-        state, flip = apply_check(state, check, thresholds, min(normal_gap, longest_gap), pause)
+        state, flip = apply_check(state, check, thresholds, min(normal_gap, longest_gap), pause, streak_gap=longest_gap)
         flips += flip
     return state, flips
 
@@ -192,9 +207,22 @@ def update_unobserved(state: TargetState) -> TargetState:
     return state
 
 
-def _add_gap(state: TargetState, check: Check, at: int, longest_gap: float, pause: Pause) -> TargetState:
+def _restart_streak(state: TargetState, at: int) -> TargetState:
+    """Forget the failures before a gap. One failure, 90 s without checks and a 6 s outage are an incident of 6 s."""
+    if state.is_unconfirmed:  # it has never been seen up, so its failures still count
+        return replace(state, since=at, unobserved=0)
+    if state.is_down:
+        return state
+    return replace(state, against=0, unobserved=state.unobserved + state.against_unobserved, against_unobserved=0)
+
+
+def _measure_gap(state: TargetState, check: Check, at: int) -> int:
     # While the call center is silent, a waiting check is an observation: it shows that there is no answer yet.
-    gap = (check.trail[0] if state.status is Status.UNANSWERED else at) - state.checked
+    return (check.trail[0] if state.status is Status.UNANSWERED else at) - state.checked
+
+
+def _add_gap(state: TargetState, check: Check, at: int, longest_gap: float, pause: Pause) -> TargetState:
+    gap = _measure_gap(state, check, at)
     if gap <= longest_gap * 1e6:
         gap = min(state.checked + gap, int(pause.end * 1e6)) - max(state.checked, int(pause.start * 1e6))
     if not state.checked or gap <= 0:

@@ -257,3 +257,23 @@ def test_a_second_log_manager_in_another_folder_is_named_and_loses_nothing(room)
     wait_until(lambda: str(room.directory / "other") in room.read_status(), 90, step=1)
     code, output = room.run_test("--pause", "50ms")
     assert (code, "log managers en varias carpetas" in output) == (Exit.MET, True), output
+
+
+@pytest.mark.parametrize(("appendonly", "is_durable"), [("no", False), ("yes", True)])
+def test_the_panel_calls_accepted_checks_safe_only_if_they_outlast_the_broker(room, appendonly, is_durable):
+    def start_broker():
+        options = ("--port", str(room.broker_port), "--appendonly", appendonly, "--appendfsync", "always")
+        room.spawn("broker", str(find_binary()), "--bind", "127.0.0.1", *options)
+        wait_until(lambda: read_state()["broker"]["ok"], 60)
+
+    def read_state():
+        return requests.get(f"{room.url}/api/state", timeout=60).json()
+
+    room.open("api")
+    start_broker()
+    assert requests.get(f"{room.url}/status", timeout=60).ok
+    room.kill("broker")
+    wait_until(lambda: not read_state()["broker"]["ok"], 60)
+    assert read_state()["broker"]["durable"] is is_durable
+    start_broker()
+    assert read_state()["outbox"]["size"] == int(is_durable)

@@ -17,6 +17,7 @@ from comun.ids import add_target_key, new_id, target_key
 from comun.messages import Check, Status, make_failed
 from comun.messaging.queues import RedisQueues
 from comun.store import maintenance, monitoring, receptor_choice
+from experimento.supervision.target_status import summarize
 from monitor.counters import named
 from monitor.observability.watcher import Watcher
 from monitor.targets.storage import TargetStore
@@ -505,3 +506,14 @@ def test_the_simulated_call_center_is_idle_until_it_has_answered(broker_url, sui
     suite.answer("default", "A")
     suite.look()
     assert not Suite(broker_url).get("/api/state", "State")["targets"]["idle_default"]
+
+
+def test_after_a_restart_targets_are_not_checked_yet_until_their_answers_are_due(suite):
+    suite.answer("api", "AA")
+    suite.answer("db", "Auuu")
+    suite.look()
+    suite.look(later=600)
+    assert summarize(monitoring.read_report(suite.store)) == "no disponibles: db; 1 de 2 aún sin consultar"
+    for seconds in range(602, 630, 2):
+        suite.look(later=seconds)
+    assert "sin datos recientes: api" in summarize(monitoring.read_report(suite.store))

@@ -112,7 +112,7 @@ def test_an_answer_from_the_future_hides_no_later_failures():
         ("AuuuuAAAuuuuuuAAAAAuuu", 5, 4),  # repairs of 4 and 6 s, uptimes of 3 and 5 s
         ("Auuu.........AA", None, None),  # it recovered while nobody was checking
         ("AuuuAA.........AAuuuAA", 3, 3),  # 10 of the 13 s between the two were not observed
-        ("AuuuAAu.........uuAA", 3, 2),  # the pause belongs to the second incident
+        ("AuuuAAu.........uuuAA", 3, 2),  # the pause belongs to the second incident
     ],
 )
 def test_mttr_and_mtbf_use_only_observed_time(text, mttr, mtbf):
@@ -188,3 +188,19 @@ def test_any_range_of_a_named_targets_buckets_counts_each_second_at_most_once():
 def test_a_maintenance_does_not_turn_unwatched_time_into_uptime(after_the_pause, uptime):
     _state, (_first, second) = watch("uuuAA" + "." * 60 + after_the_pause, maintenance=(65, 66))
     assert second.uptime_before == uptime
+
+
+@pytest.mark.parametrize(
+    ("answers", "starts"),
+    [
+        ("Au.........uuuAA", [11]),  # a lone failure is not part of the later outage
+        ("u..........uuuAA", [11]),
+        ("Auu........uAA", []),
+        ("Au..uuAA", [1]),  # a short gap
+        ("Auuu.......uuAA", [1]),  # the incident was open already
+        ("Au......u......u", [8]),  # rare checks still raise an alert
+    ],
+)
+def test_a_long_gap_ends_an_unconfirmed_streak(answers, starts):
+    _state, incidents = watch(answers)
+    assert [incident.first_failure - START for incident in incidents] == starts
