@@ -36,7 +36,8 @@ _STUCK_LIFETIME = 15  # seconds; time for a killed worker's replacement to get s
 _RECOVERY = 60  # seconds for which an error stays after a success, so that an intermittent one does not flicker
 _MAX_TEXT = 2_000  # characters of an exception
 _PACKAGES = {"comun", *(role.module.partition(".")[0] for role in Role)}
-_PLUMBING = ("comun.messaging.", "comun.store.", "experimento.", "__main__")  # modules that only call a role's code
+# These modules only call a role's code.
+_PLUMBING = ("comun.aliases", "comun.messaging.", "comun.store.", "monitor.check_view", "experimento.", "__main__")
 # These functions of the suite wait on purpose, each up to a limit of its own.
 _WAITS = frozenset(("wait_for_result", "Intake._wait", "ProbeQueue.run_all", "Background.wait_for_room"))
 

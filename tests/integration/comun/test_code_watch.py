@@ -1,0 +1,144 @@
+"""What a role reports about its own code, on a real store."""
+
+import json
+import threading
+import time
+
+import pytest
+
+from comun import store
+from comun.causes import Code
+from comun.config.settings import Settings
+from comun.errors import MalformedMessage, StoreUnavailable, WrongResult
+from comun.ids import new_id
+from comun.messages import Role, Route, Status
+from comun.messaging.bus import Bus
+from comun.messaging.code_watch import CodeWatch, build_error
+from comun.store.retry import retry_with_backoff
+from comun.store.role_errors import KEYS, ErrorKind, read_errors
+from receptor_de_callcenter import tasks
+from tests.support.waiting import wait_until
+
+NOW = 1_795_000_000_000_000
+BATCH = [[new_id(NOW, number), None, NOW] for number in range(2)]  # as the receptor gets it
+
+
+@pytest.fixture
+def bus(broker_url, monkeypatch):
+    monkeypatch.setattr("celery._state.default_app", None)
+    monkeypatch.setattr("celery._state._on_app_finalizers", set())  # or every later application would get its task
+    bus = Bus(Settings(broker_url=broker_url), Role.CALLCENTER)
+    bus.code_watch = CodeWatch(bus.store, Role.CALLCENTER, tick=0.1)
+    bus.sent = []
+    monkeypatch.setattr(bus, "send", lambda checks, *_route: bus.sent.extend(checks))
+    yield bus
+    bus.code_watch.start().stop()
+
+
+def run_task(bus, batch=BATCH):
+    bus.celery.tasks[Route.CALLCENTER_REQUEST.task](batch)
+
+
+def wait_for_error(bus):
+    (error,) = wait_until(lambda: read_errors(bus.store), 30)
+    return error
+
+
+def locate(function, offset=0):
+    return f"tests/integration/comun/test_code_watch.py:{function.__code__.co_firstlineno + offset}"
+
+
+@pytest.mark.parametrize(
+    ("answer", "code"),
+    [(True, None), (Status.AVAILABLE, None), (False, Code.REPORTED), (Status.UNAVAILABLE, Code.SIMULATED)],
+)
+def test_a_registered_function_may_return_a_boolean_or_a_status(bus, answer, code):
+    tasks.register(bus, lambda _check_id: answer)
+    run_task(bus)
+    assert [(check.status, check.cause and check.cause.code) for check in bus.sent] == [(Status(answer), code)] * 2
+
+
+@pytest.mark.parametrize(("answer", "name"), [(None, "None"), ("Disponible :)", "str"), (1, "int"), (0.9, "float")])
+def test_any_other_answer_is_named_with_its_function(bus, answer, name):
+    def model(_check_id):
+        return answer
+
+    tasks.register(bus, model)
+    run_task(bus)
+    error = wait_for_error(bus)
+    assert (error.detail, error.places) == (f"{name} ≠ bool | Status", [locate(model)])
+    assert [check.cause.detail for check in bus.sent] == [error.detail] * 2
+    assert not error.leaves_dead_letters
+
+
+@pytest.mark.parametrize(
+    ("work", "detail"),
+    [
+        (lambda checks: None, "None ≠ (list[Check], str)"),
+        (lambda checks: ("done", checks), "(str, …) ≠ (list[Check], …)"),
+        (lambda checks: ([True], ""), "([bool], …) ≠ ([Check], …)"),
+        (lambda checks: (checks, ""), "Check(status=None) ≠ Check(status=Status)"),
+        (lambda checks: ([checks[0]._replace(status=True)], ""), "Check(status=bool) ≠ Check(status=Status)"),
+    ],
+)
+def test_a_wrong_result_is_blamed_on_the_task_that_returned_it(bus, work, detail):
+    bus.task(Route.CALLCENTER_REQUEST)(work)
+    with pytest.raises(WrongResult):
+        run_task(bus)
+    error = wait_for_error(bus)
+    assert (error.detail, error.places, bus.sent) == (detail, [locate(work)], [])
+
+
+def test_an_error_names_the_users_line_and_expires_once_the_task_works(bus):
+    texts = ["true", "true", "{"]
+
+    def model(_check_id):
+        return json.loads(texts.pop())
+
+    tasks.register(bus, model)
+    with pytest.raises(json.JSONDecodeError):
+        run_task(bus)
+    with pytest.raises(MalformedMessage):  # the sender's mistake replaces nothing
+        run_task(bus, "garbage")
+    assert wait_for_error(bus).places[0] == locate(model, 1)
+    run_task(bus)
+    wait_until(lambda: bus.store.ttl(KEYS[Role.CALLCENTER]) <= 60, 30)
+    assert wait_for_error(bus).detail.startswith("JSONDecodeError")
+
+
+def test_an_error_holds_no_secret(monkeypatch):
+    monkeypatch.setenv("PAYMENTS_TOKEN", "correct-horse-battery")
+    error = build_error(Role.CALLCENTER, ValueError("correct-horse-battery at http://ana:hunter22@shop/"), 0.0)
+    assert error.detail == "ValueError: *** at http://***@shop/"
+
+
+def test_an_endless_loop_is_reported_until_it_ends_and_a_wait_for_the_broker_is_not(bus):
+    released = threading.Event()
+    attempts = []
+
+    def ask_broker():
+        attempts.append(bus.store.exists(store.ROLE_ERRORS + "callcenter"))
+        if len(attempts) < 40:
+            raise StoreUnavailable("away")
+
+    def step():
+        time.sleep(0.01)
+
+    def model(_check_id):
+        retry_with_backoff(ask_broker, longest=0.03)
+        while not released.is_set():
+            step()
+        return True
+
+    tasks.register(bus, model)
+    worker = threading.Thread(target=run_task, args=(bus, BATCH[:1]))
+    worker.start()
+    try:
+        error = wait_for_error(bus)
+    finally:
+        released.set()
+        worker.join()
+    assert not any(attempts)
+    assert error.kind is ErrorKind.STUCK
+    assert error.places[0] in (locate(model, 2), locate(model, 3))
+    wait_until(lambda: not read_errors(bus.store), 10)
