@@ -55,6 +55,7 @@ def read_failures(client: redis.Redis) -> dict[str, ChannelFailure]:
 
 
 def decode_failures(stored: Mapping[str, str] | None) -> dict[str, ChannelFailure]:
+    """Decode the store's hash of failing channels, skipping invalid entries."""
     failures = entries.decode_entries(store.CHANNEL_FAILURES, sorted((stored or {}).items()), _decode_failure)
     return {failure.channel: failure for failure in failures}
 

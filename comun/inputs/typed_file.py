@@ -302,7 +302,7 @@ def _explain_brackets(error: ErrorDetails, model: type[BaseModel], key_path: Key
         holds_tables = any(_list_keys(model, (*key_path, 0)))
         return _("cada tabla empieza con [[{name}]], entre corchetes dobles", name=name) if holds_tables else ""
     is_table_array = isinstance(value, list) and any(isinstance(item, dict) for item in value)
-    if error["type"] in ("model_type", "dict_type") and is_table_array:
+    if error["type"] == "model_type" and is_table_array:
         return _("es una sola tabla, y empieza con [{name}], entre corchetes simples", name=name)
     return ""
 

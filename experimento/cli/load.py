@@ -99,8 +99,7 @@ def command(
         until_stopped=until_stopped,
     )
     done = run_and_report(spec, settings, out=out, name=name, told=told)
-    if not told and (
-        step := describe_next_step(done.summary, spec, language.command(), sys.argv[1:], done.attack.records)
-    ):
+    records = done.attack.records
+    if not told and (step := describe_next_step(done.summary, spec, language.command(), sys.argv[1:], records)):
         echo(step)
     return done.exit

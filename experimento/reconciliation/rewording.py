@@ -16,6 +16,8 @@ from experimento.reconciliation.findings import Discrepancies, Discrepancy, Kind
 from experimento.reconciliation.id_columns import Integers
 from experimento.reconciliation.log_lines import TEMPLATES, LogLines, parse_wall_time
 
+_LEAST_LINES = 6  # of one text, unless they are most of its lines
+
 
 def adopt_reworded_lines(
     evidence: SuiteSnapshot, scope: Scope, findings: Discrepancies
@@ -69,9 +71,9 @@ def advise_new_files() -> str:
 
 
 def _is_block(numbers: Integers, current_numbers: Integers, total: int) -> bool:
-    """Return whether no line with today's text lies among these. One odd line among many is an edit of the file."""
-    if len(numbers) == 1:
-        return total == 1
+    """Return whether no line with today's text lies among these. A few odd lines among many are edits of the file."""
+    if len(numbers) < min(_LEAST_LINES, total / 2):
+        return False
     is_among = (current_numbers > numbers[0]) & (current_numbers < numbers[-1])
     return not is_among.any()
 

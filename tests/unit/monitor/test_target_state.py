@@ -112,7 +112,7 @@ def test_an_answer_from_the_future_hides_no_later_failures():
         ("AuuuuAAAuuuuuuAAAAAuuu", 5, 4),  # repairs of 4 and 6 s, uptimes of 3 and 5 s
         ("Auuu.........AA", None, None),  # it recovered while nobody was checking
         ("AuuuAA.........AAuuuAA", 3, 3),  # 10 of the 13 s between the two were not observed
-        ("AuuuAAu.........uuuAA", 3, 2),  # the pause belongs to the second incident
+        ("AuuuAAu.........uuuAA", 3, 2),  # the second incident begins after the pause
     ],
 )
 def test_mttr_and_mtbf_use_only_observed_time(text, mttr, mtbf):

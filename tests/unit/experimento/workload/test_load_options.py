@@ -99,7 +99,9 @@ def planned(monkeypatch: pytest.MonkeyPatch, *words: str) -> RunSpec:
 
     def note(order: RunSpec, *_args: object, **_how: object) -> Any:
         orders.append(order)
-        return SimpleNamespace(exit=Exit.MET, summary={"exit": Exit.MET, "run": {"interrupted": False}})
+        return SimpleNamespace(
+            attack=SimpleNamespace(records=[]), exit=Exit.MET, summary={"exit": Exit.MET, "run": {"interrupted": False}}
+        )
 
     monkeypatch.setattr(cli_load, "run_and_report", note)
     assert run(lambda **how: cli_load.command.main([*words], **how)) == Exit.MET
