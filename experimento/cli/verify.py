@@ -85,7 +85,7 @@ def _print_report(report: ReconciliationReport, console: Console) -> None:
         console.print(message, highlight=False)
     else:
         console.print(Text.from_markup(_("[bold red]No cuadra:[/] {counts}.", counts=report.told())))
-        if ids := next((finding.ids for finding in report.findings if finding.ids), ()):
+        if ids := next((finding.ids for finding in report.findings if finding.ids and not finding.is_reworded), ()):
             echo(_("Para seguir una consulta: python -m experimento trail {id}", id=ids[0]))
 
 
@@ -123,7 +123,7 @@ def _tabulate_samples(report: ReconciliationReport) -> Table:
             )
             times = f" ×{count(finding.count)}" if finding.count > 1 else ""
             hop = f"{finding.hop:d}" if finding.hop else "—"
-            name = f"{finding.ids[0]}\n{more}".rstrip() if finding.ids else "—"
+            name = f"{finding.ids[0]}\n{more}".rstrip() if finding.ids and not finding.is_reworded else "—"
             detail = Text(clean(finding.detail))
             label = _("Otra redacción") if finding.is_reworded else title
             table.add_row(Text(f"{label}{times}", style), finding.witness.value, hop, name, detail)

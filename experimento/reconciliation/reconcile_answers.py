@@ -11,7 +11,7 @@ from experimento.reconciliation.evidence import NO_LINE, Mask, Scope, SuiteSnaps
 from experimento.reconciliation.findings import MAX_CANDIDATES, Discrepancies, Discrepancy, Kind, Witness
 from experimento.reconciliation.id_columns import Integers
 from experimento.reconciliation.log_lines import UNKNOWN, Statuses
-from experimento.reconciliation.rewording import report_rewording
+from experimento.reconciliation.rewording import make_rewording
 
 GAP = -2  # a line number that the ledger counts but no row has
 
@@ -31,7 +31,8 @@ def compare_answers(
         if len(actual) == len(expected):
             is_reworded = (actual == UNKNOWN) & np.isin(expected, reworded)
             detail = _("el texto de la respuesta no es el de comun/messages.py")
-            report_rewording(findings, Witness.ANSWERS, Hop.RECEIVED, detail, int((is_reworded & in_scope).sum()))
+            if len(rows := owners[is_reworded & in_scope]):
+                findings.add(make_rewording(evidence, Witness.ANSWERS, Hop.RECEIVED, detail, rows))
             actual = np.where(is_reworded, expected, actual)
         classifier = _RegionClassifier(evidence, expected, owners, actual, in_scope)
         for region in find_differences(expected, actual):

@@ -12,7 +12,7 @@ import numpy as np
 from comun.i18n.language import _
 from comun.messages import Hop, Status
 from experimento.reconciliation.evidence import Scope, SuiteSnapshot
-from experimento.reconciliation.findings import Discrepancies, Discrepancy, Kind, Witness
+from experimento.reconciliation.findings import MAX_CANDIDATES, Discrepancies, Discrepancy, Kind, Witness
 from experimento.reconciliation.id_columns import Integers
 from experimento.reconciliation.log_lines import TEMPLATES, LogLines, parse_wall_time
 
@@ -44,7 +44,6 @@ def adopt_reworded_lines(
         expected = evidence.walls(rows.times[hop - 1][is_owner])
         current_numbers = lines.numbers[template]
         is_missing = np.isin(walls, np.setdiff1d(expected, lines.walls[template]))
-        is_in_scope = np.isin(walls, expected[scope.rows[is_owner]])
         for text in dict.fromkeys(tails[index] for index in np.flatnonzero(is_missing)):
             indices = indices_by_text[text]
             if indices and is_missing[indices].all() and _is_block(numbers[indices], current_numbers, len(expected)):
@@ -53,13 +52,16 @@ def adopt_reworded_lines(
                 statuses += [] if status is None else [status]
                 texts = {"file": text[:200].decode(errors="replace"), "code": tail.tobytes().decode()}
                 detail = _("el archivo dice «{file}», y comun/messages.py, «{code}»", **texts)
-                report_rewording(findings, Witness.LOGS, hop, detail, int(is_in_scope[indices].sum()))
+                owners = np.flatnonzero(is_owner)[np.isin(expected, walls[indices]) & scope.rows[is_owner]]
+                if len(owners):
+                    findings.add(make_rewording(evidence, Witness.LOGS, hop, detail, owners[: len(indices)]))
     return replace(evidence, logs=lines), statuses
 
 
-def report_rewording(findings: Discrepancies, witness: Witness, hop: Hop, detail: str, lines: int) -> None:
-    if lines:
-        findings.add(Discrepancy(Kind.ALTERED, witness, hop, (), detail, lines, is_reworded=True))
+def make_rewording(evidence: SuiteSnapshot, witness: Witness, hop: Hop, detail: str, owners: Integers) -> Discrepancy:
+    """Return the finding for one reworded line of each of these ledger rows."""
+    ids = tuple(map(evidence.rows.ids.text, owners[:MAX_CANDIDATES].tolist()))
+    return Discrepancy(Kind.ALTERED, witness, hop, ids, detail, len(owners), is_reworded=True)
 
 
 def advise_new_files() -> str:
