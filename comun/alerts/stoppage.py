@@ -127,6 +127,8 @@ def build_alert(
             "duration": max(0.0, resumed - stoppage.since) if resumed else None,
             "resolved": bool(resumed),
         }
+        if kind == "removed":  # it ends without a recovery
+            alert["status"] = kind
         text = build_title(alert) if resumed else f"{build_title(alert)}: {cause}"
     return {**alert, "text": text, "message": build_message(alert)}
 

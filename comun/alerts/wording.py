@@ -64,7 +64,9 @@ def build_title(alert: Mapping[str, Any]) -> str:
     is_up = alert["status"] == "available"
     if name is None:
         opening, closing = _TITLES.get(alert["cause"]["code"], (N_("Vigilancia detenida"), N_("Vigilancia reanudada")))
-        return _(closing if is_up else opening)
+        removal = N_("El canal de alertas que fallaba ya no está configurado")
+        title = {"available": closing, "removed": removal}.get(alert["status"], opening)
+        return _(title)
     name = _("Receptor call center") if name == DEFAULT else name
     if is_up:
         return _("Recuperado: {name}", name=name)

@@ -260,7 +260,7 @@ def _inject(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int,
     )
     start = now()
     INJECTIONS[definition.action](target, **definition.arguments)
-    end = now()  # the confirmation takes time, which would make the monitor look faster
+    end = now()  # the time of the confirmation is not part of the injection
     if confirmation:
         confirmation.require_broken()
     return start, end

@@ -267,11 +267,15 @@ def _explain_requirement(item: RequirementResult, summary: Summary) -> str:
             "served": describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0)),
             "share": percent(item["target"]),
         }
+        if item["verdict"] == Verdict.MET and masked.get("doubt"):
+            return f"{values['served']}; {masked['doubt']}"
         if item["verdict"] == Verdict.MET:
             return _("{served}; eso demuestra que al menos el {share} de las peticiones no lo nota", **values)
         return _("{served}; los clientes notan el fallo", **values)
     if item["subject"] == MASKED and item["more"]:
-        remedy = _("para enviar más durante el fallo, aumente «lasts» en el archivo o --rate, o use --repeat")
+        remedy = _(
+            "para enviar más durante el fallo, aumente «lasts» en el archivo o --rate, o use --repeat con un [monitor]"
+        )
         return f"{item['reason']}; {remedy}"
     detection = summary.get("detection")
     return item["reason"].removesuffix(f"; {detection['stopped']}") if detection else item["reason"]
@@ -428,6 +432,9 @@ def build_answer(fault_runs: Sequence[FaultRun], path: str = "", rerun: str = ""
     was_missed = [_is_unconfirmed(fault_run) and "detection" in _get_summary(fault_run) for fault_run in deciding_runs]
     if code is Exit.NOT_MET and all(was_missed):
         step = _("Siguiente paso: compruebe que «inject» rompe el componente, antes de corregir el monitor.")
+        blocks.append(Paragraph([*location, step]))
+    elif code is Exit.MET and any(map(_is_unconfirmed, fault_runs)):
+        step = _("Siguiente paso: compruebe que «inject» rompe el componente, antes de entregar faults.html.")
         blocks.append(Paragraph([*location, step]))
     elif rerun and code is Exit.INCONCLUSIVE:
         step = _("Siguiente paso: repita la prueba con más peticiones.")

@@ -23,6 +23,7 @@ class TargetNotices:
         self.summary = "—"
         self._down: Mapping[str, Cause | None] = {}
         self._has_versions = False
+        self._is_incomplete = False  # the last message counted targets that were not checked yet
 
     def poll(self, client: redis.Redis) -> Iterator[str]:
         try:
@@ -32,7 +33,8 @@ class TargetNotices:
         self.summary = summarize(report)
         if report is None:
             return
-        if report.down_causes.keys() != self._down.keys():
+        if report.down_causes.keys() != self._down.keys() or (self._is_incomplete and not report.unchecked):
+            self._is_incomplete = bool(report.unchecked)
             new = {name: cause for name, cause in report.down_causes.items() if name not in self._down}
             yield "\n".join([_("Destinos: {summary}", summary=self.summary), *_list_causes(new)])
         if report.versions and not self._has_versions:

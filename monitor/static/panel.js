@@ -51,6 +51,7 @@ function show(state) {
     const target = state.targets.items.find((row) => row.name === name);
     return target ? isOutdated(target, state) : !isWatching(state);
   });
+  if (!state.broker.ok) $('no-incidents').hidden = true; // there may be some that cannot be read
   const open = Math.min(state.incidents.open, countTargets(state).down); // those known to be open still
   write($('open-incidents'), open ? ngettext('{n} abierto', '{n} abiertos', open, { n: count(open) }) : '');
   showHistory(state);

@@ -104,7 +104,8 @@ def _update_notice(
     if notice is None:
         return channel, []
     if failure is None:
-        recovery = cast(Alert, build_alert(notice, resumed=now, detected=now))
+        kind = "removed" if channel.removed else "monitoring"
+        recovery = cast(Alert, build_alert(notice, kind, resumed=now, detected=now))
         commands = journal.build_commands([], [recovery], others.intersection(channel.notified))
         return replace(channel, notice=None, notified=()), commands
     unaware = sorted(others.difference(channel.notified))

@@ -98,6 +98,7 @@ def test_a_fault_that_nothing_noticed_opens_with_a_doubt(tmp_path, payments, *, 
     assert code == exit_code, answer
     assert f"masked>=50%: {masking}" in answer
     assert ("2 veces. ≈ Aviso: nada confirma que «inject»" in answer) is not bool(keys)
+    assert ("eso demuestra" in answer) is bool(keys)
     page = next(tmp_path.glob("runs/*/faults.html")).read_text()
     marks = re.findall(r'<rect class="injected" [^>]* y="(-\d+)" [^>]* height="(\d+)"', page)
     assert [int(y) + int(height) < 0 for y, height in marks] == [True, True]  # above the requests

@@ -241,6 +241,7 @@ def test_a_broker_that_never_answered_gives_a_page_without_targets(stub: PanelSt
     stub.targets = []
     stub.change(broker={"ok": False, "seen": None})
     page = visit.open(stub.url, wait_for="#broker-away")
+    expect(page.locator("#no-incidents")).to_be_hidden()
     expect(page).to_have_title("Sin noticias · Experimento de disponibilidad")
     expect(page.locator("#no-targets")).to_be_hidden()
     assert serious_faults(page) == []

@@ -48,7 +48,7 @@ _TOO_FEW = N_("Aviso: {n} peticiones no demostrarán los requisitos aunque no fa
 _TOO_FEW_MASKED = N_(
     "Aviso: durante el fallo se enviarán unas {n} peticiones, y demostrar «masked» pide unas {needed}; refutarlo, "
     "menos. "
-    "Aumente «lasts» en el archivo o --rate, o use --repeat."
+    "Aumente «lasts» en el archivo o --rate, o use --repeat con un [monitor]."
 )
 
 

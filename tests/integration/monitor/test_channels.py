@@ -112,12 +112,12 @@ def test_a_failing_channel_is_named_once_and_catches_up_when_it_is_mended(operat
 
 def test_a_removed_channel_no_longer_counts_as_failing(operator):
     operator.rejects = lambda channel, _alert: channel == "webhook"
-    operator.restart("webhook")
+    operator.restart("webhook", "command")
     operator.answer("api", "Auuu")
     assert operator.suite.store.exists(store.CHANNEL_FAILURES)
     operator.restart("command")
     assert not operator.suite.store.exists(store.CHANNEL_FAILURES)
-    assert operator.list_titles("command") == ["Caído: api"]
+    assert operator.list_titles("command")[2:] == ["El canal de alertas que fallaba ya no está configurado"]
 
 
 def test_an_alert_that_a_working_channel_rejects_blocks_no_other(operator):
