@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from comun.causes import UNRECORDED, Cause, Obstacle, unpack
-from comun.errors import MalformedMessage
+from comun.errors import ConfigurationError, MalformedMessage
 from comun.i18n.language import N_, _, ngettext
 from comun.ids import requested_at
 
@@ -74,7 +74,11 @@ class Hop(IntEnum):
 
     def message(self, status: Status | None = None) -> str:
         """Return the text of the log line. Only RECEIVED needs `status`."""
-        return self._line.format(status=status.text if status is not None else "")
+        try:
+            return self._line.format(status=status.text if status is not None else "")
+        except (LookupError, ValueError) as exc:  # after an edit
+            why = _("comun/messages.py: entre llaves, el texto de {hop} solo admite «status»", hop=self.name)
+            raise ConfigurationError(why) from exc
 
 
 class Role(Enum):

@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Any
 from urllib.parse import urlsplit
 
-from flask import Flask, Response, current_app, has_app_context, request
+from flask import Flask, Response, current_app, has_request_context, request
 from werkzeug.datastructures import Authorization, WWWAuthenticate
 from werkzeug.exceptions import Forbidden, HTTPException, InternalServerError, Unauthorized
 from werkzeug.wrappers import Request
@@ -178,8 +178,9 @@ def handle_error(error: Exception) -> Response:
     is_transient = isinstance(error, SuiteError) and error.retry_after is not None
     is_expected = is_transient or isinstance(error, HTTPException)
     unexpected = getattr(error, "original_exception", None) if is_expected else error
-    if unexpected and has_app_context() and CODE_WATCH in current_app.extensions:
-        current_app.extensions[CODE_WATCH].report(unexpected)
+    if unexpected and has_request_context() and CODE_WATCH in current_app.extensions:
+        view = current_app.view_functions.get(request.endpoint or "")
+        current_app.extensions[CODE_WATCH].report(unexpected, function=getattr(view, "handler", view))
     if is_expected:
         return build_problem_response(error)
     raise error

@@ -3,7 +3,9 @@
 import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
+from inspect import signature
 from typing import Any
 
 from celery import signals
@@ -34,6 +36,8 @@ def register(bus: Bus, receptor: Receptor | AnswerModel | Ask, named: NamedTarge
     if isinstance(receptor, Receptor):
         answer_checks = _Dispatcher(bus, receptor, named).answer_checks
     else:
+        with suppress(ValueError):  # a built-in function may have no signature
+            signature(receptor, follow_wrapped=False).bind("id")  # fails at the caller's line for `register(bus, f())`
         answer_checks = partial(_answer_from_model, bus, receptor)
 
     # A probe takes time, so its answer gets the timestamp of its end.
@@ -92,6 +96,7 @@ def _answer_from_model(bus: Bus, model: Callable[[str], object], checks: list[Ch
     answers = []
     for check in checks:
         answer = model(check.id)
+        bus.answered()
         if isinstance(answer, Status):
             cause = None if answer is Status.AVAILABLE else SIMULATED
         elif isinstance(answer, bool):

@@ -4,11 +4,12 @@ import inspect
 import os
 import sys
 import sysconfig
+import threading
 import time
 import traceback
 from collections import deque
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import wraps
 from itertools import takewhile
 from pathlib import Path
@@ -19,7 +20,7 @@ import redis
 from celery.exceptions import TaskPredicate
 
 from comun.config.settings import get_user_environment
-from comun.errors import MalformedMessage, WrongResult
+from comun.errors import MalformedMessage, StoreUnavailable, WrongResult
 from comun.installation import ROOT
 from comun.messages import Role
 from comun.secrets import is_secret, mask
@@ -37,9 +38,18 @@ _RECOVERY = 60  # seconds for which an error stays after a success, so that an i
 _MAX_TEXT = 2_000  # characters of an exception
 _PACKAGES = {"comun", *(role.module.partition(".")[0] for role in Role)}
 # These modules only call a role's code.
-_PLUMBING = ("comun.aliases", "comun.messaging.", "comun.store.", "monitor.check_view", "experimento.", "__main__")
+_PLUMBING = (
+    "comun.aliases",
+    "comun.messaging.",
+    "comun.store.",
+    "monitor.check_view",
+    "monitor.middleware",
+    "experimento.",
+    "__main__",
+)
 # These functions of the suite wait on purpose, each up to a limit of its own.
 _WAITS = frozenset(("wait_for_result", "Intake._wait", "ProbeQueue.run_all", "Background.wait_for_room"))
+_BATCH_LOOP = "_answer_from_model"  # it advances for as long as each call of the user's function returns
 
 
 class CodeWatch:
@@ -65,6 +75,25 @@ class CodeWatch:
         if pid not in self._loops:
             self._loops.setdefault(pid, Loop("code-watch", self._poll, lambda: self._tick)).wake()
         return self._loops[pid]
+
+    @contextmanager
+    def watch_import(self, importer: Callable[..., object]) -> Iterator[None]:
+        """Report an exception or an endless loop while `importer` loads the role's modules."""
+        self.add_entry_point(importer)
+        timer = threading.Timer(STUCK_SECONDS * self._tick, self.start)  # an import is usually over by then
+        timer.daemon = True
+        timer.start()
+        try:
+            yield
+        except Exception as exc:
+            with suppress(StoreUnavailable):
+                role_errors.write_error(self._client, build_error(self._role, exc, self._loaded, ErrorKind.START))
+            raise
+        finally:
+            timer.cancel()
+            timer.join()
+            for loop in self._loops.values():
+                loop.stop()
 
     def add_entry_point(self, function: Callable[..., object]) -> None:
         """Report a call of this function that does not return."""
@@ -94,9 +123,9 @@ class CodeWatch:
 
         return run
 
-    def report(self, exc: BaseException, kind: ErrorKind | None = None) -> None:
-        """Store an exception as the role's error. Does not block."""
-        self._error = build_error(self._role, exc, self._loaded, kind), role_errors.LIFETIME
+    def report(self, exc: BaseException, kind: ErrorKind | None = None, function: object = None) -> None:
+        """Store an exception as the role's error, as `build_error` describes it. Does not block."""
+        self._error = build_error(self._role, exc, self._loaded, kind, function), role_errors.LIFETIME
         self.start().wake()
 
     def _poll(self) -> None:
@@ -147,16 +176,27 @@ class CodeWatch:
         own = [frame for frame in lasting if not _is_library(frame)]
         if not own or _is_plumbing(own[-1]):  # it waits for the broker or the disk
             return []
-        if any(frame.f_code.co_qualname in _WAITS for frame in own):
+        if any(frame.f_code.co_qualname in _WAITS for frame in own) or own[-1].f_code.co_name == _BATCH_LOOP:
             return []
-        return _list_places([(frame, frame.f_lineno or frame.f_code.co_firstlineno) for frame in own])
+        latest = self._samples[-1][thread]
+        if any("importlib" in frame.f_code.co_filename for frame in latest[latest.index(own[-1]) :]):  # a slow import
+            return []
+        return _list_places(
+            [(frame, frame.f_lineno or frame.f_code.co_firstlineno) for frame in own if not _is_plumbing(frame)]
+        )
 
 
-def build_error(role: Role, exc: BaseException, loaded: float, kind: ErrorKind | None = None) -> RoleError:
-    """Describe an exception of a role whose code was `loaded` at that time (epoch seconds)."""
+def build_error(
+    role: Role, exc: BaseException, loaded: float, kind: ErrorKind | None = None, function: object = None
+) -> RoleError:
+    """Describe an exception of a role whose code was `loaded` at that time (epoch seconds).
+
+    `function` is blamed if no line of the role raised it, as when Flask rejects what a view has returned.
+    """
     detail = describe_exception(exc)
     frames = [(frame, line) for frame, line in traceback.walk_tb(exc.__traceback__) if not _is_library(frame)]
-    places = _list_places(frames)
+    places = _list_places([(frame, line) for frame, line in frames if not _is_plumbing(frame)])
+    places = places or _locate_function(function) or _list_places(frames[-1:])
     if isinstance(exc, WrongResult):
         kind = kind or ErrorKind.WRONG_RESULT
         detail = str(exc)
@@ -174,16 +214,15 @@ def describe_exception(exc: BaseException) -> str:
 
 
 def _list_places(frames: Sequence[tuple[FrameType, int]]) -> list[str]:
-    """Return the innermost line of each of the two innermost files."""
-    role_frames = [(frame, line) for frame, line in frames if not _is_plumbing(frame)]
-    lines: dict[str, int] = {}
-    for frame, line in reversed(role_frames or frames[-1:]):
-        lines.setdefault(frame.f_code.co_filename, line)
-    return [_format_place(file, line) for file, line in lines.items()][:2]
+    """Return the two innermost lines. A comprehension or a recursive call repeats one."""
+    places = (_format_place(frame.f_code.co_filename, line) for frame, line in reversed(frames))
+    return list(dict.fromkeys(places))[:2]
 
 
 def _locate_function(function: Any) -> list[str]:
     """Return the first line of a function, of a partial's function, or of an object's `__call__`."""
+    if not callable(function):
+        return []
     function = inspect.unwrap(getattr(function, "func", function))
     code = getattr(function, "__code__", None) or getattr(function.__call__, "__code__", None)
     return [_format_place(code.co_filename, code.co_firstlineno)] if code else []

@@ -28,6 +28,7 @@ class ErrorKind(StrEnum):
     WRONG_ANSWER = "wrong_answer"  # likewise, but the check was answered as unavailable
     STUCK = "stuck"  # one call has not returned for STUCK_SECONDS
     START = "start"  # it could not be imported
+    NOT_RELOADED = "not_reloaded"  # a saved file does not compile, so `up --reload` keeps the earlier code
 
 
 _WRONG_TYPE = N_("{role} falla porque la función de {place} devuelve un tipo incorrecto: {detail}")
@@ -36,6 +37,7 @@ _TEXTS = {
     ErrorKind.WRONG_RESULT: _WRONG_TYPE,
     ErrorKind.WRONG_ANSWER: _WRONG_TYPE,
     ErrorKind.STUCK: N_("{role} no avanza en {place}. Busque allí un bucle sin fin o una espera larga."),
+    ErrorKind.NOT_RELOADED: N_("{role} sigue con el código anterior por un error en {place}: {detail}"),
     ErrorKind.START: N_("{role} no arranca por un error en {place}: {detail}"),
 }
 
@@ -46,7 +48,7 @@ class RoleError(NamedTuple):
     role: str
     kind: ErrorKind
     detail: str  # such as `NameError: name 'random' is not defined`, without secrets
-    places: Sequence[str]  # its `file:line`, and then that of the nearest caller in another file
+    places: Sequence[str]  # its `file:line`, and then its caller's
     at: float
     loaded: float  # when the process loaded its code
 
@@ -55,6 +57,16 @@ class RoleError(NamedTuple):
         if callers:
             place = _("{place} (llamado desde {caller})", place=place, caller=callers[0])
         return _(_TEXTS[self.kind], role=_(_ROLES[self.role].title), place=place, detail=self.detail)
+
+    @property
+    def is_lasting(self) -> bool:
+        """Whether it is a state that holds until it is removed, and not an event at the time `at`."""
+        return self.kind in (ErrorKind.STUCK, ErrorKind.START, ErrorKind.NOT_RELOADED)
+
+    @property
+    def blocks_checks(self) -> bool:
+        """Whether accepted checks may not end because of it."""
+        return self.kind not in (ErrorKind.WRONG_ANSWER, ErrorKind.NOT_RELOADED) and self.role != Role.API.id
 
     @property
     def leaves_dead_letters(self) -> bool:
@@ -66,7 +78,9 @@ def describe_errors(errors: Sequence[RoleError], supervised: Collection[str]) ->
     messages = []
     for error in errors:
         cure = _("Corrija el código y reinicie ese proceso en su terminal.")
-        if error.role in supervised:
+        if error.kind is ErrorKind.NOT_RELOADED:
+            cure = _("Corrija el archivo y guárdelo de nuevo.")
+        elif error.role in supervised:
             cure = _(
                 "Corrija el código y reinicie el proceso con: python -m experimento restart {name}", name=error.role
             )

@@ -109,6 +109,8 @@ def _replay(queues: Queues, letters: list[Letter], box: DeadLetters, yes: bool) 
                 sent_count += 1
         finally:
             echo(_("Reenviados: {sent} de {all}.", sent=count(sent_count), all=count(len(letters))))
+    if len(replayable) < len(letters):
+        echo(_("Para quitar los que no se pueden reenviar: python -m experimento dead-letters --drop"))
 
 
 def _find_obstacle(letter: Letter) -> str | None:

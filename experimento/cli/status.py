@@ -3,12 +3,16 @@
 import time
 from contextlib import suppress
 
+import redis
+
 from comun import store
 from comun.alerts.health import read_failures
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable, SuiteError
+from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from comun.messages import Role
+from comun.store import entries
 from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen
@@ -45,10 +49,22 @@ def command() -> Exit:
     for problem in api_problems or external_workers.list_problems(suite):
         echo(problem)
     with suppress(StoreUnavailable):
-        for failure in read_failures(store.connect(suite.store)).values():
-            echo(failure.describe())
+        _print_undelivered(store.connect(suite.store))
     has_given_up = any(process.state == "given up" for process in processes.values())
     return Exit.UNAVAILABLE if has_given_up else Exit.MET
+
+
+def _print_undelivered(client: redis.Redis) -> None:
+    """Print the failing alert channels, and the number of dead letters. Raises StoreUnavailable."""
+    for failure in read_failures(client).values():
+        echo(failure.describe())
+    if letters := entries.fetch_reply(client, "LLEN", store.DEAD_LETTERS):
+        echo(
+            _(
+                "Mensajes inválidos o fallidos: {n}. Vea el motivo con: python -m experimento dead-letters",
+                n=count(letters),
+            )
+        )
 
 
 def _ask_unseen_api(suite: Running, settings: Settings, *, is_expected: bool) -> list[str]:

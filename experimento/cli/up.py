@@ -229,7 +229,7 @@ def _make_watcher(settings: Settings, user_services: Sequence[ChildSpec]) -> Wat
     from experimento.supervision.reloader import Reloader  # noqa: PLC0415 import watchfiles only for --reload
 
     roots = [WORK_DIR, *(service.directory for service in user_services if service.reloads and service.directory)]
-    return Reloader(roots, ignored=(settings.var_dir, settings.runs_dir)).run
+    return Reloader(roots, ignored=(settings.var_dir, settings.runs_dir), client=store.connect(settings.store)).run
 
 
 def _describe_targets(number: int, settings: Settings) -> str:

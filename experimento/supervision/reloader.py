@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import time
 import traceback
 import warnings
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping
@@ -9,10 +10,15 @@ from contextlib import aclosing, suppress
 from importlib.util import cache_from_source
 from pathlib import Path
 
+import redis
 from watchfiles import Change, awatch
 
-from comun.errors import ConfigurationError
+from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
+from comun.installation import ROOT
+from comun.messages import Role
+from comun.messaging.code_watch import build_error
+from comun.store.role_errors import ErrorKind, write_error
 from comun.text import clean
 from experimento.output.terminal import shorten_path
 
@@ -32,8 +38,13 @@ class Reloader:
         roots: Iterable[Path],
         ignored: Iterable[Path] = (),
         files: Mapping[Path, Callable[[], object]] | None = None,
+        client: redis.Redis | None = None,
     ) -> None:
-        """`files` are further files to watch, each with a function that raises ConfigurationError if it is invalid."""
+        """`files` are further files to watch, each with a function that raises ConfigurationError if it is invalid.
+
+        With the store's `client`, `status` and the panel show a syntax error too.
+        """
+        self._client = client
         self._files = {path.resolve(): check for path, check in (files or {}).items()}
         self._roots = {root.resolve() for root in roots}
         self._ignored = {path.resolve() for path in ignored}
@@ -45,9 +56,8 @@ class Reloader:
             async with aclosing(self._watch_changes()) as changes:
                 async for changed in changes:
                     pending |= changed
-                    errors = "".join(map(_find_syntax_error, sorted(pending))) or await asyncio.to_thread(
-                        self._check_files
-                    )
+                    errors = await asyncio.to_thread(self._check_syntax, pending)
+                    errors = errors or await asyncio.to_thread(self._check_files)
                     if errors:
                         say(_("No se recarga: sigue en marcha el código anterior.\n{errors}", errors=errors))
                         continue
@@ -58,6 +68,23 @@ class Reloader:
                     restart()
         except (OSError, RuntimeError) as exc:  # the limit of inotify watches, or a file name that is not UTF-8
             say(_("No se pueden vigilar los archivos; se sigue sin --reload: {why}", why=clean(exc)))
+
+    def _check_syntax(self, paths: Iterable[Path]) -> str:
+        """Return the files' syntax errors as Python prints them."""
+        lines = []
+        for path in sorted(paths):
+            if exc := _find_syntax_error(path):
+                lines += traceback.format_exception_only(exc)
+                self._store_error(path, exc)
+        return "".join(lines)
+
+    def _store_error(self, path: Path, exc: Exception) -> None:
+        """Store it for the file's role. No role is reloaded, so a shared file counts as the monitor's."""
+        roles = [role for role in Role if path.is_relative_to(ROOT / role.module.partition(".")[0])]
+        role = roles[-1] if roles else Role.MONITOR
+        if self._client:
+            with suppress(StoreUnavailable):
+                write_error(self._client, build_error(role, exc, time.time(), ErrorKind.NOT_RELOADED))
 
     def _check_files(self) -> str:
         """Check the further files after any change, because the restarted processes would read them again."""
@@ -118,16 +145,16 @@ def _list_sources(directories: Iterable[Path]) -> set[Path]:
     return {path for directory in directories for path in directory.glob("*") if _is_source(path)}
 
 
-def _find_syntax_error(path: Path) -> str:
-    """Return the syntax error of a Python file as Python prints it; empty if it compiles or is gone."""
+def _find_syntax_error(path: Path) -> Exception | None:
+    """Return the syntax error of a Python file; None if it compiles or is gone."""
     if path.suffix != ".py":
-        return ""
+        return None
     try:
         with warnings.catch_warnings(action="ignore"), suppress(OSError):
             compile(path.read_bytes(), str(shorten_path(path)), "exec", dont_inherit=True)
     except (SyntaxError, ValueError, RecursionError, MemoryError) as exc:
-        return "".join(traceback.format_exception_only(exc))
-    return ""
+        return exc
+    return None
 
 
 def _remove_bytecode(path: Path) -> None:

@@ -5,9 +5,8 @@ start-up time.
 """
 
 import sys
-import time
 import warnings
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
@@ -20,8 +19,7 @@ from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.messages import Role
 from comun.messaging.celery_app import SuiteCelery
-from comun.messaging.code_watch import build_error
-from comun.store.role_errors import ErrorKind, write_error
+from comun.messaging.code_watch import CodeWatch
 
 
 def main(application: str, queue: str, name: str) -> int:
@@ -32,22 +30,20 @@ def main(application: str, queue: str, name: str) -> int:
     # Celery's eight-line warning about running as root concerns pickle, which this suite never accepts.
     warnings.filterwarnings("ignore", "You're running the worker with superuser")
     node = host_format(default_nodename(f"{name}@%h"))
-    try:
+    with _watch_import(queue):
         app = find_app(application)
-    except Exception as exc:
-        _report_import_error(queue, exc)
-        raise
     worker = app.Worker(hostname=node, loglevel="INFO", queues=queue, quiet=True, **_choose_pool(app))
     worker.start()
     return int(worker.exitcode or 0)
 
 
-def _report_import_error(queue: str, exc: Exception) -> None:
+def _watch_import(queue: str) -> AbstractContextManager[None]:
     """Tell `status` and the panel why a role does not start, as after a syntax error."""
     for role in Role:
         if role.id == queue:
-            with suppress(SuiteError):
-                write_error(store.connect(Settings.load().store), build_error(role, exc, time.time(), ErrorKind.START))
+            with suppress(SuiteError):  # the launcher reports an invalid setting
+                return CodeWatch(store.connect(Settings.load().store), role).watch_import(find_app)
+    return nullcontext()
 
 
 def _choose_pool(app: Any) -> dict[str, Any]:

@@ -15,9 +15,8 @@ from comun.http.client import HttpError
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.ids import requested_at
-from comun.messages import QUEUES, Role, Status
+from comun.messages import Role, Status
 from comun.store.outbox import Outbox
-from comun.store.role_errors import ErrorKind
 from experimento.interrupt import Interrupt
 from experimento.output.progress import ProgressBar
 from experimento.runs.run_folder import FINDINGS
@@ -57,7 +56,7 @@ class WorkerWatch:
         if abandoned and abandoned != self._abandoned:
             bar.print(Text("\n".join(describe_problems(abandoned))))
         self._abandoned = abandoned
-        errors = [error for error in state.errors if error.role in QUEUES and error.kind is not ErrorKind.WRONG_ANSWER]
+        errors = [error for error in state.errors if error.blocks_checks]
         for error in errors:
             if error.role not in self._failing_roles:
                 bar.print(Text(error.describe()))

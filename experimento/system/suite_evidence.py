@@ -24,7 +24,7 @@ from comun.secrets import mask_url
 from comun.store import heartbeat, receptor_choice
 from comun.store.entries import DECODE_ERRORS
 from comun.store.outbox import Outbox
-from comun.store.role_errors import ErrorKind, RoleError
+from comun.store.role_errors import RoleError
 from comun.text import clean
 from experimento.reconciliation import verify
 from experimento.runs import records, run_folder, trails
@@ -284,8 +284,8 @@ class SuiteEvidence:
 
 
 def _select_errors(errors: Sequence[RoleError], start: float) -> list[RoleError]:
-    """Return the errors of a load that began at `start` (epoch seconds). Some last from before it."""
-    return [error for error in errors if error.at >= start or error.kind in (ErrorKind.START, ErrorKind.STUCK)]
+    """Return the errors of a load that began at `start` (epoch seconds)."""
+    return [error for error in errors if error.at >= start or error.is_lasting]
 
 
 def _parse_event(event: Any) -> Event:

@@ -66,7 +66,11 @@ def _advise_after_failure(
     if ends and not order.system.is_suite and 0 < ends["in_flight"] == ends["accepted"]:
         return _("Ninguna petición terminó. Pruebe una sola: python -m experimento check{options}", options=options)
     if summary["requests"]["accepted"]:
-        return _advise_capacity(options, words) if _shows_overload(summary, records) else _advise_search(options)
+        return (
+            _advise_capacity(options, words)
+            if _shows_overload(summary, records)
+            else _advise_search(summary, options, records)
+        )
     if not order.system.is_suite:
         return _(
             "No se aceptó ninguna petición. Pruebe una sola: python -m experimento check{options}", options=options
@@ -84,7 +88,15 @@ def _advise_capacity(options: str, words: Sequence[str]) -> str:
     return _("Para hallar la carga con la que cumple: python -m experimento capacity{options}", options=options)
 
 
-def _advise_search(options: str) -> str:
+def _advise_search(summary: Summary, options: str, records: Sequence[Record]) -> str:
+    ends = summary["accounting"]
+    check_id = next((record.id for record in records if record.id), None)
+    if check_id and not options and ends and not (ends["available"] or ends["unavailable"] or ends.get("from_monitor")):
+        return _(
+            "Ninguna consulta terminó. Busque la causa con «status», o vea hasta dónde llegó una: "
+            "python -m experimento trail {id}",
+            id=check_id,
+        )
     command = f"check{options}" if options else "status"
     return _("Nada indica una sobrecarga. Busque la causa con: python -m experimento {command}", command=command)
 

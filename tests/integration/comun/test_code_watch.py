@@ -1,6 +1,8 @@
 """What a role reports about its own code, on a real store."""
 
+import asyncio
 import json
+import runpy
 import threading
 import time
 
@@ -16,7 +18,10 @@ from comun.messaging.bus import Bus
 from comun.messaging.code_watch import CodeWatch, build_error
 from comun.store.retry import retry_with_backoff
 from comun.store.role_errors import KEYS, ErrorKind, read_errors
+from experimento.supervision.reloader import Reloader
+from monitor.web import watch_routes
 from receptor_de_callcenter import tasks
+from tests.support.monitor import Monitor
 from tests.support.waiting import wait_until
 
 NOW = 1_795_000_000_000_000
@@ -142,3 +147,52 @@ def test_an_endless_loop_is_reported_until_it_ends_and_a_wait_for_the_broker_is_
     assert error.kind is ErrorKind.STUCK
     assert error.places[0] in (locate(model, 2), locate(model, 3))
     wait_until(lambda: not read_errors(bus.store), 10)
+
+
+def test_a_slow_function_that_keeps_answering_is_not_stuck(bus):
+    def model(_check_id):
+        time.sleep(0.03)
+        return not read_errors(bus.store)
+
+    tasks.register(bus, model)
+    run_task(bus, BATCH * 20)
+    assert {check.status for check in bus.sent} == {Status.AVAILABLE}
+
+
+@pytest.mark.parametrize("model", [True, lambda: True])
+def test_register_refuses_what_cannot_take_an_id(bus, model):
+    with pytest.raises(TypeError):
+        tasks.register(bus, model)
+
+
+def test_an_endless_loop_at_import_has_its_line(bus, tmp_path):
+    (tmp_path / "app.py").write_text("import time\nwhile not is_reported(): time.sleep(0.01)\n")
+    with bus.code_watch.watch_import(runpy.run_path):
+        runpy.run_path(str(tmp_path / "app.py"), {"is_reported": lambda: read_errors(bus.store)})
+    assert wait_for_error(bus).places == [f"{tmp_path.resolve()}/app.py:2"]
+
+
+def test_a_route_that_returns_nothing_is_named(bus, broker_url):
+    app = Monitor(broker_url).app
+    watch_routes(app, bus.code_watch)
+
+    @app.get("/hello")
+    def greet():
+        pass
+
+    assert app.test_client().get("/hello").status_code == 500
+    assert wait_for_error(bus).places == [locate(greet)]
+
+
+def test_a_file_that_cannot_be_reloaded_is_named(bus, tmp_path):
+    async def save_until_reported():
+        watcher = asyncio.create_task(Reloader([tmp_path], client=bus.store).run(pytest.fail, bool))
+        while not read_errors(bus.store):
+            (tmp_path / "draft").write_text("x = 1\nif x\n")
+            (tmp_path / "draft").replace(tmp_path / "app.py")
+            await asyncio.sleep(0.2)
+        watcher.cancel()
+
+    asyncio.run(save_until_reported())
+    error = wait_for_error(bus)
+    assert (error.kind, error.places) == (ErrorKind.NOT_RELOADED, [f"{tmp_path.resolve()}/app.py:2"])
