@@ -10,6 +10,7 @@ from contextlib import nullcontext
 from functools import lru_cache
 from typing import Any
 from urllib.parse import urlsplit
+from weakref import WeakKeyDictionary
 
 from flask import Flask, Response, current_app, has_request_context, request
 from werkzeug.datastructures import Authorization, WWWAuthenticate
@@ -19,6 +20,7 @@ from werkzeug.wrappers import Request
 from comun.errors import AcceptanceUncertain, SuiteError
 from comun.i18n.language import LANGUAGES, N_, _, use_language
 from comun.messages import Hop
+from comun.messaging.code_watch import CodeWatch
 
 log = logging.getLogger(__name__)
 Environ = dict[str, Any]
@@ -38,7 +40,7 @@ OPEN_PREFIX = "/health/"  # health probes need no token
 CACHED_PREFIXES = ("/static/", "/badge/")  # cacheable, except for error responses
 REPORTS = "/runs/"  # reports set their own Content-Security-Policy
 UNTRANSLATED_PREFIXES = ("/static/", "/metrics", REPORTS)  # independent of the language, except for error responses
-CODE_WATCH = "code_watch"  # its key in `Flask.extensions`
+code_watches: WeakKeyDictionary[Flask, CodeWatch] = WeakKeyDictionary()  # `app.extensions` would end the shortcut
 PROBLEM = "application/problem+json"
 # The monitor's own routes and static files. Those that a user adds get none of our headers.
 OWN_PATHS = re.compile(
@@ -178,12 +180,18 @@ def handle_error(error: Exception) -> Response:
     is_transient = isinstance(error, SuiteError) and error.retry_after is not None
     is_expected = is_transient or isinstance(error, HTTPException)
     unexpected = getattr(error, "original_exception", None) if is_expected else error
-    if unexpected and has_request_context() and CODE_WATCH in current_app.extensions:
-        view = current_app.view_functions.get(request.endpoint or "")
-        current_app.extensions[CODE_WATCH].report(unexpected, function=getattr(view, "handler", view))
+    if unexpected and has_request_context():
+        _report_error(unexpected)
     if is_expected:
         return build_problem_response(error)
     raise error
+
+
+def _report_error(error: BaseException) -> None:
+    view = current_app.view_functions.get(request.endpoint or "")
+    for app, code_watch in code_watches.items():
+        if app == current_app:  # a proxy, which cannot be a weak key
+            code_watch.report(error, function=getattr(view, "handler", view))
 
 
 def build_problem_response(error: Exception) -> Response:

@@ -26,7 +26,7 @@ from comun.store.target_calls import TargetCalls
 from comun.text import clean
 from monitor.check_view import Accept, CheckView, Query, read_query
 from monitor.intake import Intake
-from monitor.middleware import CODE_WATCH, build_accepted_response, build_problem_response, handle_error
+from monitor.middleware import build_accepted_response, build_problem_response, code_watches, handle_error
 from monitor.results import Results
 
 __all__ = [
@@ -129,7 +129,7 @@ def create_app(
 
 def watch_routes(app: Flask, code_watch: CodeWatch) -> None:
     """Report the exceptions of every route, and an endless loop in `GET /status`."""
-    app.extensions[CODE_WATCH] = code_watch
+    code_watches[app] = code_watch
     for view in map(inspect.unwrap, app.view_functions.values()):
         if isinstance(view, CheckView):
             code_watch.add_entry_point(view.handler)
