@@ -23,6 +23,7 @@ from comun.messages import Hop
 from comun.messaging.code_watch import CodeWatch
 
 log = logging.getLogger(__name__)
+code_watches: WeakKeyDictionary[Flask, CodeWatch] = WeakKeyDictionary()  # `app.extensions` would end the shortcut
 Environ = dict[str, Any]
 Guard = Callable[[Environ], HTTPException | None]
 Headers = list[tuple[str, str]]
@@ -40,7 +41,6 @@ OPEN_PREFIX = "/health/"  # health probes need no token
 CACHED_PREFIXES = ("/static/", "/badge/")  # cacheable, except for error responses
 REPORTS = "/runs/"  # reports set their own Content-Security-Policy
 UNTRANSLATED_PREFIXES = ("/static/", "/metrics", REPORTS)  # independent of the language, except for error responses
-code_watches: WeakKeyDictionary[Flask, CodeWatch] = WeakKeyDictionary()  # `app.extensions` would end the shortcut
 PROBLEM = "application/problem+json"
 # The monitor's own routes and static files. Those that a user adds get none of our headers.
 OWN_PATHS = re.compile(

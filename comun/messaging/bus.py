@@ -2,7 +2,7 @@
 
 import logging
 import os
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from operator import attrgetter
 from typing import Any
@@ -196,8 +196,9 @@ def _validate_result(work: Work, result: Any, route: Route) -> tuple[Sequence[Ch
         raise WrongResult(work, result, "(list[Check], str)")
     checks, message = result
     checks = checks or []
-    if isinstance(checks, str | Check) or not isinstance(checks, Collection):
+    if isinstance(checks, str | Check) or not isinstance(checks, Iterable):
         raise WrongResult(work, checks, "list[Check]", "({}, …)")
+    checks = list(checks)
     # A batch has few types and statuses, so one example of each is enough.
     for check in dict(zip(map(type, checks), checks, strict=True)).values():
         if not isinstance(check, Check):
@@ -208,4 +209,4 @@ def _validate_result(work: Work, result: Any, route: Route) -> tuple[Sequence[Ch
         is_valid = type(status) in (Status, int) if needs_answer else status is None
         if not is_valid:
             raise WrongResult(work, status, "Status" if needs_answer else "None", "Check(status={})")
-    return list(checks), message
+    return checks, message

@@ -1,5 +1,6 @@
 """Watch a role's code for exceptions, wrong results and endless loops, and store where they are."""
 
+import gc
 import inspect
 import os
 import sys
@@ -36,6 +37,7 @@ _TICK = 1.0  # seconds between two samples of the stacks
 _STUCK_LIFETIME = 15  # seconds; time for a killed worker's replacement to get stuck too
 _RECOVERY = 60  # seconds for which an error stays after a success, so that an intermittent one does not flicker
 _MAX_TEXT = 2_000  # characters of an exception
+_DESKTOP_VARIABLES = ("PWD", "XDG_", "DESKTOP_")  # named like secrets, as is `XDG_SESSION_CLASS=user`
 _PACKAGES = {"comun", *(role.module.partition(".")[0] for role in Role)}
 # These modules only call a role's code.
 _PLUMBING = (
@@ -147,15 +149,24 @@ class CodeWatch:
                 role_errors.expire_error(self._client, self._role, 0)
 
     def _report_stuck_call(self) -> None:
-        innermost_frames = sys._current_frames()  # documented, despite its name
-        self._samples.append({thread: self._cut_stack(frame) for thread, frame in innermost_frames.items()})
-        if places := next(filter(None, map(self._find_stuck_places, innermost_frames)), None):
+        self._samples.append(self._sample_stacks())
+        if places := next(filter(None, map(self._find_stuck_places, self._samples[-1])), None):
             self._is_stuck = True
             error = RoleError(self._role.id, ErrorKind.STUCK, "", places, time.time(), self._loaded)
             role_errors.write_error(self._client, error, _STUCK_LIFETIME)
         elif self._is_stuck:
             role_errors.expire_error(self._client, self._role, 0)
             self._is_stuck = False
+
+    def _sample_stacks(self) -> dict[int, Stack]:
+        # Python 3.11 can deadlock if it collects garbage in `_current_frames` (python/cpython#106883).
+        was_collecting = gc.isenabled()
+        gc.disable()
+        try:
+            return {thread: self._cut_stack(frame) for thread, frame in sys._current_frames().items()}
+        finally:
+            if was_collecting:
+                gc.enable()
 
     def _cut_stack(self, frame: FrameType | None) -> Stack:
         """Return a thread's frames from an entry point inwards; none if it is not in one."""
@@ -209,7 +220,11 @@ def build_error(
 
 def describe_exception(exc: BaseException) -> str:
     """Return an exception's class and message. Edited code may quote any variable, such as `PAYMENTS_TOKEN`."""
-    secrets = [value for name, value in get_user_environment().items() if is_secret(name)]
+    secrets = [
+        value
+        for name, value in get_user_environment().items()
+        if is_secret(name) and not name.startswith(_DESKTOP_VARIABLES)
+    ]
     return mask(f"{type(exc).__name__}: {exc}", secrets, end=_MAX_TEXT).removesuffix(": ")
 
 

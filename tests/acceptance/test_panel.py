@@ -535,6 +535,15 @@ def test_a_passed_run_does_not_hide_an_unavailable_target_or_an_unmet_requiremen
     )
 
 
+def test_a_role_with_an_error_is_not_shown_as_running(stub: PanelStub, visit: Visit) -> None:
+    stations = [{**station, "has_error": station["id"] == "callcenter"} for station in stub.state["stations"]]
+    stub.change(stations=stations, problems=["El receptor de call center falla en tasks.py:43: NameError: <b>"])
+    page = visit.open(stub.url)
+    expect(page.locator("#problems code")).to_have_text("NameError: <b>")
+    expect(page.locator("#station-callcenter .alive")).to_have_text("Falla")
+    expect(page.locator("#flow-note")).to_contain_text("Hay un error en el código de: Receptor de call center.")
+
+
 def test_a_broker_outage_is_shown_until_the_broker_recovers(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(stub.url)
     expect(page.locator("#broker-away")).to_be_hidden()

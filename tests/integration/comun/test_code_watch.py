@@ -113,6 +113,7 @@ def test_an_error_names_the_users_line_and_expires_once_the_task_works(bus):
 
 def test_an_error_holds_no_secret(monkeypatch):
     monkeypatch.setenv("PAYMENTS_TOKEN", "correct-horse-battery")
+    monkeypatch.setenv("XDG_SESSION_CLASS", "shop")
     error = build_error(Role.CALLCENTER, ValueError("correct-horse-battery at http://ana:hunter22@shop/"), 0.0)
     assert error.detail == "ValueError: *** at http://***@shop/"
 
