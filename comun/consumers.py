@@ -7,7 +7,7 @@ from comun.i18n.language import _
 from comun.installation import spell_script
 from comun.messages import QUEUES, Role
 from comun.store.heartbeat import filter_running
-from comun.store.role_errors import RoleError, describe_errors
+from comun.store.role_errors import ErrorKind, RoleError, describe_errors
 
 # The README's names for `celery -A`, where they differ from the role's module.
 _APPLICATIONS = {Role.MONITOR: "monitor.app", Role.LOGS: "log_manager"}
@@ -54,9 +54,11 @@ def describe_problems(
     supervised_queues = [consumers.queue for consumers in all_consumers if consumers.is_supervised]
     problems = describe_errors(errors, [*supervised, *supervised_queues])
     explained_queues = {error.role for error in errors}.intersection(supervised_queues)
+    explained_queues |= {error.role for error in errors if error.kind is ErrorKind.NOT_REGISTERED}
+    all_consumers = [consumers for consumers in all_consumers if consumers.queue not in explained_queues]
     for consumers in all_consumers:
         problems += [_describe_wrong_worker(consumers.queue, pid) for pid in consumers.wrong_workers]
-        if not consumers.workers and consumers.queue not in explained_queues:
+        if not consumers.workers:
             problems.append(_describe_missing_worker(consumers))
     if any(consumers.is_abandoned for consumers in all_consumers):
         problems.append(

@@ -12,6 +12,7 @@ from celery import signals
 
 from comun.causes import SIMULATED, Cause, Code
 from comun.errors import WrongResult
+from comun.i18n.language import _, use_session_language
 from comun.ids import get_key
 from comun.messages import Check, Route, Status
 from comun.messaging.bus import Bus
@@ -35,10 +36,11 @@ def register(bus: Bus, receptor: Receptor | AnswerModel | Ask, named: NamedTarge
     """
     if isinstance(receptor, Receptor):
         answer_checks = _Dispatcher(bus, receptor, named).answer_checks
-    else:
-        with suppress(ValueError):  # a built-in function may have no signature
-            signature(receptor, follow_wrapped=False).bind("id")  # fails at the caller's line for `register(bus, f())`
+    elif _takes_id(receptor):
         answer_checks = partial(_answer_from_model, bus, receptor)
+    else:  # as after `register(bus, answer())`
+        with use_session_language():
+            raise TypeError(_("register() necesita una función con un parámetro, el id de la consulta"))
 
     # A probe takes time, so its answer gets the timestamp of its end.
     @bus.task(Route.CALLCENTER_REQUEST, stamp_last=isinstance(receptor, Receptor))
@@ -90,6 +92,15 @@ class _Dispatcher:
     def _shut_down(self, **_signal: Any) -> None:
         self._background.shut_down()
         self._targets.close()
+
+
+def _takes_id(model: Callable[[str], object]) -> bool:
+    try:
+        with suppress(ValueError):  # a built-in function may have no signature
+            signature(model, follow_wrapped=False).bind("id")
+    except TypeError:
+        return False
+    return True
 
 
 def _answer_from_model(bus: Bus, model: Callable[[str], object], checks: list[Check]) -> list[Check]:

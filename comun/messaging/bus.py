@@ -2,6 +2,7 @@
 
 import logging
 import os
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from operator import attrgetter
@@ -15,18 +16,20 @@ from comun.config.settings import Settings
 from comun.errors import WrongResult
 from comun.messages import MAX_BATCH, Check, Hop, Role, Route, Status, decode, encode, stamp
 from comun.messaging.celery_app import SUITE_TASKS, SuiteCelery
-from comun.messaging.code_watch import CodeWatch
+from comun.messaging.code_watch import CodeWatch, locate_caller, locate_function
 from comun.messaging.delayed_hops import DelayedHops
 from comun.messaging.envelope import build_task_headers, wrap
 from comun.messaging.interface import Put
 from comun.store import heartbeat
 from comun.store.outbox import Outbox
 from comun.store.retry import Loop, retries, retry_with_backoff
+from comun.store.role_errors import ErrorKind
 
 log = logging.getLogger(__name__)
 Work = Callable[[list[Check]], tuple[Sequence[Check], str]]
 SMALL_BATCH = 16  # checks; a batch up to this size reports every hop to the log manager
 DEFERRED_HOPS = (Hop.REQUESTED, Hop.ANSWERED, Hop.RETURNED)  # larger batches report these with the next hop
+MAX_DROPPED = 20  # checks; a relay that is made to lose some at random passes one on sooner
 
 
 class Bus:
@@ -48,6 +51,9 @@ class Bus:
         self._role = role
         self._delayed_hops = DelayedHops(self.send, Outbox(self.store).in_flight)
         self._progress = 0
+        self._registered: set[Route] = set()
+        self._sent_hops: set[Hop] = set()
+        self._dropped: Counter[Route] = Counter()
         self._heartbeat: Loop | None = None  # set when the worker starts consuming
         self._rate_limits: dict[str, Any] = {}  # task → token bucket or None; set when the worker starts consuming
         self._when_ready: list[Callable[[], object]] = [self.code_watch.start, self._start_heartbeat]
@@ -74,6 +80,9 @@ class Bus:
         next_route = route.then
         if hop is None:
             raise ValueError(f"no check arrives by {route}")
+        if route in self._registered:
+            self.code_watch.report_at(ErrorKind.REGISTERED_TWICE, locate_caller())
+        self._registered.add(route)
 
         def register(work: Work) -> Work:
             @self.celery.task(name=route.task, ignore_result=True)  # type: ignore[untyped-decorator]
@@ -88,12 +97,20 @@ class Bus:
                 if stamp_last:
                     outgoing = self._add_timestamps(outgoing)
                 self.send(outgoing, hop, next_route, portion())
+                if not outgoing:
+                    self._count_dropped(route, work, len(checks))
                 if message:
                     log.info(message)  # trusted text; as an argument it would be escaped and truncated
 
             return work
 
         return register
+
+    def _count_dropped(self, route: Route, work: Work, checks: int) -> None:
+        """Report a relay that has never passed a check on. The other roles may rightly return none."""
+        self._dropped[route] += checks
+        if route.role is Role.PLATFORM and route.hop not in self._sent_hops and self._dropped[route] >= MAX_DROPPED:
+            self.code_watch.report_at(ErrorKind.DROPPED, locate_function(work))
 
     def forward(self, checks: Sequence[Check], route: Route) -> None:
         """Timestamp and send on checks that the task of `route` held back. Blocks while the broker is down."""
@@ -113,6 +130,7 @@ class Bus:
         """
         if not checks:
             return
+        self._sent_hops.add(hop)
         wire = encode(checks)
         size = portion or MAX_BATCH
         batches = [wire[start : start + size] for start in range(0, len(wire), size)]
@@ -145,6 +163,8 @@ class Bus:
     def _on_ready(self, sender: Any = None, **_: Any) -> None:
         if sender is not None and sender.app is self.celery:
             self._rate_limits = sender.task_buckets
+            if self._list_queues().get(self._role.id) is False:
+                self.code_watch.report_at(ErrorKind.NOT_REGISTERED, [self._role.module.replace(".", "/") + ".py"])
             for action in self._when_ready:
                 action()
 

@@ -87,7 +87,9 @@ class CodeWatch:
         timer.start()
         try:
             yield
-        except Exception as exc:
+        except (Exception, SystemExit) as exc:
+            if isinstance(exc, SystemExit) and isinstance(exc.code, str):  # it says which setting is wrong
+                raise
             with suppress(StoreUnavailable):
                 role_errors.write_error(self._client, build_error(self._role, exc, self._loaded, ErrorKind.START))
             raise
@@ -129,6 +131,10 @@ class CodeWatch:
         """Store an exception as the role's error, as `build_error` describes it. Does not block."""
         self._error = build_error(self._role, exc, self._loaded, kind, function), role_errors.LIFETIME
         self.start().wake()
+
+    def report_at(self, kind: ErrorKind, places: Sequence[str]) -> None:
+        """Store a mistake that raises nothing. It is written once the role has started."""
+        self._error = RoleError(self._role.id, kind, "", places, time.time(), self._loaded), role_errors.LIFETIME
 
     def _poll(self) -> None:
         if not self._has_polled:
@@ -207,11 +213,11 @@ def build_error(
     detail = describe_exception(exc)
     frames = [(frame, line) for frame, line in traceback.walk_tb(exc.__traceback__) if not _is_library(frame)]
     places = _list_places([(frame, line) for frame, line in frames if not _is_plumbing(frame)])
-    places = places or _locate_function(function) or _list_places(frames[-1:])
+    places = places or locate_function(function) or _list_places(frames[-1:])
     if isinstance(exc, WrongResult):
         kind = kind or ErrorKind.WRONG_RESULT
         detail = str(exc)
-        places = _locate_function(exc.function) or places
+        places = locate_function(exc.function) or places
     elif isinstance(exc, SyntaxError) and str(exc.filename).endswith(".py"):
         detail = f"{type(exc).__name__}: {mask(exc.msg)}"
         places = [_format_place(str(exc.filename), exc.lineno or 1)]
@@ -234,7 +240,13 @@ def _list_places(frames: Sequence[tuple[FrameType, int]]) -> list[str]:
     return list(dict.fromkeys(places))[:2]
 
 
-def _locate_function(function: Any) -> list[str]:
+def locate_caller() -> list[str]:
+    """Return the line of a role that has led to this call, and that of its own caller."""
+    frames = reversed(list(traceback.walk_stack(inspect.currentframe())))
+    return _list_places([(frame, line) for frame, line in frames if not (_is_library(frame) or _is_plumbing(frame))])
+
+
+def locate_function(function: Any) -> list[str]:
     """Return the first line of a function, of a partial's function, or of an object's `__call__`."""
     if not callable(function):
         return []

@@ -29,6 +29,9 @@ class ErrorKind(StrEnum):
     STUCK = "stuck"  # one call has not returned for STUCK_SECONDS
     START = "start"  # it could not be imported
     NOT_RELOADED = "not_reloaded"  # a saved file does not compile, so `up --reload` keeps the earlier code
+    DROPPED = "dropped"  # a relay has got many checks, and has passed on none
+    NOT_REGISTERED = "not_registered"  # its launcher does not register its tasks
+    REGISTERED_TWICE = "registered_twice"  # Celery keeps only one task of a name
 
 
 _WRONG_TYPE = N_("{role} falla porque la función de {place} devuelve un tipo incorrecto: {detail}")
@@ -38,6 +41,9 @@ _TEXTS = {
     ErrorKind.WRONG_ANSWER: _WRONG_TYPE,
     ErrorKind.STUCK: N_("{role} no avanza en {place}. Busque allí un bucle sin fin o una espera larga."),
     ErrorKind.NOT_RELOADED: N_("{role} sigue con el código anterior por un error en {place}: {detail}"),
+    ErrorKind.DROPPED: N_("{role} no reenvía ninguna consulta, porque la función de {place} las descarta todas."),
+    ErrorKind.NOT_REGISTERED: N_("{role} no tiene sus tareas, porque {place} no llama a register()."),
+    ErrorKind.REGISTERED_TWICE: N_("{role} registra su tarea por segunda vez en {place}. Deje un solo register()."),
     ErrorKind.START: N_("{role} no arranca por un error en {place}: {detail}"),
 }
 
@@ -61,12 +67,13 @@ class RoleError(NamedTuple):
     @property
     def is_lasting(self) -> bool:
         """Whether it is a state that holds until it is removed, and not an event at the time `at`."""
-        return self.kind in (ErrorKind.STUCK, ErrorKind.START, ErrorKind.NOT_RELOADED)
+        return self.kind not in (ErrorKind.RAISED, ErrorKind.WRONG_RESULT, ErrorKind.WRONG_ANSWER, ErrorKind.DROPPED)
 
     @property
     def blocks_checks(self) -> bool:
         """Whether accepted checks may not end because of it."""
-        return self.kind not in (ErrorKind.WRONG_ANSWER, ErrorKind.NOT_RELOADED) and self.role != Role.API.id
+        still_answers = self.kind in (ErrorKind.WRONG_ANSWER, ErrorKind.NOT_RELOADED, ErrorKind.REGISTERED_TWICE)
+        return not still_answers and self.role != Role.API.id
 
     @property
     def leaves_dead_letters(self) -> bool:
@@ -85,6 +92,11 @@ def describe_errors(errors: Sequence[RoleError], supervised: Collection[str]) ->
                 "Corrija el código y reinicie el proceso con: python -m experimento restart {name}", name=error.role
             )
         messages += [error.describe(), cure]
+        may_stop_api = error.role == Role.MONITOR.id and error.kind in (ErrorKind.START, ErrorKind.STUCK)
+        if may_stop_api and Role.API.id in supervised:
+            messages.append(
+                _("La API carga el mismo código. Si no responde, reiníciela con: python -m experimento restart api")
+            )
     if any(error.leaves_dead_letters for error in errors):
         messages.append(
             _("Después, reenvíe los mensajes que fallaron con: python -m experimento dead-letters --resend")

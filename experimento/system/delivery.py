@@ -54,7 +54,8 @@ class WorkerWatch:
         self._has_broker = state.has_broker
         abandoned = [consumers for consumers in state.consumers if consumers.is_abandoned]
         if abandoned and abandoned != self._abandoned:
-            bar.print(Text("\n".join(describe_problems(abandoned))))
+            bar.print(Text("\n".join(describe_problems(abandoned, state.errors))))
+            self._failing_roles = {error.role for error in state.errors}  # just printed
         self._abandoned = abandoned
         errors = [error for error in state.errors if error.blocks_checks]
         for error in errors:

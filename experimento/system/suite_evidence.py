@@ -113,7 +113,8 @@ class SuiteEvidence:
         is_monitor = is_own or any(request.id for request in requests)
         if is_monitor and not is_supervised and (silence := self.api.explain_silence()):
             return {"problems": [silence, *describe_problems(local_consumers, local_errors)], "stalled": True}
-        return {}
+        # A broken hook also fails the request for the state.
+        return {"problems": describe_problems(local_consumers, local_errors)} if local_errors else {}
 
     def happened(self, start: int, end: int) -> tuple[str | None, list[Event]]:
         """Return the source of events and the events between `start` and `end` (microseconds).

@@ -1,6 +1,7 @@
 """Say what to run after a load: the same command with enough requests to decide, or the one that looks further."""
 
 from collections.abc import Collection, Mapping, Sequence
+from http import HTTPStatus
 from math import ceil
 
 from comun.i18n.figures import count, percent
@@ -70,6 +71,15 @@ def _advise_after_failure(
             _advise_capacity(options, words)
             if _shows_overload(summary, records)
             else _advise_search(summary, options, records)
+        )
+    return _advise_after_refusals(order, options, words, records)
+
+
+def _advise_after_refusals(order: RunSpec, options: str, words: Sequence[str], records: Sequence[Record]) -> str:
+    is_own_monitor = order.system.is_suite and not _keep_options(words, ("--url",))
+    if is_own_monitor and {record.code for record in records} == {HTTPStatus.OK}:
+        return _(
+            "El monitor responde 200 sin el id de la consulta. Revise qué devuelve request_check, en monitor/web.py."
         )
     if not order.system.is_suite:
         return _(

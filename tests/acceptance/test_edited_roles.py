@@ -160,3 +160,38 @@ def test_a_mistake_is_named_everywhere_until_it_is_fixed(request, way, role, mis
     code, output = project.run_test("--requests", "40")
     assert code == Exit.MET, output
     assert title not in output + project.read_status()
+
+
+@pytest.mark.parametrize(
+    ("role", "file", "old", "new", "message"),
+    [
+        (
+            "callcenter",
+            "receptor_de_callcenter/app.py",
+            "register(bus, receptor, named)",
+            "",
+            "app.py no llama a register",
+        ),
+        (
+            "api",
+            "monitor/app.py",
+            "# Add your own",
+            "app.before_request(lambda: request)  #",
+            "falla en monitor/app.py:",
+        ),
+        ("api", "monitor/web.py", "return build_accepted_response(", "return 'ok' or (", "qué devuelve request_check"),
+    ],
+)
+def test_a_mistake_around_the_tasks_is_not_blamed_on_a_command(terminals, *, role, file, old, new, message):
+    path = terminals.folder / file
+    original = path.read_text()
+    try:
+        path.write_text(original.replace(old, new))
+        terminals.restart(role)
+        _code, output = terminals.run_test(CHECK_DEADLINE="1")
+    finally:
+        path.write_text(original)
+        terminals.restart(role)
+    advice = output.rpartition("Veredicto:")[2]
+    assert message in advice
+    assert not re.search("--url|-Q", advice)

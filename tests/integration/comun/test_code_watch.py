@@ -197,3 +197,25 @@ def test_a_file_that_cannot_be_reloaded_is_named(bus, tmp_path):
     asyncio.run(save_until_reported())
     error = wait_for_error(bus)
     assert (error.kind, error.places) == (ErrorKind.NOT_RELOADED, [f"{tmp_path.resolve()}/app.py:2"])
+
+
+@pytest.mark.filterwarnings("ignore:Task name")
+def test_a_second_registration_is_named_with_its_line(bus):
+    def launch():
+        tasks.register(bus, bool)
+        tasks.register(bus, bool)
+
+    launch()
+    run_task(bus)
+    error = wait_for_error(bus)
+    assert (error.kind, error.places[1]) == (ErrorKind.REGISTERED_TWICE, locate(launch, 2))
+
+
+def test_a_relay_that_passes_on_nothing_is_named(bus):
+    def relay(_checks):
+        return [], ""
+
+    bus.task(Route.PLATFORM_REQUEST)(relay)
+    bus.celery.tasks[Route.PLATFORM_REQUEST.task]([[new_id(NOW, number), None] for number in range(20)])
+    error = wait_for_error(bus)
+    assert (error.kind, error.places) == (ErrorKind.DROPPED, [locate(relay)])
