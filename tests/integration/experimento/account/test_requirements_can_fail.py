@@ -330,12 +330,12 @@ def next_step(application, summary):
     return describe_next_step(summary, order, "load", [])
 
 
-@pytest.mark.parametrize(("healthy", "command"), [(0, "check"), (50, "capacity")])
-def test_capacity_is_not_advised_if_every_task_fails(healthy, command, tmp_path, broker_url):
+@pytest.mark.parametrize("healthy", [0, 50])
+def test_capacity_is_not_advised_for_tasks_that_fail(healthy, tmp_path, broker_url):
     application = Application(tmp_path, broker_url, ["journals"])
     for number in range(100):
         application.request(events=DONE if number < healthy else FAILED)
-    assert f"experimento {command} " in next_step(application, application.judge("service>=99%"))
+    assert "experimento check " in next_step(application, application.judge("service>=99%"))
 
 
 def test_a_short_flawless_run_gives_one_sample_size(tmp_path, broker_url):
