@@ -159,10 +159,14 @@ def test_the_losses_are_demonstrated_and_the_advised_change_removes_them(app):
     app.config = {"broker_transport_options": {"visibility_timeout": 15}}
     deploy(app, settle=120)
     done, after = diagnose(app, "--prove", "--seconds", "10")
-    assert (done.returncode, states(after)) == (Exit.INCONCLUSIVE, {}), done.stdout + done.stderr
+    # No setting saves a message that Celery has popped from Redis and not yet recorded. A kill under load may hit one.
+    losses = [finding for proof in after.proofs for finding in proof.findings if finding.outcome == "lost"]
+    assert all("pop_gap" in [fact.code for fact in loss.evidence] for loss in losses), done.stdout
+    assert states(after).keys() == {loss.diagnosis for loss in losses}, done.stdout + done.stderr
+    assert done.returncode == (Exit.NOT_MET if losses else Exit.INCONCLUSIVE)
     assert {row.outcome.value for row in after.crashes} == {"once", "held", "ran_twice"}
     assert "[[witness]]" in done.stdout  # only one could tell whether a second run repeats the effect
-    assert [proof.counts["done"] for proof in after.proofs] == [20, 20, 20, 20]
+    assert [proof.counts["done"] for proof in after.proofs] == [20, 20, 20 - len(losses), 20]
     page = re.sub(r"<td [^>]*>", "<td>", max(app.folder.glob(f"runs/*/{history.PAGE}")).read_text("utf-8"))
     assert '<th scope="row">task_acks_late</th><td>False</td><td>True</td>' in page
     assert "<td>Demostrado</td><td>Sin riesgo</td>" in page
