@@ -1,12 +1,12 @@
 """Record what an application does outside its process.
 
-`hooks` passes each library to its watcher, a module such as `smtp`. The watcher wraps the library
+`hooks` passes each library to its watcher, such as `integrations.smtp`. The watcher wraps the library
 with `patching`, and describes each call as an `Intent`. `recorder` writes it in the format of
 `record`, with the line of code from `origin` and the task from `runs`. `digests` and `targets` keep
-the application's values out of the file. During a proof, `rows` reads what each SQL write changes.
+the application's values out of the file. During a proof, `sql.rows` reads what each SQL write changes.
 
 For `diagnose --errors`, `injection` decides which operation fails, and its watcher makes it fail.
-`lineage` and `marking` keep that to the proof's own request. `hangs` knows the tasks without a time limit,
+In `faults`, `lineage` and `marking` keep that to the proof's own request. `hangs` knows the tasks without a time limit,
 and `handlers` finds an `except` block that fails.
 
 Glossary:

@@ -13,49 +13,51 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any
 
-from celery_accounting.effects import drivers, files, loaded_files, marking, processes, sockets
+from celery_accounting.effects import loaded_files
+from celery_accounting.effects.faults import marking
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import RECORDER, guard, make_unseen
+from celery_accounting.effects.runtime import drivers, files, processes, sockets
 
 # Each table maps a library's module to the function of this package that receives it.
 # These watchers find out which task and which code of the application cause an effect.
 _CONTEXT_WATCHERS = {
-    "celery.app.base": "celery.watch_application",
-    "celery.app.trace": "celery.watch_tracer",
-    "celery.worker.worker": "celery.watch_worker",
-    "threading": "threads.watch_threads",
-    "concurrent.futures.thread": "threads.watch_executor",
-    "asgiref.current_thread_executor": "threads.watch_asgiref_executor",
-    "asgiref.sync": "coroutines.watch_asgiref",
-    "asyncio.base_events": "coroutines.watch_asyncio",
-    "anyio.to_thread": "coroutines.watch_anyio",
-    "flask.app": "web.watch_flask",
-    "fastapi.applications": "web.watch_fastapi",
-    "starlette.background": "web.watch_background_tasks",
-    "django.conf": "django.watch_settings",
+    "celery.app.base": "integrations.celery.watch_application",
+    "celery.app.trace": "integrations.celery.watch_tracer",
+    "celery.worker.worker": "integrations.celery.watch_worker",
+    "threading": "runtime.threads.watch_threads",
+    "concurrent.futures.thread": "runtime.threads.watch_executor",
+    "asgiref.current_thread_executor": "runtime.threads.watch_asgiref_executor",
+    "asgiref.sync": "runtime.coroutines.watch_asgiref",
+    "asyncio.base_events": "runtime.coroutines.watch_asyncio",
+    "anyio.to_thread": "runtime.coroutines.watch_anyio",
+    "flask.app": "integrations.web.watch_flask",
+    "fastapi.applications": "integrations.web.watch_fastapi",
+    "starlette.background": "integrations.web.watch_background_tasks",
+    "django.conf": "integrations.django.watch_settings",
 }
 # These report the use of anything whose effects the agent cannot see.
 _UNSEEN_WATCHERS = {
-    "psycopg2": "psycopg2.watch",
-    **dict.fromkeys(sockets.CLASSES, "sockets.watch"),
-    "uvloop": "sockets.watch_uvloop",
-    "subprocess": "processes.watch_subprocess",
-    "gevent.subprocess": "processes.watch_subprocess",
-    "multiprocessing.process": "processes.watch_multiprocessing",
-    "billiard.process": "processes.watch_multiprocessing",
-    **dict.fromkeys(drivers.MODULES, "drivers.watch"),
+    "psycopg2": "integrations.psycopg2.watch",
+    **dict.fromkeys(sockets.CLASSES, "runtime.sockets.watch"),
+    "uvloop": "runtime.sockets.watch_uvloop",
+    "subprocess": "runtime.processes.watch_subprocess",
+    "gevent.subprocess": "runtime.processes.watch_subprocess",
+    "multiprocessing.process": "runtime.processes.watch_multiprocessing",
+    "billiard.process": "runtime.processes.watch_multiprocessing",
+    **dict.fromkeys(drivers.MODULES, "runtime.drivers.watch"),
 }
 # These record effects. They are merged last, so a new kind takes over a driver that was unseen.
 _EFFECT_WATCHERS = {name: watcher for kind in EffectKind for name, watcher in kind.watchers.items()}
 _WATCHERS = _CONTEXT_WATCHERS | _UNSEEN_WATCHERS | _EFFECT_WATCHERS
 # These serve `diagnose --errors`. They come after a module's other watcher, so their wrappers are the outer ones.
 _FAULT_WATCHERS: dict[str, tuple[str, ...]] = {
-    "celery.app.base": ("lineage.watch_application",),
-    "celery.app.trace": ("lineage.watch_tracer", "hangs.watch_tracer"),
-    "celery.concurrency.base": ("hangs.watch_pool",),
-    "httpcore": ("http_faults.watch_httpcore",),
-    **dict.fromkeys(marking.WSGI_CLASSES, ("marking.watch_wsgi",)),
-    **dict.fromkeys(marking.ASGI_CLASSES, ("marking.watch_asgi",)),
+    "celery.app.base": ("faults.lineage.watch_application",),
+    "celery.app.trace": ("faults.lineage.watch_tracer", "faults.hangs.watch_tracer"),
+    "celery.concurrency.base": ("faults.hangs.watch_pool",),
+    "httpcore": ("faults.http_faults.watch_httpcore",),
+    **dict.fromkeys(marking.WSGI_CLASSES, ("faults.marking.watch_wsgi",)),
+    **dict.fromkeys(marking.ASGI_CLASSES, ("faults.marking.watch_asgi",)),
 }
 
 _AUDITED: dict[str, Callable[..., Any]] = {
@@ -137,7 +139,7 @@ def _watch(name: str, module: ModuleType) -> None:
 
 
 def _call_watcher(watcher: str, module: ModuleType) -> None:
-    watcher_name, _dot, function_name = watcher.partition(".")
+    watcher_name, _dot, function_name = watcher.rpartition(".")
     getattr(import_module(f"{__package__}.{watcher_name}"), function_name)(module)
 
 

@@ -8,10 +8,11 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from celery_accounting.effects import celery, drivers, sockets
+from celery_accounting.effects.integrations import celery
 from celery_accounting.effects.modules import get_module_name
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import AGENT, RECORDER, describe_unseen, locate_call
+from celery_accounting.effects.runtime import drivers, sockets
 
 _CONNECTIONS = {("sqlite3", "Connection"), ("psycopg2.extensions", "connection"), ("pyodbc", "Connection")}
 _ORM_WRAPPERS = ("BaseDatabaseWrapper", "_ConnectionRecord")  # Django's and SQLAlchemy's

@@ -79,7 +79,7 @@ def find_calling_module(*, skipping: tuple[str, ...]) -> str:
 def find_calling_frame() -> FrameType:
     """Return the innermost frame outside this package."""
     frame = sys._getframe(1)
-    while frame.f_back and frame.f_globals.get("__package__") == __package__:
+    while frame.f_back and get_module_name(frame).startswith("celery_accounting.effects."):
         frame = frame.f_back
     return frame
 

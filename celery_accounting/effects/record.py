@@ -22,9 +22,9 @@ _ENCODER = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 
 
 class EffectKind(_StrEnum):
-    """What an effect changes. A new kind needs one row here, and its module in this package.
+    """What an effect changes. A new kind needs one row here, and its module in `integrations`.
 
-    A row has the kind's stored name and its watchers. `{"smtplib": "smtp.watch"}` means that
+    A row has the kind's stored name and its watchers. `{"smtplib": "integrations.smtp.watch"}` means that
     `watch` in `smtp.py` receives the module `smtplib` when the application imports it.
     """
 
@@ -34,44 +34,47 @@ class EffectKind(_StrEnum):
     SQL = (
         "sql",
         {
-            "django.db.backends.utils": "django.watch_cursors",
-            "django.db.backends.base.base": "django.watch_connections",
-            "sqlalchemy.engine.default": "sqlalchemy.watch_dialects",
-            "sqlalchemy.pool.base": "sqlalchemy.watch_pool",
-            "sqlalchemy.orm.session": "sessions.watch_sessions",
-            "sqlalchemy.orm.state": "sessions.watch_states",
-            "psycopg": "connections.watch_psycopg",
-            "pymysql.connections": "connections.watch_mysql",
-            "MySQLdb.connections": "connections.watch_mysql",
-            "sqlite3.dbapi2": "sqlite.watch",
-            "sqlite3": "sqlite.watch",
-            "aiosqlite.core": "sqlite.watch_aiosqlite",
+            "django.db.backends.utils": "integrations.django.watch_cursors",
+            "django.db.backends.base.base": "integrations.django.watch_connections",
+            "sqlalchemy.engine.default": "integrations.sqlalchemy.watch_dialects",
+            "sqlalchemy.pool.base": "integrations.sqlalchemy.watch_pool",
+            "sqlalchemy.orm.session": "integrations.sessions.watch_sessions",
+            "sqlalchemy.orm.state": "integrations.sessions.watch_states",
+            "psycopg": "integrations.connections.watch_psycopg",
+            "pymysql.connections": "integrations.connections.watch_mysql",
+            "MySQLdb.connections": "integrations.connections.watch_mysql",
+            "sqlite3.dbapi2": "integrations.sqlite.watch",
+            "sqlite3": "integrations.sqlite.watch",
+            "aiosqlite.core": "integrations.sqlite.watch_aiosqlite",
         },
     )
     # The target is the server: `smtp.example.com:587`.
-    MAIL = "mail", {"smtplib": "smtp.watch"}
+    MAIL = "mail", {"smtplib": "integrations.smtp.watch"}
     # The target is the method and the masked URL: `POST api.example.com/v1/charges/*`.
     HTTP = (
         "http",
         {
-            "http.client": "http_calls.watch_http_client",
-            "httpx._transports.default": "http_calls.watch_httpx",
+            "http.client": "integrations.http_calls.watch_http_client",
+            "httpx._transports.default": "integrations.http_calls.watch_httpx",
         },
     )
     # The target is the command and the masked key: `INCR visits:*`.
     REDIS = (
         "redis",
         {
-            "redis.client": "redis.watch",
-            "redis.asyncio.client": "redis.watch",
-            "valkey.client": "redis.watch",
-            "valkey.asyncio.client": "redis.watch",
+            "redis.client": "integrations.redis.watch",
+            "redis.asyncio.client": "integrations.redis.watch",
+            "valkey.client": "integrations.redis.watch",
+            "valkey.asyncio.client": "integrations.redis.watch",
         },
     )
     # The target is the masked path: `invoices/*.pdf`. Audit events replace a watcher.
     FILE = "file"
     # The target is the task's name.
-    PUBLISH = "publish", {"kombu.messaging": "celery.watch_producer", "amqp.channel": "celery.watch_amqp"}
+    PUBLISH = (
+        "publish",
+        {"kombu.messaging": "integrations.celery.watch_producer", "amqp.channel": "integrations.celery.watch_amqp"},
+    )
 
     # The unseen kinds: the agent knows that something was used, but not what that changed.
     DRIVER = "driver"  # the module of a driver that is not watched, such as `psycopg2`

@@ -287,7 +287,7 @@ def test_a_child_process_counts_in_every_run_until_it_ends(bench):
 def test_an_error_of_the_agent_is_an_unseen_effect_and_does_not_reach_the_task(bench):
     body = """
     from unittest import mock
-    with mock.patch("celery_accounting.effects.smtp._name_server", side_effect=KeyError): mail("sent")
+    with mock.patch("celery_accounting.effects.integrations.smtp._name_server", side_effect=KeyError): mail("sent")
     """
     (effect,) = bench.run(body, SETUP)
     assert (effect.kind, effect.target, bench.mails) == ("driver", "celery_accounting (KeyError)", ["sent"])

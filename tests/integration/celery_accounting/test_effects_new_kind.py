@@ -7,7 +7,7 @@ import sys
 from tests.support import accounted
 
 END_OF_ROWS = "    # The unseen kinds"
-NEW_ROW = '    NOTES = "notes", {"notebook": "notes.watch"}\n'
+NEW_ROW = '    NOTES = "notes", {"notebook": "integrations.notes.watch"}\n'
 LIBRARY = """
 def add(page): pass
 def remove(page): pass
@@ -53,7 +53,7 @@ def test_a_module_and_a_row_get_an_effect_recorded_compared_and_named(tmp_path):
     agent = shutil.copytree(accounted.ROOT / "celery_accounting", tmp_path / "celery_accounting")
     table = agent / "effects" / "record.py"
     table.write_text(table.read_text().replace(END_OF_ROWS, NEW_ROW + END_OF_ROWS))
-    (agent / "effects" / "notes.py").write_text(WATCHER)
+    (agent / "effects" / "integrations" / "notes.py").write_text(WATCHER)
     (tmp_path / "notebook.py").write_text(LIBRARY)
     (tmp_path / "shop.py").write_text(APPLICATION)
     (tmp_path / "journal").mkdir()

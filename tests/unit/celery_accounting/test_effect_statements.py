@@ -4,17 +4,17 @@ from decimal import Decimal
 
 import pytest
 
-from celery_accounting.effects import sql
 from celery_accounting.effects.digests import Digests
 from celery_accounting.effects.origin import Origin
 from celery_accounting.effects.recorder import Caller
-from celery_accounting.effects.sql_effects import describe_write
+from celery_accounting.effects.sql import statements
+from celery_accounting.effects.sql.effects import describe_write
 
 DIGESTS = Digests(b"salt")
 
 
 def describe(text, parameters=()):
-    return describe_write(sql.parse(text), [parameters], Caller(Origin(), DIGESTS))
+    return describe_write(statements.parse(text), [parameters], Caller(Origin(), DIGESTS))
 
 
 @pytest.mark.parametrize(
@@ -49,7 +49,9 @@ def describe(text, parameters=()):
 )
 def test_a_statement_has_its_table_and_adds_only_if_that_is_certain(text, expected):
     effect = describe(text)
-    assert (f"{effect.target} {effect.action}" if sql.parse(text).verb is sql.Verb.WRITE else None) == expected
+    assert (
+        f"{effect.target} {effect.action}" if statements.parse(text).verb is statements.Verb.WRITE else None
+    ) == expected
 
 
 @pytest.mark.parametrize(
@@ -85,5 +87,5 @@ def test_an_operator_is_not_taken_for_a_parameter():
     ],
 )
 def test_a_condition_is_read_again_only_if_that_changes_nothing(condition, is_repeatable):
-    statement = sql.parse("DELETE FROM t WHERE " + condition)  # noqa: S608
-    assert sql.is_repeatable(statement.condition) == is_repeatable
+    statement = statements.parse("DELETE FROM t WHERE " + condition)  # noqa: S608
+    assert statements.is_repeatable(statement.condition) == is_repeatable

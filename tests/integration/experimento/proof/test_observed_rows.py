@@ -8,7 +8,7 @@ from functools import cache
 import pytest
 import sqlalchemy
 
-from celery_accounting.effects.rows.reader import MAX_ROWS
+from celery_accounting.effects.sql.rows.reader import MAX_ROWS
 from experimento.proof.comparison import Reference
 from experimento.proof.recording import OwnedEffect, Recording
 from tests.support.effects_bench import open_bench

@@ -6,10 +6,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from celery_accounting.effects.digests import normalise
-from celery_accounting.effects.rows.reach import Link
-from celery_accounting.effects.rows.reader import KEYS_PER_QUERY, Query, Reader, Table
-from celery_accounting.effects.sql import Statement, is_repeatable
-from celery_accounting.effects.sql_tokens import Tokens, find_word, get_word, read_value, simplify_expression
+from celery_accounting.effects.sql.rows.reach import Link
+from celery_accounting.effects.sql.rows.reader import KEYS_PER_QUERY, Query, Reader, Table
+from celery_accounting.effects.sql.statements import Statement, is_repeatable
+from celery_accounting.effects.sql.tokens import Tokens, find_word, get_word, read_value, simplify_expression
 
 
 def select_direct_rows(

@@ -10,10 +10,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from celery_accounting.effects import connections
-from celery_accounting.effects.drivers import add_connection, describe_copy, describe_use
+from celery_accounting.effects.integrations import connections
 from celery_accounting.effects.patching import make_watched_class, watch_before, wrap
 from celery_accounting.effects.recorder import guard
+from celery_accounting.effects.runtime.drivers import add_connection, describe_copy, describe_use
 
 _driver = sys.modules["psycopg2._psycopg"]
 _Cursor = type("cursor", (_driver.cursor,), {})

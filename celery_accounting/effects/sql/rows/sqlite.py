@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from celery_accounting.effects.record import Obstacle
-from celery_accounting.effects.rows.reader import (
+from celery_accounting.effects.sql.rows.reader import (
     ALL_EVENTS,
     Catalog,
     Difference,
@@ -29,7 +29,7 @@ from celery_accounting.effects.rows.reader import (
     group_index_columns,
     run_on_cursor,
 )
-from celery_accounting.effects.sql_tokens import find_word, get_word, tokenize
+from celery_accounting.effects.sql.tokens import find_word, get_word, tokenize
 
 _BUSY_TIMEOUT = 0.2  # seconds that the second connection waits, perhaps for the application's own lock
 _ROWS_PER_QUERY = 1_000  # without WAL, a commit waits until a read has ended

@@ -7,7 +7,7 @@ from enum import Enum, auto
 from functools import lru_cache
 from typing import NamedTuple
 
-from celery_accounting.effects.sql_tokens import (
+from celery_accounting.effects.sql.tokens import (
     Tokens,
     find_word,
     get_word,

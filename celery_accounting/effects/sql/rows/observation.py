@@ -8,9 +8,9 @@ from typing import Any, NamedTuple
 
 from celery_accounting.effects.digests import Digests
 from celery_accounting.effects.record import Obstacle, RowChange
-from celery_accounting.effects.rows.description import RowDescriber
-from celery_accounting.effects.rows.reach import Reach
-from celery_accounting.effects.rows.reader import (
+from celery_accounting.effects.sql.rows.description import RowDescriber
+from celery_accounting.effects.sql.rows.reach import Reach
+from celery_accounting.effects.sql.rows.reader import (
     KEYS_PER_QUERY,
     Catalog,
     Difference,
@@ -21,9 +21,9 @@ from celery_accounting.effects.rows.reader import (
     TableName,
     UnreadableError,
 )
-from celery_accounting.effects.rows.selection import GivenValues, select_direct_rows, select_linked_rows
-from celery_accounting.effects.sql import Statement
-from celery_accounting.effects.sql_tokens import get_word
+from celery_accounting.effects.sql.rows.selection import GivenValues, select_direct_rows, select_linked_rows
+from celery_accounting.effects.sql.statements import Statement
+from celery_accounting.effects.sql.tokens import get_word
 
 MAX_CHANGES = 10_000  # the most rows of one table that are recorded for one statement
 MAX_SCANNED_ROWS = 500_000  # rows of whole tables, after which a run reads no more of them

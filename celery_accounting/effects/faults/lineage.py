@@ -9,7 +9,7 @@ from datetime import datetime
 from inspect import BoundArguments, signature
 from typing import Any
 
-from celery_accounting.effects.handlers import locate_failed_handler
+from celery_accounting.effects.faults.handlers import locate_failed_handler
 from celery_accounting.effects.injection import DESCENDANT, FAILED_RUN, ActiveFault, marked_request
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.recorder import RECORDER, guard

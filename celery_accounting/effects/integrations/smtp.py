@@ -8,11 +8,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from celery_accounting.effects.hangs import find_unlimited_run
+from celery_accounting.effects.faults.hangs import find_unlimited_run
 from celery_accounting.effects.patching import ignore_call, watch_before, watch_call, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Intent, current_injection, mark_unsure
-from celery_accounting.effects.sockets import DeadSocket
+from celery_accounting.effects.runtime.sockets import DeadSocket
 from celery_accounting.effects.targets import mask
 from celery_accounting.faults import Fault
 

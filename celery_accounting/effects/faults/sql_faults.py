@@ -6,10 +6,10 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from celery_accounting.effects import cuts
-from celery_accounting.effects.drivers import is_mysql, unwrap
+from celery_accounting.effects.faults import cuts
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import comes_from_signal
+from celery_accounting.effects.runtime.drivers import is_mysql, unwrap
 from celery_accounting.faults import Fault
 
 

@@ -9,9 +9,9 @@ from typing import Any
 
 from celery_accounting.effects.digests import Digests, normalise
 from celery_accounting.effects.record import OWN_VALUE, QUERIED, RowChange
-from celery_accounting.effects.rows.reader import Difference, Reader, Table
-from celery_accounting.effects.sql import Statement
-from celery_accounting.effects.sql_tokens import Tokens, get_word, has_word, simplify_expression
+from celery_accounting.effects.sql.rows.reader import Difference, Reader, Table
+from celery_accounting.effects.sql.statements import Statement
+from celery_accounting.effects.sql.tokens import Tokens, get_word, has_word, simplify_expression
 
 _UUID = re.compile(r"[0-9a-f]{32}")  # as `normalise` writes it
 _TOKEN = re.compile(r"[0-9A-Za-z]{16}")  # the random part of a key such as a ULID

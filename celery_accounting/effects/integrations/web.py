@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from celery_accounting.effects.integrations.sessions import forget_sessions
 from celery_accounting.effects.modules import add_package
 from celery_accounting.effects.origin import find_calling_module, scheduling_origin
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.recorder import locate_call
-from celery_accounting.effects.sessions import forget_sessions
 
 
 def watch_flask(module: Any) -> None:

@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
-from celery_accounting.effects.rows.reader import ALL_EVENTS, Catalog, Table
-from celery_accounting.effects.sql_tokens import (
+from celery_accounting.effects.sql.rows.reader import ALL_EVENTS, Catalog, Table
+from celery_accounting.effects.sql.tokens import (
     Token,
     Tokens,
     find_word,

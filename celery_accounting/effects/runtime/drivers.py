@@ -8,7 +8,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from celery_accounting.effects.files import is_exempt
 from celery_accounting.effects.origin import NO_ORIGIN, Origin, find_calling_module
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.record import EffectKind
@@ -21,6 +20,7 @@ from celery_accounting.effects.recorder import (
     locate_call,
     make_unseen,
 )
+from celery_accounting.effects.runtime.files import is_exempt
 
 # A module → the methods through which every use passes.
 _USES = {

@@ -8,7 +8,9 @@ from functools import partial
 from inspect import unwrap
 from typing import Any
 
-from celery_accounting.effects import cuts, files, lineage, sessions
+from celery_accounting.effects.faults import cuts, lineage
+from celery_accounting.effects.integrations import sessions
+from celery_accounting.effects.integrations.web import watch_constructor
 from celery_accounting.effects.modules import add_package, get_package
 from celery_accounting.effects.patching import watch_before, watch_call, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
@@ -22,8 +24,8 @@ from celery_accounting.effects.recorder import (
     was_never_sent,
 )
 from celery_accounting.effects.runs import RUNS, Run, current_run
-from celery_accounting.effects.transactions import find_uncommitted
-from celery_accounting.effects.web import watch_constructor
+from celery_accounting.effects.runtime import files
+from celery_accounting.effects.sql.transactions import find_uncommitted
 from celery_accounting.faults import Fault
 
 _HEADERS_INDEX = 8  # the position of `headers` among the arguments of `Producer.publish` after the body

@@ -16,7 +16,7 @@ from celery_accounting.effects.injection import Injection
 from celery_accounting.effects.patching import wrap
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import current_injection
-from celery_accounting.effects.sockets import INSTANT, DeadSocket, make_refusal, refuse_connections
+from celery_accounting.effects.runtime.sockets import INSTANT, DeadSocket, make_refusal, refuse_connections
 from celery_accounting.faults import Fault
 
 _UNAVAILABLE = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"

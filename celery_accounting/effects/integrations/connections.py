@@ -14,14 +14,15 @@ from functools import cache, partial
 from inspect import iscoroutinefunction
 from typing import Any
 
-from celery_accounting.effects import drivers, sql
-from celery_accounting.effects.drivers import is_mysql, unwrap
 from celery_accounting.effects.patching import call_watched, wrap
 from celery_accounting.effects.record import EffectKind, Obstacle
 from celery_accounting.effects.recorder import RECORDER, describe_unseen, guard, in_watched_call, locate_call
-from celery_accounting.effects.rows.reader import UnreadableError
-from celery_accounting.effects.sql import Statement, Verb
-from celery_accounting.effects.transactions import Connection, is_watched
+from celery_accounting.effects.runtime import drivers
+from celery_accounting.effects.runtime.drivers import is_mysql, unwrap
+from celery_accounting.effects.sql import statements
+from celery_accounting.effects.sql.rows.reader import UnreadableError
+from celery_accounting.effects.sql.statements import Statement, Verb
+from celery_accounting.effects.sql.transactions import Connection, is_watched
 
 _IS_OPEN_BY_STATUS = {0: False, 2: True, 3: True}  # libpq's PQTRANS_IDLE, PQTRANS_INTRANS and PQTRANS_INERROR
 _COMMITS = ("commit", "tpc_commit")
@@ -296,7 +297,7 @@ def _prepare_control(handle: Any, text: object) -> Statement | None:
         _record_commit(handle)
     if not isinstance(text, str) or len(text) > _MAX_CONTROL_LENGTH:
         return None
-    statement = sql.parse(text)
+    statement = statements.parse(text)
     return None if statement.verb in (Verb.READ, Verb.WRITE) else statement
 
 

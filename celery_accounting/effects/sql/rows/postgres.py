@@ -16,7 +16,7 @@ from decimal import Decimal
 from typing import Any, NamedTuple
 
 from celery_accounting.effects.record import Obstacle
-from celery_accounting.effects.rows.reader import (
+from celery_accounting.effects.sql.rows.reader import (
     ALL_EVENTS,
     UNKNOWN_SOURCE,
     Catalog,
@@ -32,7 +32,7 @@ from celery_accounting.effects.rows.reader import (
     group_index_columns,
     run_on_cursor,
 )
-from celery_accounting.effects.sql import RANDOM_FUNCTIONS
+from celery_accounting.effects.sql.statements import RANDOM_FUNCTIONS
 
 _IDLE = 0  # libpq's PQTRANS_IDLE
 _IN_TRANSACTION = 2  # libpq's PQTRANS_INTRANS

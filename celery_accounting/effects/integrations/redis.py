@@ -15,7 +15,7 @@ from itertools import dropwhile, takewhile
 from types import FrameType
 from typing import Any
 
-from celery_accounting.effects import cuts
+from celery_accounting.effects.faults import cuts
 from celery_accounting.effects.injection import Injection
 from celery_accounting.effects.modules import get_module_name
 from celery_accounting.effects.patching import watch_call, wrap

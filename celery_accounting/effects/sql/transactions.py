@@ -8,7 +8,8 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, NamedTuple
 
-from celery_accounting.effects.cuts import conclude_attempts
+from celery_accounting.effects.faults.cuts import conclude_attempts
+from celery_accounting.effects.faults.sql_faults import Cutter
 from celery_accounting.effects.patching import call_watched
 from celery_accounting.effects.record import Effect, Obstacle
 from celery_accounting.effects.recorder import (
@@ -17,12 +18,11 @@ from celery_accounting.effects.recorder import (
     in_watched_call,
     mark_unsure,
 )
-from celery_accounting.effects.rows.mysql import MysqlReader, SecondConnection
-from celery_accounting.effects.rows.postgres import PostgresReader
-from celery_accounting.effects.rows.reader import Reader, UnreadableError
-from celery_accounting.effects.sql import PLAIN_READ, Statement, Verb
-from celery_accounting.effects.sql_faults import Cutter
-from celery_accounting.effects.writes import UNKNOWN_ROWS, prepare_statement
+from celery_accounting.effects.sql.rows.mysql import MysqlReader, SecondConnection
+from celery_accounting.effects.sql.rows.postgres import PostgresReader
+from celery_accounting.effects.sql.rows.reader import Reader, UnreadableError
+from celery_accounting.effects.sql.statements import PLAIN_READ, Statement, Verb
+from celery_accounting.effects.sql.writes import UNKNOWN_ROWS, prepare_statement
 
 _FAILED_TRANSACTION = 3  # libpq's PQTRANS_INERROR: a commit then rolls back
 
@@ -222,7 +222,7 @@ class Connection:
             reader.statement_count = backend.statement_count
             return reader
         if type(backend.raw_connection).__module__ == "sqlite3":  # it was opened before the recording began
-            from celery_accounting.effects.rows.sqlite import SqliteReader  # noqa: PLC0415 - Python may lack sqlite3
+            from celery_accounting.effects.sql.rows.sqlite import SqliteReader  # noqa: PLC0415 - Python may lack sqlite3
 
             transaction = None if is_committed else self.transaction
             return SqliteReader(backend.raw_connection, table, transaction)

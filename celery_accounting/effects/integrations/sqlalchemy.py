@@ -10,12 +10,12 @@ from functools import partial
 from inspect import isfunction
 from typing import Any
 
-from celery_accounting.effects import connections
+from celery_accounting.effects.integrations import connections
 from celery_accounting.effects.origin import find_calling_module
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import Intent, describe_unseen, guard, locate_call
-from celery_accounting.effects.transactions import Backend, is_watched
+from celery_accounting.effects.sql.transactions import Backend, is_watched
 
 _watched_dialects: set[type] = set()
 

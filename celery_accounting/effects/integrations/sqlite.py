@@ -14,20 +14,20 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
-from celery_accounting.effects.cuts import get_injection
-from celery_accounting.effects.drivers import is_transient
+from celery_accounting.effects.faults.cuts import get_injection
 from celery_accounting.effects.origin import carried_origin
 from celery_accounting.effects.patching import call_watched, make_watched_class, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Intent, guard, locate_call, mark_unsure
-from celery_accounting.effects.rows.sqlite import SqliteReader
-from celery_accounting.effects.sql import PLAIN_READ, Statement, Verb
-from celery_accounting.effects.transactions import (
+from celery_accounting.effects.runtime.drivers import is_transient
+from celery_accounting.effects.sql.rows.sqlite import SqliteReader
+from celery_accounting.effects.sql.statements import PLAIN_READ, Statement, Verb
+from celery_accounting.effects.sql.transactions import (
     Savepoint,
     Transaction,
     open_writes,
 )
-from celery_accounting.effects.writes import UNKNOWN_ROWS, Write, prepare_statement
+from celery_accounting.effects.sql.writes import UNKNOWN_ROWS, Write, prepare_statement
 from celery_accounting.faults import Fault
 
 _LEGACY = -1  # `sqlite3.LEGACY_TRANSACTION_CONTROL`, the only mode before Python 3.12

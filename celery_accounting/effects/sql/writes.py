@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from typing import Any
 
-from celery_accounting.effects import sql
 from celery_accounting.effects.patching import call_watched
 from celery_accounting.effects.record import Action, Effect, EffectKind, Obstacle, RowChange
 from celery_accounting.effects.recorder import (
@@ -18,11 +17,12 @@ from celery_accounting.effects.recorder import (
     locate_call,
     mark_unsure,
 )
-from celery_accounting.effects.rows.observation import Observation, RequestMemory
-from celery_accounting.effects.rows.reader import Reader, UnreadableError
 from celery_accounting.effects.runs import OUTSIDE_TASKS, current_run
-from celery_accounting.effects.sql import PLAIN_READ, Statement, Verb
-from celery_accounting.effects.sql_effects import describe_write
+from celery_accounting.effects.sql import statements
+from celery_accounting.effects.sql.effects import describe_write
+from celery_accounting.effects.sql.rows.observation import Observation, RequestMemory
+from celery_accounting.effects.sql.rows.reader import Reader, UnreadableError
+from celery_accounting.effects.sql.statements import PLAIN_READ, Statement, Verb
 from celery_accounting.pause import ROWS_PREFIX
 
 UNKNOWN_ROWS = -1  # DB-API's `rowcount` when the driver cannot tell
@@ -139,7 +139,7 @@ def prepare_statement(
     """
     if isinstance(text, bytes):
         text = text.decode(errors="replace")
-    statement = sql.parse(str(text))
+    statement = statements.parse(str(text))
     if statement.changes_schema:
         (current_run.get() or OUTSIDE_TASKS).row_memory = None
     is_query = statement.first_word == "select" or bool(statement.function)

@@ -10,9 +10,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-from celery_accounting.effects.coroutines import watch_loop
 from celery_accounting.effects.patching import watch_before, wrap
-from celery_accounting.effects.processes import describe_start
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import (
     RECORDER,
@@ -23,6 +21,8 @@ from celery_accounting.effects.recorder import (
     locate_call,
     make_unseen,
 )
+from celery_accounting.effects.runtime.coroutines import watch_loop
+from celery_accounting.effects.runtime.processes import describe_start
 from celery_accounting.effects.targets import generalise_path, mask
 
 # A module → its class of sockets, and the methods that send. eventlet's sockets call these.

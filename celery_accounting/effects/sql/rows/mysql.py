@@ -16,7 +16,7 @@ from datetime import timedelta
 from typing import Any
 
 from celery_accounting.effects.record import Obstacle
-from celery_accounting.effects.rows.reader import (
+from celery_accounting.effects.sql.rows.reader import (
     UNKNOWN_SOURCE,
     Catalog,
     Difference,

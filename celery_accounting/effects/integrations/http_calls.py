@@ -14,8 +14,8 @@ from typing import Any
 from urllib.parse import unquote_plus
 
 from celery_accounting.effects.digests import make_unknown
-from celery_accounting.effects.hangs import find_unlimited_run
-from celery_accounting.effects.http_faults import block_request, has_read_timeout, lose_response
+from celery_accounting.effects.faults.hangs import find_unlimited_run
+from celery_accounting.effects.faults.http_faults import block_request, has_read_timeout, lose_response
 from celery_accounting.effects.modules import get_module_name
 from celery_accounting.effects.patching import watch_before, watch_call, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind

@@ -6,13 +6,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from celery_accounting.effects import connections
+from celery_accounting.effects.integrations import connections
 from celery_accounting.effects.modules import add_package
 from celery_accounting.effects.origin import add_callback
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import Intent, describe_unseen, guard, locate_call
-from celery_accounting.effects.transactions import Backend, is_watched
+from celery_accounting.effects.sql.transactions import Backend, is_watched
 
 
 def watch_settings(module: Any) -> None:

@@ -9,8 +9,8 @@ from typing import Any
 from celery_accounting.effects.digests import Digests, make_unknown
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import Caller
-from celery_accounting.effects.sql import Statement, is_repeatable
-from celery_accounting.effects.sql_tokens import Tokens, has_word, read_value, simplify_expression
+from celery_accounting.effects.sql.statements import Statement, is_repeatable
+from celery_accounting.effects.sql.tokens import Tokens, has_word, read_value, simplify_expression
 
 
 def describe_write(statement: Statement, parameter_sets: Sequence[Any], caller: Caller) -> Effect:

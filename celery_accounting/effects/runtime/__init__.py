@@ -1,0 +1,1 @@
+"""Watch what all libraries share: files, sockets, child processes, unknown drivers, threads and coroutines."""

@@ -1,0 +1,1 @@
+"""Parse SQL statements, follow their transactions, and read the `rows` that they change."""
