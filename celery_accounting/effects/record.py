@@ -12,12 +12,13 @@ from typing import Any, NamedTuple
 
 from celery_accounting.event import _StrEnum
 
-VERSION = 2
-_READABLE_VERSIONS = (1, 2)  # version 1 has only the first fields of an effect
-_VERSION_1_FIELDS = 8  # of an effect
+VERSION = 3
+_EFFECT_FIELDS = {1: 8, 2: 15, 3: 16}  # how many fields an effect has in each version
+_VERSION_2_ROW_FIELDS = 7
 SUFFIX = ".effects.jsonl"
 OWN_VALUE = "own"  # the step of a column that is computed from its own value, whatever the difference
 QUERIED = "queried"  # the step of a column that is computed by a subquery
+CURRENT_VALUE = "current"  # in `Effect.counts_from`: the command adds one to whatever its key holds
 _ENCODER = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 
 
@@ -128,6 +129,7 @@ class RowChange(NamedTuple):
     steps: Mapping[str, str] = {}  # for each number that changed, the digest of the difference
     keys: Sequence[str] = ()  # the columns that may hold a generated key
     references: Sequence[str] = ()  # the columns of its foreign keys
+    incremented: Sequence[str] | None = None  # the columns that grew by exactly one; None before version 3
 
 
 class Effect(NamedTuple):
@@ -150,6 +152,8 @@ class Effect(NamedTuple):
     is_new: bool = False  # a file that did not exist before, and is not opened to append
     can_hang: bool = False  # a mail or an HTTP call with no timeout, in a task with no time limit
     expiry: float = 0.0  # the seconds after which a key that it sets in Redis expires; 0 if it does not
+    # In Redis, the digest of the number before each number that it stores, or CURRENT_VALUE. None before version 3.
+    counts_from: Sequence[str] | None = None
 
     @property
     def is_by_application(self) -> bool:
@@ -188,18 +192,26 @@ class Operation(NamedTuple):
         return bool(self.run) and not self.task
 
 
-def compose(operation: Operation, *, is_version_2_wanted: bool = False) -> bytes:
-    """Encode a record as one line of JSON, with its newline.
+def compose(operation: Operation, *, version: int = 1) -> bytes:
+    """Encode a record as one line of JSON, with its newline. `version` is the newest that the suite can read.
 
     Release 1.4 of the suite silently skips any version but 1, so that is the default without observed rows.
     """
-    has_rows = any(effect and effect.changes is not None for effect in (*operation.effects, operation.uncommitted))
-    if has_rows or is_version_2_wanted:
+    if version == VERSION:
         return _encode_line([VERSION, *operation])
-    effects = [effect[:_VERSION_1_FIELDS] for effect in operation.effects]
-    uncommitted = operation.uncommitted and operation.uncommitted[:_VERSION_1_FIELDS]
+    if any(effect and effect.changes is not None for effect in (*operation.effects, operation.uncommitted)):
+        version = 2
+    effects = [_drop_newer_fields(effect, version) for effect in operation.effects]
+    uncommitted = operation.uncommitted and _drop_newer_fields(operation.uncommitted, version)
     fields = operation._asdict() | {"effects": effects, "uncommitted": uncommitted}
-    return _encode_line([1, *fields.values()])
+    return _encode_line([version, *fields.values()])
+
+
+def _drop_newer_fields(effect: Effect, version: int) -> Sequence[object]:
+    if effect.changes:
+        changes: Any = [change[:_VERSION_2_ROW_FIELDS] for change in effect.changes]
+        effect = effect._replace(changes=changes)
+    return effect[: _EFFECT_FIELDS[version]]
 
 
 def _encode_line(fields: Sequence[object]) -> bytes:
@@ -210,7 +222,7 @@ def parse(line: bytes) -> Operation:
     """Parse a record. Raises ValueError if it is damaged or has another version."""
     try:
         version, process, number, time, has_ended, effects, task, name, run, uncommitted = json.loads(line)
-        if version not in _READABLE_VERSIONS:
+        if version not in _EFFECT_FIELDS:
             raise ValueError(version)
         return Operation(
             process=str(process),
@@ -243,6 +255,7 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
     is_new: object = False,
     can_hang: object = False,
     expiry: float = 0.0,
+    counts_from: Sequence[str] | None = None,
 ) -> Effect:
     row_changes = None if changes is None else tuple(_parse_row_change(RowChange(*change)) for change in changes)
     return Effect(
@@ -261,6 +274,7 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
         is_new=bool(is_new),
         can_hang=bool(can_hang),
         expiry=float(expiry),
+        counts_from=None if counts_from is None else tuple(map(str, counts_from)),
     )
 
 
@@ -273,6 +287,7 @@ def _parse_row_change(stored: RowChange) -> RowChange:
         steps={column: str(step) for column, step in stored.steps.items()},
         keys=tuple(map(str, stored.keys)),
         references=tuple(map(str, stored.references)),
+        incremented=None if stored.incremented is None else tuple(map(str, stored.incremented)),
     )
 
 

@@ -243,10 +243,10 @@ class Recorder:
         run_id = tally.token if tally and not run.task else run.id
         operation = Operation(self.process, number, now, has_ended, effects, run.task, run.name, run_id, uncommitted)
         lease = self.read_digests().lease
-        is_version_2_wanted = lease.startswith(pause.ROWS_PREFIX.encode())
-        if is_version_2_wanted or uncommitted:
+        version = _choose_version(lease)
+        if version > 1 or uncommitted:
             self._record_sources(operation, lease)
-        line = compose(operation, is_version_2_wanted=is_version_2_wanted)
+        line = compose(operation, version=version)
         path = self._get_paths().effects
         try:
             if not has_ended and number % _SIZE_CHECK_INTERVAL == 1:
@@ -377,6 +377,13 @@ def trace_call() -> Trail:
 def make_unseen(kind: EffectKind, target: str, stack: tuple[str, ...] = ()) -> Effect:
     """Return an effect that says only that a driver, a connection or a process was used."""
     return Effect(kind, target, stack, Action.UNSURE)
+
+
+def _choose_version(lease: bytes) -> int:
+    """Return the newest version of the records that the suite which wrote a lease can read."""
+    if lease.startswith(pause.COUNTERS_PREFIX.encode()):
+        return 3
+    return 2 if lease.startswith(pause.ROWS_PREFIX.encode()) else 1
 
 
 def mark_unsure(effects: Sequence[Effect]) -> list[Effect]:

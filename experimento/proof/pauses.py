@@ -48,7 +48,7 @@ class PauseControl:
 
     def __init__(self, journals: Iterable[Path], workers: Iterable[Worker]) -> None:
         self._folders = _find_agent_folders(tuple(journals), workers)
-        self._salt = pause.ROWS_PREFIX + secrets.token_hex(16)
+        self._salt = pause.COUNTERS_PREFIX + secrets.token_hex(16)
         self._earlier_tasks: set[str] = set()  # the ids of the tasks that have been paused before
         self._is_over = threading.Event()
         self._renewer = threading.Thread(target=self._renew_lease, daemon=True)

@@ -19,7 +19,7 @@ from celery_accounting.effects.faults import cuts
 from celery_accounting.effects.injection import Injection
 from celery_accounting.effects.modules import get_module_name
 from celery_accounting.effects.patching import watch_call, wrap
-from celery_accounting.effects.record import Action, Effect, EffectKind
+from celery_accounting.effects.record import CURRENT_VALUE, Action, Effect, EffectKind
 from celery_accounting.effects.recorder import (
     RECORDER,
     Caller,
@@ -69,6 +69,7 @@ _EXPIRY_OPTIONS = {
     "EXPIREAT": "EXAT",
     "PEXPIREAT": "PXAT",
 }
+_MAX_COUNT_DIGITS = 18
 _PUBLICATIONS = frozenset(("LPUSH", "PUBLISH"))  # kombu's other commands only declare and look up queues
 # After one of these errors, no command has run.
 _ABORT_ERRORS = frozenset(("WatchError", "ExecAbortError", "NoScriptError", "DataError", "AuthenticationError"))
@@ -242,12 +243,15 @@ def _describe_write(caller: Caller, name: str, arguments: Sequence[Any]) -> Effe
 
     digests = caller.digests
     values = {}
+    counts_from = []
     if action is Action.ADD:
         item = digests.identify_content(name, key, *operands)
+        counts_from = [CURRENT_VALUE] if _adds_one(name, operands) else []
     elif action is Action.SET and operands:
         members, fields = _split_operands(name, operands)
         item = digests.identify(key, *members)
         values = digests.describe_fields(key, fields)
+        counts_from = [digests.identify(int(value) - 1) for _field, value in fields if _is_count(value)]
     else:
         item = digests.identify(key, *operands)
 
@@ -255,7 +259,23 @@ def _describe_write(caller: Caller, name: str, arguments: Sequence[Any]) -> Effe
     masked_key = generalise_key(_decode(key), caller.origin.files)
     target = f"{masked_name} {masked_key}".strip()
     effect = caller.make_effect(EffectKind.REDIS, target, action, item, values)
-    return effect._replace(expiry=expiry) if expiry else effect
+    return effect._replace(expiry=expiry, counts_from=counts_from) if digests else effect
+
+
+def _adds_one(name: str, operands: Sequence[Any]) -> bool:
+    """Return whether a command adds one to a number, or one entry to a list or a stream."""
+    if name in ("LPUSH", "RPUSH"):
+        return len(operands) == 1
+    if name in ("INCRBY", "HINCRBY", "ZINCRBY") and operands:
+        amount = operands[0] if name == "ZINCRBY" else operands[-1]
+        return _is_count(amount) and int(amount) == 1
+    return name in ("INCR", "XADD")
+
+
+def _is_count(value: Any) -> bool:
+    if isinstance(value, (str, bytes)):
+        return len(value) <= _MAX_COUNT_DIGITS and value.isascii() and value.isdigit()
+    return type(value) is int
 
 
 def _read_expiry(name: str, operands: Sequence[Any]) -> float:

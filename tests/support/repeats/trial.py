@@ -11,7 +11,7 @@ from itertools import pairwise
 from typing import NamedTuple
 from xmlrpc.client import ServerProxy
 
-from celery_accounting.pause import ROWS_PREFIX
+from celery_accounting.pause import COUNTERS_PREFIX
 from experimento.journal.effects import EffectTail
 from experimento.proof.comparison import Reference
 from experimento.proof.points import EffectDifference
@@ -143,7 +143,7 @@ class _Proof:
         self._baselines.append(self._build_recording())
 
     def place_order(self, request):
-        self._bench.lease.write_text(f"{ROWS_PREFIX}{self._salt}\n{time.time():.0f}")
+        self._bench.lease.write_text(f"{COUNTERS_PREFIX}{self._salt}\n{time.time():.0f}")
         self._operations = []
         self._order = self._web.place_order(json.dumps(request))
 

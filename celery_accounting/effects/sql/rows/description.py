@@ -57,7 +57,15 @@ class RowDescriber:
                 values = describe_values(changed)
                 # A time that is moved by a few seconds is a new time, although it is as many minutes from now.
                 values |= {name: values[name][:1] for name in shifted if name in values}
-                yield RowChange(table.name, row, describe_values(before), values, steps, references=table.references)
+                yield RowChange(
+                    table.name,
+                    row,
+                    describe_values(before),
+                    values,
+                    steps,
+                    references=table.references,
+                    incremented=_list_incremented(before, changed),
+                )
 
 
 def _name_step(column: str, expression: Tokens) -> str:
@@ -95,3 +103,10 @@ def _describe_steps(before: Mapping[str, Any], changed: Mapping[str, Any], diges
         if {type(value), type(before[name])} <= {int, float, Decimal}:
             steps[name] = digests.identify(f"{float(value) - float(before[name]):.6g}")
     return steps
+
+
+def _list_incremented(before: Mapping[str, Any], changed: Mapping[str, Any]) -> list[str]:
+    """Return the columns that grew by exactly one. A counter may begin as NULL."""
+    old_values = {name: before[name] or 0 for name in changed}
+    numbers = [name for name in changed if {type(changed[name]), type(old_values[name])} <= {int, float, Decimal}]
+    return [name for name in numbers if changed[name] == old_values[name] + 1]
