@@ -42,7 +42,7 @@ from experimento.journal.worker_records import read_beats
 from experimento.judgement.wording import explain_status_only
 from experimento.output.terminal import echo, make_painter
 from experimento.processes.pids import find_pids
-from experimento.proof.siblings import Siblings
+from experimento.proof.observe.siblings import Siblings
 from experimento.reports import account as render
 from experimento.runs import trails
 from experimento.runs.records import Record, RequestOutcome

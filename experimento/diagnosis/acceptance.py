@@ -24,7 +24,7 @@ from experimento.diagnosis.harms import (
     list_row_harms,
 )
 from experimento.diagnosis.model import Acceptance, DiagnosisReport, choose_risk
-from experimento.proof.points import CrashOutcome, CrashRow, Deviation, EffectDifference, name_effect
+from experimento.proof.model.points import CrashOutcome, CrashRow, Deviation, EffectDifference, name_effect
 from experimento.proof.under_load import Proof
 from experimento.system.schema import ANY_CRASH
 

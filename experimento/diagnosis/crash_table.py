@@ -31,8 +31,8 @@ from experimento.output.document import (
     Untrusted,
     join,
 )
-from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, Deviation, RequestEffect
-from experimento.proof.steps import CrashStep
+from experimento.proof.model.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, Deviation, RequestEffect
+from experimento.proof.model.steps import CrashStep
 from experimento.proof.wording import (
     OUTCOME_TITLES,
     format_difference,

@@ -28,7 +28,7 @@ from experimento.output.document import (
     Tone,
     Untrusted,
 )
-from experimento.proof.points import (
+from experimento.proof.model.points import (
     CrashOutcome,
     CrashPoint,
     CrashRow,

@@ -32,7 +32,7 @@ from experimento.output.document import (
     Text,
     Tone,
 )
-from experimento.proof.points import Deviation, EffectDifference, RequestEffect, list_lines
+from experimento.proof.model.points import Deviation, EffectDifference, RequestEffect, list_lines
 from experimento.proof.wording import describe_difference, describe_effect
 
 # What fits on about one screen of a terminal.

@@ -10,7 +10,7 @@ from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import RETRIED, Finding
 from experimento.causes.trials import Trial
 from experimento.diagnosis.model import DiagnosisReport
-from experimento.proof.points import (
+from experimento.proof.model.points import (
     CrashPoint,
     CrashRow,
     Deviation,
@@ -19,7 +19,7 @@ from experimento.proof.points import (
     NextEffect,
     RequestEffect,
 )
-from experimento.proof.steps import CrashStep
+from experimento.proof.model.steps import CrashStep
 from experimento.proof.under_load import Proof
 
 LOST = Outcome.LOST.value

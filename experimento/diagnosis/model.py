@@ -11,7 +11,7 @@ from experimento.causes.trials import Trial
 from experimento.diagnosis.patch import Patch
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.exits import Exit
-from experimento.proof.points import CrashRow, RequestEffect
+from experimento.proof.model.points import CrashRow, RequestEffect
 from experimento.proof.under_load import Proof, summarize_crashes
 
 VERSION = 1

@@ -15,7 +15,7 @@ from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.diagnosis.acceptance import Coverage, Offer
 from experimento.diagnosis.harms import INCOMPLETE, Harm, list_harms
 from experimento.diagnosis.model import DiagnosisReport, RiskState, RiskVerdict, choose_risk, select_reported_verdicts
-from experimento.proof.points import EffectDifference, RequestEffect, list_lines, name_effect
+from experimento.proof.model.points import EffectDifference, RequestEffect, list_lines, name_effect
 
 _COSTLIEST_FIRST = (EffectKind.HTTP, EffectKind.MAIL, EffectKind.PUBLISH, EffectKind.SQL, EffectKind.REDIS)
 _MAX_ERROR_REMEDIES = 2

@@ -60,7 +60,7 @@ from experimento.output.document import (
     Tone,
     Untrusted,
 )
-from experimento.proof.points import BASELINE, CrashOutcome, Deviation
+from experimento.proof.model.points import BASELINE, CrashOutcome, Deviation
 from experimento.proof.under_load import COUNTS
 from experimento.proof.wording import format_effect
 from experimento.reports import page

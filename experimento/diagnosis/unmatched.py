@@ -10,7 +10,7 @@ from experimento.diagnosis.acceptance import Coverage, is_listed
 from experimento.diagnosis.harms import TWICE, Harm, list_harms
 from experimento.diagnosis.model import Acceptance, DiagnosisReport
 from experimento.journal.effects import EffectTail
-from experimento.proof.points import EffectDifference, name_effect
+from experimento.proof.model.points import EffectDifference, name_effect
 from experimento.system.reading import System
 from experimento.system.schema import ANY_CRASH
 

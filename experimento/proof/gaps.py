@@ -8,11 +8,11 @@ from typing import NamedTuple
 from celery_accounting.effects.record import EffectKind, Operation
 from celery_accounting.event import Kind
 from experimento.journal.deliveries import Delivery
-from experimento.proof.baselines import Baseline
-from experimento.proof.comparison import Reference
-from experimento.proof.points import NextEffect
-from experimento.proof.probe import Probe
-from experimento.proof.recording import WEB, is_cache, list_effects, select_outside_tasks
+from experimento.proof.compare.comparison import Reference
+from experimento.proof.model.points import NextEffect
+from experimento.proof.model.recording import WEB, is_cache, list_effects, select_outside_tasks
+from experimento.proof.observe.baselines import Baseline
+from experimento.proof.observe.probe import Probe
 
 
 class _CompletedOperation(NamedTuple):

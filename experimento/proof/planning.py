@@ -10,8 +10,8 @@ from celery_accounting.faults import Fault
 from experimento.causes.trials import Situation, Trial
 from experimento.journal.deliveries import Deliveries, Delivery
 from experimento.journal.workers import Worker
-from experimento.proof.points import CrashPoint, NextEffect
-from experimento.proof.steps import CrashStep, RunShape, list_steps
+from experimento.proof.model.points import CrashPoint, NextEffect
+from experimento.proof.model.steps import CrashStep, RunShape, list_steps
 
 _MAX_CALLS = 3
 

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Fact
-from experimento.proof.points import BASELINE, CrashPoint, CrashRow, RequestEffect
+from experimento.proof.model.points import BASELINE, CrashPoint, CrashRow, RequestEffect
 from experimento.proof.under_load import Proof
 
 _NAMES_PER_NOTE = 4  # a report cuts a longer text

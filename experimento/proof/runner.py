@@ -26,8 +26,8 @@ from experimento.processes.restarter import Restarter
 from experimento.processes.services import RELAY_PROCESS, WEB_PROCESS, is_serving
 from experimento.processes.waiting import READY, wait_until
 from experimento.proof import under_load
-from experimento.proof.follower import Follower
-from experimento.proof.pauses import publish_named_effects
+from experimento.proof.inject.pauses import publish_named_effects
+from experimento.proof.observe.follower import Follower
 from experimento.proof.results import ProofRequest, ProofResults
 from experimento.proof.table import CrashTable
 from experimento.supervision import fault_history, rollback

@@ -19,18 +19,18 @@ from experimento.output.terminal import GrowingLine, echo
 from experimento.processes.instance import Instance, list_workers
 from experimento.processes.restarter import Restarter
 from experimento.processes.services import find_services, has_pauses_enabled
-from experimento.proof.crasher import CrashContext, Crasher, NotInjectable
 from experimento.proof.estimate import Forecast
-from experimento.proof.follower import CrashPlan, Follower
-from experimento.proof.injector import find_swept_errors
-from experimento.proof.kinds import load_crasher
-from experimento.proof.pauses import PauseControl
+from experimento.proof.inject.crasher import CrashContext, Crasher, NotInjectable
+from experimento.proof.inject.injector import find_swept_errors
+from experimento.proof.inject.kinds import load_crasher
+from experimento.proof.inject.pauses import PauseControl
+from experimento.proof.inject.task_crasher import ResponseWaits
+from experimento.proof.model.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, name_effect
+from experimento.proof.observe.follower import CrashPlan, Follower
+from experimento.proof.observe.sending import LockedOut
+from experimento.proof.observe.uncrashed import UncrashedRequest
 from experimento.proof.planning import order_crashes
-from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, name_effect
 from experimento.proof.results import ProofRequest, ProofResults
-from experimento.proof.sending import LockedOut
-from experimento.proof.task_crasher import ResponseWaits
-from experimento.proof.uncrashed import UncrashedRequest
 from experimento.proof.wording import format_outcome, format_point
 
 _CONFIRMATIONS = 2  # repeats of a crash after which the next request must fail too, for the crash to be the cause

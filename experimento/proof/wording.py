@@ -11,7 +11,7 @@ from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import from_documents
-from experimento.proof.points import (
+from experimento.proof.model.points import (
     CrashOutcome,
     CrashPoint,
     CrashRow,

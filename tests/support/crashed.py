@@ -14,7 +14,7 @@ import psutil
 from comun.shell import start_command
 from experimento.diagnosis import history
 from experimento.journal.worker_records import read_workers
-from experimento.proof.points import CrashOutcome
+from experimento.proof.model.points import CrashOutcome
 from experimento.supervision.broker import find_binary
 from tests.support import accounted, forks
 from tests.support.waiting import free_port, wait_until

@@ -31,8 +31,8 @@ from pathlib import Path
 
 from celery_accounting.effects.hooks import install_hooks
 from experimento.journal.effects import EffectTail
-from experimento.proof.comparison import Reference
-from experimento.proof.recording import OwnedEffect, Recording
+from experimento.proof.compare.comparison import Reference
+from experimento.proof.model.recording import OwnedEffect, Recording
 from experimento.proof.wording import format_difference
 
 install_hooks()

@@ -6,7 +6,7 @@ import pytest
 
 from celery_accounting import pause
 from experimento.journal.worker_records import read_workers
-from experimento.proof.pauses import PauseControl
+from experimento.proof.inject.pauses import PauseControl
 from tests.support.flawed import flawed
 from tests.support.waiting import wait_until
 

@@ -13,9 +13,9 @@ from xmlrpc.client import ServerProxy
 
 from celery_accounting.pause import COUNTERS_PREFIX
 from experimento.journal.effects import EffectTail
-from experimento.proof.comparison import Reference
-from experimento.proof.points import EffectDifference
-from experimento.proof.recording import WEB, OwnedEffect, Recording
+from experimento.proof.compare.comparison import Reference
+from experimento.proof.model.points import EffectDifference
+from experimento.proof.model.recording import WEB, OwnedEffect, Recording
 from tests.support.effects_bench import open_bench
 from tests.support.repeats.cases import Case, Variant
 from tests.support.repeats.database import ShopDatabase

@@ -12,7 +12,7 @@ from enum import StrEnum
 
 from celery import Celery
 
-from experimento.proof.points import CrashOutcome, CrashRow
+from experimento.proof.model.points import CrashOutcome, CrashRow
 from tests.support import forks
 from tests.support.shops.deployment import Shop, Truth
 from tests.support.shops.handlers import FAILURE, HandlingSource, State

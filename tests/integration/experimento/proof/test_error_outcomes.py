@@ -9,12 +9,12 @@ import pytest
 
 from celery_accounting.faults import Fault
 from experimento.causes.trials import Trial
-from experimento.proof.comparison import Reference
-from experimento.proof.error_outcome import ErrorEvidence, explain_error, judge_error
-from experimento.proof.handling import UsualWork, list_effects_after_error
-from experimento.proof.points import CrashPoint, NextEffect
-from experimento.proof.recording import OwnedEffect, Recording, Site
-from experimento.proof.steps import CrashStep
+from experimento.proof.compare.comparison import Reference
+from experimento.proof.judge.error_policy import ErrorEvidence, explain_error, judge_error
+from experimento.proof.judge.handling import UsualWork, list_effects_after_error
+from experimento.proof.model.points import CrashPoint, NextEffect
+from experimento.proof.model.recording import OwnedEffect, Recording, Site
+from experimento.proof.model.steps import CrashStep
 from tests.support.effects_bench import open_bench
 
 pytestmark = pytest.mark.extended

@@ -9,8 +9,8 @@ import pytest
 import sqlalchemy
 
 from celery_accounting.effects.sql.rows.reader import MAX_ROWS
-from experimento.proof.comparison import Reference
-from experimento.proof.recording import OwnedEffect, Recording
+from experimento.proof.compare.comparison import Reference
+from experimento.proof.model.recording import OwnedEffect, Recording
 from tests.support.effects_bench import open_bench
 from tests.support.mariadb import mariadb
 from tests.support.postgres import postgres

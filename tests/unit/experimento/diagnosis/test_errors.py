@@ -20,8 +20,8 @@ from experimento.diagnosis.risk_text import NOTES
 from experimento.diagnosis.unmatched import check_effect_names
 from experimento.exits import Exit
 from experimento.proof.estimate import describe_plan
-from experimento.proof.explanation import blame_later_failure, describe_differences
-from experimento.proof.points import BASELINE, CrashOutcome, CrashRow, ErrorOutcome, ErrorResult
+from experimento.proof.judge.crash_policy import blame_later_failure, describe_differences
+from experimento.proof.model.points import BASELINE, CrashOutcome, CrashRow, ErrorOutcome, ErrorResult
 from experimento.proof.wording import format_outcome, format_point
 from experimento.system.reading import read_system
 from tests.unit.experimento.diagnosis.test_acceptance import (

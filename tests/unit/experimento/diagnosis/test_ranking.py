@@ -17,9 +17,9 @@ from experimento.diagnosis.ranking import Severity, list_places, rank_findings
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.diagnosis.unmatched import check_effect_names, check_task_names
 from experimento.exits import Exit
-from experimento.proof.explanation import explain_effects
-from experimento.proof.outcome import Aftermath
-from experimento.proof.points import (
+from experimento.proof.judge.crash_outcome import Aftermath
+from experimento.proof.judge.crash_policy import explain_effects
+from experimento.proof.model.points import (
     BASELINE,
     CrashOutcome,
     CrashPoint,
@@ -29,7 +29,7 @@ from experimento.proof.points import (
     NextEffect,
     RequestEffect,
 )
-from experimento.proof.steps import CrashStep
+from experimento.proof.model.steps import CrashStep
 from experimento.system.reading import read_system
 from tests.unit.experimento.diagnosis.test_acceptance import (
     CHARGE,

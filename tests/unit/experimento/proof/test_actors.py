@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from celery_accounting.effects.record import Effect, EffectKind, Operation
-from experimento.proof.actors import Actors, WebHabits
+from experimento.proof.compare.actors import Actors, WebHabits
 
 EFFECTS = {
     "insert": Effect(EffectKind.SQL, "orders", ("views.py:1",)),

@@ -6,8 +6,8 @@ import pytest
 
 from celery_accounting.effects.digests import Digests
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from experimento.proof.changes import ChangeCounter
-from experimento.proof.recording import OwnedEffect, Recording
+from experimento.proof.compare.changes import ChangeCounter
+from experimento.proof.model.recording import OwnedEffect, Recording
 
 
 def write(key, value, action=Action.SET, line=1):

@@ -7,7 +7,7 @@ import pytest
 from celery_accounting.event import compose, parse
 from experimento.journal.tail import JournalEntry
 from experimento.journal.tasks import SECOND
-from experimento.proof.clocks import ClockAligner
+from experimento.proof.observe.clocks import ClockAligner
 
 
 @pytest.mark.parametrize("skew", [-3 * SECOND, -20_000, 0, 20_000, 3 * SECOND])

@@ -7,8 +7,8 @@ import pytest
 
 from celery_accounting.effects.digests import Digests
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from experimento.proof.comparison import Reference
-from experimento.proof.recording import RELAY, WEB, OwnedEffect, Recording
+from experimento.proof.compare.comparison import Reference
+from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Recording
 
 SQL, MAIL, PUBLISH = EffectKind.SQL, EffectKind.MAIL, EffectKind.PUBLISH
 

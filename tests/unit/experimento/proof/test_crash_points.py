@@ -18,10 +18,9 @@ from experimento.exits import Exit
 from experimento.journal.workers import Worker
 from experimento.output.document import Tone, to_plain
 from experimento.output.terminal import WIDE, make_literal_console
-from experimento.proof.explanation import explain_effects
-from experimento.proof.outcome import Aftermath
-from experimento.proof.planning import plan_crashes
-from experimento.proof.points import (
+from experimento.proof.judge.crash_outcome import Aftermath
+from experimento.proof.judge.crash_policy import explain_effects
+from experimento.proof.model.points import (
     CrashOutcome,
     CrashPoint,
     CrashRow,
@@ -30,7 +29,8 @@ from experimento.proof.points import (
     NextEffect,
     RequestEffect,
 )
-from experimento.proof.steps import CrashStep
+from experimento.proof.model.steps import CrashStep
+from experimento.proof.planning import plan_crashes
 from tests.support.releases import list_documented_shapes, to_shape
 
 

@@ -5,11 +5,11 @@ import pytest
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
 from experimento.causes.trials import Trial
 from experimento.proof.gaps import commits_after_publication
-from experimento.proof.points import BASELINE, CrashOutcome, CrashPoint, CrashRow
-from experimento.proof.recording import WEB, OwnedEffect, Recording
-from experimento.proof.sending import LockedOut, RateLimited, Refused, Reply, Unreachable
-from experimento.proof.steps import CrashStep
-from experimento.proof.uncrashed import UncrashedRequests, mark_induced
+from experimento.proof.model.points import BASELINE, CrashOutcome, CrashPoint, CrashRow
+from experimento.proof.model.recording import WEB, OwnedEffect, Recording
+from experimento.proof.model.steps import CrashStep
+from experimento.proof.observe.sending import LockedOut, RateLimited, Refused, Reply, Unreachable
+from experimento.proof.observe.uncrashed import UncrashedRequests, mark_induced
 from experimento.runs.records import Record, RequestOutcome
 from experimento.system.answers import Answer
 from experimento.system.reading import read_system

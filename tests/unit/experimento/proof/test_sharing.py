@@ -4,10 +4,10 @@ import pytest
 
 from celery_accounting.effects.digests import Digests
 from celery_accounting.effects.record import Action, Effect, EffectKind, RowChange
-from experimento.proof.actors import Actor, Party
-from experimento.proof.patterns import Patterns
-from experimento.proof.recording import WEB, OwnedEffect, Recording
-from experimento.proof.sharing import Act, Attribution
+from experimento.proof.compare.actors import Actor, Party
+from experimento.proof.compare.patterns import Patterns
+from experimento.proof.compare.sharing import Act, Attribution
+from experimento.proof.model.recording import WEB, OwnedEffect, Recording
 
 DIGESTS = Digests(b"salt")
 VIEW = Actor(Party.OWN, WEB, "web")

@@ -8,9 +8,9 @@ import pytest
 from celery_accounting.event import Event
 from experimento.causes.trials import Trial
 from experimento.proof.estimate import estimate_seconds
-from experimento.proof.points import CrashOutcome, CrashPoint, CrashRow
-from experimento.proof.siblings import Siblings
-from experimento.proof.steps import CrashStep
+from experimento.proof.model.points import CrashOutcome, CrashPoint, CrashRow
+from experimento.proof.model.steps import CrashStep
+from experimento.proof.observe.siblings import Siblings
 
 
 def select(text, expected=""):

@@ -1,7 +1,7 @@
 """The search for a file by the digest of its path."""
 
 from celery_accounting.effects.digests import Digests
-from experimento.proof.stray_files import find_file
+from experimento.proof.inject.stray_files import find_file
 
 
 def test_a_file_is_found_by_its_digest_despite_a_loop_of_links_and_a_missing_folder(tmp_path):

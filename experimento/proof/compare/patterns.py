@@ -1,0 +1,240 @@
+"""Learn from the baselines what a request's work looks like, so that it is recognised whoever does it."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
+from typing import NamedTuple
+
+from celery_accounting.effects.digests import shorten_to_word
+from celery_accounting.effects.record import Action, Effect, EffectKind, RowChange
+from experimento.proof.model.recording import WEB, Recording, Site
+
+_NOW = "now"  # stands for the digest of the present time, which has none
+_WORD = ""  # stands for the column of a message's word
+_PRIMARY_KEY = "id"  # two tables may count in step, so it links nothing
+
+_Trait = tuple[str, str]  # a column, and the short digest of its value
+
+
+class Link(NamedTuple):
+    """A piece repeats a value of a row, as a mail does with its recipient or a log's row with a foreign key."""
+
+    column: str  # in the piece
+    source_table: str
+    source_column: str
+
+
+class Piece(NamedTuple):
+    """The smallest part of an effect that is done for one request: one row's change, or else the whole effect."""
+
+    effect: Effect
+    change: RowChange | None
+
+    @property
+    def target(self) -> tuple[EffectKind, str]:
+        return self.effect.kind, self.change.table if self.change else self.effect.target
+
+    @property
+    def action(self) -> Action:
+        if self.change is None:
+            return self.effect.action
+        if self.change.before is None:
+            return Action.ADD
+        return Action.REMOVE if self.change.after is None else Action.SET
+
+    @property
+    def traits(self) -> set[_Trait]:
+        """What it writes or says."""
+        if self.change is None:
+            return {(_WORD, word) for word in self.effect.content}
+        return _list_traits(self.change.after or {})
+
+    @property
+    def steps(self) -> frozenset[tuple[str, str]]:
+        return frozenset(self.change.steps.items() if self.change else ())
+
+
+class RowValues:
+    """The values of some rows, with the columns that hold them."""
+
+    def __init__(self) -> None:
+        self._sources: dict[str, set[tuple[str, str]]] = defaultdict(set)
+
+    def add(self, change: RowChange) -> None:
+        for column, digest in _list_traits(change.before or change.after or {}):
+            self._sources[digest].add((change.table, column))
+
+    def find_links(self, traits: Iterable[_Trait]) -> set[Link]:
+        return {Link(column, *source) for column, digest in traits for source in self._sources.get(digest, ())}
+
+
+class _Sample(NamedTuple):
+    """One baseline's pieces of a pattern, and the rows which that baseline added."""
+
+    pieces: Sequence[Piece]
+    rows: set[str]
+    values: RowValues
+
+
+class Pattern:
+    """What one site does to one target in every baseline."""
+
+    def __init__(self, site: Site, samples: Sequence[_Sample]) -> None:
+        self.site = site
+        self.example = samples[0].pieces[0]
+        self.count = max(len(sample.pieces) for sample in samples)
+        self.is_steady = all(len(sample.pieces) == self.count for sample in samples)
+        self._samples = samples
+        self._pieces = [piece for sample in samples for piece in sample.pieces]
+
+    @cached_property
+    def is_progress(self) -> bool:
+        """Whether it updates or deletes only rows that its own request added, as when it marks a mail as sent."""
+        if self.example.action is Action.ADD:
+            return False
+        return all(
+            piece.change and piece.change.row in sample.rows for sample in self._samples for piece in sample.pieces
+        )
+
+    @cached_property
+    def has_own_items(self) -> bool:
+        """Whether its items, such as a mail's recipients and subject, differ between requests."""
+        items = [{piece.effect.item for piece in sample.pieces} for sample in self._samples]
+        return not set.intersection(*items)
+
+    @cached_property
+    def links(self) -> set[Link]:
+        """The links that each of its pieces has to the rows of its own request."""
+        _kind, table = self.example.target
+        links = set.intersection(
+            *(sample.values.find_links(self.select_marks(piece)) for sample in self._samples for piece in sample.pieces)
+        )
+        return {link for link in links if link.source_table != table and link.column != _PRIMARY_KEY}
+
+    def select_marks(self, piece: Piece) -> set[_Trait]:
+        """Return those traits of a message or an added row that may tell its request from others."""
+        if piece.change and piece.action is not Action.ADD:
+            return set()
+        return piece.traits - self._common_traits
+
+    def has_result_of(self, piece: Piece) -> bool:
+        """Return whether a piece says or writes what this pattern always does."""
+        if not (piece.change and piece.action is Action.SET):
+            return self._constants <= piece.traits
+        if values := {(column, digest) for column, digest in self._constants if digest != _NOW}:
+            return not values.isdisjoint(piece.traits)
+        return _list_columns(self.example) <= _list_columns(piece)
+
+    def resembles(self, piece: Piece) -> bool:
+        """Return whether a piece from other code has this pattern's result, or adds the same amount."""
+        return self.has_result_of(piece) or not piece.steps.isdisjoint(self.example.steps)
+
+    def overlaps(self, piece: Piece) -> bool:
+        """Return whether a piece on the same target could replace this pattern. An update must share a column."""
+        if not (piece.change and piece.action is Action.SET):
+            return True
+        if self.example.action is Action.SET:
+            return not _list_columns(piece).isdisjoint(_list_columns(self.example))
+        return self.example.action is not Action.ADD
+
+    def has_usual_size(self, piece: Piece) -> bool:
+        """Return False if a piece may cover several requests, as a longer message or a larger increment does."""
+        return self._measure(piece) in self._sizes
+
+    def _measure(self, piece: Piece) -> object:
+        has_fixed_operands = piece.effect.kind is EffectKind.REDIS and not self.has_own_items
+        return len(piece.effect.content), piece.steps, piece.effect.item if has_fixed_operands else ""
+
+    @cached_property
+    def _sizes(self) -> set[object]:
+        return set(map(self._measure, self._pieces))
+
+    @cached_property
+    def _constants(self) -> set[_Trait]:
+        """The traits of every piece."""
+        return set.intersection(*(piece.traits for piece in self._pieces))
+
+    @cached_property
+    def _common_traits(self) -> set[_Trait]:
+        """The traits that occur in every baseline."""
+        traits = [{trait for piece in sample.pieces for trait in piece.traits} for sample in self._samples]
+        return set.intersection(*traits)
+
+
+class Patterns:
+    """The patterns of a request's work."""
+
+    def __init__(self, baselines: Sequence[Recording]) -> None:
+        samples = [_take_samples(baseline) for baseline in baselines]
+        self._by_target: dict[tuple[EffectKind, str], list[Pattern]] = defaultdict(list)
+        self.adders: dict[str, str] = {}  # the owner that first adds rows to each table
+        self.has_anonymous_task = False  # a task gets the same arguments in every request, so it must look for its work
+        for key in samples[0]:
+            if all(key in sample for sample in samples):
+                self._add(Pattern(key.site, [sample[key] for sample in samples]))
+
+    def _add(self, pattern: Pattern) -> None:
+        example = pattern.example
+        self._by_target[example.target].append(pattern)
+        if example.change and example.action is Action.ADD:
+            self.adders.setdefault(example.change.table, pattern.site.owner)
+        if example.effect.kind is EffectKind.PUBLISH and not pattern.has_own_items:
+            self.has_anonymous_task = True
+
+    def list_on_target(self, piece: Piece) -> Sequence[Pattern]:
+        return self._by_target.get(piece.target, ())
+
+    def find_at_site(self, owner: str, piece: Piece) -> Pattern | None:
+        """Return the pattern of the very code that made a piece."""
+        site = Site(owner, piece.effect.site)
+        return next((pattern for pattern in self._list_with_action(piece) if pattern.site == site), None)
+
+    def find_similar(self, piece: Piece) -> Pattern | None:
+        """Return the pattern that a piece from other code resembles, preferring the most similar call stack."""
+        similar = [pattern for pattern in self._list_with_action(piece) if pattern.resembles(piece)]
+        frames = set(piece.effect.stack)
+        return max(similar, key=lambda pattern: len(frames.intersection(pattern.example.effect.stack)), default=None)
+
+    def is_progress(self, effect: Effect) -> bool:
+        """Return whether an effect does to some row what a request's tasks do to that request's rows."""
+        return any(
+            pattern.site.owner != WEB and pattern.is_progress and pattern.has_result_of(piece)
+            for piece in split_effect(effect)
+            for pattern in self._list_with_action(piece)
+        )
+
+    def _list_with_action(self, piece: Piece) -> Iterator[Pattern]:
+        return (pattern for pattern in self.list_on_target(piece) if pattern.example.action is piece.action)
+
+
+def split_effect(effect: Effect) -> list[Piece]:
+    """Return an effect's pieces. It has at least one."""
+    return [Piece(effect, change) for change in effect.changes or (None,)]
+
+
+class _PatternKey(NamedTuple):
+    site: Site
+    target: tuple[EffectKind, str]
+    action: Action
+
+
+def _take_samples(baseline: Recording) -> dict[_PatternKey, _Sample]:
+    pieces = defaultdict(list)
+    rows = set()
+    values = RowValues()
+    for owned in baseline.effects:
+        for piece in split_effect(owned.effect):
+            if owned.effect.kind.is_seen and owned.effect.action is not Action.CACHE:
+                pieces[_PatternKey(owned.site, piece.target, piece.action)].append(piece)
+            if piece.change and piece.action is Action.ADD:
+                rows.add(piece.change.row)
+                values.add(piece.change)
+    return {key: _Sample(site_pieces, rows, values) for key, site_pieces in pieces.items()}
+
+
+def _list_traits(columns: Mapping[str, Sequence[str]]) -> set[_Trait]:
+    return {(column, shorten_to_word(digests[0]) if digests else _NOW) for column, digests in columns.items()}
+
+
+def _list_columns(piece: Piece) -> set[str]:
+    return {column for column, _digest in piece.traits}

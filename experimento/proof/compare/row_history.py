@@ -1,0 +1,207 @@
+"""Follow each database row through the statements of one request.
+
+A row that is deleted and inserted again keeps one history, although it gets a new key.
+"""
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from celery_accounting.effects.digests import Likeness, compare_values
+from celery_accounting.effects.record import Action, RowChange
+from experimento.proof.model.recording import RELAY, OwnedEffect, Site
+
+Value = Sequence[str]  # the digests of a column's value; none for the present time
+
+
+class Execution(NamedTuple):
+    """One run of a statement."""
+
+    site: Site
+    number: int  # its position among the request's runs of that site, from 1
+
+
+class CellWrite(NamedTuple):
+    """A new value in one column of one row."""
+
+    execution: Execution
+    value: Value
+    step: str = ""  # see `RowChange.steps`
+
+    @property
+    def site(self) -> Site:
+        return self.execution.site
+
+
+@dataclass(eq=False)
+class RowHistory:
+    """What a request did to one row."""
+
+    table: str
+    id: str  # `RowChange.row`
+    initial: Mapping[str, Value]  # as the request first saw it, or as it inserted it
+    values: dict[str, Value]  # as the request left it
+    addition: Execution | None = None
+    removal: Execution | None = None
+    keys: Collection[str] = ()
+    references: Collection[str] = ()
+    sites: set[Site] = field(default_factory=set)  # those that wrote it, even with the same values
+    writes: dict[str, list[CellWrite]] = field(default_factory=lambda: defaultdict(list))  # by column
+    contested: set[str] = field(default_factory=set)  # the columns that someone else changed meanwhile
+
+    @property
+    def added_by(self) -> Site | None:
+        return self.addition.site if self.addition else None
+
+    @property
+    def removed_by(self) -> Site | None:
+        return self.removal.site if self.removal else None
+
+    def is_reference(self, column: str) -> bool:
+        """Return whether a column is a foreign key, or is named like one."""
+        return column in self.references or column.endswith(("_id", "_uuid", "_pk")) or column.startswith("id_")
+
+    def is_restored(self, column: str) -> bool:
+        """Return whether a column was changed, and ended with its first value."""
+        writes = self.writes[column]
+        return len(writes) > 1 and compare_values(self.initial.get(column, ()), writes[-1].value) is Likeness.EQUAL
+
+    def write(self, column: str, write: CellWrite) -> None:
+        """Give a column a value. An equal value, such as a newer `updated_at`, is no write."""
+        if column not in self.values or compare_values(self.values[column], write.value) is not Likeness.EQUAL:
+            self.writes[column].append(write)
+        self.values[column] = write.value
+
+
+class RequestRows:
+    """The rows that a request wrote. `unread` has the pairs of a site and a table to leave out."""
+
+    def __init__(self, effects: Iterable[OwnedEffect], unread: Collection[tuple[Site, str]]) -> None:
+        self.renewed_keys: set[tuple[Value, Value]] = set()  # the old and the new key of each replaced row
+        self._tables_by_old_key: dict[Value, set[str]] = defaultdict(set)
+        self._tables_by_new_key: dict[Value, set[str]] = defaultdict(set)
+        self._histories: dict[RowHistory, None] = {}  # an ordered set
+        self._stored: dict[str, RowHistory] = {}  # the rows that exist, by id
+        self._rejoined: set[RowHistory] = set()
+        self.executions = Counter[Site]()
+        conditions = set()
+        for write in effects:
+            effect = write.effect
+            if effect.changes is None or effect.action is Action.CACHE or write.owner == RELAY:
+                continue
+            site = write.site
+            self.executions[site] += 1
+            changes = [change for change in effect.changes if (site, change.table) not in unread]
+            if (site, effect.item) in conditions:
+                changes = [change for change in changes if not self._is_newcomer(change, effect.target)]
+            conditions.add((site, effect.item))
+            self._apply_statement(Execution(site, self.executions[site]), changes)
+        for describe in (describe_new_row, _describe_without_references, _get_site, _get_owner):
+            self._join_replaced_rows(describe)
+
+    @property
+    def histories(self) -> Collection[RowHistory]:
+        return self._histories.keys()
+
+    def are_renewed_keys(self, old: Value, new: Value) -> bool:
+        """Return whether one table's replaced rows had and got these keys. Equal rows may be joined in any order."""
+        return not self._tables_by_old_key[old].isdisjoint(self._tables_by_new_key[new])
+
+    def _is_newcomer(self, change: RowChange, table: str) -> bool:
+        """Return whether a repeated condition matched a row that the request has never seen: someone else's."""
+        return change.table == table and change.before is not None and change.row not in self._stored
+
+    def _apply_statement(self, execution: Execution, changes: Iterable[RowChange]) -> None:
+        added = defaultdict(list)
+        removed = defaultdict(list)
+        for change in changes:
+            row = self._apply_change(execution, change)
+            if change.before is None:
+                added[row.table].append(row)
+            elif change.after is None:
+                removed[row.table].append(row)
+        # One row in the place of another is an update, as by `REPLACE` or in a table without a key.
+        for table, new_rows in added.items():
+            if len(new_rows) == len(removed[table]) == 1:
+                self._join(removed[table][0], new_rows[0])
+
+    def _apply_change(self, execution: Execution, change: RowChange) -> RowHistory:
+        if change.before is None:
+            row = RowHistory(change.table, change.row, change.after or {}, {}, execution, keys=change.keys)
+        else:
+            row = self._stored.get(change.row) or RowHistory(change.table, change.row, change.before, {})
+            _note_stored_values(row, change.before)
+        row.references = change.references or row.references
+        row.sites.add(execution.site)
+        self._histories[row] = None
+        if change.after is None:
+            row.removal = execution
+            self._stored.pop(change.row, None)
+            return row
+        self._stored[change.row] = row
+        for column, value in change.after.items():
+            row.write(column, CellWrite(execution, value, change.steps.get(column, "")))
+        return row
+
+    def _join_replaced_rows(self, describe: Callable[[RowHistory], Hashable]) -> None:
+        """Join each row that the request added and removed with a later, lasting row of the same description."""
+        removed: dict[Hashable, deque[RowHistory]] = defaultdict(deque)
+        tables = {row.table for row in self._histories if row.added_by and row.removed_by}
+        for row in [row for row in self._histories if row.added_by and row.table in tables]:
+            predecessors = removed[row.table, describe(row)]
+            if row.removed_by:
+                predecessors.append(row)
+            elif predecessors and row not in self._rejoined:
+                self._rejoined.add(predecessors[0])
+                self._join(predecessors.popleft(), row)
+
+    def _join(self, old: RowHistory, new: RowHistory) -> None:
+        """Continue a removed row's history with that of the row that replaces it."""
+        for column, writes in new.writes.items():
+            if column in new.keys:
+                self.renewed_keys.add((old.values.get(column, ()), new.values[column]))
+                self._tables_by_old_key[old.values.get(column, ())].add(old.table)
+                self._tables_by_new_key[new.values[column]].add(old.table)
+                old.values[column] = new.values[column]
+                continue
+            for write in writes:
+                old.write(column, write)
+        old.removal = None
+        old.sites |= new.sites
+        old.contested |= new.contested
+        del self._histories[new]
+        self._stored[new.id] = old
+
+
+def _note_stored_values(row: RowHistory, stored: Mapping[str, Value]) -> None:
+    """Take the values that a statement found in a row, and note those that the request did not leave there."""
+    for column, value in stored.items():
+        left = row.values.get(column)
+        if left == ():  # a stamp, such as a process's id, which the next process does not recognise as one
+            continue
+        if left and value and compare_values(left, value) is Likeness.DIFFERENT:
+            row.contested.add(column)
+        row.values[column] = value
+
+
+def describe_new_row(row: RowHistory) -> Hashable:
+    """Return a value that is equal for two rows that one site inserted with the same data."""
+    return _describe_content(row, row.initial)
+
+
+def _describe_without_references(row: RowHistory) -> Hashable:
+    return _describe_content(row, [column for column in row.initial if not row.is_reference(column)])
+
+
+def _describe_content(row: RowHistory, columns: Iterable[str]) -> Hashable:
+    """Describe a new row by its site and its values. Of a time, the last digest is the one relative to now."""
+    return row.added_by, *(tuple(row.initial[column][-1:]) for column in columns if column not in row.keys)
+
+
+def _get_site(row: RowHistory) -> Hashable:
+    return row.added_by
+
+
+def _get_owner(row: RowHistory) -> Hashable:
+    return row.added_by and row.added_by.owner

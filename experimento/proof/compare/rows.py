@@ -1,0 +1,262 @@
+"""Judge a request's SQL by the rows that it left: how many of them here, and their values in `row_values`.
+
+Where the agent could not read a table, only a plain insert or an increment is certain harm.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+
+from celery_accounting.effects.record import Action, Effect, Obstacle
+from experimento.proof.compare.row_history import Execution, RequestRows, RowHistory, describe_new_row
+from experimento.proof.compare.row_values import RowFinding, UsualValues, ValueComparison
+from experimento.proof.model.points import Deviation, Doubt
+from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Recording, Site
+
+
+class _TableCounts:
+    """The rows that a request added to one table and removed from it, by site."""
+
+    def __init__(self) -> None:
+        self.added = Counter[Site]()  # only the rows that remain
+        self.removed = Counter[Site]()
+        self.old_rows_removed = 0  # those that existed before the compared code ran
+
+
+class RowComparison:
+    """The rows of one request and those of the baselines.
+
+    `repeated_sites` ran more often than in any baseline, and each maps to its usual count. The rows
+    that the web server adds are counted only `with_web`.
+    """
+
+    def __init__(
+        self,
+        baselines: Sequence[Recording],
+        recording: Recording,
+        repeated_sites: Mapping[Site, int],
+        *,
+        with_web: bool,
+    ) -> None:
+        self._repeated_sites = repeated_sites
+        self._statements = _list_statements(recording)
+        self._unread = _find_unread([recording, *baselines])
+        usual_rows = [RequestRows(baseline.effects, self._unread) for baseline in baselines]
+        rows = RequestRows(recording.effects, self._unread)
+        self._rows = rows
+        self._usual_rows = usual_rows
+        self._usual = UsualValues(usual_rows)
+        self._values = ValueComparison(self._usual, rows, repeated_sites)
+        self._usual_counts = [_count_rows(baseline, with_web=with_web) for baseline in usual_rows]
+        self._counts = _count_rows(rows, with_web=with_web)
+
+    def list_repeats(self) -> list[RowFinding]:
+        """Return what the repeated sites changed for good, or may have."""
+        findings = list(dict.fromkeys(self._values.list_repeats()))
+        for table in list(self._counts):
+            findings += self._list_extra_additions(table)
+            findings += self._list_extra_removals(table)
+        return [*map(self._doubt_if_partly_read, findings), *self._list_unread_repeats()]
+
+    def list_missing(self) -> Iterator[RowFinding]:
+        """Yield the sites that added fewer rows than all baselines agree on, if their table lacks rows too."""
+        for table, usual in list(self._usual_counts[-1].items()):
+            added = self._counts[table].added
+            do_baselines_agree = all(counts[table].added == usual.added for counts in self._usual_counts)
+            if do_baselines_agree and added.total() < usual.added.total():
+                for site in usual.added - added:
+                    if self._is_fully_read(site, table):
+                        yield RowFinding(Deviation.MISSING, site, table, counts=(added[site], usual.added[site]))
+
+    def list_altered(self) -> Iterator[RowFinding]:
+        """Yield the columns that end unlike in every baseline."""
+        return (finding for finding in self._values.list_altered() if self._is_fully_read(finding.site, finding.table))
+
+    def _is_fully_read(self, site: Site, table: str) -> bool:
+        return all(unread_site != site and unread_table != table for unread_site, unread_table in self._unread)
+
+    def can_do_without(self, sites: Collection[Site]) -> bool:
+        """Return whether the data ends the same if these usual sites are skipped, as with `n + 1` and then `n - 1`."""
+        if any(site in sites for site, _table in self._unread) or not self._values.are_restored_as_usual():
+            return False
+        for site in sites:
+            rows = [row for baseline in self._usual_rows for row in _list_touched_rows(baseline, site)]
+            if not rows or any(_leaves_trace(site, row) for row in rows):
+                return False
+        return True
+
+    def is_clean_up(self, site: Site) -> bool:
+        """Return whether a site only deletes rows that are older than its request, and so may find none."""
+        rows = [row for baseline in self._usual_rows for row in _list_touched_rows(baseline, site)]
+        return bool(rows) and all(row.removed_by == site and not row.addition for row in rows)
+
+    def is_full_sweep(self, site: Site) -> bool:
+        """Return whether a site updated the request's own rows and all those that it updated in the baselines.
+
+        Its count then varies only because its table grows, and the values of its rows decide.
+        """
+        if any(unread_site == site for unread_site, _table in self._unread):
+            return False
+        rows = _list_touched_rows(self._rows, site)
+        if any(site in (row.added_by, row.removed_by) for row in rows):
+            return False
+        for baseline in self._usual_rows:
+            usual = _list_touched_rows(baseline, site)
+            has_own_rows = 0 < _count_new_rows(usual) <= _count_new_rows(rows)
+            if not has_own_rows or not {row.id for row in usual} <= {row.id for row in rows}:
+                return False
+        return True
+
+    def _is_extra(self, execution: Execution | None, site: Site) -> bool:
+        """Return whether an execution is a site's, and comes after its usual ones."""
+        return execution is not None and execution.site == site and execution.number > self._repeated_sites[site]
+
+    def _list_extra_additions(self, table: str) -> Iterator[RowFinding]:
+        added = self._counts[table].added
+        usual = [counts[table].added for counts in self._usual_counts]
+        usual_total = max(counts.total() for counts in usual)
+        if added.total() <= usual_total:
+            return
+        for site in self._select_grown_sites(added, usual):
+            rows = _list_added_rows(self._rows, site, table)
+            if not any(self._is_extra(row.addition, site) for row in rows):
+                continue  # the first run added more than the baselines did
+            usual_copies = max(_count_copies(_list_added_rows(baseline, site, table)) for baseline in self._usual_rows)
+            if not self._usual.is_steady(site) and _count_copies(rows) <= usual_copies:
+                yield RowFinding(Deviation.UNSEEN, site, table)
+            elif self._repeated_sites[site]:
+                yield RowFinding(Deviation.REPEATED, site, table)
+            elif usual_total:
+                yield RowFinding(Deviation.REPEATED, site, table, counts=(added.total(), usual_total))
+            else:
+                yield RowFinding(Deviation.UNEXPECTED, site, table)
+
+    def _list_extra_removals(self, table: str) -> Iterator[RowFinding]:
+        actual = self._counts[table]
+        usual = [counts[table] for counts in self._usual_counts]
+        lacks_own_rows = actual.added.total() < min(counts.added.total() for counts in usual)
+        lacks_old_rows = actual.old_rows_removed > max(counts.old_rows_removed for counts in usual)
+        if not lacks_own_rows and not lacks_old_rows:
+            return
+        is_steady = len({counts.old_rows_removed for counts in usual}) == 1
+        for site in self._select_grown_sites(actual.removed, [counts.removed for counts in usual]):
+            rows = [row for row in self._rows.histories if row.table == table and self._is_extra(row.removal, site)]
+            if not rows:
+                continue
+            if any(row.addition for row in rows) or (is_steady and self._repeated_sites[site]):
+                yield RowFinding(Deviation.REPEATED, site, table)
+            else:  # it may be a clean-up that only some requests have
+                yield RowFinding(Deviation.UNEXPECTED, site, table)
+
+    def _select_grown_sites(self, actual: Counter[Site], usual: Sequence[Counter[Site]]) -> list[Site]:
+        """Return the repeated sites that have more rows than in any baseline."""
+        repeated = [site for site in actual if site in self._repeated_sites]
+        return [site for site in repeated if actual[site] > max(counts[site] for counts in usual)]
+
+    def _doubt_if_partly_read(self, finding: RowFinding) -> RowFinding:
+        """Leave a finding undecided if an unread write to its table may have made up for it."""
+        for write in self._list_possible_repairs(finding.site):
+            obstacle = self._unread.get((write.site, finding.table))
+            is_plain_addition = write.effect.action is Action.ADD and write.site not in self._repeated_sites
+            if obstacle and not is_plain_addition:
+                return finding._replace(deviation=Deviation.UNSEEN, doubt=Doubt(obstacle))
+        return finding
+
+    def _list_unread_repeats(self) -> Iterator[RowFinding]:
+        effects = {write.site: write.effect for write in self._statements}
+        for (site, table), obstacle in self._unread.items():
+            if site not in self._repeated_sites or site not in effects:
+                continue
+            effect = effects[site]
+            if table == effect.target and self._is_certain_addition(site, effect):
+                yield RowFinding(Deviation.REPEATED, site, table)
+            else:
+                name = effect.target if table == "*" else table
+                yield RowFinding(Deviation.UNSEEN, site, name, doubt=Doubt(obstacle))
+
+    def _is_certain_addition(self, site: Site, effect: Effect) -> bool:
+        """Return whether a usual site inserted or incremented again, and no other statement can have undone that."""
+        actions = {write.effect.action for write in self._statements if write.site == site}
+        if actions != {Action.ADD} or not self._repeated_sites[site]:
+            return False
+        return not any(_may_undo(write.effect, effect) for write in self._list_possible_repairs(site))
+
+    def _list_possible_repairs(self, site: Site) -> Iterator[OwnedEffect]:
+        """Yield the statements of other sites that came after a site's first."""
+        has_begun = False
+        for write in self._statements:
+            if write.site == site:
+                has_begun = True
+            elif has_begun:
+                yield write
+
+
+def _list_statements(recording: Recording) -> list[OwnedEffect]:
+    writes = [write for write in recording.effects if write.effect.changes is not None]
+    return [write for write in writes if write.owner != RELAY and write.effect.action is not Action.CACHE]
+
+
+def _find_unread(recordings: Iterable[Recording]) -> dict[tuple[Site, str], Obstacle]:
+    """Return why a site's rows in a table are not known in every one of these requests."""
+    unread: dict[tuple[Site, str], Obstacle] = {}
+    for recording in recordings:
+        for write in _list_statements(recording):
+            effect = write.effect
+            for table, obstacle in effect.unread.items():
+                unread.setdefault((write.site, table), obstacle)
+            if effect.action is Action.UNSURE:  # its commit may have failed
+                for table in {effect.target, *(change.table for change in effect.changes or ())}:
+                    unread.setdefault((write.site, table), Obstacle.STATEMENT)
+    return unread
+
+
+def _count_rows(rows: RequestRows, *, with_web: bool) -> dict[str, _TableCounts]:
+    def is_compared(site: Site) -> bool:
+        return with_web or site.owner != WEB
+
+    counts: dict[str, _TableCounts] = defaultdict(_TableCounts)
+    for row in rows.histories:
+        table = counts[row.table]
+        adder = row.added_by if row.added_by and is_compared(row.added_by) else None
+        if row.removed_by and is_compared(row.removed_by):
+            table.removed[row.removed_by] += 1
+            if not adder:
+                table.old_rows_removed += 1
+        elif adder:
+            table.added[adder] += 1
+    return counts
+
+
+def _list_touched_rows(rows: RequestRows, site: Site) -> list[RowHistory]:
+    return [row for row in rows.histories if site in row.sites]
+
+
+def _count_new_rows(rows: Iterable[RowHistory]) -> int:
+    return len([row for row in rows if row.addition])
+
+
+def _list_added_rows(rows: RequestRows, site: Site, table: str) -> list[RowHistory]:
+    return [row for row in rows.histories if row.added_by == site and row.table == table and not row.removal]
+
+
+def _count_copies(rows: Sequence[RowHistory]) -> int:
+    return len(rows) - len(set(map(describe_new_row, rows)))
+
+
+def _leaves_trace(site: Site, row: RowHistory) -> bool:
+    """Return whether a site's writes matter to how a row ends."""
+    if site in (row.added_by, row.removed_by):
+        return True
+    columns = [column for column, writes in row.writes.items() if any(write.site == site for write in writes)]
+    if not columns:  # in an older row, the value may be there only because of the proof's earlier requests
+        return not row.addition
+    return not all(map(row.is_restored, columns))
+
+
+def _may_undo(other: Effect, addition: Effect) -> bool:
+    """Return whether a statement may delete the rows of an insert, or assign the column of an increment."""
+    if any(change.table == addition.target and change.after is None for change in other.changes or ()):
+        return True
+    if other.target != addition.target:
+        return addition.target in other.unread or (other.target == "*" and bool(other.unread))
+    is_understood = other.action is Action.ADD or bool(other.values)
+    return not is_understood or not other.values.keys().isdisjoint(addition.values)

@@ -1,0 +1,213 @@
+"""The interface through which the proof injects one kind of fault."""
+
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import NamedTuple
+
+from celery_accounting.effects.record import Operation
+from celery_accounting.event import Event
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from comun.text import clean
+from experimento.causes.catalogue import Diagnosis
+from experimento.causes.model import Fact
+from experimento.processes.restarter import Restarter
+from experimento.proof.inject.pauses import PauseControl
+from experimento.proof.judge.crash_policy import blame_later_failure
+from experimento.proof.model.points import CrashOutcome, CrashPoint, CrashRow
+from experimento.proof.model.steps import CrashStep
+from experimento.proof.observe.effects import has_missing
+from experimento.proof.observe.follower import MAX_HARMED, Follower
+from experimento.proof.observe.probe import Probe
+from experimento.proof.observe.sending import LockedOut, Missed
+from experimento.proof.observe.uncrashed import UncrashedRequest, mark_induced
+
+_MAX_REPEATS = 3  # of a crash after which a task fails as it also does without one
+
+# Sends a request and crashes it, or raises Missed. The function that it returns waits for the request and judges it.
+CrashRequest = Callable[[Probe], Callable[[], CrashRow]]
+
+
+class Unrecorded(Missed):
+    """Raised when the request was not recorded from its beginning, or not apart from another client's."""
+
+
+class NotInjectable(SuiteError):
+    """Raised when the agent cannot make an effect fail. Without a `limit`, no such fault exists."""
+
+    def __init__(self, limit: Fact | None) -> None:
+        super().__init__(limit.code if limit else "")
+        self.limit = limit
+
+
+@dataclass
+class _Tries:
+    """The requests that have been sent for one point without giving its row."""
+
+    began: float  # monotonic time
+    misses: int = 0  # those that did not get to the point, although no task failed
+    repeats: int = 0  # those that were crashed
+    uncrashed: list[UncrashedRequest] = field(default_factory=list)
+    why: str = ""  # what became of the last one
+
+
+@dataclass(frozen=True)
+class CrashContext:
+    """What the crashers of one proof share."""
+
+    follower: Follower
+    restarter: Restarter
+    control: PauseControl
+    points: Sequence[CrashPoint]  # all the planned crashes, in the order in which they are made
+    tolerated_hold: float  # seconds for which a message may be held without harm
+    # The name and call of each task that the witnesses do not cover: they were satisfied before it ran.
+    unwitnessed: set[tuple[str, int]] = field(default_factory=set)
+    judged: dict[CrashPoint, list[Operation]] = field(default_factory=dict)  # what each error was judged by
+
+
+class WorkerTable(NamedTuple):
+    """A `[[process]]` that runs a Celery worker."""
+
+    name: str
+    is_prefork: bool
+    is_whole: bool  # it names the worker, and not only a pool process
+    signals_all: bool  # a deploy sends SIGTERM to all its processes
+
+
+class LoadSetup(NamedTuple):
+    """What decides the faults to run under load."""
+
+    workers: Sequence[WorkerTable]
+    causes: Collection[Diagnosis]  # the diagnoses that are or were a risk
+    faults: Collection[str]  # the names that `faults run` accepts for this experiment file
+
+
+class Crasher(ABC):
+    """Injects one kind of fault. Methods raise SuiteError if the proof cannot go on."""
+
+    max_misses = 3  # requests per point: another client's task may take the pause
+
+    def __init__(self, context: CrashContext) -> None:
+        self._context = context
+        self._follower = context.follower
+        self._restarter = context.restarter
+        self._control = context.control
+        self._system = context.follower.system
+
+    @staticmethod
+    def list_load_faults(setup: LoadSetup) -> list[str]:
+        """Return the names of the faults of `faults run` that stand for this kind under load."""
+        return []
+
+    def introduce(self, point: CrashPoint) -> str:
+        """Return a message to print before a crash's line of progress, or ""."""
+        return ""
+
+    def plan_follow_up(self, point: CrashPoint) -> CrashPoint | None:
+        """Return a further fault that the outcome at a point calls for."""
+        return None
+
+    @abstractmethod
+    def crash(self, point: CrashPoint) -> CrashRow:
+        """Send a request, crash it at a point, restart what died, and return what became of the request."""
+
+    def _crash_with_retries(self, point: CrashPoint, crash_request: CrashRequest) -> CrashRow:
+        """Send requests until one is crashed at the point. If none gets there, the row is unknown and says why."""
+        tries = _Tries(time.monotonic())
+        for _try in range(MAX_HARMED):
+            if row := self._follower.run_request(partial(self._try_crash, point, crash_request, tries)):
+                return row
+            if tries.misses == self.max_misses:
+                break
+        mark_induced(tries.uncrashed)  # what happens every time at one point may come from its pause
+        return CrashRow(point, CrashOutcome.UNKNOWN, why=tries.why, seconds=time.monotonic() - tries.began)
+
+    def _try_crash(
+        self, point: CrashPoint, crash_request: CrashRequest, tries: _Tries, probe: Probe
+    ) -> CrashRow | None:
+        """Send one request, and return its row; None if another is needed."""
+        try:
+            judge_crash = crash_request(probe)
+        except Missed as exc:
+            self._note_miss(point, exc, tries, probe)
+            return None
+        self._follower.uncrashed.note_crash(point)
+        row = replace(judge_crash(), seconds=time.monotonic() - tries.began, sent_at=probe.sent_at)
+        is_rolled_back = point.effect is not None and point.effect.follows_early_publication
+        may_be_chance = not is_rolled_back and self._follower.uncrashed.has_seen(self._list_failures(probe))
+        if may_be_chance and tries.repeats < _MAX_REPEATS:
+            tries.repeats += 1
+            return None
+        return self._check_later_requests(row, probe, judge_crash, tries)
+
+    def _note_miss(self, point: CrashPoint, miss: Missed, tries: _Tries, probe: Probe) -> None:
+        """Let a request that missed its crash end, and keep what became of it."""
+        tries.why = str(miss)
+        if probe.was_crashed and not isinstance(miss, Unrecorded):  # the fault was given up halfway
+            self._follower.uncrashed.note_crash(point)
+            probe.wait(probe.is_at_rest)
+        elif request := self._follower.follow_missed(probe, miss):
+            tries.uncrashed.append(request)
+            if request.is_harmed:
+                tries.why = _describe_early_failure(point, request.describe_failure())
+                return
+        if not isinstance(miss, Unrecorded):
+            tries.misses += 1
+
+    def _list_failures(self, probe: Probe) -> list[Event]:
+        """Return the failures of a request's tasks so far, apart from those that every request may have."""
+        judge = self._follower.judge
+        failures = judge.list_failures(probe) if judge and not probe.id else probe.trace.failures
+        return self._follower.uncrashed.select_unusual(failures)
+
+    def _check_no_failure(self, probe: Probe) -> None:
+        """Raise Missed if a task has failed already, since the crash would be blamed for it."""
+        if failures := self._list_failures(probe):
+            raise Missed(_("la petición falló antes de la caída: {why}", why=clean(failures[0].detail)))
+
+    def _check_later_requests(
+        self, row: CrashRow, probe: Probe, judge_again: Callable[[], CrashRow], tries: _Tries
+    ) -> CrashRow | None:
+        """Send another request after a crash between two effects, or after one that left work which it may take over.
+
+        If it does take that work over, the crash is judged again. If it fails, the row is marked.
+        Return None if the crash has to be repeated, to tell whether it made the application refuse requests.
+        """
+        judge = self._follower.judge
+        has_recovered = row.error is not None and row.outcome is CrashOutcome.ONCE
+        if has_recovered or not (judge and row.was_made):
+            return row
+        has_left_work = has_missing(row.effects)
+        is_between_effects = row.point.step is CrashStep.EFFECT
+        if not (is_between_effects or (has_left_work and judge.may_share_work)):
+            return row
+        self._follower.wait_for_late_effects(probe)
+        try:
+            failed = self._follower.check_next_request()
+            # A rate limit may look like any other error, for example if the template of its page is missing.
+            were_refused = bool(failed) and not any(request.row.request for request in failed)
+            if were_refused and not tries.repeats and self._follower.is_refusal_temporary():
+                tries.repeats += 1
+                return None
+        except LockedOut:
+            if has_left_work and judge.may_share_work:
+                raise  # only that request could show whether the work is lost
+            return row
+        probe.read()
+        if row.effects and not row.is_void and judge.list_taken_over(probe):
+            row = replace(judge_again(), seconds=row.seconds, sent_at=row.sent_at)
+            row = replace(row, needed_later_request=has_left_work and not row.effects)
+        if not failed:
+            return row
+        for request in failed:
+            self._follower.uncrashed.dismiss_similar(request)
+        return blame_later_failure(replace(row, leftovers=()), failed[-1].describe_failure())
+
+
+def _describe_early_failure(point: CrashPoint, why: str) -> str:
+    if point.fault:
+        return _("la petición falló antes del error provocado: {why}", why=why)
+    return _("la petición falló antes de la caída: {why}", why=why)

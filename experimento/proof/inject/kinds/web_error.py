@@ -1,0 +1,50 @@
+"""Make one effect of the web server fail, in the request that carries the fault's token."""
+
+from collections.abc import Callable
+from functools import partial
+
+from celery_accounting.faults import FaultEventKind
+from experimento.causes.model import Fact
+from experimento.proof.inject.crasher import NotInjectable
+from experimento.proof.inject.injector import ErrorInjector, make_unended_row
+from experimento.proof.model.points import CrashPoint, CrashRow
+from experimento.proof.observe.probe import CONFIRMATION, Probe
+
+
+class WebErrorInjector(ErrorInjector):
+    def crash(self, point: CrashPoint) -> CrashRow:
+        return self._crash_with_retries(point, partial(self._fail_request, point))
+
+    def _fail_request(self, point: CrashPoint, probe: Probe) -> Callable[[], CrashRow]:
+        token = self._request_fault("", point)
+
+        def has_reached_effect() -> bool:
+            return any(event.number for event in self._control.read_fault_log(token))
+
+        try:
+            reply = probe.send_marked(token)
+            self._follower.wait_for_late_effects(probe)
+            probe.wait(has_reached_effect, CONFIRMATION)
+            if not has_reached_effect():
+                probe.track(reply)
+            probe.mark_crash()
+            log = self._control.read_fault_log(token)
+            probe.marked_tasks = {event.detail for event in log if event.kind is FaultEventKind.ADOPTED}
+            self._judge.wait_for_copies(probe)
+            have_tasks_ended = self._judge.wait_for_tasks(probe)
+            log = self._control.read_fault_log(token)
+        finally:
+            self._control.clear()
+        if not log:
+            raise NotInjectable(Fact.of("unmarked_web", name=point.process))
+        self._check_injected(point, log)
+        if not have_tasks_ended:
+            return partial(make_unended_row, point, probe)
+        failure = reply.describe_failure(self._judge.usual_request.reply or reply)
+        collect_evidence = partial(self._collect_evidence, point, probe, log, failure)
+        self._wait_for_relay(probe, collect_evidence())
+        self._check_alone(point, probe)
+        return lambda: self._make_row(collect_evidence(), probe)
+
+
+CRASHER = WebErrorInjector

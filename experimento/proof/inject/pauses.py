@@ -1,0 +1,190 @@
+"""Ask workers to pause a task. `celery_accounting.pause` describes the files."""
+
+import json
+import os
+import secrets
+import threading
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Self
+
+from celery_accounting import faults, pause
+from celery_accounting.effects.digests import Digests
+from celery_accounting.effects.record import SUFFIX as EFFECTS_SUFFIX
+from celery_accounting.effects.targets import hash_effect_name
+from celery_accounting.publisher_record import SUFFIX as PUBLISHER_SUFFIX
+from celery_accounting.worker_record import SUFFIX
+from comun import files
+from experimento.journal.containers import find_record_files
+from experimento.journal.worker_records import read_workers
+from experimento.journal.workers import Worker
+from experimento.proof.model.points import CrashPoint, NextEffect
+
+_RENEWAL = pause.LEASE_SECONDS / 10
+_READABLE = 0o644  # pause requests only name a task; only the application's user can enter the lease's folder
+
+
+@dataclass(frozen=True, slots=True)
+class PauseStatus:
+    """A paused task, as its process reports it. Only a worker's main process reports the last three fields."""
+
+    task: str
+    process: str
+    is_paused: bool
+    has_returned: bool = False  # the task's body has returned
+    is_active: bool = False  # the worker counts it as running
+    message: str = ""  # kombu's state: RECEIVED, ACK, REJECTED or REQUEUED
+    unacknowledged: Sequence[tuple[str, int]] = ()  # the id and attempt of each message not yet acknowledged
+
+
+class PauseControl:
+    """The pause requests for some workers and for the processes that publish.
+
+    The requests, and the salt of the effects' digests, are valid only inside a `with` block. It leaves no file behind.
+    """
+
+    def __init__(self, journals: Iterable[Path], workers: Iterable[Worker]) -> None:
+        self._folders = _find_agent_folders(tuple(journals), workers)
+        self._salt = pause.COUNTERS_PREFIX + secrets.token_hex(16)
+        self._earlier_tasks: set[str] = set()  # the ids of the tasks that have been paused before
+        self._is_over = threading.Event()
+        self._renewer = threading.Thread(target=self._renew_lease, daemon=True)
+
+    def __enter__(self) -> Self:
+        """Raises OSError."""
+        self._remove("pause-*")
+        self.mark_request()
+        self._renewer.start()
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self._is_over.set()
+        self._renewer.join()
+        self._remove(pause.LEASE)
+        self._remove("pause-*")
+
+    @property
+    def digests(self) -> Digests:
+        """The digests with which the agents record this proof."""
+        return Digests(self._salt.encode())
+
+    def mark_request(self) -> None:
+        """Tell the agents that a request begins. They leave timestamps from now on out of the comparison."""
+        for folder in self._folders:
+            self._write(folder / pause.LEASE, f"{self._salt}\n{time.time():.0f}")
+
+    def request(self, step: str, **task: Any) -> None:
+        """Ask for one pause at a step, of a task with these properties. Raises OSError."""
+        for folder in self._folders:
+            self._write(pause.get_path(folder, step, "request"), json.dumps(task))
+
+    def request_effect(self, task: str, effect: NextEffect) -> None:
+        """Ask for a pause before an effect of the task with this id. An empty `task` means a web request."""
+        token = secrets.token_hex(8)  # a process counts the occurrences anew for each token
+        self.request(pause.EFFECT, task=task, site=effect.site, occurrence=effect.occurrence, token=token)
+
+    def request_fault(self, task: str, point: CrashPoint, polling_tasks: list[str]) -> str:
+        """Ask for a point's effect to fail, and return the token. Without an effect, retries are only hurried."""
+        request = faults.FaultRequest(
+            token=secrets.token_hex(8),
+            task=task,
+            site=point.effect.site if point.effect else "",
+            occurrence=point.effect.occurrence if point.effect else 1,
+            fault=point.fault or faults.Fault.REFUSED,
+            is_permanent=point.is_permanent,
+            polling_tasks=polling_tasks,
+        )
+        self.request(faults.FAULT, **request._asdict())
+        return request.token
+
+    def read_fault_log(self, token: str) -> list[faults.FaultEvent]:
+        """Return what the agents have done so far about a fault."""
+        events = []
+        for folder in self._folders:
+            with suppress(OSError, ValueError):  # the last line may be incomplete
+                for line in files.read_text(pause.get_path(folder, faults.FAULT, "log")).splitlines():
+                    events.append(faults.parse_event(line.encode()))
+        return [event for event in events if event.token == token]
+
+    def read_status(self, step: str) -> PauseStatus | None:
+        """Return the status of a step's pause; None until a task has reached it."""
+        for folder in self._folders:
+            with suppress(OSError, ValueError):
+                status = json.loads(files.read_text(pause.get_path(folder, step, "status")))
+                if status["task"] in self._earlier_tasks:  # a worker reports its last paused task until the next
+                    continue
+                status["unacknowledged"] = [tuple(run) for run in status.get("unacknowledged", ())]
+                return PauseStatus(**status)
+        return None
+
+    def release(self, step: str) -> None:
+        """Withdraw a step's request, and let its task go on."""
+        self._remove(f"pause-{step}.request")
+        self._remove(f"pause-{step}.claim")
+
+    def clear(self) -> None:
+        """Withdraw every request, and forget the pauses so far."""
+        if status := self.read_status(pause.RESERVED):
+            self._earlier_tasks.add(status.task)
+        self._remove("pause-*")
+
+    def _write(self, path: Path, text: str) -> None:
+        _write_for_agent(path, text, self._folders[path.parent])
+
+    def _renew_lease(self) -> None:
+        while not self._is_over.wait(_RENEWAL):
+            for folder in self._folders:
+                with suppress(OSError):
+                    (folder / pause.LEASE).touch()
+
+    def _remove(self, pattern: str) -> None:
+        for folder in self._folders:
+            for path in folder.glob(pattern):
+                path.unlink(missing_ok=True)
+
+
+@contextmanager
+def publish_named_effects(journals: Sequence[Path], names: Sequence[str]) -> Iterator[None]:
+    """Tell the agents which effects the experiment file names, so that they mask no part of those targets."""
+    folders = _find_agent_folders(journals, read_workers(journals))
+    text = "\n".join(map(hash_effect_name, names))
+    try:
+        for folder, agent_file in folders.items():
+            with suppress(OSError):  # `PauseControl` reports a folder that it needs and cannot write to
+                _write_for_agent(folder / pause.NAMED_EFFECTS, text, agent_file)
+        yield
+    finally:
+        for folder in folders:
+            with suppress(OSError):
+                (folder / pause.NAMED_EFFECTS).unlink()
+
+
+def _write_for_agent(path: Path, text: str, agent_file: Path) -> None:
+    """Write a file atomically, in such a way that the owner of `agent_file` can read it and rename it."""
+    draft = path.with_name(f"pause-{path.name}.draft")
+    draft.unlink(missing_ok=True)
+    with files.open_bytes(draft, "xb") as file:
+        file.write(text.encode())
+        # The worker may be another user. It reads the file, and in a sticky folder renames only its own.
+        os.fchmod(file.fileno(), _READABLE)
+        with suppress(OSError):  # only root can give a file away
+            agent_uid = agent_file.stat().st_uid
+            os.fchown(file.fileno(), agent_uid, -1)
+    draft.replace(path)
+
+
+def _find_agent_folders(journals: Sequence[Path], workers: Iterable[Worker]) -> dict[Path, Path]:
+    """Return the journal folders of these workers and of all publishers, each with a file that an agent wrote there."""
+    endings = tuple(f".{worker.process}{SUFFIX}" for worker in workers)
+    folders = {}
+    for record in find_record_files(journals, SUFFIX):
+        if record.name.endswith(endings):
+            folders[record.parent] = record
+    for suffix in (PUBLISHER_SUFFIX, EFFECTS_SUFFIX):
+        for record in find_record_files(journals, suffix):
+            if os.access(record.parent, os.W_OK):  # not a copy of another host's journal
+                folders.setdefault(record.parent, record)
+    return folders
