@@ -129,7 +129,7 @@ class RowChange(NamedTuple):
     steps: Mapping[str, str] = {}  # for each number that changed, the digest of the difference
     keys: Sequence[str] = ()  # the columns that may hold a generated key
     references: Sequence[str] = ()  # the columns of its foreign keys
-    incremented: Sequence[str] | None = None  # the columns that grew by exactly one; None before version 3
+    unit_steps: Mapping[str, int] | None = None  # 1 or -1 for each column that changed by one; None before version 3
 
 
 class Effect(NamedTuple):
@@ -287,7 +287,7 @@ def _parse_row_change(stored: RowChange) -> RowChange:
         steps={column: str(step) for column, step in stored.steps.items()},
         keys=tuple(map(str, stored.keys)),
         references=tuple(map(str, stored.references)),
-        incremented=None if stored.incremented is None else tuple(map(str, stored.incremented)),
+        unit_steps=None if stored.unit_steps is None else dict(stored.unit_steps),
     )
 
 

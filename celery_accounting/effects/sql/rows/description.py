@@ -64,7 +64,7 @@ class RowDescriber:
                     values,
                     steps,
                     references=table.references,
-                    incremented=_list_incremented(before, changed),
+                    unit_steps=_find_unit_steps(before, changed),
                 )
 
 
@@ -105,8 +105,11 @@ def _describe_steps(before: Mapping[str, Any], changed: Mapping[str, Any], diges
     return steps
 
 
-def _list_incremented(before: Mapping[str, Any], changed: Mapping[str, Any]) -> list[str]:
-    """Return the columns that grew by exactly one. A counter may begin as NULL."""
-    old_values = {name: before[name] or 0 for name in changed}
-    numbers = [name for name in changed if {type(changed[name]), type(old_values[name])} <= {int, float, Decimal}]
-    return [name for name in numbers if changed[name] == old_values[name] + 1]
+def _find_unit_steps(before: Mapping[str, Any], changed: Mapping[str, Any]) -> dict[str, int]:
+    """Return the columns that changed by exactly one, each with 1 or -1. A counter may begin as NULL."""
+    steps = {}
+    for name, value in changed.items():
+        old_value = before[name] or 0
+        if {type(value), type(old_value)} <= {int, float, Decimal} and value in (old_value + 1, old_value - 1):
+            steps[name] = 1 if value > old_value else -1
+    return steps
