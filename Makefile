@@ -21,7 +21,7 @@ SPOKEN := $(firstword $(filter es en,$(foreach each,$(ASKED),$(firstword $(subst
 say = $(if $(filter en,$(SPOKEN)),$(2),$(1))
 
 .DEFAULT_GOAL := help
-.PHONY: help docs tables run test tests test-extended test-unit coverage mutants lint bench assets tour catalogues faults lock sbom clean
+.PHONY: help docs tables run test tests test-extended test-unit coverage mutants lint bench assets tour catalogues faults evidence lock sbom clean
 
 help: ## Muestra esta lista | Shows this list
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1|/' | while IFS='|' read -r name es en; do \
@@ -31,7 +31,7 @@ run: venv/.requirements ## Arranca toda la suite (make run PORT=8080 elige otro 
 	@exec $(BIN)/python -m experimento up $(if $(PORT),--port $(PORT)) $(ARGS)
 
 # Allow bytecode caching: the tests start thousands of processes, and each would otherwise recompile the program.
-test test-extended test-unit coverage faults docs: export PYTHONDONTWRITEBYTECODE :=
+test test-extended test-unit coverage faults evidence docs: export PYTHONDONTWRITEBYTECODE :=
 
 test: venv/.requirements-dev ## Ejecuta las pruebas rápidas (AREA=proof, solo un tema; ALL=1, también las de test-extended)| Runs the quick tests (AREA=proof: one subject; ALL=1: also those of test-extended)
 	@exec $(PYTEST) -m "not slow$(if $(filter-out 0,$(ALL)),, and $(QUICK))"
@@ -80,6 +80,10 @@ docs: tables ## Regenera las tablas del manual y la salida de sus órdenes (PAGE
 
 faults: venv/.requirements-dev ## Ejecuta las pruebas de horas: más versiones, semillas y tamaños, y la tabla de fallos| Runs the tests that take hours: more versions, seeds and sizes, and the fault table
 	@exec $(BIN)/python -m pytest -m slow -rP $(TESTS)
+
+evidence: venv/.requirements-dev ## Graba de nuevo la evidencia de las aplicaciones generadas que juzga make test| Records again the evidence of the generated applications that make test judges
+	@RECORD=1 SEEDS=0-7,11,30,56,88 $(BIN)/python -m pytest -m slow -k range tests/acceptance/test_generated_shops.py
+	@RECORD=1 SEEDS=0-19,27 $(BIN)/python -m pytest -m slow -k range tests/acceptance/test_generated_errors.py
 
 lock: venv/.requirements-dev ## Regenera los archivos de versiones fijadas, con hashes (UPGRADE=--upgrade las actualiza)| Regenerates the lock files, with hashes (UPGRADE=--upgrade updates the versions)
 	$(LOCK) -o requirements.txt pyproject.toml

@@ -124,6 +124,7 @@ def get_package(module_name: object) -> str:
 
 
 def get_module_name(frame: FrameType) -> str:
+    """Return the name of the module whose code a frame runs, or ""."""
     return str(frame.f_globals.get("__name__", ""))
 
 

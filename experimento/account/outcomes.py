@@ -81,7 +81,7 @@ class Ending:
     """A request's outcome and the task that determined it. `task` is empty if no journal has the request."""
 
     fate: Outcome
-    cause: Stage | Reason = Stage.FINISHED
+    cause: Reason | Stage = Stage.FINISHED  # in this order, a stored `ignored` is read as the reason
     task: str = ""
     missing: str = ""  # name of the expected task that is missing
 

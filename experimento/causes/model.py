@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum, auto
 from functools import cached_property
@@ -137,8 +137,8 @@ class Expected:
     queues: Sequence[str] = ()  # that the load publishes to
     consumer_timeout: float = CONSUMER_TIMEOUT
     long_hold: float = LONG_HOLD  # a delay after a crash that is acceptable whatever the deadline
-    accepted: Collection[tuple[str, str]] = ()  # the task and the outcome of each `[[accept]]`
-    ignored: Collection[str] = ()  # the tasks that belong to no request
+    accepted: Sequence[tuple[str, str]] = ()  # the task and the outcome of each `[[accept]]`
+    ignored: Sequence[str] = ()  # the tasks that belong to no request
 
 
 class Deployment(NamedTuple):

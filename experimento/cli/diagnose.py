@@ -1,7 +1,9 @@
 """`python -m experimento diagnose`: list the risks of a Celery application's settings, and demonstrate them."""
 
+import os
 import time
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from math import inf
@@ -10,8 +12,10 @@ from pathlib import Path
 import click
 
 from comun import files
+from comun.config.settings import Settings
 from comun.i18n.language import N_, _
-from experimento.causes.model import Fact
+from comun.text import clean
+from experimento.causes.model import Deployment, Fact
 from experimento.cli import localized
 from experimento.cli.init_output import make_reporter
 from experimento.cli.options import common as common_options
@@ -19,14 +23,16 @@ from experimento.cli.options import system as system_options
 from experimento.cli.options.load import select_typed_options
 from experimento.cli.options.quantities import Rate, Seconds
 from experimento.cli.vary_offer import offer_to_vary
-from experimento.diagnosis import history, render
-from experimento.diagnosis.acceptance import apply_acceptances
-from experimento.diagnosis.inspection import inspect_settings, read_current_workers
+from experimento.diagnosis import history, render, stored_proof
+from experimento.diagnosis.assembly import add_usual_effects, apply_experiment_file, note_ignored_effects
+from experimento.diagnosis.inspection import inspect_deployment, read_current_workers
 from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_code
 from experimento.diagnosis.ranking import list_places
+from experimento.diagnosis.replay import NeedsNewTrials, find_proof, replay_proof
 from experimento.diagnosis.risk_text import format_proof, format_task_names
 from experimento.diagnosis.source import read_excerpts
-from experimento.diagnosis.unmatched import SeenEffects, check_effect_names
+from experimento.diagnosis.stored_proof import StoredProof, hash_trial_keys, read_proof, write_proof
+from experimento.diagnosis.unmatched import SeenEffects
 from experimento.discovery.repetition import warn_of_fixed_addresses
 from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS, NOTHING, SandboxKind
@@ -36,9 +42,10 @@ from experimento.journal.workers import Worker
 from experimento.output.terminal import echo, make_screen, shorten_path
 from experimento.proof import under_load
 from experimento.proof.results import ProofRequest, ProofResults
-from experimento.proof.runner import recover, run_proof
+from experimento.proof.runner import list_named_effects, recover, run_proof
 from experimento.runs import records
-from experimento.system.reading import System
+from experimento.system.reading import System, read_system
+from experimento.system.suite import make_variable_lookup
 
 
 @localized.command(
@@ -55,6 +62,7 @@ from experimento.system.reading import System
       python -m experimento diagnose --experiment experiment.toml
       python -m experimento diagnose --experiment experiment.toml --prove
       python -m experimento diagnose --experiment experiment.toml --errors
+      python -m experimento diagnose --replay runs/20261229-101500-diagnostico
     """)
 )
 @system_options.application
@@ -91,6 +99,12 @@ from experimento.system.reading import System
     metavar=N_("CARPETA"),
     help=N_("Diagnóstico con el que comparar; por omisión, el último anterior al cambio de ajustes."),
 )
+@localized.option(
+    "--replay",
+    type=click.Path(path_type=Path, exists=True, file_okay=False),
+    metavar=N_("CARPETA"),
+    help=N_("Juzga de nuevo una prueba guardada, con los [[accept]] y el ignore_effects de hoy. No ejecuta nada."),
+)
 @common_options.out
 @click.pass_context
 def command(
@@ -104,7 +118,14 @@ def command(
     seconds: float | None,
     before: Path | None,
     out: Path,
+    replay: Path | None = None,
 ) -> Exit:
+    if replay:
+        if select_typed_options(ctx, ("prove", "errors", "tasks", "rate", "seconds")):
+            raise click.UsageError(
+                _("--replay no ejecuta nada: no admite --prove, --errors, --task, --rate ni --duration.")
+            )
+        return _replay(described, replay, before, out)
     if described is None or described.is_suite:
         raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init --curl» lo escribe."))
     if not prove:
@@ -116,9 +137,9 @@ def command(
     workers = read_current_workers(described)
     app = described.tables.app
     with_errors = bool(prove and app and app.errors) if errors is None else errors
-    report = _inspect(described, workers, with_crashes=prove, with_errors=with_errors)
+    report, deployment = _inspect(described, workers, with_crashes=prove, with_errors=with_errors)
     earlier = history.read_report(before) if before else history.find_earlier_report(out, report)
-    folder = records.make_folder(out.resolve(), _("diagnostico"), datetime.now().astimezone(), is_run=False)
+    folder = _make_folder(out)
     if not report.is_proved:
         report = _add_sources(described, report)
         _save(report, earlier, folder)
@@ -131,14 +152,45 @@ def command(
         risk.fact.values.get("timeout", 0) for risk in report.risks if risk.fact.code == "held" and risk.is_tradeoff
     )
     is_explicit = bool(select_typed_options(ctx, ("rate", "seconds")))
+    tolerated_hold = max(map(float, holds), default=0.0)
+    request = ProofRequest(
+        rate,
+        seconds,
+        is_explicit,
+        causes,
+        tolerated_hold,
+        format_proof,
+        tasks,
+        with_crashes=prove,
+        with_errors=with_errors,
+    )
+    report = _prove(described, request, report, deployment, earlier=earlier, folder=folder)
+    echo()
+    _print(report, earlier, folder)
+    return choose_command_exit_code(report)
+
+
+def _prove(
+    system: System,
+    request: ProofRequest,
+    report: DiagnosisReport,
+    deployment: Deployment,
+    *,
+    earlier: DiagnosisReport | None,
+    folder: Path,
+) -> DiagnosisReport:
+    """Run the proof, and add it to the diagnosis of the settings. Save that and its evidence, also after Ctrl-C."""
     results = ProofResults()
-    seen_effects = SeenEffects(described)
+    seen_effects = SeenEffects(system)
+    file_digests = hash_trial_keys(system)
     began = time.time()
 
     def inspect_again() -> None:
         """Rebuild the report, since the request may have revealed an ETA, a publisher or an open transaction."""
-        nonlocal report
-        report = _inspect(described, workers, with_crashes=prove, with_errors=with_errors, since=began)
+        nonlocal report, deployment
+        report, deployment = _inspect(
+            system, deployment.workers, with_crashes=request.with_crashes, with_errors=request.with_errors, since=began
+        )
 
     def add_results(*notes: Fact) -> DiagnosisReport:
         notes = (*report.notes, *results.list_notes(), *notes)
@@ -151,36 +203,68 @@ def command(
             proofs=tuple(results.proofs),
             notes=notes,
             unexamined=(*results.unexamined, *own),
-            effects=results.effects,
-            request_effects=tuple(results.request_effects),
-            hanging_calls=tuple(results.hanging_calls),
         )
-        proved = apply_acceptances(proved)
-        unmatched = (*report.unmatched, *check_effect_names(described, proved, seen_effects.read()))
-        return _add_sources(described, replace(proved, unmatched=unmatched))
+        proved = add_usual_effects(proved, results.usual, has_errors=results.has_errors)
+        unaccepted_places = list_places(replace(proved, acceptances=()))  # a replay may have fewer tables
+        return _add_sources(system, apply_experiment_file(proved, system, seen_effects.read()), unaccepted_places)
 
-    request = ProofRequest(
-        rate, seconds, is_explicit, causes, max(map(float, holds), default=0.0), format_proof, tasks,
+    request = request._replace(
         on_request=inspect_again,
         on_row=lambda: _save(add_results(Fact("interrupted")), earlier, folder),  # in case this process is killed
-        with_crashes=prove,
-        with_errors=with_errors,
-    )  # fmt: skip
-    initial_processes = set(under_load.list_restarted_processes(described))
-    initially_running = under_load.list_running_processes(described)
+    )
+    initial_processes = set(under_load.list_restarted_processes(system))
+    initially_running = under_load.list_running_processes(system)
     try:
-        run_proof(described, request, folder, results)
+        run_proof(system, request, folder, results)
     except KeyboardInterrupt:  # the fault is already undone; the finished ones are worth keeping
         results.notes.append(Fact("interrupted"))
     report = add_results()
     _save(report, earlier, folder)
-    _report_processes(
-        set(under_load.list_restarted_processes(described)) - initial_processes,
-        initially_running - under_load.list_running_processes(described),
+    stored = StoredProof(
+        stored_proof.VERSION,
+        report.time,
+        deployment,
+        file_digests,
+        named_effects=list_named_effects(system),
+        seen_effects=sorted(seen_effects.read()),
+        usual=results.usual,
+        trials=[results.trials[row.point] for row in report.crashes if row.point in results.trials],
+        proofs=results.proofs,
+        shortfalls=results.shortfalls,
+        has_errors=results.has_errors,
     )
-    echo()
+    write_proof(folder, stored, report)
+    _report_processes(
+        set(under_load.list_restarted_processes(system)) - initial_processes,
+        initially_running - under_load.list_running_processes(system),
+    )
+    return report
+
+
+def _replay(system: System | None, source: Path, before: Path | None, out: Path) -> Exit:
+    """Judge a stored proof again, into a folder of its own. Without a `system`, read the file that it was made with."""
+    try:
+        source, original = find_proof(source)
+        system = system or read_system(Path(original.file), make_variable_lookup(Settings.load()))
+        report = replay_proof(original, read_proof(source, original), system)
+    except NeedsNewTrials as exc:
+        echo(clean(str(exc), 1_000))
+        echo(_("Hacen falta ensayos nuevos: repita «diagnose» con --prove o --errors. No se ejecutó ningún código."))
+        return Exit.INCONCLUSIVE
+    earlier = history.read_report(before) if before else None
+    folder = _make_folder(out)
+    link = source.resolve().as_posix()
+    with suppress(ValueError):  # it is on another drive
+        link = Path(os.path.relpath(link, folder)).as_posix()
+    proofs = [replace(proof, report=proof.report and f"{link}/{proof.report}") for proof in report.proofs]
+    report = replace(report, time=time.time(), replay_of=link, proofs=tuple(proofs))
+    _save(report, earlier, folder)
     _print(report, earlier, folder)
     return choose_command_exit_code(report)
+
+
+def _make_folder(out: Path) -> Path:
+    return records.make_folder(out.resolve(), _("diagnostico"), datetime.now().astimezone(), is_run=False)
 
 
 def _refuse_proof_options(ctx: click.Context, *, with_errors: bool) -> None:
@@ -193,10 +277,10 @@ def _refuse_proof_options(ctx: click.Context, *, with_errors: bool) -> None:
 
 def _inspect(
     system: System, workers: Sequence[Worker], *, with_crashes: bool, with_errors: bool, since: float = inf
-) -> DiagnosisReport:
-    report = inspect_settings(system, workers, since=since)
+) -> tuple[DiagnosisReport, Deployment]:
+    report, deployment = inspect_deployment(system, workers, since=since)
     if not (with_crashes or with_errors):
-        return report
+        return report, deployment
     unexamined = list(report.unexamined)
     if not with_crashes:
         unexamined.append(Fact("no_crashes"))
@@ -205,15 +289,15 @@ def _inspect(
     app = system.tables.app
     if app and app.ignore:
         unexamined.append(Fact.of("ignored_tasks", tasks=format_task_names(app.ignore)))
-    if app and app.ignore_effects:
-        unexamined.append(Fact.of("ignored_effects", effects=format_task_names(app.ignore_effects)))
-    return replace(
+    unexamined += note_ignored_effects(app.ignore_effects if app else ())
+    report = replace(
         report, is_proved=True, with_errors=with_errors, is_errors_only=not with_crashes, unexamined=tuple(unexamined)
     )
+    return report, deployment
 
 
-def _add_sources(system: System, report: DiagnosisReport) -> DiagnosisReport:
-    return replace(report, sources=tuple(read_excerpts(system, list_places(report))))
+def _add_sources(system: System, report: DiagnosisReport, more_places: Sequence[str] = ()) -> DiagnosisReport:
+    return replace(report, sources=tuple(read_excerpts(system, [*list_places(report), *more_places])))
 
 
 def _report_processes(restarted: Iterable[tuple[str, int]], dead: Iterable[str]) -> None:

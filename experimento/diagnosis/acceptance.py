@@ -11,20 +11,14 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from celery_accounting.effects.record import EffectKind
-from experimento.causes.catalogue import Diagnosis
-from experimento.causes.findings import Finding, to_document
-from experimento.causes.model import Fact
-from experimento.diagnosis.harms import (
-    INCOMPLETE,
-    LOST,
-    Harm,
-    list_accepted_harms,
-    list_harms,
-    list_load_harms,
-    list_row_harms,
-)
+from experimento.account.outcomes import Outcome
+from experimento.causes.findings import to_document
+from experimento.causes.model import UNDECIDED, Fact
+from experimento.diagnosis.harms import list_accepted_harms, list_harms, list_load_harms, list_row_harms
 from experimento.diagnosis.model import Acceptance, DiagnosisReport, choose_risk
-from experimento.proof.model.points import CrashOutcome, CrashRow, Deviation, EffectDifference, name_effect
+from experimento.proof.model.harm import Harm, HarmKind
+from experimento.proof.model.points import Deviation, EffectDifference, name_effect
+from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.under_load import Proof
 from experimento.system.schema import ANY_CRASH
 
@@ -127,7 +121,7 @@ class Coverage:
         if len(gaps) == len(harms):
             return tuple(dict.fromkeys(gaps))
         # Without `before`, `lost` would also accept an early acknowledgement.
-        is_lost_by_code = all(harm.is_in_code and harm.finding.outcome == LOST for harm in harms)
+        is_lost_by_code = all(harm.is_in_code and harm.finding.outcome == Outcome.LOST.value for harm in harms)
         # And `http` in an existing table would move on to the call that the new table leaves over.
         kinds = {effect.kind.value for harm in harms for effect in harm.effects} - {EffectKind.MAIL.value}
         written_tables = self._list_adding_tables(harms[0]) if harms[0].is_repeat else []
@@ -172,7 +166,7 @@ def concerns(table: Acceptance, harm: Harm) -> bool:
     """Return whether a table names a harm's task, its outcome and its crash or error."""
     if bool(table.errors) != harm.is_error:
         return False
-    has_outcome = table.outcome == harm.finding.outcome or (table.outcome == LOST and harm.is_dropped)
+    has_outcome = table.outcome == harm.finding.outcome or (table.outcome == Outcome.LOST.value and harm.is_dropped)
     if not (harm.is_crash_outcome and table.task == harm.task and has_outcome):
         return False
     if not table.gaps or ANY_CRASH in table.gaps:
@@ -223,7 +217,7 @@ def apply_acceptances(report: DiagnosisReport) -> DiagnosisReport:
         replace(
             table,
             count=_count_requests(harms_by_table[table]),
-            causes=tuple(dict.fromkeys(harm.finding.diagnosis for harm in harms_by_table[table])),
+            causes=tuple(dict.fromkeys(harm.cause for harm in harms_by_table[table])),
             has_occurred=bool(coverage.list_concerned_harms(table)),
         )
         for table in report.acceptances
@@ -234,7 +228,7 @@ def apply_acceptances(report: DiagnosisReport) -> DiagnosisReport:
 
 
 def _count_requests(harms: Sequence[Harm]) -> int:
-    crashes = {harm.row.point for harm in harms if harm.row}
+    crashes = {harm.trigger for harm in harms if harm.row}
     return len(crashes) + sum(harm.finding.count for harm in harms if not harm.row)
 
 
@@ -244,13 +238,13 @@ def _set_aside_in_row(row: CrashRow, harms: Sequence[Harm], coverage: Coverage) 
     for harm in harms:
         if cover := coverage.find_cover(harm):
             reasons = "; ".join(dict.fromkeys(table.reason for table in cover))
-            accepted.append(harm.finding)
-            documents.append({**to_document(harm.finding), "reason": reasons})
+            accepted.append(harm)
+            documents.append({**harm.to_document(row.effects), "reason": reasons})
     if not accepted:
         return row
-    rest = [finding for finding in row.findings if finding not in accepted]
+    rest = [harm for harm in harms if harm not in accepted]
     rest += _list_hidden_doubts(row, harms, accepted)
-    return replace(row, diagnoses=tuple(map(to_document, rest)), accepted=tuple(documents))
+    return replace(row, diagnoses=tuple(harm.to_document(row.effects) for harm in rest), accepted=tuple(documents))
 
 
 def _set_aside_under_load(proof: Proof, coverage: Coverage) -> Proof:
@@ -261,9 +255,9 @@ def _set_aside_under_load(proof: Proof, coverage: Coverage) -> Proof:
     return replace(proof, diagnoses=tuple(map(to_document, rest)))
 
 
-def _list_hidden_doubts(row: CrashRow, harms: Sequence[Harm], accepted: Sequence[Finding]) -> list[Finding]:
-    """Return a finding that keeps an accepted row undecided, if the row also has unexplained effects."""
-    lost_tasks = {harm.task for harm in harms if harm.finding in accepted and harm.is_loss}
+def _list_hidden_doubts(row: CrashRow, harms: Sequence[Harm], accepted: Sequence[Harm]) -> list[Harm]:
+    """Keep an accepted row undecided if it also has unexplained effects."""
+    lost_tasks = {harm.task for harm in accepted if harm.is_loss}
     explained = {(effect.kind, effect.target) for harm in harms if harm.is_crash_outcome for effect in harm.effects}
 
     has_given_up = row.point.is_permanent or bool(row.error and row.error.failure)
@@ -285,5 +279,5 @@ def _list_hidden_doubts(row: CrashRow, harms: Sequence[Harm], accepted: Sequence
     if not subjects:
         return []
     evidence = Fact.of("beside_accepted", subjects=", ".join(dict.fromkeys(subjects)))
-    undecided = Diagnosis.UNDECIDED
-    return [Finding(undecided, INCOMPLETE, 1, undecided.remedy, row.point.task, evidence=(evidence,))]
+    doubts = [effect for effect in row.effects if effect.deviation in (Deviation.UNSEEN, Deviation.UNEXPECTED)]
+    return [Harm.blame(HarmKind.UNDECIDED, row.point, UNDECIDED.blame(evidence), doubts)]

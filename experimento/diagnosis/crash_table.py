@@ -31,7 +31,8 @@ from experimento.output.document import (
     Untrusted,
     join,
 )
-from experimento.proof.model.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, Deviation, RequestEffect
+from experimento.proof.model.points import BASELINE, CrashPoint, Deviation, RequestEffect
+from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.wording import (
     OUTCOME_TITLES,

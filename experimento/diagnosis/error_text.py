@@ -10,7 +10,6 @@ from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
 from experimento.diagnosis.crash_table import LONGEST_CELL, choose_tone, describe_outcome, link_causes, list_accepted
-from experimento.diagnosis.harms import Harm
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.diagnosis.risk_text import quote
 from experimento.output.document import (
@@ -28,15 +27,9 @@ from experimento.output.document import (
     Tone,
     Untrusted,
 )
-from experimento.proof.model.points import (
-    CrashOutcome,
-    CrashPoint,
-    CrashRow,
-    ErrorOutcome,
-    NextEffect,
-    RequestEffect,
-    list_lines,
-)
+from experimento.proof.model.harm import Harm
+from experimento.proof.model.points import CrashPoint, NextEffect, RequestEffect, list_lines
+from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorOutcome
 from experimento.proof.wording import (
     describe_effect,
     describe_fault,
@@ -144,7 +137,7 @@ def _index_errors(rows: Sequence[CrashRow]) -> dict[Hashable, CrashRow]:
 
 def describe_error_consequences(harms: Sequence[Harm]) -> list[str]:
     """Say what the application did about the errors among some harms."""
-    causes = dict.fromkeys(harm.finding.diagnosis for harm in harms if not harm.is_published_twice)
+    causes = dict.fromkeys(harm.cause for harm in harms if not harm.is_published_twice)
     sentences = [_(_CONSEQUENCES[cause]) for cause in causes if cause in _CONSEQUENCES]
     failures = {harm.failed_handler: harm.error.failure for harm in harms if harm.error and harm.failed_handler}
     for where, failure in failures.items():
@@ -167,7 +160,7 @@ def list_error_lines(harms: Sequence[Harm], *, is_brief: bool) -> list[str]:
     points_by_line = defaultdict(list)
     for harm in harms:
         if harm.is_error and harm.row and harm.gap:
-            points_by_line[_format_line(harm.gap)].append(harm.row.point)
+            points_by_line[_format_line(harm.gap)].append(harm.trigger)
     failures = [
         _("si falla: {effect} ({faults})", effect=line, faults=_name_faults(points))
         for line, points in points_by_line.items()

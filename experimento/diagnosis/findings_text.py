@@ -14,7 +14,6 @@ from experimento.causes.findings import format_count, format_fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis.acceptance_text import build_offer
 from experimento.diagnosis.error_text import describe_error_consequences, list_error_lines, list_error_notes
-from experimento.diagnosis.harms import LATE, Harm
 from experimento.diagnosis.model import DiagnosisReport, RiskState
 from experimento.diagnosis.ranking import RankedFinding, Severity, list_leftovers, rank_effect
 from experimento.diagnosis.risk_text import STATES, explain_risk, format_task_names, is_patched, label_texts, quote
@@ -32,6 +31,7 @@ from experimento.output.document import (
     Text,
     Tone,
 )
+from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference, RequestEffect, list_lines
 from experimento.proof.wording import describe_difference, describe_effect
 
@@ -138,7 +138,7 @@ class _FindingWriter:
         if verdict.risk and (verdict.diagnosis.cause.is_observed or not finding.harms):
             return [verdict.risk.remedy]
         harms = [harm for harm in finding.main_harms if not _stores_name_of_file(harm, finding)]
-        return list(dict.fromkeys(harm.finding.remedy for harm in harms))
+        return list(dict.fromkeys(harm.remedy for harm in harms))
 
     def _list_remedy_texts(self, number: int, finding: RankedFinding, *, is_brief: bool) -> Iterator[str]:
         """Yield a finding's remedies. With `is_brief`, refer to an earlier finding that has the same one."""
@@ -207,7 +207,7 @@ def _describe_consequences(harms: Sequence[Harm]) -> Iterator[str]:
     for harm in harms:
         consequence = _(_choose_consequence(harm))
         if harm.row:
-            crashes[consequence].add(harm.row.point)
+            crashes[consequence].add(harm.trigger)
         else:
             requests_under_load[consequence] += harm.finding.count
     for text, points in crashes.items():
@@ -223,7 +223,7 @@ def _choose_consequence(harm: Harm) -> str:
         return N_("La petición queda sin terminar")
     if harm.is_repeat:
         return N_("Un efecto ocurre dos veces")
-    return N_("La petición termina tarde") if harm.finding.outcome == LATE else N_("El resultado queda sin decidir")
+    return N_("La petición termina tarde") if harm.kind is HarmKind.DELAYED else N_("El resultado queda sin decidir")
 
 
 def _describe_gaps(finding: RankedFinding) -> Iterator[str]:

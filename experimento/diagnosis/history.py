@@ -11,6 +11,7 @@ from comun.errors import ConfigurationError
 from comun.formats import check_version
 from comun.i18n.language import _
 from comun.inputs.text_reader import UnreadableText, read_text
+from experimento.diagnosis.acceptance import Coverage
 from experimento.diagnosis.model import VERSION, DiagnosisReport, judge_risks
 
 DOCUMENT = "diagnosis.json"
@@ -43,6 +44,7 @@ def read_report(folder: Path) -> DiagnosisReport:
         check_version(path, document["version"], VERSION)
         report = _REPORT.validate_python(document)
         judge_risks(report)  # reads the stored findings
+        Coverage(report)  # and their effects
     except (OSError, UnreadableText, ValueError, LookupError, TypeError, AttributeError, RecursionError) as exc:
         raise ConfigurationError(_("{path}: no es un diagnóstico legible", path=path)) from exc
     return report
@@ -55,7 +57,7 @@ def find_earlier_report(out: Path, report: DiagnosisReport) -> DiagnosisReport |
     A complete proof is preferred to a newer partial one, and one with the same kind of faults to one without.
     """
     reports = [other for _folder, other in _read_reports(out) if other.file == report.file and other.time < report.time]
-    reports = [other for other in reports if not _is_empty_proof(other)]
+    reports = [other for other in reports if not (_is_empty_proof(other) or other.replay_of)]
     reports.sort(key=lambda other: other.time, reverse=True)
     previous_settings = next((other.settings for other in reports if other.settings != report.settings), None)
     if previous_settings is None:

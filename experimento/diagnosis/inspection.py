@@ -68,7 +68,15 @@ def read_current_workers(system: System) -> list[Worker]:
 def inspect_settings(
     system: System, workers: Sequence[Worker], *, long_hold: float = LONG_HOLD, since: float = inf
 ) -> DiagnosisReport:
-    """Return the diagnosis that the settings and the journals allow. `long_hold` is as in `Expected`.
+    """Return the diagnosis that the settings and the journals allow."""
+    report, _deployment = inspect_deployment(system, workers, long_hold=long_hold, since=since)
+    return report
+
+
+def inspect_deployment(
+    system: System, workers: Sequence[Worker], *, long_hold: float = LONG_HOLD, since: float = inf
+) -> tuple[DiagnosisReport, Deployment]:
+    """Return that diagnosis, and the facts that it rests on. `long_hold` is as in `Expected`.
 
     Effects recorded after the epoch time `since` are of the present code, even if a proof has ended their process.
     """
@@ -113,8 +121,7 @@ def inspect_settings(
     deployment = Deployment(
         workers, expected, broker.append_only, broker.eviction_policy, timings, beats, queues, publishers, uncommitted
     )
-    registered_tasks = {task for worker in workers for task in worker.tasks}
-    return DiagnosisReport(
+    report = DiagnosisReport(
         name=system.tables.name,
         file=str(system.file.resolve()),
         time=now,
@@ -122,17 +129,29 @@ def inspect_settings(
         settings=collect_settings(
             workers, append_only=broker.append_only, eviction_policy=broker.eviction_policy, publishers=publishers
         ),
-        risks=tuple(list_risks(deployment)),
+        risks=(),
         notes=tuple(notes),
-        patch=plan_patch(deployment),
         unexamined=(
             *_list_unexamined(deployment),
             *_list_unexamined_publishers(publishers, recorded, now),
             *_list_unexamined_commits(publications, uncommitted, now),
         ),
         names=collect_names(workers),
+    )
+    return add_risks(report, system, deployment), deployment
+
+
+def add_risks(report: DiagnosisReport, system: System, deployment: Deployment) -> DiagnosisReport:
+    """Give a report the risks of a deployment, apart from those that the experiment file accepts."""
+    expected = replace(deployment.expected, accepted=_list_accepted_outcomes(system.tables.accept))
+    deployment = deployment._replace(expected=expected)
+    registered_tasks = {task for worker in deployment.workers for task in worker.tasks}
+    return replace(
+        report,
+        risks=tuple(list_risks(deployment)),
+        patch=plan_patch(deployment),
         acceptances=tuple(_read_acceptances(system, deployment)),
-        unmatched=tuple(check_task_names(system, registered_tasks | timings.keys())),
+        unmatched=tuple(check_task_names(system, registered_tasks | deployment.timings.keys())),
     )
 
 
@@ -156,9 +175,9 @@ def _read_acceptances(system: System, deployment: Deployment) -> Iterator[Accept
         )
 
 
-def _list_accepted_outcomes(tables: Sequence[Accept]) -> set[tuple[str, str]]:
+def _list_accepted_outcomes(tables: Sequence[Accept]) -> list[tuple[str, str]]:
     """Return the task and outcome of the tables that also accept a risk of the settings."""
-    return {(table.task, table.outcome) for table in tables if not (table.before or table.errors)}
+    return [(table.task, table.outcome) for table in tables if not (table.before or table.errors)]
 
 
 def _examine_queues(system: System, workers: Sequence[Worker]) -> Mapping[str, QueueWait]:
@@ -219,7 +238,6 @@ def _read_expectations(system: System) -> Expected:
         tasks=list(dict.fromkeys(filter(None, tasks))),
         queues=[put.queue] if put.task else [],
         consumer_timeout=app.consumer_timeout if app else CONSUMER_TIMEOUT,
-        accepted=_list_accepted_outcomes(system.tables.accept),
         ignored=app.ignore if app else (),
     )
 

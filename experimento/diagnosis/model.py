@@ -11,7 +11,8 @@ from experimento.causes.trials import Trial
 from experimento.diagnosis.patch import Patch
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.exits import Exit
-from experimento.proof.model.points import CrashRow, RequestEffect
+from experimento.proof.model.points import RequestEffect
+from experimento.proof.model.row import CrashRow
 from experimento.proof.under_load import Proof, summarize_crashes
 
 VERSION = 1
@@ -81,6 +82,8 @@ class DiagnosisReport:
     with_errors: bool = False  # its proof was asked to make effects fail
     is_errors_only: bool = False  # made with `--errors` and without `--prove`
     hanging_calls: tuple[RequestEffect, ...] = ()  # the calls with no timeout, in tasks with no time limit
+    replay_of: str = ""  # after `--replay`, the folder of the proof, relative to this diagnosis's
+    proved_at: float = 0.0  # and the time of that proof
 
     @property
     def with_crashes(self) -> bool:

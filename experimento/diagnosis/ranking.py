@@ -13,8 +13,9 @@ from experimento.causes.effects import OUTLAST_LOCK, advise_on_repeat
 from experimento.causes.trials import Trial
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.diagnosis.acceptance import Coverage, Offer
-from experimento.diagnosis.harms import INCOMPLETE, Harm, list_harms
+from experimento.diagnosis.harms import list_harms
 from experimento.diagnosis.model import DiagnosisReport, RiskState, RiskVerdict, choose_risk, select_reported_verdicts
+from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import EffectDifference, RequestEffect, list_lines, name_effect
 
 _COSTLIEST_FIRST = (EffectKind.HTTP, EffectKind.MAIL, EffectKind.PUBLISH, EffectKind.SQL, EffectKind.REDIS)
@@ -76,8 +77,8 @@ class RankedFinding:
         """The harms whose remedies are shown. Of the losses after errors, they are those with the commonest ones."""
         if not all(harm.is_error and harm.is_loss for harm in self.harms):
             return self.harms
-        remedies = Counter(harm.finding.remedy for harm in self.harms).most_common(_MAX_ERROR_REMEDIES)
-        return [harm for remedy, _count in remedies for harm in self.harms if harm.finding.remedy is remedy]
+        remedies = Counter(harm.remedy for harm in self.harms).most_common(_MAX_ERROR_REMEDIES)
+        return [harm for remedy, _count in remedies for harm in self.harms if harm.remedy is remedy]
 
     @property
     def paths(self) -> list[list[str]]:
@@ -85,15 +86,15 @@ class RankedFinding:
         paths = [list_lines(self.lock)] if self.lock else []
         paths += [[harm.failed_handler] for harm in self.harms if harm.failed_handler]
         for harm in self.main_harms:
-            if harm.finding.diagnosis in (Diagnosis.STUCK_AFTER_ERROR, Diagnosis.RETRY_SKIPS):
+            if harm.cause in (Diagnosis.STUCK_AFTER_ERROR, Diagnosis.RETRY_SKIPS):
                 paths += [list_lines(effect) for effect in reversed(harm.left) if effect.kind.is_store]
         for verdict in self.verdicts:
             if verdict.risk and verdict.diagnosis.cause.is_observed:
                 paths += [[str(verdict.risk.fact.values.get(name, "?"))] for name in ("where", "written")]
         for harm in self.harms:
-            if harm.is_repeat or harm.finding.outcome == INCOMPLETE:
+            if harm.is_repeat or harm.kind is HarmKind.UNDECIDED:
                 paths += map(list_lines, harm.effects)
-            elif harm.gap and (harm.is_in_code or harm.finding.diagnosis is Diagnosis.BREAKS_LATER_REQUESTS):
+            elif harm.gap and (harm.is_in_code or harm.cause is Diagnosis.BREAKS_LATER_REQUESTS):
                 paths.append(list_lines(harm.gap))
         for harm in self.harms:
             if harm.is_error and harm.gap:
@@ -173,10 +174,10 @@ def _split_repeat(harm: Harm) -> Iterator[Harm]:
 def _blame_stale_locks(harms: Sequence[Harm]) -> list[Harm]:
     """If a task's lock alone stops its second run, give that remedy also to the crashes later in the task."""
     remedy = Remedy(OUTLAST_LOCK.code)
-    locked_tasks = {harm.task for harm in harms if harm.finding.remedy is remedy}
+    locked_tasks = {harm.task for harm in harms if harm.remedy is remedy}
     blamed = []
     for harm in harms:
-        is_locked_out = harm.task in locked_tasks and harm.finding.diagnosis is Diagnosis.HALF_DONE
+        is_locked_out = harm.task in locked_tasks and harm.cause is Diagnosis.HALF_DONE
         blamed.append(replace(harm, finding=replace(harm.finding, remedy=remedy)) if is_locked_out else harm)
     return blamed
 
@@ -185,11 +186,11 @@ def _find_verdict(harm: Harm, verdicts: Sequence[RiskVerdict], report: Diagnosis
     """Return the verdict that counts a harm. A crash before a late commit goes with that early publication."""
     if risk := choose_risk(harm.finding, report.risks):
         return next(verdict for verdict in verdicts if verdict.risk is risk)
-    if harm.finding.remedy.value == PUBLISH_ON_COMMIT.code and harm.trial.hits_web:
+    if harm.remedy.value == PUBLISH_ON_COMMIT.code and harm.trial.hits_web:
         for verdict in verdicts:
             if verdict.diagnosis is Diagnosis.PUBLISHED_BEFORE_COMMIT:
                 return verdict
-    return next(verdict for verdict in verdicts if not verdict.risk and verdict.diagnosis is harm.finding.diagnosis)
+    return next(verdict for verdict in verdicts if not verdict.risk and verdict.diagnosis is harm.cause)
 
 
 def _choose_keys(harm: Harm, verdict: RiskVerdict, harms: Sequence[Harm], coverage: Coverage) -> set[Hashable]:
@@ -213,17 +214,17 @@ def _list_repeat_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
     if effect.kind.is_store:
         yield from list_lines(effect)[:1]
         # No crash separates the writes of one transaction.
-        yield effect.kind, frozenset(peer.row.point for peer in peers if peer.row and peer.effects == harm.effects)
+        yield effect.kind, frozenset(peer.trigger for peer in peers if peer.row and peer.effects == harm.effects)
 
 
 def _list_loss_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
     """Losses go together if they have one remedy. Each line that swallows an error needs its own."""
     if not harm.is_error:
-        yield harm.finding.remedy
+        yield harm.remedy
     elif harm.failed_handler and harm.error:
         yield harm.failed_handler, harm.error.exception_name
-    elif harm.finding.diagnosis is not Diagnosis.ERROR_SWALLOWED:
-        yield harm.finding.diagnosis
+    elif harm.cause is not Diagnosis.ERROR_SWALLOWED:
+        yield harm.cause
     if harm.gap and all(peer.gap for peer in peers):
         yield name_effect(harm.gap.kind, harm.gap.target)
     else:
@@ -255,20 +256,20 @@ def _merge_pieces(pieces: Sequence[_Piece], coverage: Coverage, report: Diagnosi
 
 def _find_lock(harm: Harm, report: DiagnosisReport) -> RequestEffect | None:
     """Return the lock that a harm is blamed on. A plain write to a cache is not among the request's effects."""
-    if harm.finding.remedy.value != OUTLAST_LOCK.code:
+    if harm.remedy.value != OUTLAST_LOCK.code:
         return None
     first = next((effect for effect in report.request_effects if effect.task == harm.task), None)
     return first if first and first.kind is EffectKind.REDIS else None
 
 
 def _rate_harm(harm: Harm) -> Severity:
-    if harm.finding.outcome == INCOMPLETE:
+    if harm.kind is HarmKind.UNDECIDED:
         return Severity.UNDECIDED
     if not harm.trial.is_fault:
         return Severity.FAILS_WITHOUT_CRASH
-    if harm.is_error and harm.row and not harm.row.point.is_permanent:
+    if harm.is_error and harm.row and not harm.trigger.is_permanent:
         return _rate_single_error(harm)
-    if harm.finding.diagnosis is Diagnosis.BREAKS_LATER_REQUESTS:
+    if harm.cause is Diagnosis.BREAKS_LATER_REQUESTS:
         return Severity.BREAKS_LATER_REQUESTS
     if harm.is_loss:
         return Severity.ONLY_IN_RECORDS if harm.row and harm.row.is_only_in_records else Severity.LOSES_WORK

@@ -1,5 +1,6 @@
 """Build the document of a diagnosis, and render it in each format."""
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
@@ -60,9 +61,11 @@ from experimento.output.document import (
     Tone,
     Untrusted,
 )
-from experimento.proof.model.points import BASELINE, CrashOutcome, Deviation
+from experimento.proof.judge.excuses import EXCUSES
+from experimento.proof.model.points import BASELINE, Deviation
+from experimento.proof.model.row import CrashOutcome
 from experimento.proof.under_load import COUNTS
-from experimento.proof.wording import format_effect
+from experimento.proof.wording import describe_effect, format_effect
 from experimento.reports import page
 
 _TONES = {Exit.MET: Tone.GOOD, Exit.NOT_MET: Tone.BAD, Exit.INCONCLUSIVE: Tone.UNSURE}
@@ -102,6 +105,7 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
         OnPage([faults], [] if before else [faults]),  # the comparison has the same figures
         *([] if ends_with_findings else background),
         Section(_("No se examinó"), [unexamined]),
+        OnPage([_build_excuses(report)]),
         _build_acceptances(report, findings),
         *(changes if ends_with_findings else []),
         OnPage([Details(_("Ajustes registrados"), [settings] if settings.rows else [])]),
@@ -148,6 +152,11 @@ def _build_answer(report: DiagnosisReport, advice: Document) -> Answer:
     unknown_rows = [row for row in report.crashes if row.why not in noted_reasons]
     notes += map(quote, crash_table.explain_unknown_rows(unknown_rows, is_errors_only=report.is_errors_only))
     notes += [quote(format_setting(fact, unmatched.SENTENCES)) for fact in report.unmatched]
+    if report.proved_at:
+        made = format_time(replace(report, time=report.proved_at))
+        notes.insert(
+            0, _("Se juzgó de nuevo la prueba del {time}. No se ejecutó ningún código de la aplicación.", time=made)
+        )
     blocks: Document = [
         Paragraph([*map(Untrusted, filter(None, (coverage, format_versions(report.versions))))], Emphasis.NOTE),
         Paragraph(notes, Emphasis.WARNING),
@@ -260,6 +269,20 @@ def _build_acceptances(report: DiagnosisReport, findings: Sequence[RankedFinding
             offers += build_offer(number, finding.offer)
     title = _("Resultados aceptados") if tables else _("Aceptar un resultado")
     return Section(title, [Bullets([*map(quote, tables)]), OnPage([], offers)])
+
+
+def _build_excuses(report: DiagnosisReport) -> Section:
+    """List the effects that each rule of the judge set aside, and in how many trials."""
+    trials = Counter(effect for row in report.crashes for effect in row.excused)
+    lines_by_rule: dict[str, list[Text]] = {}
+    for effect, number in trials.items():
+        name = describe_effect(effect.kind, ", ".join(effect.changed) or effect.target)
+        place = f"{name}, {effect.where}" if effect.where else name
+        line = ngettext("{effect}: en {n} ensayo", "{effect}: en {n} ensayos", number, effect=place, n=count(number))
+        lines_by_rule.setdefault(effect.rule, []).append(Untrusted(line, crash_table.LONGEST_CELL))
+    titles = {rule.code: capitalise_first(_(rule.title)) for rule in EXCUSES}
+    items = [Item(quote(titles.get(code, code)), lines) for code, lines in lines_by_rule.items()]
+    return Section(_("Qué no se contó como daño"), [Bullets(items)])
 
 
 def _build_limits(report: DiagnosisReport) -> Document:

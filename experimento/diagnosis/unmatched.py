@@ -5,11 +5,13 @@ from difflib import get_close_matches
 
 from celery_accounting.effects.record import EffectKind
 from comun.i18n.language import N_
+from experimento.account.outcomes import Outcome
 from experimento.causes.model import Fact
 from experimento.diagnosis.acceptance import Coverage, is_listed
-from experimento.diagnosis.harms import TWICE, Harm, list_harms
+from experimento.diagnosis.harms import list_harms
 from experimento.diagnosis.model import Acceptance, DiagnosisReport
 from experimento.journal.effects import EffectTail
+from experimento.proof.model.harm import Harm
 from experimento.proof.model.points import EffectDifference, name_effect
 from experimento.system.reading import System
 from experimento.system.schema import ANY_CRASH
@@ -95,7 +97,9 @@ def _explain_uncovered(key: str, table: Acceptance, uncovered: Sequence[EffectDi
         elif effects:
             yield Fact.of("ambiguous", key=key, entry=item, effects=_quote_effects(effects))
     unlisted = [effect for effect in uncovered if not is_listed(effect.kind, effect.target, table.effects)]
-    if unlisted and table.outcome != TWICE and not table.count:  # a repeat can be accepted one effect at a time
+    if (
+        unlisted and table.outcome != Outcome.EFFECT_TWICE.value and not table.count
+    ):  # a repeat can be accepted one effect at a time
         yield Fact.of("incomplete", key=key, list="effects", names=_quote_effects(unlisted))
 
 

@@ -11,7 +11,8 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.causes.trials import Trial
 from experimento.output.terminal import echo
-from experimento.proof.model.points import CrashPoint, CrashRow
+from experimento.proof.model.points import CrashPoint
+from experimento.proof.model.row import CrashRow
 from experimento.proof.observe.follower import Follower
 
 _DRIFT = 0.25  # share by which the remaining time must differ from the announced one to be announced again

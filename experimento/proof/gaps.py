@@ -8,11 +8,10 @@ from typing import NamedTuple
 from celery_accounting.effects.record import EffectKind, Operation
 from celery_accounting.event import Kind
 from experimento.journal.deliveries import Delivery
-from experimento.proof.compare.comparison import Reference
+from experimento.proof.compare.usual import UsualRequest
+from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import NextEffect
-from experimento.proof.model.recording import WEB, is_cache, list_effects, select_outside_tasks
-from experimento.proof.observe.baselines import Baseline
-from experimento.proof.observe.probe import Probe
+from experimento.proof.model.recording import WEB, Owner, is_cache, list_effects, select_outside_tasks
 
 
 class _CompletedOperation(NamedTuple):
@@ -26,31 +25,31 @@ class _CompletedOperation(NamedTuple):
 class GapFinder:
     """The places in one recorded request that every request has."""
 
-    def __init__(self, baseline: Baseline, reference: Reference) -> None:
-        self._baseline = baseline
-        self._reference = reference
-        self._is_stable = cache(reference.is_stable)
+    def __init__(self, usual: UsualRequest) -> None:
+        self._baseline = usual.last
+        self._reference = usual.reference
+        self._is_stable = cache(usual.reference.is_stable)
 
     def list_task_gaps(self, run: Delivery) -> list[NextEffect]:
         """Return the effects to crash a task before. Skip its first, and Celery's own publications for a canvas."""
-        probe = self._baseline.probe
-        has_canvas = any(event.kind == Kind.EXPECTS and event.task == run.task for event in probe.events)
+        observation = self._baseline.observation
+        has_canvas = any(event.kind == Kind.EXPECTS and event.task == run.task for event in observation.events)
 
         def is_gap(operation: Operation, earlier: Sequence[Operation]) -> bool:
             effect = operation.effects[0]
             is_published_by_celery = has_canvas and effect.kind is EffectKind.PUBLISH and not effect.is_by_application
             return bool(earlier) and not is_published_by_celery
 
-        return self._list_gaps(run.name, _select_run_operations(probe, run), is_gap)
+        return self._list_gaps(run.name, _select_run_operations(observation, run), is_gap)
 
     def list_web_gaps(self) -> list[NextEffect]:
         """Return the effects before which the web server is to be crashed: those after a change or the response."""
-        probe = self._baseline.probe
+        observation = self._baseline.observation
 
         def is_gap(operation: Operation, earlier: Sequence[Operation]) -> bool:
             if is_cache(operation):
                 return False
-            is_after_response = probe.operations.index(operation) >= probe.operations_before_response
+            is_after_response = observation.operations.index(operation) >= observation.operations_before_response
             return is_after_response or not all(map(is_cache, earlier))
 
         return self._list_gaps(WEB, self._baseline.web_operations, is_gap)
@@ -63,12 +62,12 @@ class GapFinder:
             is_retry = effect.kind is EffectKind.PUBLISH and effect.target == operation.name
             return bool(effect.where) and not is_cache(operation) and not is_retry
 
-        records = _select_run_operations(self._baseline.probe, run) if run else self._baseline.web_operations
+        records = _select_run_operations(self._baseline.observation, run) if run else self._baseline.web_operations
         targets = self._list_gaps(run.name if run else WEB, records, is_target)
         return list({(target.site, _name_command(target)): target for target in targets}.values())
 
     def _list_gaps(
-        self, owner: str, records: Sequence[Operation], is_gap: Callable[[Operation, Sequence[Operation]], bool]
+        self, owner: Owner, records: Sequence[Operation], is_gap: Callable[[Operation, Sequence[Operation]], bool]
     ) -> list[NextEffect]:
         """Return the effects to crash before. `is_gap` gets an operation and the operations completed before it.
 
@@ -104,12 +103,12 @@ class GapFinder:
             own_line=effect.own_line,
         )
 
-    def has_recorded_up_to(self, probe: Probe, gap: NextEffect) -> bool:
+    def has_recorded_up_to(self, observation: Observation, gap: NextEffect) -> bool:
         """Return whether a paused web request recorded every effect before a gap. A late agent misses early ones."""
         ends = [operation for operation in self._baseline.web_operations if operation.has_ended]
         usual_sites = [operation.effects[0].site for operation in ends if operation.effects]
         stable_sites = [site for site in usual_sites if self._is_stable(WEB, site)]
-        recorded_sites = {effect.site for effect in list_effects(select_outside_tasks(probe.operations))}
+        recorded_sites = {effect.site for effect in list_effects(select_outside_tasks(observation.operations))}
         return recorded_sites.issuperset(stable_sites[: gap.number - 1])
 
 
@@ -130,9 +129,9 @@ def _list_tables(operation: Operation) -> set[str]:
     return {effect.target for effect in operation.effects if effect.kind is EffectKind.SQL}
 
 
-def _select_run_operations(probe: Probe, run: Delivery) -> list[Operation]:
+def _select_run_operations(observation: Observation, run: Delivery) -> list[Operation]:
     """Return the operations of one attempt of a task."""
-    operations = [operation for operation in probe.operations if operation.task == run.task]
+    operations = [operation for operation in observation.operations if operation.task == run.task]
     # No earlier attempt is missing here, since each has at least published its retry.
     run_ids = list(dict.fromkeys(operation.run for operation in operations))
     attempt_ids = run_ids[run.attempt - 1 : run.attempt]

@@ -59,6 +59,7 @@ def plan_web_crashes(process: str, gaps: Sequence[NextEffect]) -> list[CrashPoin
 
 
 def plan_web_errors(process: str, targets: Sequence[NextEffect]) -> list[CrashPoint]:
+    """Return each way to make these effects of the web server's `[[process]]` fail."""
     return list(_plan_errors(CrashPoint(process, CrashStep.EFFECT, Trial.WEB_ERROR, process=process), targets))
 
 

@@ -6,7 +6,10 @@ from typing import NamedTuple
 
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Fact
-from experimento.proof.model.points import BASELINE, CrashPoint, CrashRow, RequestEffect
+from experimento.proof.compare.usual import UsualRequest
+from experimento.proof.model.evidence import Evidence
+from experimento.proof.model.points import BASELINE, CrashPoint, EffectDifference
+from experimento.proof.model.row import CrashRow
 from experimento.proof.under_load import Proof
 
 _NAMES_PER_NOTE = 4  # a report cuts a longer text
@@ -37,9 +40,10 @@ class ProofResults:
     proofs: list[Proof] = field(default_factory=list)
     notes: list[Fact] = field(default_factory=list)
     unexamined: list[Fact] = field(default_factory=list)
-    effects: int = 0  # how many effects one request has; 0 if they were not recorded
-    request_effects: Sequence[RequestEffect] = ()
-    hanging_calls: Sequence[RequestEffect] = ()  # the calls with no timeout, in tasks with no time limit
+    trials: dict[CrashPoint, Evidence] = field(default_factory=dict)  # that of each row but the first
+    usual: UsualRequest | None = None  # None if no effects were recorded
+    shortfalls: Sequence[Sequence[EffectDifference]] = ()  # what each request without a fault lacked, if anything
+    has_errors: bool = False  # errors were asked for, and the agent can inject them
     task_names: Collection[str] = ()  # all the request's tasks
     planned: frozenset[str] = frozenset()  # the names of the tasks that can be crashed
     idle_tasks: Collection[str] = ()  # with errors alone, those that have no effect to fail

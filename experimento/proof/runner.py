@@ -29,7 +29,7 @@ from experimento.proof import under_load
 from experimento.proof.inject.pauses import publish_named_effects
 from experimento.proof.observe.follower import Follower
 from experimento.proof.results import ProofRequest, ProofResults
-from experimento.proof.table import CrashTable
+from experimento.proof.session import ProofSession
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.fault_events import lock_faults
 from experimento.system.reading import System
@@ -78,10 +78,10 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
             line = GrowingLine()
             follower = Follower(system, settings, on_wait=partial(_announce_wait, line))
             on_request = partial(_check_after_request, restarter, request)
-            table = CrashTable(follower, restarter, request._replace(on_request=on_request), results, line)
+            session = ProofSession(follower, restarter, request._replace(on_request=on_request), results, line)
             effects = EffectTail(system.journals)
-            with publish_named_effects(system.journals, _list_named_effects(system)):
-                has_table = table.fill() if find_instances(system) else False
+            with publish_named_effects(system.journals, list_named_effects(system)):
+                has_table = session.run() if find_instances(system) else False
             effects.read()
             if effects.is_damaged:
                 results.add_note_once(Fact("damaged_effects"))
@@ -113,7 +113,7 @@ def _check_after_request(restarter: Restarter, request: ProofRequest) -> None:
     request.on_request()
 
 
-def _list_named_effects(system: System) -> list[str]:
+def list_named_effects(system: System) -> list[str]:
     """Return the effects in `[app] ignore_effects` and in the `[[accept]]` tables."""
     app = system.tables.app
     ignored = app.ignore_effects if app else ()

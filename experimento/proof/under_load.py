@@ -25,7 +25,7 @@ from experimento.processes.find import is_table_running, require_instance
 from experimento.processes.pids import list_process_tree
 from experimento.proof.inject.crasher import LoadSetup, WorkerTable
 from experimento.proof.inject.kinds import load_crasher
-from experimento.proof.model.points import CrashRow, merge_findings
+from experimento.proof.model.row import CrashRow, merge_findings
 from experimento.system.reading import System
 
 DEFAULT_RATE = 2.0  # requests per second, unless the file has a rate

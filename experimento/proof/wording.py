@@ -11,18 +11,8 @@ from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import from_documents
-from experimento.proof.model.points import (
-    CrashOutcome,
-    CrashPoint,
-    CrashRow,
-    Deviation,
-    Doubt,
-    EffectDifference,
-    ErrorOutcome,
-    ErrorResult,
-    NextEffect,
-    RequestEffect,
-)
+from experimento.proof.model.points import CrashPoint, Deviation, Doubt, EffectDifference, NextEffect, RequestEffect
+from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorOutcome, ErrorResult
 
 ABSENT = "—"
 _MAX_DIFFERENCES = 3  # the most differences that a progress line names

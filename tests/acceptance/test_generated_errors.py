@@ -3,7 +3,6 @@
 `SEEDS=100-120 pytest -m slow -s tests/acceptance/test_generated_errors.py` tries other applications.
 """
 
-import os
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -13,9 +12,11 @@ import pytest
 import requests
 
 from tests.support import forks
+from tests.support.seeds import read_seeds
 from tests.support.shops.deployment import running_shop
 from tests.support.shops.errors import HandlingShop, Score, Verdict
 from tests.support.shops.handlers import make_error_plan
+from tests.support.shops.recordings import save_recording
 
 # SQLAlchemy claims, mails and writes to Redis in one transaction, under a narrow `autoretry_for`. Only its relay
 # publishes, so no error makes two copies of the task race.
@@ -32,6 +33,7 @@ def score_shop(folder, seed):
     started = time.monotonic()
     with running_shop(folder, make_error_plan(seed), HandlingShop) as shop:
         rows = shop.score_errors()
+        save_recording(f"errors-{seed}", shop, [row.verdict for row in rows])
     (folder / "scores.log").write_text("\n".join(map(str, rows)))
     mismatches = [str(row) for row in rows if row.score not in (Score.SAFE, Score.FOUND, Score.OPEN)]
     counts = format_counts(Counter(row.score for row in rows))
@@ -78,6 +80,5 @@ def test_behind_a_relay_the_tasks_of_another_client_never_fail(tmp_path):
 @pytest.mark.slow
 @pytest.mark.timeout(0)  # each proof has its own
 def test_a_range_of_generated_applications_has_no_harm_called_safe_and_few_false_or_undecided_rows(tmp_path):
-    first, _dash, last = os.environ.get("SEEDS", "0-19").partition("-")
-    seeds = range(int(first), int(last or first) + 1)
+    seeds = read_seeds("0-19")
     check_scores([row for seed in seeds for row in score_shop(tmp_path / str(seed), seed)])

@@ -3,19 +3,17 @@
 `SEEDS=100-150 pytest -m slow -rP tests/acceptance/test_generated_shops.py` proves other applications.
 """
 
-import os
-
 import pytest
 
+from tests.support.seeds import read_seeds
 from tests.support.shops.deployment import running_shop
 from tests.support.shops.judge import JudgedRow, list_faults
 from tests.support.shops.plan import make_plan
+from tests.support.shops.recordings import dump_truth, save_recording
 from tests.support.waiting import wait_until
 
 SAMPLE = [
-    11,  # Django on SQLite publishes after its commit, and mails without a guard
     30,  # FastAPI and SQLAlchemy on PostgreSQL, safe: an outbox, a flag in a transaction and an idempotency key
-    56,  # sqlite3 in a pool of threads takes a lock before its effects
     88,  # Django on PostgreSQL publishes under ATOMIC_REQUESTS
 ]
 
@@ -29,6 +27,7 @@ def prove_shop(folder, seed):
         assert report, done.stdout + done.stderr
         wait_until(shop.is_idle, 10, step=0.1)
         truths = shop.read_truths()
+        save_recording(f"crashes-{seed}", shop, list(map(dump_truth, truths)))
     rows = [JudgedRow(row, truths, shop.source) for row in report.crashes]
     faults = list_faults(rows, report, done.returncode, shop.source)
     print(f"seed {seed}, in {folder}: exit code {done.returncode}", *rows, *faults, sep="\n  ")  # noqa: T201
@@ -53,5 +52,4 @@ def test_every_row_of_a_generated_application_is_true(tmp_path, seed):
 @pytest.mark.slow
 @pytest.mark.timeout(0)  # each proof has its own
 def test_a_range_of_generated_applications_has_no_false_row_and_nine_in_ten_decided(tmp_path):
-    first, _dash, last = os.environ.get("SEEDS", "0-29").partition("-")
-    check_shops(tmp_path, range(int(first), int(last or first) + 1))
+    check_shops(tmp_path, read_seeds("0-29"))

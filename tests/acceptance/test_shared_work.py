@@ -12,7 +12,7 @@ from email import message_from_bytes
 import pytest
 from aiosmtpd.controller import Controller
 
-from experimento.proof.model.points import CrashOutcome
+from experimento.proof.model.row import CrashOutcome
 from experimento.proof.wording import format_point
 from tests.support import forks
 from tests.support.crashed import CrashedApp

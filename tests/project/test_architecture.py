@@ -199,8 +199,8 @@ def test_pure_modules_read_no_clock_and_draw_no_random_numbers(modules: list[Mod
     contracts = ConfigParser()
     contracts.read(ROOT / ".importlinter")
     names = contracts["importlinter:contract:pure"]["source_modules"].split()
-    pure = [module for module in modules if module.name in names]
-    assert len(pure) == len(names)
+    pure = [module for module in modules if module.name in names or module.name.rpartition(".")[0] in names]
+    assert {module.name.removesuffix(".__init__") for module in pure} >= set(names)
     clocks = [
         f"{module} calls {ast.unparse(node)}"
         for module in pure

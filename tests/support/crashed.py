@@ -8,14 +8,19 @@ import subprocess
 import sys
 from collections import Counter
 from contextlib import closing, contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
 
 import psutil
 
 from comun.shell import start_command
 from experimento.diagnosis import history
+from experimento.diagnosis.replay import replay_proof
+from experimento.diagnosis.stored_proof import EVIDENCE, read_proof
 from experimento.journal.worker_records import read_workers
-from experimento.proof.model.points import CrashOutcome
+from experimento.proof.model.row import CrashOutcome
 from experimento.supervision.broker import find_binary
+from experimento.system.reading import read_system
 from tests.support import accounted, forks
 from tests.support.waiting import free_port, wait_until
 
@@ -95,7 +100,20 @@ class CrashedApp:
         """Return the finished command and the diagnosis that it stored."""
         argv = self.make_command("diagnose", "--prove", *options)
         done = forks.run(argv, cwd=self.folder, env=self.environment, timeout=1_200)
+        self.check_replay()
         return done, self.read_report()
+
+    def check_replay(self):
+        """Check that the stored evidence of the latest proof gives its diagnosis again."""
+        folder = history.find_latest_folder(self.folder / "runs")
+        if not (folder and (folder / EVIDENCE).exists()):
+            return
+        report = history.read_report(folder)
+        system = read_system(Path(report.file), self.environment.get)
+        replayed = replay_proof(report, read_proof(folder, report), system)
+        assert json.loads(history.render_json(replace(replayed, proved_at=0))) == json.loads(
+            history.render_json(report)
+        )
 
     def read_report(self):
         stored = [history.read_report(path.parent) for path in self.folder.glob(f"runs/*/{history.DOCUMENT}")]

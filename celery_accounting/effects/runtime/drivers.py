@@ -129,6 +129,7 @@ def unwrap(handle: Any) -> Any:
 
 
 def is_mysql(handle: Any) -> bool:
+    """Return whether a connection belongs to PyMySQL or mysqlclient."""
     return hasattr(type(unwrap(handle)), "get_autocommit")
 
 

@@ -82,6 +82,7 @@ def raise_if_refused(address: Any = None) -> None:
 
 
 def make_refusal() -> ConnectionRefusedError:
+    """Return the error of connecting to a closed port."""
     return ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
 
 

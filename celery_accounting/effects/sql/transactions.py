@@ -45,6 +45,8 @@ def register_open_transaction(find_write: Callable[[], Effect | None]) -> None:
 
 
 class Savepoint(NamedTuple):
+    """A point to which a transaction can be rolled back."""
+
     name: str
     earlier_writes: int  # how many writes of its transaction precede it
 

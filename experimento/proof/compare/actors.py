@@ -1,4 +1,4 @@
-"""Decide who made each operation that a probe has read: the request, another request, or work in the background."""
+"""Decide who made each operation that was observed: the request, another request, or work in the background."""
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Sequence
@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from celery_accounting.effects.record import EffectKind, Operation
 from celery_accounting.event import CHORD_UNLOCK, Event, Kind
-from experimento.proof.model.recording import RELAY, WEB, list_effects
-from experimento.proof.observe.probe import Probe
+from experimento.proof.model.evidence import Observation
+from experimento.proof.model.recording import RELAY, WEB, Owner, list_effects
 
 
 class Party(Enum):
@@ -29,11 +29,11 @@ class Actor(NamedTuple):
     """Who made an operation."""
 
     party: Party
-    owner: str  # a task's name, WEB or RELAY
+    owner: Owner
     job: str  # one run of the request's tasks; for others, a task with its descendants, or else a process
 
 
-class WebHabits(NamedTuple):
+class WebProfile(NamedTuple):
     """How often the web server has each site in a request without a crash."""
 
     counts: Counter[str]
@@ -41,36 +41,35 @@ class WebHabits(NamedTuple):
 
 
 class Actors:
-    """The actors of one probe's operations."""
+    """The actors of one observation's operations."""
 
-    def __init__(self, probe: Probe, web: WebHabits, *, later_tasks: Collection[str] = ()) -> None:
-        """`later_tasks` has the ids of the tasks of the proof's later requests."""
-        self._probe = probe
+    def __init__(self, observation: Observation, web: WebProfile) -> None:
+        self._observation = observation
         self._web = web
-        self._events = probe.new_events
-        self._own_tasks = probe.own_tasks
+        self._events = observation.events
+        self._own_tasks = observation.own_tasks
         self._parents = {event.task: event.parent for event in self._events if event.parent not in ("", event.task)}
         self._roots: dict[str, str] = {}
-        self._later_tasks = later_tasks
-        self._publications = _locate_publications(self._events, probe.operations)
+        self._publications = _locate_publications(self._events, observation.operations)
         self._web_parties: dict[int, Party] = {}  # by the operation's position
-        self.is_crowded = False  # the web server served another client at the same time, so its effects are mixed
+        self.has_overlap = False  # the web server served another client at the same time, so its effects are mixed
         self.tasks = dict(self._own_tasks)  # the names, by id, of the own and the presumed tasks
-        self.is_marked = any(operation.is_marked for operation in probe.operations)
-        if self.is_marked:
+        if any(operation.is_marked for operation in observation.operations):
             self._follow_marks()
         else:
             self._tell_clients_apart()
 
-    def presume_namesakes(self, names: Collection[str], beats: Collection[str]) -> None:
+    def presume_namesakes(self, names: Collection[str]) -> None:
         """Count as the request's the new tasks with these names, if a relay may have published them for it.
 
-        That is so if the request has no task of that name yet, or has one with the same arguments. What one of the
-        `beats` processes publishes is periodic, whatever its name.
+        That is so if the request has no task of that name yet, or has one with the same arguments. What a beat
+        process publishes is periodic, whatever its name.
         """
         own_names = set(self._own_tasks.values())
         own_arguments = {self._get_arguments(task) for task in self._own_tasks} - {None}
-        periodic = {event.task for event in self._events if event.process in beats and event.name in names}
+        periodic = {
+            event.task for event in self._events if event.process in self._observation.beats and event.name in names
+        }
         for event in self._events:
             if event.name not in names or self._find_root(event.task) in periodic:
                 continue
@@ -79,8 +78,8 @@ class Actors:
                 self.tasks[event.task] = event.name
 
     def identify(self, position: int) -> Actor:
-        """Return who made the probe's operation at a position."""
-        operation = self._probe.operations[position]
+        """Return who made the operation at a position."""
+        operation = self._observation.operations[position]
         if party := self._web_parties.get(position):
             return Actor(party, WEB, party.name)
         if not operation.task:
@@ -99,41 +98,41 @@ class Actors:
 
         A late effect may come from a thread that serves every request, and so has no mark.
         """
-        probe = self._probe
-        marked = list_effects(operation for operation in probe.operations if operation.is_marked)
+        observation = self._observation
+        marked = list_effects(operation for operation in observation.operations if operation.is_marked)
         exclusive_sites = {*self._web.early_sites, *(effect.site for effect in marked)}
-        for position, operation in enumerate(probe.operations):
+        for position, operation in enumerate(observation.operations):
             sites = {effect.site for effect in operation.effects}
             if operation.is_marked:
                 self._web_parties[position] = Party.OWN
             elif not operation.task and not sites.isdisjoint(self._web.counts):
                 self._web_parties[position] = Party.CLIENT if sites & exclusive_sites else Party.OWN
         for event in self._events:
-            if self._find_root(event.task) in probe.marked_tasks and event.name not in (
+            if self._find_root(event.task) in observation.marked_tasks and event.name not in (
                 CHORD_UNLOCK,
-                *probe.excluded_names,
+                *observation.excluded_names,
             ):
                 self.tasks[event.task] = event.name
 
     def _tell_clients_apart(self) -> None:
         """Find the party of each web operation. Another request has begun when the usual first effect comes again."""
-        probe = self._probe
-        was_killed = not probe.id
-        end = probe.operations_before_crash if was_killed else probe.operations_before_response
+        observation = self._observation
+        was_killed = not observation.has_id
         counts = Counter[str]()
         has_other_request = False
-        for position, operation in enumerate(probe.operations):
+        for position, operation in enumerate(observation.operations):
             sites = [effect.site for effect in operation.effects]
             if operation.task or not any(site in self._web.counts for site in sites):
                 continue
-            is_after_kill = was_killed and position >= end
+            is_after_kill = was_killed and observation.follows_fault(position)
+            is_early = not is_after_kill if was_killed else position < observation.operations_before_response
             is_surplus = is_after_kill or counts[sites[0]] >= self._web.counts[sites[0]]
             if is_surplus and sites[0] in self._web.early_sites[:1]:
                 has_other_request = True
-            is_extra_early_effect = is_surplus and position < end and sites[0] in self._web.early_sites
+            is_extra_early_effect = is_surplus and is_early and sites[0] in self._web.early_sites
             is_publication = operation.effects[0].kind is EffectKind.PUBLISH
             if is_extra_early_effect and operation.has_ended and (has_other_request or is_publication):
-                self.is_crowded = True
+                self.has_overlap = True
             self._web_parties[position] = Party.CLIENT if is_surplus and has_other_request else Party.OWN
             if operation.has_ended:
                 counts.update(sites)
@@ -141,7 +140,7 @@ class Actors:
     def _find_party(self, task: str) -> Party:
         if task in self._own_tasks:
             return Party.OWN
-        if task in self._later_tasks:
+        if task in self._observation.later_tasks:
             return Party.NEXT
         if task in self.tasks:
             return Party.PRESUMED
@@ -163,7 +162,7 @@ class Actors:
         """Return a task's name and the digest of its arguments; None if its publication was not recorded."""
         if task not in self._publications:
             return None
-        effect = self._probe.operations[self._publications[task]].effects[0]
+        effect = self._observation.operations[self._publications[task]].effects[0]
         return effect.target, effect.item
 
 

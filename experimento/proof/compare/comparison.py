@@ -14,13 +14,15 @@ from experimento.proof.compare.content import has_other_words, list_changed_fiel
 from experimento.proof.compare.row_values import RowFinding
 from experimento.proof.compare.rows import RowComparison
 from experimento.proof.model.points import Deviation, EffectDifference
-from experimento.proof.model.recording import RELAY, WEB, Recording, Site
+from experimento.proof.model.recording import RELAY, WEB, Owner, Recording, Site
 
 
 class Reference:
     """What the baselines did. With two or more, a site may have a range of counts, and a field a constant value."""
 
-    def __init__(self, recordings: Sequence[Recording], ignored_tasks: Collection[str] = ()) -> None:
+    def __init__(self, recordings: Sequence[Recording], ignored_tasks: Collection[str] = (), web: str = "") -> None:
+        """`web` is the name of the web server's `[[process]]`."""
+        self._web = web
         self.recordings = recordings
         self.ignored_tasks = ignored_tasks
         self.counter = ChangeCounter(recordings)
@@ -28,7 +30,7 @@ class Reference:
         # An example of each site's effects.
         self.effects = {site: tally.effect for tallies in self._tallies for site, tally in tallies.items()}
 
-    def compare(self, recording: Recording, *, disrupted: Collection[str]) -> list[EffectDifference]:
+    def compare(self, recording: Recording, *, disrupted: Collection[Owner]) -> list[EffectDifference]:
         """Return how a request differs from the baselines.
 
         `disrupted` names the tasks that were interrupted or ran again. It includes WEB if the web server was killed,
@@ -36,7 +38,11 @@ class Reference:
         """
         return _Comparison(self, recording, disrupted).list_differences()
 
-    def is_stable(self, owner: str, site: str) -> bool:
+    def name_owner(self, owner: Owner) -> str:
+        """Return the name under which a report shows a task or the web server."""
+        return owner if isinstance(owner, str) else self._web
+
+    def is_stable(self, owner: Owner, site: str) -> bool:
         """Return whether every baseline had a site equally often."""
         counts = {len(recording.select_site(Site(owner, site))) for recording in self.recordings}
         return len(counts) == 1
@@ -66,7 +72,7 @@ class Reference:
 class _Comparison:
     """The comparison of one request with a reference."""
 
-    def __init__(self, reference: Reference, recording: Recording, disrupted: Collection[str]) -> None:
+    def __init__(self, reference: Reference, recording: Recording, disrupted: Collection[Owner]) -> None:
         self._reference = reference
         self._recording = recording
         self._disrupted = disrupted
@@ -340,8 +346,9 @@ class _Comparison:
     ) -> EffectDifference:
         caller = self._reference.find_caller(effect)
         own_line = self._reference.effects.get(site, effect).own_line
+        task = self._reference.name_owner(site.owner)
         return EffectDifference(
-            deviation, site.owner, effect.kind, effect.target, effect.where, count, expected, caller, own_line=own_line
+            deviation, task, effect.kind, effect.target, effect.where, count, expected, caller, own_line=own_line
         )
 
 

@@ -7,21 +7,20 @@ from typing import NamedTuple
 
 from celery_accounting.effects.digests import shorten_to_word
 from celery_accounting.effects.record import Action, Effect, EffectKind, RowChange
-from experimento.proof.model.recording import WEB, Recording, Site
+from experimento.proof.model.recording import WEB, Owner, Recording, Site
 
-_NOW = "now"  # stands for the digest of the present time, which has none
-_WORD = ""  # stands for the column of a message's word
 _PRIMARY_KEY = "id"  # two tables may count in step, so it links nothing
 
-_Trait = tuple[str, str]  # a column, and the short digest of its value
+# A column, and the short digest of its value. A message's word has no column, and the present time no digest.
+_Trait = tuple[str | None, str | None]
 
 
 class Link(NamedTuple):
     """A piece repeats a value of a row, as a mail does with its recipient or a log's row with a foreign key."""
 
-    column: str  # in the piece
+    column: str | None  # in the piece
     source_table: str
-    source_column: str
+    source_column: str | None
 
 
 class Piece(NamedTuple):
@@ -46,7 +45,7 @@ class Piece(NamedTuple):
     def traits(self) -> set[_Trait]:
         """What it writes or says."""
         if self.change is None:
-            return {(_WORD, word) for word in self.effect.content}
+            return {(None, word) for word in self.effect.content}
         return _list_traits(self.change.after or {})
 
     @property
@@ -58,7 +57,7 @@ class RowValues:
     """The values of some rows, with the columns that hold them."""
 
     def __init__(self) -> None:
-        self._sources: dict[str, set[tuple[str, str]]] = defaultdict(set)
+        self._sources: dict[str | None, set[tuple[str, str | None]]] = defaultdict(set)
 
     def add(self, change: RowChange) -> None:
         for column, digest in _list_traits(change.before or change.after or {}):
@@ -121,7 +120,7 @@ class Pattern:
         """Return whether a piece says or writes what this pattern always does."""
         if not (piece.change and piece.action is Action.SET):
             return self._constants <= piece.traits
-        if values := {(column, digest) for column, digest in self._constants if digest != _NOW}:
+        if values := {(column, digest) for column, digest in self._constants if digest is not None}:
             return not values.isdisjoint(piece.traits)
         return _list_columns(self.example) <= _list_columns(piece)
 
@@ -167,7 +166,7 @@ class Patterns:
     def __init__(self, baselines: Sequence[Recording]) -> None:
         samples = [_take_samples(baseline) for baseline in baselines]
         self._by_target: dict[tuple[EffectKind, str], list[Pattern]] = defaultdict(list)
-        self.adders: dict[str, str] = {}  # the owner that first adds rows to each table
+        self.adders: dict[str, Owner] = {}  # the owner that first adds rows to each table
         self.has_anonymous_task = False  # a task gets the same arguments in every request, so it must look for its work
         for key in samples[0]:
             if all(key in sample for sample in samples):
@@ -184,7 +183,7 @@ class Patterns:
     def list_on_target(self, piece: Piece) -> Sequence[Pattern]:
         return self._by_target.get(piece.target, ())
 
-    def find_at_site(self, owner: str, piece: Piece) -> Pattern | None:
+    def find_at_site(self, owner: Owner, piece: Piece) -> Pattern | None:
         """Return the pattern of the very code that made a piece."""
         site = Site(owner, piece.effect.site)
         return next((pattern for pattern in self._list_with_action(piece) if pattern.site == site), None)
@@ -233,8 +232,8 @@ def _take_samples(baseline: Recording) -> dict[_PatternKey, _Sample]:
 
 
 def _list_traits(columns: Mapping[str, Sequence[str]]) -> set[_Trait]:
-    return {(column, shorten_to_word(digests[0]) if digests else _NOW) for column, digests in columns.items()}
+    return {(column, shorten_to_word(digests[0]) if digests else None) for column, digests in columns.items()}
 
 
-def _list_columns(piece: Piece) -> set[str]:
+def _list_columns(piece: Piece) -> set[str | None]:
     return {column for column, _digest in piece.traits}

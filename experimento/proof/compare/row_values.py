@@ -41,7 +41,7 @@ class _Writer(NamedTuple):
 
 
 @dataclass
-class _Habit:
+class _WriteProfile:
     """What a writer did in one request."""
 
     most_writes: int = 0  # to one cell
@@ -72,8 +72,8 @@ class UsualValues:
 
     def __init__(self, baselines: Sequence[RequestRows]) -> None:
         self._executions = [baseline.executions for baseline in baselines]
-        self._habits = [_collect_habits(baseline.histories) for baseline in baselines]
-        self.writers = list(self._habits[-1])
+        self._profiles = [_collect_profiles(baseline.histories) for baseline in baselines]
+        self.writers = list(self._profiles[-1])
         self.constant_writers = set(filter(self._is_constant, self.writers))
         self.old_rows = {row.id for baseline in baselines for row in baseline.histories if not row.added_by}
 
@@ -81,12 +81,12 @@ class UsualValues:
         """Return whether a site runs equally often in every baseline, unlike a loop over a growing table."""
         return len({executions[site] for executions in self._executions}) == 1
 
-    def list_habits(self, writer: _Writer) -> list[_Habit]:
-        return [habits.get(writer) or _Habit(restores=False) for habits in self._habits]
+    def list_profiles(self, writer: _Writer) -> list[_WriteProfile]:
+        return [profiles.get(writer) or _WriteProfile(restores=False) for profiles in self._profiles]
 
     def _is_constant(self, writer: _Writer) -> bool:
         """Return whether a writer's cells end with the same values in two or more baselines."""
-        first, *others = self.list_habits(writer)
+        first, *others = self.list_profiles(writer)
 
         def is_shared(digest: str) -> bool:
             return all(other.final_digests[digest] == first.final_digests[digest] for other in others)
@@ -103,7 +103,7 @@ class ValueComparison:
         self._usual = usual
         self._rows = rows
         self._repeated_sites = repeated_sites
-        self._habits = _collect_habits(rows.histories)
+        self._profiles = _collect_profiles(rows.histories)
 
     def list_repeats(self) -> Iterator[RowFinding]:
         """Yield a finding for each cell that a repeat has left with another value, or may have."""
@@ -122,8 +122,8 @@ class ValueComparison:
         for row, column in _list_cells(self._rows.histories):
             writes = row.writes[column]
             writer = _Writer(writes[-1].site, row.table, column)
-            habits = self._usual.list_habits(writer)
-            usual_site = habits[-1].last_site
+            profiles = self._usual.list_profiles(writer)
+            usual_site = profiles[-1].last_site
             if not usual_site or column in row.keys or column in row.contested:
                 continue
             if writes[-1].execution.number <= self._repeated_sites.get(usual_site, 0) and usual_site == writer.site:
@@ -131,19 +131,19 @@ class ValueComparison:
             is_overtaken = usual_site.owner != writer.site.owner and any(write.site == usual_site for write in writes)
             if is_overtaken:  # two tasks may write in either order
                 continue
-            is_new_null = NULL in writes[-1].value and not any(habit.final_digests[NULL] for habit in habits)
+            is_new_null = NULL in writes[-1].value and not any(profile.final_digests[NULL] for profile in profiles)
             if is_new_null or self._ends_as_usual(row, column) is False:
                 yield RowFinding(Deviation.ALTERED, usual_site, row.table, column)
         for writer in self._usual.writers:
-            is_untouched = writer not in self._habits and writer.site not in self._repeated_sites
-            if is_untouched and all(habit.writes_data for habit in self._usual.list_habits(writer)):
+            is_untouched = writer not in self._profiles and writer.site not in self._repeated_sites
+            if is_untouched and all(profile.writes_data for profile in self._usual.list_profiles(writer)):
                 yield RowFinding(Deviation.ALTERED, *writer)
 
     def are_restored_as_usual(self) -> bool:
         """Return whether every cell that usually returns to its first value has done so."""
         return all(
-            habit.restores or not any(usual.restores for usual in self._usual.list_habits(writer))
-            for writer, habit in self._habits.items()
+            profile.restores or not any(usual.restores for usual in self._usual.list_profiles(writer))
+            for writer, profile in self._profiles.items()
         )
 
     def _replay(self, row: RowHistory, column: str) -> _Replay:
@@ -183,18 +183,18 @@ class ValueComparison:
         """
         if write.site not in self._repeated_sites:
             return False
-        habits = self._usual.list_habits(writer)
-        most_writes = max(habit.most_writes for habit in habits)
+        profiles = self._usual.list_profiles(writer)
+        most_writes = max(profile.most_writes for profile in profiles)
         if first_count and most_writes:
-            return first_count >= most_writes or (is_seen and not any(habit.revisits for habit in habits))
+            return first_count >= most_writes or (is_seen and not any(profile.revisits for profile in profiles))
         if write.execution.number <= self._repeated_sites[write.site] or not self._usual.is_steady(write.site):
             return False
         if not most_writes:
             return True
         # It may be a later turn of a loop, or it may have taken one more row, such as the next coupon.
         is_own_row = row.added_by is not None and row.added_by in self._repeated_sites
-        most_cells = max(len(habit.final_values) for habit in habits)
-        return not is_own_row and len(self._habits[writer].final_values) > most_cells
+        most_cells = max(len(profile.final_values) for profile in profiles)
+        return not is_own_row and len(self._profiles[writer].final_values) > most_cells
 
     def _judge_cell(self, row: RowHistory, column: str, replay: _Replay) -> Deviation | Doubt | None:
         """Return the harm that a repeat did to a cell, or the doubt about it; None if it did none."""
@@ -217,8 +217,8 @@ class ValueComparison:
 
     def _judge_unsettled(self, row: RowHistory, column: str, replay: _Replay, repeat: CellWrite) -> Deviation | Doubt:
         """Judge a cell that a repeat changed, if the baselines do not say how it should end."""
-        habits = self._usual.list_habits(_Writer(repeat.site, row.table, column))
-        if len({habit.most_writes for habit in habits} - {0}) > 1:  # so the first run may have made this write
+        profiles = self._usual.list_profiles(_Writer(repeat.site, row.table, column))
+        if len({profile.most_writes for profile in profiles} - {0}) > 1:  # so the first run may have made this write
             return Deviation.UNSEEN
         if compare_values(replay.expected, row.writes[column][-1].value) is Likeness.EQUAL:
             is_carried_on = all(self._is_relative(write, row, column) for write in replay.later_writes)
@@ -228,13 +228,15 @@ class ValueComparison:
     def _judge_other_value(self, row: RowHistory, column: str, replay: _Replay, repeat: CellWrite) -> Deviation | Doubt:
         """Judge a cell that ends with another value than one run left."""
         final = row.writes[column][-1].value
-        habits = self._usual.list_habits(_Writer(repeat.site, row.table, column))
+        profiles = self._usual.list_profiles(_Writer(repeat.site, row.table, column))
         if not self._repeated_sites[repeat.site] and row.sites == {repeat.site}:
             return Deviation.UNEXPECTED
-        if replay.is_extra and len({len(habit.final_values) for habit in habits}) > 1:
+        if replay.is_extra and len({len(profile.final_values) for profile in profiles}) > 1:
             return Doubt.OTHER_WRITERS
         same_steps = [write for write in row.writes[column] if write.site == repeat.site and write.step == repeat.step]
-        is_same_step = repeat.step not in ("", QUERIED) and len(same_steps) > 1 and all(habit.steps for habit in habits)
+        is_same_step = (
+            repeat.step not in ("", QUERIED) and len(same_steps) > 1 and all(profile.steps for profile in profiles)
+        )
         if repeat.step == OWN_VALUE or is_same_step:
             return Deviation.REPEATED
         is_unknown = compare_values(replay.expected, final) is Likeness.UNKNOWN
@@ -256,28 +258,28 @@ class ValueComparison:
             return False
         if not replay.is_extra:
             return not replay.expected or NULL in replay.expected
-        habits = self._usual.list_habits(_Writer(repeat.site, row.table, column))
-        return NULL not in replay.expected or not all(habit.most_writes for habit in habits)
+        profiles = self._usual.list_profiles(_Writer(repeat.site, row.table, column))
+        return NULL not in replay.expected or not all(profile.most_writes for profile in profiles)
 
     def _ends_as_usual(self, row: RowHistory, column: str) -> bool | None:
         """Return whether a cell ends as in every baseline; None if the baselines differ from each other."""
         final = row.writes[column][-1].value
         for site in dict.fromkeys(write.site for write in reversed(row.writes[column])):
             writer = _Writer(site, row.table, column)
-            habits = self._usual.list_habits(writer)
-            is_restored = all(habit.restores for habit in habits)
+            profiles = self._usual.list_profiles(writer)
+            is_restored = all(profile.restores for profile in profiles)
             if is_restored and row.is_restored(column):
                 return True
             if writer in self._usual.constant_writers:
-                return _is_usual_value(final, habits[-1], self._habits[writer])
+                return _is_usual_value(final, profiles[-1], self._profiles[writer])
             if is_restored:
                 return False
         return None
 
     def _is_relative(self, write: CellWrite, row: RowHistory, column: str) -> bool:
         """Return whether a write computed its value from the cell's previous one."""
-        habits = self._usual.list_habits(_Writer(write.site, row.table, column))
-        return write.step == OWN_VALUE or all(write.step in habit.steps for habit in habits)
+        profiles = self._usual.list_profiles(_Writer(write.site, row.table, column))
+        return write.step == OWN_VALUE or all(write.step in profile.steps for profile in profiles)
 
 
 def _list_cells(rows: Iterable[RowHistory]) -> Iterator[tuple[RowHistory, str]]:
@@ -287,26 +289,26 @@ def _list_cells(rows: Iterable[RowHistory]) -> Iterator[tuple[RowHistory, str]]:
             yield from ((row, column) for column in row.writes)
 
 
-def _collect_habits(rows: Iterable[RowHistory]) -> dict[_Writer, _Habit]:
-    habits: dict[_Writer, _Habit] = defaultdict(_Habit)
+def _collect_profiles(rows: Iterable[RowHistory]) -> dict[_Writer, _WriteProfile]:
+    profiles: dict[_Writer, _WriteProfile] = defaultdict(_WriteProfile)
     for row, column in _list_cells(rows):
         last = row.writes[column][-1]
         writes_by_site = defaultdict(list)
         for write in row.writes[column]:
             writes_by_site[write.site].append(write)
         for site, writes in writes_by_site.items():
-            habit = habits[_Writer(site, row.table, column)]
-            habit.most_writes = max(habit.most_writes, len(writes))
-            habit.revisits |= len({tuple(write.value) for write in writes}) < len(writes)
-            habit.restores &= row.is_restored(column)
-            habit.steps.update(write.step for write in writes if write.step not in ("", QUERIED))
-            habit.final_values.append(last.value)
-            habit.final_digests.update(_list_digests(last.value))
-            habit.last_site = last.site
-    return dict(habits)
+            profile = profiles[_Writer(site, row.table, column)]
+            profile.most_writes = max(profile.most_writes, len(writes))
+            profile.revisits |= len({tuple(write.value) for write in writes}) < len(writes)
+            profile.restores &= row.is_restored(column)
+            profile.steps.update(write.step for write in writes if write.step not in ("", QUERIED))
+            profile.final_values.append(last.value)
+            profile.final_digests.update(_list_digests(last.value))
+            profile.last_site = last.site
+    return dict(profiles)
 
 
-def _is_usual_value(value: Value, usual: _Habit, actual: _Habit) -> bool:
+def _is_usual_value(value: Value, usual: _WriteProfile, actual: _WriteProfile) -> bool:
     """Return whether all of a writer's cells usually end with this value, or as many as now."""
     cell_count = len(usual.final_values)
     return any(

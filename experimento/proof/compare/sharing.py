@@ -127,8 +127,8 @@ class _Job:
 class Attribution:
     """Divides what happened during one request between that request and the others."""
 
-    def __init__(self, patterns: Patterns, acts: Iterable[Act], *, is_crowded: bool = False) -> None:
-        """With `is_crowded`, the rows that seem to be the request's may be another client's."""
+    def __init__(self, patterns: Patterns, acts: Iterable[Act], *, has_overlap: bool = False) -> None:
+        """With `has_overlap`, the rows that seem to be the request's may be another client's."""
         self._patterns = patterns
         self._rows: set[str] = set()  # those that the request added
         self._own_values = RowValues()
@@ -138,7 +138,7 @@ class Attribution:
         ]
         own_entries = [entry for entry in self._entries if entry.act.actor.party.is_request]
         self._own_items = {entry.piece.effect.item for entry in own_entries}
-        self._knows_rows = not is_crowded and self._were_rows_observed(own_entries)
+        self._knows_rows = not has_overlap and self._were_rows_observed(own_entries)
         entries_by_job = defaultdict(list)
         for entry in self._entries:
             entries_by_job[entry.act.actor.party, entry.act.actor.job].append(entry)
@@ -163,7 +163,7 @@ class Attribution:
         return Share(
             effects=_join_pieces(self._entries),
             doubts=[OwnedEffect(pattern.site.owner, pattern.example.effect) for pattern in doubts],
-            taken_over={pattern.site.owner for pattern in replaced} - {WEB},
+            taken_over={pattern.site.owner for pattern in replaced if isinstance(pattern.site.owner, str)},
             helpers={entry.act.actor.job for entry in adopted},
             is_mixed=any(entry.is_task_work for entry in moved),
             rows=self._rows,

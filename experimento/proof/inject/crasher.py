@@ -7,28 +7,29 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import NamedTuple
 
-from celery_accounting.effects.record import Operation
 from celery_accounting.event import Event
 from comun.errors import SuiteError
 from comun.i18n.language import _
+from comun.secrets import mask
 from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Fact
 from experimento.processes.restarter import Restarter
 from experimento.proof.inject.pauses import PauseControl
-from experimento.proof.judge.crash_policy import blame_later_failure
-from experimento.proof.model.points import CrashOutcome, CrashPoint, CrashRow
+from experimento.proof.judge.verdict import judge_trial
+from experimento.proof.model.evidence import Crash, Evidence
+from experimento.proof.model.points import CrashPoint, has_missing
+from experimento.proof.model.row import CrashOutcome
 from experimento.proof.model.steps import CrashStep
-from experimento.proof.observe.effects import has_missing
 from experimento.proof.observe.follower import MAX_HARMED, Follower
 from experimento.proof.observe.probe import Probe
 from experimento.proof.observe.sending import LockedOut, Missed
-from experimento.proof.observe.uncrashed import UncrashedRequest, mark_induced
+from experimento.proof.observe.uncrashed import UncrashedRequest, blame_on_proof
 
 _MAX_REPEATS = 3  # of a crash after which a task fails as it also does without one
 
-# Sends a request and crashes it, or raises Missed. The function that it returns waits for the request and judges it.
-CrashRequest = Callable[[Probe], Callable[[], CrashRow]]
+# Sends a request and crashes it, or raises Missed. The function that it returns waits for the evidence.
+CrashRequest = Callable[[Probe], Callable[[], Evidence]]
 
 
 class Unrecorded(Missed):
@@ -65,7 +66,6 @@ class CrashContext:
     tolerated_hold: float  # seconds for which a message may be held without harm
     # The name and call of each task that the witnesses do not cover: they were satisfied before it ran.
     unwitnessed: set[tuple[str, int]] = field(default_factory=set)
-    judged: dict[CrashPoint, list[Operation]] = field(default_factory=dict)  # what each error was judged by
 
 
 class WorkerTable(NamedTuple):
@@ -106,49 +106,49 @@ class Crasher(ABC):
         """Return a message to print before a crash's line of progress, or ""."""
         return ""
 
-    def plan_follow_up(self, point: CrashPoint) -> CrashPoint | None:
-        """Return a further fault that the outcome at a point calls for."""
+    def plan_follow_up(self, evidence: Evidence) -> CrashPoint | None:
+        """Return a further fault that a trial calls for."""
         return None
 
     @abstractmethod
-    def crash(self, point: CrashPoint) -> CrashRow:
+    def crash(self, point: CrashPoint) -> Evidence:
         """Send a request, crash it at a point, restart what died, and return what became of the request."""
 
-    def _crash_with_retries(self, point: CrashPoint, crash_request: CrashRequest) -> CrashRow:
-        """Send requests until one is crashed at the point. If none gets there, the row is unknown and says why."""
+    def _crash_with_retries(self, point: CrashPoint, crash_request: CrashRequest) -> Evidence:
+        """Send requests until one is crashed at the point. If none gets there, the evidence says why."""
         tries = _Tries(time.monotonic())
         for _try in range(MAX_HARMED):
-            if row := self._follower.run_request(partial(self._try_crash, point, crash_request, tries)):
-                return row
+            if evidence := self._follower.run_request(partial(self._try_crash, point, crash_request, tries)):
+                return evidence
             if tries.misses == self.max_misses:
                 break
-        mark_induced(tries.uncrashed)  # what happens every time at one point may come from its pause
-        return CrashRow(point, CrashOutcome.UNKNOWN, why=tries.why, seconds=time.monotonic() - tries.began)
+        blame_on_proof(tries.uncrashed)  # what happens every time at one point may come from its pause
+        return Evidence(Crash(point), why=tries.why, seconds=time.monotonic() - tries.began)
 
     def _try_crash(
         self, point: CrashPoint, crash_request: CrashRequest, tries: _Tries, probe: Probe
-    ) -> CrashRow | None:
-        """Send one request, and return its row; None if another is needed."""
+    ) -> Evidence | None:
+        """Send one request, and return its evidence; None if another is needed."""
         try:
-            judge_crash = crash_request(probe)
+            collect_evidence = crash_request(probe)
         except Missed as exc:
             self._note_miss(point, exc, tries, probe)
             return None
         self._follower.uncrashed.note_crash(point)
-        row = replace(judge_crash(), seconds=time.monotonic() - tries.began, sent_at=probe.sent_at)
+        evidence = replace(collect_evidence(), seconds=time.monotonic() - tries.began, sent_at=probe.sent_at)
         is_rolled_back = point.effect is not None and point.effect.follows_early_publication
         may_be_chance = not is_rolled_back and self._follower.uncrashed.has_seen(self._list_failures(probe))
         if may_be_chance and tries.repeats < _MAX_REPEATS:
             tries.repeats += 1
             return None
-        return self._check_later_requests(row, probe, judge_crash, tries)
+        return self._check_later_requests(evidence, probe, collect_evidence, tries)
 
     def _note_miss(self, point: CrashPoint, miss: Missed, tries: _Tries, probe: Probe) -> None:
         """Let a request that missed its crash end, and keep what became of it."""
         tries.why = str(miss)
         if probe.was_crashed and not isinstance(miss, Unrecorded):  # the fault was given up halfway
             self._follower.uncrashed.note_crash(point)
-            probe.wait(probe.is_at_rest)
+            probe.wait(probe.has_settled)
         elif request := self._follower.follow_missed(probe, miss):
             tries.uncrashed.append(request)
             if request.is_harmed:
@@ -159,8 +159,8 @@ class Crasher(ABC):
 
     def _list_failures(self, probe: Probe) -> list[Event]:
         """Return the failures of a request's tasks so far, apart from those that every request may have."""
-        judge = self._follower.judge
-        failures = judge.list_failures(probe) if judge and not probe.id else probe.trace.failures
+        watcher = self._follower.watcher
+        failures = watcher.list_failures(probe) if watcher and not probe.id else probe.trace.failures
         return self._follower.uncrashed.select_unusual(failures)
 
     def _check_no_failure(self, probe: Probe) -> None:
@@ -169,21 +169,22 @@ class Crasher(ABC):
             raise Missed(_("la petición falló antes de la caída: {why}", why=clean(failures[0].detail)))
 
     def _check_later_requests(
-        self, row: CrashRow, probe: Probe, judge_again: Callable[[], CrashRow], tries: _Tries
-    ) -> CrashRow | None:
+        self, evidence: Evidence, probe: Probe, collect_again: Callable[[], Evidence], tries: _Tries
+    ) -> Evidence | None:
         """Send another request after a crash between two effects, or after one that left work which it may take over.
 
-        If it does take that work over, the crash is judged again. If it fails, the row is marked.
+        If it does take that work over, the crash is observed again. If it fails, the evidence says so.
         Return None if the crash has to be repeated, to tell whether it made the application refuse requests.
         """
-        judge = self._follower.judge
+        watcher = self._follower.watcher
+        row = judge_trial(evidence, self._follower.usual)
         has_recovered = row.error is not None and row.outcome is CrashOutcome.ONCE
-        if has_recovered or not (judge and row.was_made):
-            return row
+        if has_recovered or not (watcher and row.was_made):
+            return evidence
         has_left_work = has_missing(row.effects)
         is_between_effects = row.point.step is CrashStep.EFFECT
-        if not (is_between_effects or (has_left_work and judge.may_share_work)):
-            return row
+        if not (is_between_effects or (has_left_work and watcher.may_share_work)):
+            return evidence
         self._follower.wait_for_late_effects(probe)
         try:
             failed = self._follower.check_next_request()
@@ -193,18 +194,19 @@ class Crasher(ABC):
                 tries.repeats += 1
                 return None
         except LockedOut:
-            if has_left_work and judge.may_share_work:
+            if has_left_work and watcher.may_share_work:
                 raise  # only that request could show whether the work is lost
-            return row
+            return evidence
         probe.read()
-        if row.effects and not row.is_void and judge.list_taken_over(probe):
-            row = replace(judge_again(), seconds=row.seconds, sent_at=row.sent_at)
-            row = replace(row, needed_later_request=has_left_work and not row.effects)
+        if row.effects and not row.is_void and watcher.list_taken_over(probe):
+            evidence = replace(
+                collect_again(), seconds=row.seconds, sent_at=row.sent_at, awaited_later_request=has_left_work
+            )
         if not failed:
-            return row
+            return evidence
         for request in failed:
             self._follower.uncrashed.dismiss_similar(request)
-        return blame_later_failure(replace(row, leftovers=()), failed[-1].describe_failure())
+        return replace(evidence, later_failure=mask(failed[-1].describe_failure()).rstrip("."))
 
 
 def _describe_early_failure(point: CrashPoint, why: str) -> str:

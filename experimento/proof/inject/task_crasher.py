@@ -1,4 +1,4 @@
-"""What all faults of a task have in common: pause the task at a point, inject the fault, and judge the request."""
+"""What all faults of a task have in common: pause the task at a point, inject the fault, and collect evidence."""
 
 import time
 from abc import abstractmethod
@@ -17,15 +17,12 @@ from experimento.journal.workers import Worker
 from experimento.processes.instance import Instance
 from experimento.proof.inject.crasher import Crasher
 from experimento.proof.inject.pauses import PauseStatus
-from experimento.proof.judge.crash_outcome import Aftermath, Crash, has_ended_well, list_repeated_runs
-from experimento.proof.judge.crash_policy import make_row
-from experimento.proof.model.points import (
-    CrashOutcome,
-    CrashPoint,
-    CrashRow,
-)
-from experimento.proof.observe.effects import has_missing
+from experimento.proof.judge.crash_outcome import list_repeated_runs
+from experimento.proof.judge.crash_policy import may_be_relayed
+from experimento.proof.model.evidence import Crash, Evidence, RequestState
+from experimento.proof.model.points import CrashPoint
 from experimento.proof.observe.probe import CONFIRMATION, DueDeliveries, Probe
+from experimento.proof.observe.request_state import has_effect, wait_for_state
 from experimento.proof.observe.sending import Missed, Reply
 
 _ACK_TIMEOUT = 10.0  # seconds allowed for a worker to acknowledge; gevent in Celery 5.2 takes up to 2
@@ -59,14 +56,14 @@ class PausedTask(NamedTuple):
 class TaskHolder(Crasher):
     """Holds a task before it starts, to make sure that it is the proof's own."""
 
-    def crash(self, point: CrashPoint) -> CrashRow:
+    def crash(self, point: CrashPoint) -> Evidence:
         if not point.process:
-            return CrashRow(point, CrashOutcome.UNKNOWN, why=_("ningún [[process]] del archivo es su trabajador"))
+            return Evidence(Crash(point), why=_("ningún [[process]] del archivo es su trabajador"))
         return self._crash_with_retries(point, partial(self._crash_request, point))
 
     @abstractmethod
-    def _crash_request(self, point: CrashPoint, probe: Probe) -> Callable[[], CrashRow]:
-        """Send one request and inject the fault. Return the function that judges it. Raises Missed."""
+    def _crash_request(self, point: CrashPoint, probe: Probe) -> Callable[[], Evidence]:
+        """Send one request and inject the fault. Return the function that observes it. Raises Missed."""
 
     def _pause_at_reservation(self, point: CrashPoint, probe: Probe) -> PauseStatus:
         """Send the request, and wait until a worker has the point's message but has not given it to its pool."""
@@ -81,8 +78,8 @@ class TaskHolder(Crasher):
         status = self._wait_for_pause(pause.RESERVED, probe)
         if not probe.wait(lambda: status.task in probe.trace.tasks, CONFIRMATION):
             raise Missed(_("la tarea que se detuvo no consta como de esta petición"))
-        judge = self._follower.judge
-        if judge and judge.is_crowded(probe):
+        watcher = self._follower.watcher
+        if watcher and watcher.has_overlap(probe):
             raise Missed(_("el servidor web atendió a otro cliente a la vez"))
         return status
 
@@ -141,8 +138,8 @@ class TaskCrasher(TaskHolder):
         The caller then ends the pause, and starts whatever the restarter has ended.
         """
 
-    def _crash_request(self, point: CrashPoint, probe: Probe) -> Callable[[], CrashRow]:
-        """Send one request, crash it, and restart what died. Return the function that judges it. Raises Missed."""
+    def _crash_request(self, point: CrashPoint, probe: Probe) -> Callable[[], Evidence]:
+        """Send one request, crash it, and restart what died. Return the function that observes it. Raises Missed."""
         instances = self._follower.list_instances()
         self.check_possible(point, instances)
         try:
@@ -152,17 +149,27 @@ class TaskCrasher(TaskHolder):
             self._control.clear()
         self._restarter.start_all()
         self._restart_dead_workers(instances)
-        return partial(self._judge_crash, crash, due_deliveries, probe)
+        return partial(self._collect_evidence, crash, due_deliveries, probe)
 
-    def _judge_crash(self, crash: Crash, due_deliveries: DueDeliveries, probe: Probe) -> CrashRow:
-        """Wait for a crashed request to come to rest, and return its row."""
-        aftermath = probe.wait_for_aftermath(crash, due_deliveries)
-        aftermath = self._discount_witnesses(crash, probe, aftermath)
-        aftermath = self._compare_effects(crash, probe, aftermath)
-        if aftermath.taken_over and self._system.tables.witness:  # they may have been asked before that work was done
-            recounted = self._discount_witnesses(crash, probe, probe.wait_for_aftermath(crash, due_deliveries))
-            aftermath = replace(recounted, differences=aftermath.differences, taken_over=aftermath.taken_over)
-        return make_row(crash, aftermath, probe.id, tolerated_hold=self._context.tolerated_hold)
+    def _collect_evidence(self, crash: Crash, due_deliveries: DueDeliveries, probe: Probe) -> Evidence:
+        """Wait for a crashed request to settle. A relay gets time to make up for a missing effect."""
+
+        def read_state() -> RequestState:
+            return self._discount_witnesses(crash, probe, wait_for_state(probe, crash, due_deliveries))
+
+        evidence = Evidence(crash, probe.id, read_state(), tolerated_hold=self._context.tolerated_hold)
+        watcher = self._follower.watcher
+        if watcher is None:
+            return evidence
+        evidence = replace(evidence, observation=watcher.observe(probe, with_relayed=False))
+        analysis = self._follower.analyze(evidence)
+        if (analysis.missing and watcher.has_sweeper) or may_be_relayed(analysis):
+            watcher.wait_for_relay(probe, crash)
+            watcher.wait_for_tasks(probe)
+            evidence = replace(evidence, observation=watcher.observe(probe, with_relayed=True))
+        if watcher.list_taken_over(probe) and self._system.tables.witness:
+            return replace(evidence, state=read_state())  # the witnesses may have been asked before that work was done
+        return evidence
 
     def _pause_task(self, point: CrashPoint, probe: Probe, instances: Sequence[Instance]) -> PausedTask:
         """Send the request, and bring its task to the point of the crash. Raises Missed."""
@@ -180,7 +187,7 @@ class TaskCrasher(TaskHolder):
 
     def _note_if_unwitnessed(self, point: CrashPoint, probe: Probe) -> None:
         """Remember that the witnesses do not cover a task, if they are satisfied before its first attempt."""
-        if point.attempt == 1 and self._system.tables.witness and probe.has_effect():
+        if point.attempt == 1 and self._system.tables.witness and has_effect(probe):
             self._context.unwitnessed.add((point.task, point.call))
 
     def _advance_to_step(self, crash: Crash, probe: Probe) -> PauseStatus:
@@ -254,32 +261,19 @@ class TaskCrasher(TaskHolder):
                 self._restarter.kill(instance)  # ends its leftovers, and marks it as down
         self._restarter.start_all()
 
-    def _discount_witnesses(self, crash: Crash, probe: Probe, aftermath: Aftermath) -> Aftermath:
+    def _discount_witnesses(self, crash: Crash, probe: Probe, state: RequestState) -> RequestState:
         """Withdraw what the account concluded from the witnesses about tasks that they do not cover."""
         unwitnessed_names = {name for name, _call in self._context.unwitnessed}
         is_crashed_unwitnessed = (crash.point.task, crash.point.call) in self._context.unwitnessed
-        for run in list_repeated_runs(crash, aftermath.events):
+        for run in list_repeated_runs(crash, state.events):
             is_unwitnessed = is_crashed_unwitnessed if run.task == crash.task else run.name in unwitnessed_names
             if is_unwitnessed and probe.siblings:
-                aftermath = replace(aftermath, is_counted_by_witness=False)
-        ending = aftermath.ending
+                state = replace(state, is_counted_by_witness=False)
+        ending = state.ending
         if ending.cause is Reason.UNSEEN_RUN and ending.task == crash.task and is_crashed_unwitnessed:
             # The effect is another task's, so it does not suggest that a worker without a journal ran this one.
-            return replace(aftermath, ending=Ending(Outcome.LOST, Stage.HANDED_OVER, crash.task))
-        return aftermath
-
-    def _compare_effects(self, crash: Crash, probe: Probe, aftermath: Aftermath) -> Aftermath:
-        """Add the differences in the recorded effects. A relay first gets time to make up for a missing effect."""
-        judge = self._follower.judge
-        if judge is None:
-            return aftermath
-        differences = judge.compare(probe, crash)
-        aftermath = replace(aftermath, differences=differences)
-        if has_missing(differences) and (judge.has_sweeper or has_ended_well(crash, aftermath)):
-            judge.wait_for_relay(probe, crash)
-            judge.wait_for_tasks(probe)
-            differences = judge.compare(probe, crash, with_relayed=True)
-        return replace(aftermath, differences=differences, taken_over=judge.list_taken_over(probe))
+            return replace(state, ending=Ending(Outcome.LOST, Stage.HANDED_OVER, crash.task))
+        return state
 
 
 def _find_worker(instances: Sequence[Instance], process: str) -> tuple[Instance, Worker]:

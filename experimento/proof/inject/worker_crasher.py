@@ -14,7 +14,7 @@ from experimento.account.brokers.snapshot import read_snapshot
 from experimento.journal.tasks import SECOND, Stage
 from experimento.journal.worker_records import read_workers
 from experimento.proof.inject.task_crasher import TaskCrasher
-from experimento.proof.judge.crash_outcome import Crash
+from experimento.proof.model.evidence import Crash
 from experimento.proof.observe.probe import DueDeliveries, Probe
 from experimento.system.containers import list_containers
 

@@ -1,155 +1,155 @@
-"""Name the causes and remedies of a crash's outcome, and build its row."""
+"""Judge a request after a crash of a task or of the web server, or without any fault. It owes all its effects, once."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from celery_accounting.effects.record import Action, EffectKind
 from comun.secrets import mask
-from experimento.account.outcomes import Outcome
+from experimento.account.outcomes import Ending, Outcome
 from experimento.causes import effects
-from experimento.causes.catalogue import DIAGNOSES, Remedy, find_crash_cause
+from experimento.causes.catalogue import find_crash_cause
 from experimento.causes.crashed import OTHER_CONTENT, UNCOUNTED_REPEAT
 from experimento.causes.duplicates import NOT_IDEMPOTENT
 from experimento.causes.endings import describe_ending
-from experimento.causes.findings import Finding, to_document
+from experimento.causes.findings import Finding
 from experimento.causes.held import explain_hold
-from experimento.causes.model import UNDECIDED, Advice, Case, CrashFacts, Fact
+from experimento.causes.model import UNDECIDED, Advice, CrashFacts, Fact
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.journal.deliveries import Deliveries, is_final_failure
 from experimento.journal.tasks import SECOND
+from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.judge.crash_outcome import (
-    Aftermath,
-    Crash,
+    ComparedState,
     has_ended_well,
-    judge_crash,
+    judge_branch,
     judge_other_tasks,
     judge_request,
     was_restarted,
 )
-from experimento.proof.model.points import CrashOutcome, CrashPoint, CrashRow, Deviation, EffectDifference, choose_worst
+from experimento.proof.judge.excuses import has_left_work, list_changes
+from experimento.proof.judge.model import Analysis, Verdict
+from experimento.proof.model.evidence import Crash, RequestState
+from experimento.proof.model.harm import Harm, HarmKind, describe_differences, share_missing_effects
+from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference
+from experimento.proof.model.recording import OwnedEffect
 
-_MAX_FACTS = 5  # the most effects that one finding names
-_FINDING_OUTCOMES = {
-    CrashOutcome.LOST: Outcome.LOST,
-    CrashOutcome.FAILED: Outcome.FAILED,
-    CrashOutcome.EFFECT_TWICE: Outcome.EFFECT_TWICE,
-}
+_CERTAIN = (HarmKind.LOST, HarmKind.FAILED, HarmKind.REPEATED)
 
 
-def make_row(crash: Crash, aftermath: Aftermath, request: str, *, tolerated_hold: float = 0.0) -> CrashRow:
-    """Return the row of a request that has come to rest. A hold of up to `tolerated_hold` seconds is no harm."""
-    branch_outcome = judge_crash(crash, aftermath)
-    outcome = judge_request(branch_outcome, aftermath)
-    findings = _explain_crash(crash, aftermath, branch_outcome, tolerated_hold)
-    why = _explain_unknown(branch_outcome, aftermath) if outcome is CrashOutcome.UNKNOWN else ""
-    harmed_effects = aftermath.list_differences(Deviation.MISSING, Deviation.REPEATED)
-    return CrashRow(
-        crash.point,
-        outcome,
-        request,
-        held=crash.held,
-        is_stranded=crash.is_stranded,
-        is_counted=aftermath.is_decided,
-        why=why,
-        diagnoses=tuple(to_document(replace(finding, requests=(request,))) for finding in findings),
-        others=judge_other_tasks(crash, aftermath),
-        effects=(*harmed_effects, *aftermath.doubts),
-        is_compared=aftermath.differences is not None,
+def compare_whole_request(analysis: Analysis, request: ObservedRequest) -> Analysis:
+    return replace(analysis, differences=request.compare(analysis.evidence.crash), taken_over=request.list_taken_over())
+
+
+def decide(analysis: Analysis) -> Verdict:
+    """Return the harms of a crash, each with its cause and its remedy."""
+    evidence = analysis.evidence
+    crash = evidence.crash
+    state = _combine_state(analysis)
+    branch_kind = judge_branch(crash, state)
+    if evidence.state is None and analysis.extra_runs:
+        branch_kind = HarmKind.RAN_TWICE
+    kind = judge_request(branch_kind, state)
+    harms = _list_harms(crash, state, branch_kind, evidence.tolerated_hold)
+    return Verdict(
+        kind,
+        share_missing_effects(harms, analysis.differences),
+        effects=[*analysis.select(Deviation.MISSING, Deviation.REPEATED), *state.doubts],
+        is_counted=state.is_decided,
+        why=_explain_unknown(branch_kind, state) if kind is HarmKind.UNDECIDED else "",
+        others=judge_other_tasks(crash, state),
+        stray_files=_list_stray_files(analysis),
     )
 
 
-def blame_later_failure(row: CrashRow, why: str) -> CrashRow:
-    """Add to a row that the requests after its crash failed, although they were not crashed."""
-    evidence = Fact.of("later_failed", why=mask(why).rstrip("."))
-    finding = make_finding(row.point.task, effects.BREAKS_LATER_REQUESTS.blame(evidence), Outcome.FAILED)
-    return replace(
-        row,
-        outcome=choose_worst([row.outcome, CrashOutcome.FAILED]),
-        diagnoses=(*row.diagnoses, to_document(finding)),
-        breaks_later_requests=True,
-    )
+def may_be_relayed(analysis: Analysis) -> bool:
+    """Return whether effects are missing although Celery did its part, so that a relay may still supply them."""
+    state = replace(_combine_state(analysis), taken_over=())
+    return bool(analysis.missing) and has_ended_well(analysis.evidence.crash, state)
 
 
-def _explain_unknown(branch_outcome: CrashOutcome, aftermath: Aftermath) -> str:
-    """Describe the ending of the branch that leaves a request unknown; "" if only its effects are in doubt."""
-    if branch_outcome is CrashOutcome.UNKNOWN:
-        return describe_ending(aftermath.ending, None)
-    for branch in aftermath.others:
-        if branch.harm:
-            return describe_ending(branch.ending, None)
-    return ""
+def _combine_state(analysis: Analysis) -> ComparedState:
+    """A request whose web server died has no id, and so no account. Only its effects decide."""
+    evidence = analysis.evidence
+    state = evidence.state or RequestState((), Ending(Outcome.DONE))
+    differences = analysis.differences if evidence.observation else None
+    return ComparedState(**vars(state), differences=differences, taken_over=analysis.taken_over)
 
 
-def _explain_crash(crash: Crash, aftermath: Aftermath, outcome: CrashOutcome, tolerated_hold: float) -> list[Finding]:
-    """Return all the findings of a crash; none if it did no harm. `outcome` covers only the crashed branch."""
-    branch_findings = _explain_crashed_branch(crash, aftermath, outcome)
-    effect_findings = explain_effects(crash.point, aftermath, is_loss_explained=not has_ended_well(crash, aftermath))
-    # A finding about an effect names its source line, so it replaces a general finding of a repeat or a doubt.
-    replaced_outcomes = {finding.outcome for finding in effect_findings} - {Outcome.LOST.value}
-    findings = [finding for finding in branch_findings if finding.outcome not in replaced_outcomes]
-    findings += effect_findings
-    findings += _explain_other_branches(crash, aftermath)
-    if outcome in (CrashOutcome.LOST, CrashOutcome.FAILED):
-        return _explain_deploy(crash, findings) or findings
-    findings += _explain_hold(crash, tolerated_hold)
-    return _explain_deploy(crash, findings) + findings
+def _list_stray_files(analysis: Analysis) -> list[OwnedEffect] | None:
+    """Return one new file for each site; None if the request was answered, or left any work."""
+    if not analysis.evidence.is_unanswered or has_left_work(analysis.effects, analysis):
+        return None
+    files: dict[str, OwnedEffect] = {}
+    for change in list_changes(analysis.effects, analysis):
+        if change.effect.action is Action.REMOVE:  # such as the first name of a file that was renamed
+            files.pop(change.effect.item, None)
+        elif change.effect.kind is EffectKind.FILE:
+            files.setdefault(change.effect.item, change)
+    return list({file.site: file for file in files.values()}.values())
 
 
-def _explain_crashed_branch(crash: Crash, aftermath: Aftermath, outcome: CrashOutcome) -> Sequence[Finding]:
+def _list_harms(crash: Crash, state: ComparedState, branch_kind: HarmKind, tolerated_hold: float) -> list[Harm]:
+    effect_harms = list(_explain_effects(crash, state))
+    # A harm with effects names their source lines, so it replaces a general repeat or doubt.
+    replaced_kinds = {harm.kind for harm in effect_harms} - {HarmKind.LOST}
+    harms = [harm for harm in _explain_crashed_branch(crash, state, branch_kind) if harm.kind not in replaced_kinds]
+    harms += effect_harms
+    for branch in state.others:
+        if branch.harm in _CERTAIN:
+            harms += _adopt_findings(branch.findings, branch.harm, crash, state)
+    if branch_kind in (HarmKind.LOST, HarmKind.FAILED):
+        return _explain_deploy(crash, state, harms) or harms
+    harms += _explain_hold(crash, tolerated_hold)
+    return _explain_deploy(crash, state, harms) + harms
+
+
+def _explain_crashed_branch(crash: Crash, state: ComparedState, kind: HarmKind) -> list[Harm]:
     """Return the cause of the crashed branch's outcome. A rule for crashes takes precedence over the account."""
-    task_name = crash.point.task
-    if outcome is CrashOutcome.RAN_TWICE and not aftermath.is_decided:
-        return [make_finding(task_name, UNCOUNTED_REPEAT.blame(Fact("uncounted")), Outcome.INCOMPLETE)]
-    harm = _FINDING_OUTCOMES.get(outcome)
-    if harm is None:
-        has_survived_crash = bool(crash.task) and outcome is not CrashOutcome.UNKNOWN
-        return [] if has_survived_crash else aftermath.findings
-    if crash.task:
-        case = find_crash_cause(_collect_facts(crash, aftermath), harm)
-        if case:
-            return [make_finding(task_name, case, harm)]
-    return aftermath.findings or [make_finding(task_name, UNDECIDED.blame(), harm)]
+    if kind is HarmKind.RAN_TWICE and not state.is_decided:
+        return [Harm.blame(HarmKind.UNDECIDED, crash.point, UNCOUNTED_REPEAT.blame(Fact("uncounted")))]
+    if crash.task and kind in _CERTAIN:
+        if case := find_crash_cause(_collect_facts(crash, state), Outcome(kind.finding_outcome)):
+            return [Harm.blame(kind, crash.point, case)]
+    elif crash.task and kind is not HarmKind.UNDECIDED:  # it survived its crash
+        return []
+    return _adopt_findings(state.findings, kind, crash, state)
 
 
-def _explain_other_branches(crash: Crash, aftermath: Aftermath) -> Iterator[Finding]:
-    """Yield the account's findings for each other branch that was harmed, or an undecided one if it has none."""
-    for branch in aftermath.others:
-        if branch.harm in _FINDING_OUTCOMES:
-            harm = _FINDING_OUTCOMES[branch.harm]
-            yield from branch.findings or [make_finding(crash.point.task, UNDECIDED.blame(), harm)]
+def _adopt_findings(findings: Sequence[Finding], kind: HarmKind, crash: Crash, state: ComparedState) -> list[Harm]:
+    """Return the harms that the account found in a branch. If it found none, a certain harm has no known cause."""
+    if not findings and kind in _CERTAIN:
+        return [Harm.blame(kind, crash.point, UNDECIDED.blame())]
+    return [Harm.from_finding(finding, crash.point, judge_other_tasks(crash, state)) for finding in findings]
 
 
-def _explain_hold(crash: Crash, tolerated_hold: float) -> list[Finding]:
+def _explain_hold(crash: Crash, tolerated_hold: float) -> list[Harm]:
     harmful_hold = crash.held if crash.held > tolerated_hold else 0.0
     cases = explain_hold(crash.worker, crash.time / SECOND, held=harmful_hold, is_stranded=crash.is_stranded)
-    return [make_finding(crash.point.task, case, Outcome.UNDER_WAY) for case in cases]
+    return [Harm.blame(HarmKind.DELAYED, crash.point, case) for case in cases]
 
 
-def _explain_deploy(crash: Crash, findings: Sequence[Finding]) -> list[Finding]:
-    """Return the finding that blames a faulty deploy for the first harm among `findings`, or an empty list."""
-    harms = [finding for finding in findings if finding.outcome != Outcome.INCOMPLETE.value]
-    if not (harms and crash.deploy and crash.worker):
+def _explain_deploy(crash: Crash, state: ComparedState, harms: Sequence[Harm]) -> list[Harm]:
+    """Return the harm that blames a faulty deploy for the first of `harms` that is decided, or an empty list."""
+    kind = next((harm.kind for harm in harms if harm.kind is not HarmKind.UNDECIDED), None)
+    if not (kind and crash.deploy and crash.worker):
         return []
     case = crash.deploy.blame(crash.worker, was_interrupted=not crash.has_returned)
     if not case:
         return []
-    return [make_finding(crash.point.task, case, Outcome(harms[0].outcome))]
+    repeats = [effect for effect in state.list_differences(Deviation.REPEATED) if effect.task == crash.point.task]
+    return [Harm.blame(kind, crash.point, case, repeats if kind is HarmKind.REPEATED else ())]
 
 
-def explain_effects(point: CrashPoint, aftermath: Aftermath, *, is_loss_explained: bool) -> list[Finding]:
-    """Return the findings about missing, repeated and doubtful effects.
-
-    With `is_loss_explained`, a lost or failed task already accounts for the missing effects.
-    """
-    findings = []
-    missing = aftermath.list_differences(Deviation.MISSING)
-    if missing and not is_loss_explained:
-        findings.append(_explain_missing(point, missing))
-    findings += _explain_repeats(aftermath.list_differences(Deviation.REPEATED))
-    findings += _explain_doubts(point, aftermath.doubts)
-    return findings
+def _explain_effects(crash: Crash, state: ComparedState) -> Iterator[Harm]:
+    """Yield the harms of the differing effects. A task that was lost or failed already explains the missing ones."""
+    missing = state.list_differences(Deviation.MISSING)
+    if missing and has_ended_well(crash, state):
+        yield _explain_missing(crash.point, missing)
+    yield from _explain_repeats(crash.point, state.list_differences(Deviation.REPEATED))
+    yield from _explain_doubts(crash.point, state.doubts)
 
 
-def _explain_missing(point: CrashPoint, missing: Sequence[EffectDifference]) -> Finding:
+def _explain_missing(point: CrashPoint, missing: Sequence[EffectDifference]) -> Harm:
     is_web = point.trial.hits_web
     cause = effects.SPLIT_REQUEST if is_web else effects.HALF_DONE
     if is_web and point.effect and point.effect.follows_early_publication:
@@ -159,76 +159,60 @@ def _explain_missing(point: CrashPoint, missing: Sequence[EffectDifference]) -> 
     else:
         remedy = effects.advise_on_loss(missing[0].kind, is_web=is_web)
     case = cause.blame(*describe_differences(missing), remedy=remedy)
-    return make_finding(point.task, case, Outcome.LOST)
+    return Harm.blame(HarmKind.LOST, point, case, missing)
 
 
-def _explain_repeats(repeats: Sequence[EffectDifference]) -> Iterator[Finding]:
-    """Yield one finding for each task and remedy."""
+def _explain_repeats(point: CrashPoint, repeats: Sequence[EffectDifference]) -> Iterator[Harm]:
+    """Yield one harm for each task and remedy."""
     groups: dict[tuple[str, Advice], list[EffectDifference]] = {}
     for repeat in repeats:
         remedy = effects.advise_on_repeat(repeat.kind)
         groups.setdefault((repeat.task, remedy), []).append(repeat)
-    for (task_name, remedy), group in groups.items():
+    for (_task, remedy), group in groups.items():
         case = NOT_IDEMPOTENT.blame(*describe_differences(group), remedy=remedy)
-        yield make_finding(task_name, case, Outcome.EFFECT_TWICE)
+        yield Harm.blame(HarmKind.REPEATED, point, case, group)
 
 
-def _explain_doubts(point: CrashPoint, doubts: Sequence[EffectDifference]) -> Iterator[Finding]:
-    """Yield one finding for the effects with other content, and one for the remaining doubts."""
+def _explain_doubts(point: CrashPoint, doubts: Sequence[EffectDifference]) -> Iterator[Harm]:
+    """Yield one harm for the effects with other content, and one for the remaining doubts."""
     altered = [doubt for doubt in doubts if doubt.deviation is Deviation.ALTERED]
     uncounted = [doubt for doubt in doubts if doubt.deviation is not Deviation.ALTERED]
     for cause, group in ((OTHER_CONTENT, altered), (UNCOUNTED_REPEAT, uncounted)):
         if group:
             case = cause.blame(*describe_differences(group))
-            yield make_finding(point.task, case, Outcome.INCOMPLETE)
+            yield Harm.blame(HarmKind.UNDECIDED, point, case, group)
 
 
-def describe_differences(differences: Sequence[EffectDifference]) -> Iterator[Fact]:
-    for difference in differences[:_MAX_FACTS]:
-        lines = [line for line in (difference.where, difference.caller) if line]
-        yield Fact.of(
-            f"effect_{difference.deviation}",
-            where=" ← ".join(lines) or difference.task,
-            kind=difference.kind.value,
-            target=difference.target,
-            n=difference.count,
-            expected=difference.expected,
-        )
-        if difference.changed not in ((), (difference.target,)):
-            yield Fact.of("effect_left", changed=", ".join(difference.changed))
+def _explain_unknown(branch_outcome: HarmKind, state: ComparedState) -> str:
+    """Describe the ending of the branch that leaves a request unknown; "" if only its effects are in doubt."""
+    if branch_outcome is HarmKind.UNDECIDED:
+        return describe_ending(state.ending, None)
+    for branch in state.others:
+        if branch.harm:
+            return describe_ending(branch.ending, None)
+    return ""
 
 
-def _collect_facts(crash: Crash, aftermath: Aftermath) -> CrashFacts:
+def _collect_facts(crash: Crash, state: ComparedState) -> CrashFacts:
     return CrashFacts(
         crash.point.trial,
         crash.point.task,
         crash.worker,
-        aftermath.ending,
+        state.ending,
         was_in_pool=crash.point.step.is_in_pool,
         was_cut=crash.was_cut,
-        was_restarted=was_restarted(crash, aftermath.events),
+        was_restarted=was_restarted(crash, state.events),
         is_dropped=crash.is_dropped,
-        rerun_error=_find_rerun_error(crash, aftermath),
+        rerun_error=_find_rerun_error(crash, state),
     )
 
 
-def _find_rerun_error(crash: Crash, aftermath: Aftermath) -> str:
+def _find_rerun_error(crash: Crash, state: ComparedState) -> str:
     """Return the error with which a task failed when it ran again, if its crashed run had begun; otherwise ""."""
     if not crash.has_begun:
         return ""
-    for run in Deliveries(aftermath.events):
+    for run in Deliveries(state.events):
         is_rerun = run.task == crash.task and run.start is not None and int(run.start.time) > crash.time
         if is_rerun and run.end and is_final_failure(run.end):
             return mask(run.end.detail)
     return ""
-
-
-def make_finding(task_name: str, case: Case, outcome: Outcome) -> Finding:
-    return Finding(
-        diagnosis=DIAGNOSES[case.cause.code],
-        outcome=outcome.value,
-        count=1,
-        remedy=Remedy(case.remedy.code),
-        task=task_name,
-        evidence=case.evidence,
-    )

@@ -4,42 +4,32 @@ A handler's row that says "failed" is neither a repeat of the row that says "sen
 handler that makes the same call again, from another line, does the usual work.
 """
 
-import re
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import cast
 
 from celery_accounting.effects.digests import NULL, Likeness, compare_values
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation, RowChange
 from celery_accounting.faults import FaultEvent, FaultEventKind
 from experimento.proof.compare.content import list_changed_fields
+from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.row_history import RequestRows, Value
-from experimento.proof.model.points import Deviation, EffectDifference
-from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Recording, Site
+from experimento.proof.judge.excuses import RecordedFailure, find_bookkeeping_rule, list_changes, list_column_writes
+from experimento.proof.judge.model import Analysis, Handling
+from experimento.proof.model.points import Deviation, EffectDifference, NextEffect
+from experimento.proof.model.recording import HANDLER, RELAY, WEB, OwnedEffect, Owner, Recording, Site
 
-_HANDLER = "\1"  # the owner of a handler's effects, which may share a line with the usual ones
-_WHOLE = ""  # in place of a column: a row that was added or removed, or an effect without rows
-_ATTEMPT_COUNTER = re.compile(r"(?<![a-z])(?:retry|retries|tries)(?![a-z])|attempt", re.IGNORECASE)
-_FAILURE_COLUMN = re.compile(r"fail|error", re.IGNORECASE)
-
-Compare = Callable[[Recording], list[EffectDifference]]
+_Change = tuple[Site, str | None]  # a site and a column; None for a whole row, or for an effect without rows
 
 
-@dataclass(frozen=True, slots=True)
-class Remains:
-    """What a task or a view left after an error."""
-
-    differences: Sequence[EffectDifference] = ()  # those of the whole request, apart from its handlers
-    left: Sequence[OwnedEffect] = ()  # its usual effects that happened, and were not undone
-    locks: Sequence[OwnedEffect] = ()  # those of them that it usually undoes or replaces, such as `processing`
-    records: Sequence[Effect] = ()  # what its handlers stored
-    calls: Sequence[Effect] = ()  # their other effects, such as an alert or a refund
-    is_marked_failed: bool = False  # a handler replaced a state that the usual work sets
-    has_claim: bool = False  # it stored something before the error and any other work, as a claim does
-    has_started_over: bool = False  # the failed run went back to an earlier line
+def separate_handlers(analysis: Analysis, request: ObservedRequest) -> Analysis:
+    """Compare a request without the effects of its error handlers, and add what those did."""
+    return _HandlerFinder(analysis, request).analyze()
 
 
-def list_effects_after_error(operations: Iterable[Operation], log: Iterable[FaultEvent]) -> Iterator[Effect]:
+def _list_effects_after_error(operations: Iterable[Operation], log: Iterable[FaultEvent]) -> Iterator[Effect]:
     """Yield what each run began or did between a failed attempt and its next attempt at that line."""
     last_events = {(event.process, event.number): event.kind for event in log if event.number}
     is_failing: dict[str, bool] = {}  # by run
@@ -50,19 +40,22 @@ def list_effects_after_error(operations: Iterable[Operation], log: Iterable[Faul
             yield from operation.effects
 
 
-class UsualWork:
-    """The effects that the owner of a failed line has in the baselines."""
+class _HandlerFinder:
+    """Tells the handlers' effects from those that the owner of the failed line has in the baselines."""
 
-    def __init__(self, baselines: Sequence[Recording], failed: Site) -> None:
-        self._baselines = baselines
+    def __init__(self, analysis: Analysis, request: ObservedRequest) -> None:
+        failed = Site(analysis.victim, cast("NextEffect", analysis.point.effect).site)
+        self._analysis = analysis
+        self._request = request
+        self._compare = partial(request.compare, analysis.evidence.crash)
         self._failed = failed
-        self._owners = {WEB, RELAY}
+        self._owners: set[Owner] = {WEB, RELAY}
         self._effects: dict[Site, list[Effect]] = defaultdict(list)  # in the order of the code
-        self._lasting: set[tuple[Site, str]] = set()
-        for baseline in baselines:
+        self._lasting: set[_Change] = set()
+        for baseline in analysis.baselines:
             self._owners |= {owned.owner for owned in baseline.effects}
             own_effects = [owned for owned in baseline.effects if owned.owner == failed.owner]
-            self._lasting |= _find_lasting(own_effects)
+            self._lasting |= _find_lasting(own_effects, self._analysis)
             for owned in own_effects:
                 self._effects[owned.site].append(owned.effect)
         sites = list(self._effects)
@@ -70,44 +63,46 @@ class UsualWork:
         self._earlier_calls = {site.call for site in sites[:position]}
         self._later_sites = sites[position + 1 :]
 
-    def find_remains(self, recording: Recording, after_error: Iterable[Effect], compare: Compare) -> Remains:
-        """Return what a request left. `compare` returns how a recording differs from the baselines."""
+    def analyze(self) -> Analysis:
+        recording = self._request.recording
+        after_error = _list_effects_after_error(self._request.observation.operations, self._analysis.evidence.fault_log)
         suspects = set(map(_identify, after_error))
         effects = [
             self._attribute(owned, is_after_error=_identify(owned.effect) in suspects) for owned in recording.effects
         ]
         effects = _set_aside_failed_attempts(effects, self._failed.owner)
-        own_effects = [owned for owned in effects if owned.owner in (self._failed.owner, _HANDLER)]
+        own_effects = [owned for owned in effects if owned.owner in (self._failed.owner, HANDLER)]
         compared = [owned for owned in own_effects if owned.effect.action is not Action.CACHE]
-        handling = [owned for owned in compared if owned.owner == _HANDLER and not self._is_retry(owned.effect)]
-        lasting = _find_lasting(own_effects)
+        handling = [owned for owned in compared if owned.owner is HANDLER and not self._is_retry(owned.effect)]
+        lasting = _find_lasting(own_effects, self._analysis)
         lasting_sites = {site for site, _column in lasting}
         undone = self._find_undone(own_effects, lasting) if handling else set()
 
-        work = [owned for owned in effects if owned.owner != _HANDLER and owned.site not in undone]
-        differences = compare(recording._replace(effects=work))
-        if handling:
-            differences = self._drop_compensated(differences, recording._replace(effects=effects), compare)
-        calls = [effect for _owner, effect in handling if not effect.kind.is_store]
+        work = [owned for owned in effects if owned.owner is not HANDLER and owned.site not in undone]
+        differences = self._compare(work)
+        compensated = self._list_compensated(differences, effects) if handling else set()
         differences = [_doubt_if_refunded(difference, handling) for difference in differences]
 
         left = [owned for owned in work if owned.site in lasting_sites and self._is_work(owned, recording)]
         held_sites = {site for site, _column in lasting - self._lasting if site in self._effects}
         records = [
-            owned.effect for owned in handling if _is_record(owned.effect, is_lasting=owned.site in lasting_sites)
+            owned.effect
+            for owned in handling
+            if RecordedFailure.is_record(owned.effect, is_lasting=owned.site in lasting_sites)
         ]
         records = [record for record in records if not self._is_metric(record)]
         usual_states = _list_updated_columns(effect for effects in self._effects.values() for effect in effects)
-        return Remains(
-            [difference for difference in differences if not _counts_attempts(difference)],
+        result = Handling(
             left,
             locks=[owned for owned in left if owned.site in held_sites],
             records=records,
-            calls=calls,
+            effects=[owned.effect for owned in handling],
+            compensated=compensated,
             is_marked_failed=not usual_states.isdisjoint(_list_updated_columns(records)),
             has_claim=bool(left) and left[0].effect.kind.is_store and left[0].site not in self._later_sites,
             has_started_over=any(call in self._earlier_calls for call, *_content in suspects),
         )
+        return replace(self._analysis, differences=differences, handling=result)
 
     def _attribute(self, owned: OwnedEffect, *, is_after_error: bool) -> OwnedEffect:
         """Move an effect to its usual line or to the handler, if an error led to it."""
@@ -117,11 +112,11 @@ class UsualWork:
             return owned
         if owned.site in self._effects:
             stores_failure = owned.site in self._later_sites and self._stores_other_value(effect, owned.site)
-            return OwnedEffect(_HANDLER, effect) if stores_failure else owned
+            return OwnedEffect(HANDLER, effect) if stores_failure else owned
         for site in sorted(self._effects, key=lambda site: site != self._failed):
             if self._is_equivalent(effect, site):
                 return OwnedEffect(site.owner, effect._replace(stack=self._effects[site][0].stack))
-        return OwnedEffect(_HANDLER, effect)
+        return OwnedEffect(HANDLER, effect)
 
     def _is_equivalent(self, effect: Effect, site: Site) -> bool:
         """Return whether an effect from another line does what a site usually does."""
@@ -139,29 +134,23 @@ class UsualWork:
         if not effect.kind.is_store:
             return False
         if not effect.changes:
-            usual = [baseline.select_site(site) for baseline in self._baselines]
+            usual = [baseline.select_site(site) for baseline in self._analysis.baselines]
             return any(NULL not in effect.values[name] for name in list_changed_fields(usual, [effect]))
         usual_rows = [row for usual in self._effects[site] for row in usual.changes or ()]
         return any(_replaces_constant(row, usual_rows) for row in effect.changes)
 
-    def _find_undone(self, effects: Sequence[OwnedEffect], lasting: set[tuple[Site, str]]) -> set[Site]:
+    def _find_undone(self, effects: Sequence[OwnedEffect], lasting: set[_Change]) -> set[Site]:
         """Return the sites whose final result a handler has removed or overwritten."""
-        without_handlers = _find_lasting([owned for owned in effects if owned.owner != _HANDLER])
+        without_handlers = _find_lasting([owned for owned in effects if owned.owner is not HANDLER], self._analysis)
         lost = (without_handlers & self._lasting) - lasting
-        return {site for site, _column in lost if (site, _WHOLE) not in lasting}
+        return {site for site, _column in lost if (site, None) not in lasting}
 
-    def _drop_compensated(
-        self, differences: Sequence[EffectDifference], whole: Recording, compare: Compare
-    ) -> list[EffectDifference]:
-        """Drop the repeats that the handlers make up for, as by deleting a row before the retry adds it again."""
+    def _list_compensated(self, differences: Sequence[EffectDifference], effects: Sequence[OwnedEffect]) -> set[str]:
+        """Return the lines whose differences go away if the handlers' effects count as usual work."""
         owner = self._failed.owner
-        effects = [owned._replace(owner=owner) if owned.owner == _HANDLER else owned for owned in whole.effects]
-        differing_lines = {difference.where for difference in compare(whole._replace(effects=effects))}
-        return [
-            difference
-            for difference in differences
-            if difference.deviation is Deviation.MISSING or difference.where in differing_lines
-        ]
+        merged = [owned._replace(owner=owner) if owned.owner is HANDLER else owned for owned in effects]
+        still_differing = {difference.where for difference in self._compare(merged)}
+        return {difference.where for difference in differences} - still_differing
 
     def _is_metric(self, effect: Effect) -> bool:
         """Return whether a handler only counted the error in a key of all requests, which does not say what failed."""
@@ -183,30 +172,37 @@ class UsualWork:
         return not (was_idle or self._is_retry(effect))
 
 
-def _set_aside_failed_attempts(effects: Sequence[OwnedEffect], owner: str) -> list[OwnedEffect]:
-    """Give the handler each row that it marked, if a retry added another in its place, as in a log of deliveries."""
+def _set_aside_failed_attempts(effects: Sequence[OwnedEffect], owner: Owner) -> list[OwnedEffect]:
+    """A delivery log gets a `failed` row, and then a `sent` row. Count the first as the handler's."""
     rows = [row for row in RequestRows(effects, unread=()).histories if row.added_by and row.added_by.owner == owner]
     last_rows = {(row.added_by, row.table): row for row in rows}
-    marked = {row.id for row in rows if not row.removal and any(site.owner == _HANDLER for site in row.sites)}
+    marked = {row.id for row in rows if not row.removal and any(site.owner is HANDLER for site in row.sites)}
     abandoned = marked - {row.id for row in last_rows.values()}
 
     def is_abandoned(effect: Effect) -> bool:
         changed_rows = {change.row for change in effect.changes or ()}
         return bool(changed_rows) and changed_rows <= abandoned
 
-    return [owned._replace(owner=_HANDLER) if is_abandoned(owned.effect) else owned for owned in effects]
+    return [owned._replace(owner=HANDLER) if is_abandoned(owned.effect) else owned for owned in effects]
 
 
-def _find_lasting(effects: Sequence[OwnedEffect]) -> set[tuple[Site, str]]:
-    """Return the site and the column of each change that nothing later undid, without caches and timestamps."""
-    lasting = set()
+def _find_lasting(effects: Sequence[OwnedEffect], analysis: Analysis) -> set[_Change]:
+    """Return the site and the column of each change that nothing later undid, apart from bookkeeping."""
+    work = {
+        (owned.site, write.column)
+        for owned in effects
+        for write in list_column_writes(owned.effect)
+        if not find_bookkeeping_rule(write, analysis)
+    }
+    changing_sites = {owned.site for owned in list_changes(effects, analysis)}
+    lasting: set[_Change] = set()
     for row in RequestRows(effects, unread=()).histories:
         if row.addition and row.removal:
             continue
         if site := row.added_by or row.removed_by:
-            lasting.add((site, _WHOLE))
+            lasting.add((site, None))
         for column, writes in list(row.writes.items()):
-            if writes and writes[-1].value and not row.is_restored(column) and not _ATTEMPT_COUNTER.search(column):
+            if writes and (writes[-1].site, column) in work and not row.is_restored(column):
                 lasting.add((writes[-1].site, column))
 
     last_actions = {effect.item: effect.action for _owner, effect in effects}
@@ -215,9 +211,9 @@ def _find_lasting(effects: Sequence[OwnedEffect]) -> set[tuple[Site, str]]:
         effect = owned.effect
         is_removed = effect.item in written_items and last_actions[effect.item] is Action.REMOVE
         lacks_rows = effect.changes is None or effect.unread
-        if lacks_rows and not is_removed and Recording([owned]).has_changes:
-            lasting.add((owned.site, _WHOLE))
-    return lasting
+        if lacks_rows and not is_removed:
+            lasting.add((owned.site, None))
+    return {(site, column) for site, column in lasting if site in changing_sites}
 
 
 def _replaces_constant(row: RowChange, usual_rows: Sequence[RowChange]) -> bool:
@@ -242,21 +238,6 @@ def _list_updated_columns(effects: Iterable[Effect]) -> set[tuple[str, str]]:
     """Return the table and the column of each update, apart from timestamps."""
     rows = [row for effect in effects for row in effect.changes or () if row.before]
     return {(row.table, column) for row in rows for column, value in (row.after or {}).items() if value}
-
-
-def _is_record(effect: Effect, *, is_lasting: bool) -> bool:
-    """Return whether a handler's effect tells of the failure. A clean-up does not, and `failed_at` does."""
-    if not effect.kind.is_store or effect.action is Action.REMOVE:
-        return False
-    columns = [column for row in effect.changes or () for column in row.after or ()]
-    return is_lasting or any(_FAILURE_COLUMN.search(column) or _ATTEMPT_COUNTER.search(column) for column in columns)
-
-
-def _counts_attempts(difference: EffectDifference) -> bool:
-    """Return whether a repeat only changed something that is named for counting attempts."""
-    if difference.deviation is not Deviation.REPEATED or not difference.kind.is_store:
-        return False
-    return all(map(_ATTEMPT_COUNTER.search, difference.changed or [difference.target]))
 
 
 def _doubt_if_refunded(difference: EffectDifference, handling: Iterable[OwnedEffect]) -> EffectDifference:

@@ -1,49 +1,13 @@
-"""The points at which a request is crashed, and the stored result of each crash. Durations are in seconds."""
+"""The points at which a fault is injected, and the effects as a report names them."""
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable
+from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any
 
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.faults import Fault
-from experimento.causes.findings import Finding, from_documents
 from experimento.causes.trials import Trial
 from experimento.proof.model.steps import CrashStep
-
-
-class CrashOutcome(StrEnum):
-    """What became of a crashed request, the worst first."""
-
-    LOST = "lost"
-    FAILED = "failed"
-    EFFECT_TWICE = "effect_twice"
-    RAN_TWICE = "ran_twice"  # a task's body ran twice; harmless only if the agent or a witness counted one effect
-    UNKNOWN = "unknown"
-    HELD = "held"  # done once, after the visibility timeout
-    NOTED = "noted"  # an injected error had an outcome that is worth knowing, and is no harm
-    ONCE = "once"
-
-
-class ErrorOutcome(StrEnum):
-    """What an injected error led to. The first that fits decides."""
-
-    RECOVERED = "recovered"  # the request has each effect once
-    REPEATED = "repeated"  # a retry repeated an effect
-    SWALLOWED = "swallowed"  # the task or the view reported success, and an effect never happened
-    SKIPPED = "skipped"  # the same, but it was a retry that reported success, without trying that effect
-    STUCK = "stuck"  # the task gave up and left a lock or a state, and running it again did not finish the work
-    HALF_DONE = "half_done"  # a single error left some effects without the others, and nothing retried
-    RECORDED = "recorded"  # the code caught the error and stored the failure
-    FAILED = "failed"  # a single error made it fail visibly, with all its effects or none
-    GAVE_UP = "gave_up"  # it retried a permanent error, and then failed visibly
-    ENDLESS = "endless"  # it was still retrying when the fault reached its limit
-    LOCKED = "locked"  # the work is done, and a lock in Redis was never released
-    UNDECIDED = "undecided"
-
-
-def choose_worst(outcomes: Iterable[CrashOutcome]) -> CrashOutcome:
-    return min(outcomes, key=list(CrashOutcome).index)
 
 
 class Deviation(StrEnum):
@@ -125,23 +89,6 @@ class RequestEffect:
 
 
 @dataclass(frozen=True, slots=True)
-class ErrorResult:
-    """What an application did about an injected error."""
-
-    outcome: ErrorOutcome
-    attempts: int = 1  # how many were made to fail
-    skipped_wait: float = 0.0  # the sum of the delays of the retries that were brought forward
-    failure: str = ""  # the task's final exception, or the status of the view's error; empty after a success
-    left: tuple[RequestEffect, ...] = ()  # what stays of unfinished work: a lock, a state, a charge
-    rerun_at: float = 0.0  # when the proof ran the task again to see if it was stuck, in epoch seconds; 0 if never
-    failed_handler: str = ""  # the `file:line` at which the code that handled the error raised another
-
-    @property
-    def exception_name(self) -> str:
-        return self.failure.partition(": ")[0]
-
-
-@dataclass(frozen=True, slots=True)
 class CrashPoint:
     """One crash to make, or one error to inject."""
 
@@ -154,54 +101,6 @@ class CrashPoint:
     effect: NextEffect | None = None  # the effect to crash before, or to fail; set only at the step EFFECT
     fault: Fault | None = None  # how that effect fails; None for a crash
     is_permanent: bool = False  # it fails on every attempt
-
-
-@dataclass(frozen=True, slots=True)
-class CrashRow:
-    """One crash and its outcome."""
-
-    point: CrashPoint
-    outcome: CrashOutcome
-    request: str = ""
-    held: float = 0.0  # how long production would have kept its message from the queue
-    is_stranded: bool = False  # no running worker would return it even then
-    is_counted: bool = False  # the agent or a witness counted the effects, and no doubt remains
-    why: str = ""  # why the outcome is unknown, if it is
-    seconds: float = 0.0
-    diagnoses: tuple[Mapping[str, Any], ...] = ()
-    others: Mapping[str, CrashOutcome] = field(default_factory=dict)  # the independent tasks that it also hit, by name
-    effects: tuple[EffectDifference, ...] = ()
-    is_compared: bool = False  # its effects were recorded, and compared with those of the request without a crash
-    sent_at: float = 0.0  # when its request was sent, in epoch seconds
-    accepted: tuple[Mapping[str, Any], ...] = ()  # the findings that `[[accept]]` covers, each with its `reason`
-    is_void: bool = False  # the web server died without answering, and nothing had happened
-    breaks_later_requests: bool = False  # the requests that followed it went wrong without any crash
-    uncrashed_requests: int = 0  # in the row of BASELINE: how many requests were followed without a crash
-    leftovers: tuple[RequestEffect, ...] = ()  # the new files that are all that a request without a response left
-    needed_later_request: bool = False  # its work stayed undone until the task of the next request did it
-    error: ErrorResult | None = None  # set if the point's `fault` was injected
-
-    @property
-    def findings(self) -> list[Finding]:
-        return from_documents(self.diagnoses)
-
-    @property
-    def was_made(self) -> bool:
-        """Whether its crash took place. A request that got no response has no id."""
-        return bool(self.point.task and (self.request or self.is_compared))
-
-    @property
-    def is_only_in_records(self) -> bool:
-        """Whether Celery lost or failed the task although the request had exactly its usual effects."""
-        is_gone = self.outcome in (CrashOutcome.LOST, CrashOutcome.FAILED)
-        has_other_harm = bool(self.effects or self.others or self.breaks_later_requests)
-        return is_gone and self.is_compared and self.point.step.has_begun and not has_other_harm
-
-    @property
-    def is_undecided(self) -> bool:
-        if self.outcome is CrashOutcome.RAN_TWICE:
-            return not self.is_counted
-        return self.outcome is CrashOutcome.UNKNOWN
 
 
 BASELINE = CrashPoint("", CrashStep.NONE, Trial.BASELINE)
@@ -217,11 +116,6 @@ def list_lines(effect: EffectDifference | NextEffect | RequestEffect) -> list[st
     return [line for line in dict.fromkeys((effect.own_line, effect.caller, effect.where)) if line]
 
 
-def merge_findings(findings: Sequence[Finding]) -> list[Finding]:
-    """Add up the findings that differ only in their crash."""
-    merged: dict[tuple[object, ...], Finding] = {}
-    for finding in findings:
-        key = (finding.diagnosis, finding.outcome, finding.remedy, finding.task)
-        earlier_count = merged[key].count if key in merged else 0
-        merged[key] = replace(finding, count=earlier_count + finding.count)
-    return list(merged.values())
+def has_missing(differences: Iterable[EffectDifference]) -> bool:
+    """Return whether some effect is missing."""
+    return any(difference.deviation is Deviation.MISSING for difference in differences)

@@ -1,28 +1,38 @@
 """The recorded effects of one request."""
 
-import re
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from enum import Enum, auto
 from typing import NamedTuple
 
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
 
-WEB = ""  # the owner of the web server's effects
-RELAY = "\0"  # the owner of what another process does after a crash. Its effects can only make up for missing ones
-_DISPOSABLE_KEY = re.compile(r"(?<![a-z])(?:rate[-_:]?limit|limiter|throttl|(?:rl|cache)(?![a-z]))", re.IGNORECASE)
+
+class NonTask(Enum):
+    """The parts of an application that have effects, apart from its tasks."""
+
+    WEB = auto()  # the web server
+    RELAY = auto()  # another process, after a fault. Its effects can only make up for missing ones
+    HANDLER = auto()  # the code that handles an error, which may share a line with the usual work
+
+
+Owner = str | NonTask  # a task's name, or another part
+WEB = NonTask.WEB
+RELAY = NonTask.RELAY
+HANDLER = NonTask.HANDLER
 
 
 class Site(NamedTuple):
     """What identifies an effect across requests."""
 
-    owner: str
+    owner: Owner
     call: str  # `Effect.site`
 
 
 class OwnedEffect(NamedTuple):
     """An effect, and the part of the application that had it."""
 
-    owner: str  # a task's name, WEB or RELAY
+    owner: Owner
     effect: Effect
 
     @property
@@ -36,24 +46,6 @@ class Recording(NamedTuple):
     effects: Sequence[OwnedEffect]  # in order
     tasks: Mapping[str, int] = {}  # how many tasks of each name ran on workers that record
     interrupted: Sequence[OwnedEffect] = ()  # begun and never ended, so they may have happened
-
-    @property
-    def has_changes(self) -> bool:
-        """Whether the request is known to have changed more than a cache, a rate limit's counter or a timestamp."""
-        return any(map(_is_change, self.effects))
-
-    def list_stray_files(self) -> list[OwnedEffect] | None:
-        """Return the new files that the web server has left; None if the request changed anything else."""
-        files: dict[str, OwnedEffect] = {}
-        for change in filter(_is_change, self.effects):
-            item = change.effect.item
-            if change.owner != WEB or not (change.effect.is_new or item in files):
-                return None
-            if change.effect.action is Action.REMOVE:  # such as the first name of a file that was renamed
-                files.pop(item, None)
-            else:
-                files.setdefault(item, change)
-        return list(files.values())
 
     def select_site(self, site: Site) -> list[Effect]:
         return [owned.effect for owned in self.effects if owned.site == site]
@@ -76,24 +68,8 @@ class Recording(NamedTuple):
         return Counter(owned.site for owned in self.effects if owned.effect.action is not Action.CACHE)
 
 
-def _is_change(owned: OwnedEffect) -> bool:
-    effect = owned.effect
-    if owned.owner == RELAY or not effect.kind.is_seen or effect.action is Action.CACHE:
-        return False
-    is_disposable = effect.kind is EffectKind.REDIS and _DISPOSABLE_KEY.search(effect.target)
-    return not (is_disposable or _sets_only_timestamps(effect))
-
-
-def _sets_only_timestamps(effect: Effect) -> bool:
-    """Return whether an effect is an SQL update that left no new value but the present time."""
-    if effect.kind is not EffectKind.SQL or effect.action is not Action.SET or effect.unread:
-        return False
-    if effect.changes is None:
-        return not effect.values
-    return all(row.before and row.after is not None and not any(row.after.values()) for row in effect.changes)
-
-
 def list_effects(operations: Iterable[Operation]) -> list[Effect]:
+    """Return the effects of some records in order, those of start records too."""
     return [effect for operation in operations for effect in operation.effects]
 
 
@@ -109,4 +85,27 @@ def is_cache(operation: Operation) -> bool:
 
 
 def select_outside_tasks(operations: Iterable[Operation]) -> list[Operation]:
+    """Return the operations of the web server, a relay or any other code that is no task."""
     return [operation for operation in operations if not operation.task]
+
+
+def is_ignored(kind: EffectKind, target: str, ignored: Collection[str]) -> bool:
+    """Return whether some entries of `ignore_effects`, such as `mail` or `sql audit`, name an effect."""
+    return kind.value in ignored or f"{kind} {target}" in ignored
+
+
+def mask_ignored(operation: Operation, ignored: Collection[str]) -> Operation:
+    """Return an operation without the data of the effects that `ignored` names."""
+    return operation._replace(effects=[_mask_if_ignored(effect, ignored) for effect in operation.effects])
+
+
+def _mask_if_ignored(effect: Effect, ignored: Collection[str]) -> Effect:
+    """Turn an ignored effect into a write to a cache, which is not compared but may still guard another effect."""
+    if is_ignored(effect.kind, effect.target, ignored):
+        return effect._replace(action=Action.CACHE, values={})
+    if effect.changes is None:
+        return effect
+    # A trigger or a function may write to an ignored table.
+    changes = [change for change in effect.changes if f"{effect.kind} {change.table}" not in ignored]
+    unread = {table: why for table, why in effect.unread.items() if f"{effect.kind} {table}" not in ignored}
+    return effect._replace(changes=changes, unread=unread)

@@ -14,12 +14,16 @@ from experimento.processes.find import find_instances
 from experimento.processes.instance import BROKER, Instance
 from experimento.processes.services import RELAY_PROCESS, WEB_PROCESS, find_services
 from experimento.processes.waiting import READY
-from experimento.proof.judge.crash_outcome import NO_CRASH
-from experimento.proof.judge.crash_policy import make_row
-from experimento.proof.model.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, Deviation
-from experimento.proof.observe.baselines import Baseline, BaselineSearch
-from experimento.proof.observe.effects import EffectJudge, suggests_relay
+from experimento.proof.compare.usual import Baseline, UsualRequest
+from experimento.proof.judge.model import Analysis
+from experimento.proof.judge.verdict import analyze, choose_policy, judge_trial
+from experimento.proof.model.evidence import NO_CRASH, Evidence
+from experimento.proof.model.points import BASELINE, CrashPoint
+from experimento.proof.model.row import CrashOutcome, CrashRow
+from experimento.proof.observe.baselines import BaselineSearch, RecordedRequest
+from experimento.proof.observe.effects import EffectWatcher, suggests_relay
 from experimento.proof.observe.probe import CONFIRMATION, Probe, WaitListener
+from experimento.proof.observe.request_state import wait_for_state
 from experimento.proof.observe.sending import LockedOut, Missed, RateLimited, Refused, Unreachable
 from experimento.proof.observe.siblings import Siblings
 from experimento.proof.observe.trailing import TrailingWork
@@ -56,12 +60,12 @@ class Follower:
     def __init__(self, system: System, settings: Settings, on_wait: WaitListener) -> None:
         self.system = system
         self._on_wait = on_wait
-        self._evidence = ApplicationEvidence(system, settings, started=time.time())
-        self._journals, _query = self._evidence.question((), 0.0)  # kept, so that each account reads only new lines
+        self._sources = ApplicationEvidence(system, settings, started=time.time())
+        self._journals, _query = self._sources.question((), 0.0)  # kept, so that each account reads only new lines
         self._siblings = Siblings(excluded=set(self._journals.ignore), earlier=set())
         self._worker_table_names: set[str] = set()  # the `[[process]]` tables that ran a task of the request
         self._task_names = {hop.task for hop in system.tables.hop}
-        observer = Probe(self._evidence, self._journals, Siblings(excluded=set(), earlier=set()), on_wait)
+        observer = Probe(self._sources, self._journals, Siblings(excluded=set(), earlier=set()), on_wait)
         self.trailing = TrailingWork(system, observer, self._siblings, self._journals.ignore)
         self._expects_late_effects = False  # the web server may have effects after its response
         self._lateness = 0.0  # extra seconds to wait for those late effects
@@ -69,12 +73,12 @@ class Follower:
         self._lockout: LockedOut | None = None
         self._refusals = 0  # how many requests in a row that were meant for a crash have been refused
         self._knows_tasks = False  # a request has ended well while its siblings were looked for
-        self._uncompared: list[tuple[UncrashedRequest, Probe]] = []  # those that were followed before there was a judge
+        self._uncompared: list[tuple[UncrashedRequest, Probe]] = []  # those followed before the baselines were chosen
         self.uncrashed = UncrashedRequests()
         self.handler_tasks: set[str] = set()  # the names of the tasks that only injected errors ran, such as errbacks
         self.queues: set[str] = set()
         self.request_seconds = 0.0  # how long the baseline took
-        self.judge: EffectJudge | None = None  # None unless the workers record effects
+        self.watcher: EffectWatcher | None = None  # None unless the workers record effects
         self.web = ""  # the `[[process]]` that had the effects of the web request
 
     @property
@@ -87,10 +91,18 @@ class Follower:
         """Whether a task is published after the response even without a crash."""
         return bool(self._siblings.late)
 
+    @property
+    def usual(self) -> UsualRequest | None:
+        return self.watcher.usual if self.watcher else None
+
+    def analyze(self, evidence: Evidence) -> Analysis:
+        """Return how a trial looks so far, to decide whether it needs a further wait or observation."""
+        return analyze(evidence, choose_policy(evidence), self.usual)
+
     @contextmanager
     def make_probe(self) -> Iterator[Probe]:
         """Yield the probe for one request. Afterwards, keep its tasks and effects apart from the next request's."""
-        probe = Probe(self._evidence, self._journals, self._siblings, self._on_wait)
+        probe = Probe(self._sources, self._journals, self._siblings, self._on_wait)
         self._on_request()
         try:
             yield probe
@@ -201,10 +213,10 @@ class Follower:
                 break
 
         baselines = search.choose_baselines()
-        judge = self._set_up_judge(baselines)
-        self._compare_earlier_requests(judge)
-        web_points = plan_web_crashes(self.web, judge.gaps.list_web_gaps())
-        web_points += plan_web_errors(self.web, judge.gaps.list_error_targets(None))
+        watcher = self._start_watcher(baselines)
+        self._compare_earlier_requests(watcher)
+        web_points = plan_web_crashes(self.web, watcher.gaps.list_web_gaps())
+        web_points += plan_web_errors(self.web, watcher.gaps.list_error_targets(None))
         task_points = self._plan_task_crashes(baselines[-1].probe)
         return CrashPlan(baseline_row, web_points + task_points)
 
@@ -219,7 +231,7 @@ class Follower:
                 unexplained.append(request)
             if len(unexplained) < _MAX_FAILURES:
                 continue
-            if probe.id and self.judge and self.judge.has_early_publication:
+            if probe.id and self.usual and self.usual.has_early_publication:
                 break  # a task that runs before its commit may fail in any way
             return unexplained
         return []
@@ -283,57 +295,63 @@ class Follower:
     def _record_uncrashed(self, row: CrashRow, probe: Probe) -> UncrashedRequest:
         """Keep a request without a crash, with the effects that it lacks."""
         request = self.uncrashed.add(row, probe.trace.failures, probe.operations)
-        if self.judge is None:
+        if self.watcher is None:
             self._uncompared.append((request, probe))
         elif probe.id:
-            self.judge.note_later_request(probe)
+            self.watcher.note_later_request(probe)
             if request.has_ended_well:
-                self.judge.wait_for_helpers(probe)
-            self._add_missing_effects(self.judge, request, probe)
+                self.watcher.wait_for_helpers(probe)
+            self._add_missing_effects(self.watcher, request, probe)
         if request.has_ended_well:
             self.uncrashed.note_recovery()
         return request
 
-    def _compare_earlier_requests(self, judge: EffectJudge) -> None:
+    def _compare_earlier_requests(self, watcher: EffectWatcher) -> None:
         """Find the effects that the failed baselines lack. The others may differ, as when they fill a cache."""
         for request, probe in self._uncompared:
-            if request.is_harmed or judge.find_idle_early_task(probe):
-                self._add_missing_effects(judge, request, probe)
+            if request.is_harmed or watcher.usual.find_idle_early_task(probe.observe()):
+                self._add_missing_effects(watcher, request, probe)
 
-    def _add_missing_effects(self, judge: EffectJudge, request: UncrashedRequest, probe: Probe) -> None:
-        differences = judge.compare(probe, NO_CRASH)
-        missing = [difference for difference in differences if difference.deviation is Deviation.MISSING]
-        if missing:
-            self.uncrashed.add_missing_effects(request, missing, judge.find_idle_early_task(probe))
+    def _add_missing_effects(self, watcher: EffectWatcher, request: UncrashedRequest, probe: Probe) -> None:
+        observation = watcher.observe(probe, with_relayed=False)
+        if missing := self.analyze(Evidence(NO_CRASH, observation=observation)).missing:
+            self.uncrashed.add_missing_effects(request, missing, watcher.usual.find_idle_early_task(observation))
 
-    def _set_up_judge(self, baselines: Sequence[Baseline]) -> EffectJudge:
+    def _start_watcher(self, requests: Sequence[RecordedRequest]) -> EffectWatcher:
         """Make these requests the reference for all later ones, and learn how late their effects come."""
-        points = self._plan_task_crashes(baselines[-1].probe)
-        followed = {point.task for point in points if point.process}
+        points = self._plan_task_crashes(requests[-1].probe)
         # A late effect that a baseline has seen takes no longer than this. What goes on afterwards is not the proof's.
-        longest_delay = time.time() - self._evidence.started
-        delays = self._measure_delays(baselines, longest_delay)
-        self.trailing.foreign_sites = {site for site, delay in delays.items() if delay > longest_delay}
-        baselines = [baseline._replace(foreign_sites=self.trailing.foreign_sites) for baseline in baselines]
-        self.judge = EffectJudge(self.system, baselines, web=self.web, followed=followed)
-        self._expects_late_effects = any(baseline.late_sites for baseline in baselines)
+        longest_delay = time.time() - self._sources.started
+        delays = self._measure_delays(requests, longest_delay)
+        foreign_sites = frozenset(site for site, delay in delays.items() if delay > longest_delay)
+        self.trailing.foreign_sites = set(foreign_sites)
+        app = self.system.tables.app
+        usual = UsualRequest(
+            [replace(request.baseline, foreign_sites=foreign_sites) for request in requests],
+            recorded_tasks=frozenset(point.task for point in points if point.process),
+            web=self.web,
+            ignored_tasks=app.ignore if app else (),
+            ignored_effects=app.ignore_effects if app else (),
+        )
+        self.watcher = EffectWatcher(self.system, usual, requests[-1].probe)
+        self._expects_late_effects = any(baseline.late_sites for baseline in usual.baselines)
         self._lateness = max((delay for delay in delays.values() if delay <= longest_delay), default=0.0)
-        return self.judge
+        return self.watcher
 
-    def _measure_delays(self, baselines: Sequence[Baseline], longest: float) -> dict[str, float]:
+    def _measure_delays(self, baselines: Sequence[RecordedRequest], longest: float) -> dict[str, float]:
         """Wait while the web server still has late effects, until each of their sites ends or outlasts `longest`.
 
         Return the seconds from the last request to each site's last effect. A late effect that seemed to be a request's
         own may have been the previous request's, or another client's.
         """
-        sites = set.union(*(baseline.late_sites for baseline in baselines))
+        sites = set.union(*(baseline.late_sites for _probe, baseline in baselines))
         if not sites:
             return {}
         last_sent_at = baselines[-1].probe.sent_at
         # Late effects are as far apart as the requests.
         timeout = last_sent_at - baselines[0].probe.sent_at + _RETRY_INTERVAL
         delays: dict[str, float] = {}
-        with closing(Probe(self._evidence, self._journals, self._siblings, self._on_wait)) as idle:
+        with closing(Probe(self._sources, self._journals, self._siblings, self._on_wait)) as idle:
             while sites and (recurring := _wait_for_sites(idle, sites, timeout)):
                 delay = time.time() - last_sent_at
                 delays |= dict.fromkeys(recurring, delay)
@@ -348,13 +366,13 @@ class Follower:
         has_relay_process = any(service.process.name == RELAY_PROCESS for service in services)
         return has_relay_process or suggests_relay(probe.operations)
 
-    def _make_baseline(self, probe: Probe, services: Sequence[Instance]) -> Baseline:
+    def _make_baseline(self, probe: Probe, services: Sequence[Instance]) -> RecordedRequest:
         """Pair a request with the web server's processes, and identify that server if it is still unknown."""
         names = self.trailing.map_processes_to_services(probe.operations) if services else {}
         if not self.web:
             self.web = _identify_web_server(probe, names)
         web_processes = {process for process, name in names.items() if name == self.web}
-        return Baseline(probe, web_processes)
+        return RecordedRequest(probe, Baseline(probe.observe(), frozenset(web_processes)))
 
     def _plan_task_crashes(self, probe: Probe) -> list[CrashPoint]:
         """Return the crashes of a request's tasks, without relays and the siblings that other requests lack."""
@@ -368,8 +386,8 @@ class Follower:
             for worker in instance.workers
         }
         has_broker = any(process.name == BROKER for process in self.system.tables.process)
-        list_gaps = self.judge.gaps.list_task_gaps if self.judge else lambda _run: ()
-        list_targets = self.judge.gaps.list_error_targets if self.judge else lambda _run: ()
+        list_gaps = self.watcher.gaps.list_task_gaps if self.watcher else lambda _run: ()
+        list_targets = self.watcher.gaps.list_error_targets if self.watcher else lambda _run: ()
         points = plan_crashes(
             events, workers, has_broker=has_broker, list_gaps=list_gaps, list_error_targets=list_targets
         )
@@ -392,7 +410,7 @@ def _wait_for_sites(probe: Probe, sites: set[str], seconds: float) -> set[str]:
 def _judge_baseline(probe: Probe) -> CrashRow:
     """Wait for the end of a request that was sent without a crash, and return its row."""
     began = time.monotonic() - probe.seconds  # leaves out the wait for further siblings
-    row = make_row(NO_CRASH, probe.wait_for_aftermath(), probe.id)
+    row = judge_trial(Evidence(NO_CRASH, probe.id, wait_for_state(probe)), usual=None)
     if probe.reply and not probe.events:  # a form's error may come with the status of a success
         try:
             probe.reply.check_words()

@@ -7,7 +7,7 @@ from celery_accounting.effects.record import Action, Effect, Operation
 from celery_accounting.event import CHORD_UNLOCK, Kind
 from experimento.journal.worker_records import read_beats
 from experimento.processes.services import find_services
-from experimento.proof.observe.effects import EffectJudge
+from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.observe.probe import Probe
 from experimento.proof.observe.siblings import Siblings
 from experimento.system.reading import System
@@ -42,12 +42,12 @@ class TrailingWork:
         unrelated = {*self._ignored_tasks, *self._siblings.foreign, *self._siblings.relays, CHORD_UNLOCK}
         return {name for name, count in counts.items() if self._is_about_once_per_request(count)} - unrelated
 
-    def list_effects(self, judge: EffectJudge | None, web: str) -> list[tuple[str, Effect]]:
+    def list_effects(self, usual: UsualRequest | None, web: str) -> list[tuple[str, Effect]]:
         """Return the effects outside tasks that came about once per request and were not compared.
 
         Each comes with the name of its `[[process]]`.
         """
-        if not (judge and web) or self.request_count < _MIN_REQUESTS:
+        if not (usual and web) or self.request_count < _MIN_REQUESTS:
             return []
         self._observer.read()
         operations = [
@@ -66,7 +66,7 @@ class TrailingWork:
         trailing = []
         for site, effect in first_effects.items():
             processes = processes_by_site[site]
-            if judge.is_web_effect(effect) or not self._is_about_once_per_request(len(processes)):
+            if usual.is_web_effect(effect) or not self._is_about_once_per_request(len(processes)):
                 continue
             if name := self._choose_service(processes, web):
                 trailing.append((name, effect))

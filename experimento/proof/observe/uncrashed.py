@@ -1,6 +1,6 @@
 """Keep every request of a proof that was not crashed, and sum them up in the row of the baseline.
 
-A request may go wrong because of the crash before it, or because it was paused. Such a failure is *induced*, and is
+A request may go wrong because of the crash before it, or because it was paused. The proof caused that, so it is
 left out. One that follows a crash stays in doubt until it also happens elsewhere, or a repeat of that crash decides.
 """
 
@@ -19,15 +19,10 @@ from experimento.causes.trials import Trial
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT, describe_publication, shows_missing_row
 from experimento.journal.tasks import SECOND
 from experimento.journal.workers import Publication
-from experimento.proof.judge.crash_policy import describe_differences
-from experimento.proof.model.points import (
-    CrashOutcome,
-    CrashPoint,
-    CrashRow,
-    EffectDifference,
-    choose_worst,
-    merge_findings,
-)
+from experimento.proof.judge.verdict import add_baseline_harms
+from experimento.proof.model.harm import describe_differences
+from experimento.proof.model.points import CrashPoint, EffectDifference
+from experimento.proof.model.row import CrashOutcome, CrashRow, choose_worst, merge_findings
 
 Symptom = frozenset[tuple[str, str]]  # what went wrong in a request, and in which task; equal across requests
 
@@ -39,7 +34,7 @@ class UncrashedRequest:
     row: CrashRow
     failures: Sequence[Event] = ()  # the final failures of its tasks
     suspect: CrashPoint | None = None  # the crash before it, unless a request has ended well since
-    is_induced: bool = False
+    is_caused_by_proof: bool = False
 
     @property
     def has_ended_well(self) -> bool:
@@ -78,7 +73,7 @@ class UncrashedRequests:
                 self._early_publications[publication.task] = publication
         # Every process finds its connections broken after the broker's crash, and not always in the same request.
         follows_broker_kill = self._suspect is not None and self._suspect.trial is Trial.BROKER_KILL
-        request = UncrashedRequest(row, failures, self._suspect, is_induced=follows_broker_kill)
+        request = UncrashedRequest(row, failures, self._suspect, is_caused_by_proof=follows_broker_kill)
         self.requests.append(request)
         return request
 
@@ -122,21 +117,25 @@ class UncrashedRequests:
         """Return whether a request went wrong in a way that is known to need no crash and no pause."""
         if any(finding.diagnosis is Diagnosis.PUBLISHED_BEFORE_COMMIT for finding in self._list_findings(request)):
             return True
-        undisturbed = [other for other in self._list_failed() if not (other.suspect or other.is_induced)]
+        undisturbed = [other for other in self._list_failed() if not (other.suspect or other.is_caused_by_proof)]
         return any(other.symptom == request.symptom for other in undisturbed)
 
     def has_seen(self, failures: Sequence[Event]) -> bool:
         """Return whether a request without a crash has had these same errors."""
         symptom = _identify_errors(failures)
-        return any(request.symptom == symptom and not request.is_induced for request in self._list_failed())
+        return any(request.symptom == symptom and not request.is_caused_by_proof for request in self._list_failed())
 
     def list_doubtful(self) -> list[UncrashedRequest]:
         """Return the requests that may have gone wrong either by themselves or because of the crash before them."""
-        return [request for request in self._list_failed() if not (request.is_induced or self.is_spontaneous(request))]
+        return [
+            request
+            for request in self._list_failed()
+            if not (request.is_caused_by_proof or self.is_spontaneous(request))
+        ]
 
     def dismiss_similar(self, request: UncrashedRequest) -> None:
-        """Mark as induced the doubtful requests that went wrong like this one."""
-        mark_induced([other for other in self.list_doubtful() if other.symptom == request.symptom])
+        """Blame on the proof the doubtful requests that went wrong like this one."""
+        blame_on_proof([other for other in self.list_doubtful() if other.symptom == request.symptom])
 
     def summarize(self, usual_row: CrashRow) -> CrashRow:
         """Return the one row of all the requests. It is `usual_row` if none went wrong."""
@@ -152,13 +151,9 @@ class UncrashedRequests:
         outcome = choose_worst(row.outcome for row in rows)
         worst_rows = [row for row in rows if row.outcome is outcome]
         harmed_rows = [request.row for request in failed if request.is_harmed]
-        return replace(
-            worst_rows[-1],
-            diagnoses=tuple(map(to_document, self._merge_findings(failed))),
-            effects=tuple(dict.fromkeys(effect for row in harmed_rows for effect in row.effects)),
-            is_compared=usual_row.is_compared,
-            uncrashed_requests=total,
-        )
+        missing = dict.fromkeys(effect for row in harmed_rows for effect in row.effects)
+        summary = replace(worst_rows[-1], is_compared=usual_row.is_compared, uncrashed_requests=total)
+        return add_baseline_harms(summary, self._merge_findings(failed), list(missing))
 
     def _list_failed(self) -> list[UncrashedRequest]:
         return [request for request in self.requests if not request.has_ended_well]
@@ -198,9 +193,10 @@ class UncrashedRequests:
         )
 
 
-def mark_induced(requests: Iterable[UncrashedRequest]) -> None:
+def blame_on_proof(requests: Iterable[UncrashedRequest]) -> None:
+    """Leave out some requests, which the proof's own pause or crash made fail."""
     for request in requests:
-        request.is_induced = True
+        request.is_caused_by_proof = True
 
 
 def _identify_errors(failures: Iterable[Event]) -> Symptom:

@@ -12,7 +12,7 @@ from enum import StrEnum
 
 from celery import Celery
 
-from experimento.proof.model.points import CrashOutcome, CrashRow
+from experimento.proof.model.row import CrashOutcome, CrashRow
 from tests.support import forks
 from tests.support.shops.deployment import Shop, Truth
 from tests.support.shops.handlers import FAILURE, HandlingSource, State
@@ -137,6 +137,7 @@ class HandlingShop(Shop):
                 rows = [row for row in report.crashes if row.point.fault] if report else []
                 assert rows, done.stdout + done.stderr
                 truths = self.read_truths()
+                self.check_replay()
                 return [self._score_row(row, truths) for row in rows]
             finally:
                 stop.set()

@@ -5,7 +5,8 @@ from itertools import combinations
 
 from experimento.causes.trials import Trial
 from experimento.diagnosis.model import DiagnosisReport
-from experimento.proof.model.points import CrashOutcome, CrashRow, Deviation, EffectDifference
+from experimento.proof.model.points import Deviation, EffectDifference
+from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.wording import format_point
 from tests.support.shops.deployment import Truth
 from tests.support.shops.plan import UNSEEN, Handover

@@ -7,7 +7,7 @@ from comun.i18n.language import _
 from experimento.journal.workers import TaskSettings
 from experimento.proof.inject.crasher import LoadSetup
 from experimento.proof.inject.task_crasher import PausedTask, TaskCrasher
-from experimento.proof.judge.crash_outcome import Crash
+from experimento.proof.model.evidence import Crash
 from experimento.proof.observe.probe import DueDeliveries
 from experimento.proof.observe.sending import Missed
 

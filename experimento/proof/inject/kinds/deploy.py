@@ -10,7 +10,7 @@ from experimento.processes.instance import Instance
 from experimento.proof.inject.crasher import LoadSetup
 from experimento.proof.inject.task_crasher import PausedTask
 from experimento.proof.inject.worker_crasher import WorkerCrasher
-from experimento.proof.judge.crash_outcome import Crash
+from experimento.proof.model.evidence import Crash
 from experimento.proof.model.points import CrashPoint
 from experimento.proof.observe.probe import DueDeliveries
 from experimento.proof.observe.sending import Missed

@@ -9,15 +9,17 @@ from celery_accounting import faults, pause
 from celery_accounting.event import IGNORED, Kind
 from celery_accounting.faults import FaultEventKind
 from comun.secrets import mask
-from experimento.proof.inject.injector import ErrorInjector, make_unended_row
+from experimento.proof.inject.injector import ErrorInjector, make_unended_evidence
 from experimento.proof.inject.task_crasher import TaskHolder
-from experimento.proof.judge.crash_outcome import Crash
-from experimento.proof.model.points import CrashPoint, CrashRow
+from experimento.proof.judge.error_policy import may_be_stuck
+from experimento.proof.model.evidence import Crash, Evidence
+from experimento.proof.model.points import CrashPoint
 from experimento.proof.observe.probe import CONFIRMATION, Probe
+from experimento.proof.observe.request_state import has_stored_failure
 
 
 class TaskErrorInjector(ErrorInjector, TaskHolder):
-    def _crash_request(self, point: CrashPoint, probe: Probe) -> Callable[[], CrashRow]:
+    def _crash_request(self, point: CrashPoint, probe: Probe) -> Callable[[], Evidence]:
         try:
             task = self._pause_at_reservation(point, probe).task
             self._check_no_failure(probe)
@@ -31,22 +33,21 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
         finally:
             self._control.clear()
 
-    def _follow_error(self, point: CrashPoint, probe: Probe, task: str, token: str) -> Callable[[], CrashRow]:
-        if not self._wait_for_rest(probe, token):
-            return partial(make_unended_row, point, probe)
+    def _follow_error(self, point: CrashPoint, probe: Probe, task: str, token: str) -> Callable[[], Evidence]:
+        if not self._wait_until_settled(probe, token):
+            return partial(make_unended_evidence, point, probe)
         log = self._control.read_fault_log(token)
         self._check_injected(point, log)
         collect_evidence = partial(self._collect_evidence, point, probe, log, _read_failure(point, probe, task))
         self._wait_for_relay(probe, collect_evidence())
         evidence = collect_evidence()
-        if evidence.is_endless or not evidence.may_be_stuck:
-            return lambda: self._make_row(collect_evidence(), probe)
+        if not may_be_stuck(self._follower.analyze(evidence)):
+            return collect_evidence
 
         rerun_at = time.time()
-        if not self._run_again(point, probe, task):
-            return partial(make_unended_row, point, probe)
-        evidence = replace(evidence, is_stuck=bool(collect_evidence().own_missing))
-        return partial(self._make_row, evidence, probe, rerun_at=rerun_at)
+        has_ended = self._run_again(point, probe, task)
+        evidence = replace(evidence, has_ended=has_ended, rerun=collect_evidence().observation, rerun_at=rerun_at)
+        return lambda: evidence
 
     def _run_again(self, point: CrashPoint, probe: Probe, task: str) -> bool:
         """Run a task once more without the fault, and return whether it ended."""
@@ -54,22 +55,22 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
         token = self._request_fault(task, replace(point, effect=None))
         self._control.request(faults.RERUN, task=task)
         has_started = probe.wait(lambda: len(probe.trace.events(Kind.STARTED)) > starts)
-        return has_started and self._wait_for_rest(probe, token)
+        return has_started and self._wait_until_settled(probe, token)
 
-    def _wait_for_rest(self, probe: Probe, token: str) -> bool:
+    def _wait_until_settled(self, probe: Probe, token: str) -> bool:
         """Return whether the request's tasks ended, or retried more often than the agent hurries them."""
 
         def is_endless() -> bool:
             hurried = [event for event in self._control.read_fault_log(token) if event.kind is FaultEventKind.HURRIED]
             return len(hurried) >= faults.MAX_HURRIED
 
-        if not probe.wait(lambda: probe.is_at_rest() or is_endless()):
+        if not probe.wait(lambda: probe.has_settled() or is_endless()):
             return False
         if is_endless():
-            probe.wait(probe.is_at_rest, CONFIRMATION)
+            probe.wait(probe.has_settled, CONFIRMATION)
             return True
-        self._judge.wait_for_copies(probe)
-        return probe.wait(probe.is_at_rest)
+        self._watcher.wait_for_copies(probe)
+        return probe.wait(probe.has_settled)
 
 
 def _read_failure(point: CrashPoint, probe: Probe, task: str) -> str:
@@ -77,7 +78,7 @@ def _read_failure(point: CrashPoint, probe: Probe, task: str) -> str:
     if failures := [event for event in probe.trace.failures if event.name == point.task]:
         return mask(failures[-1].detail or failures[-1].kind)
     is_ignored = any(event.task == task and event.detail == IGNORED for event in probe.trace.events(Kind.FINISHED))
-    return "FAILURE" if is_ignored and probe.has_stored_failure(Crash(point, task=task)) else ""
+    return "FAILURE" if is_ignored and has_stored_failure(probe, Crash(point, task=task)) else ""
 
 
 CRASHER = TaskErrorInjector

@@ -6,16 +6,17 @@ from functools import partial
 from celery_accounting.faults import FaultEventKind
 from experimento.causes.model import Fact
 from experimento.proof.inject.crasher import NotInjectable
-from experimento.proof.inject.injector import ErrorInjector, make_unended_row
-from experimento.proof.model.points import CrashPoint, CrashRow
+from experimento.proof.inject.injector import ErrorInjector, make_unended_evidence
+from experimento.proof.model.evidence import Evidence
+from experimento.proof.model.points import CrashPoint
 from experimento.proof.observe.probe import CONFIRMATION, Probe
 
 
 class WebErrorInjector(ErrorInjector):
-    def crash(self, point: CrashPoint) -> CrashRow:
+    def crash(self, point: CrashPoint) -> Evidence:
         return self._crash_with_retries(point, partial(self._fail_request, point))
 
-    def _fail_request(self, point: CrashPoint, probe: Probe) -> Callable[[], CrashRow]:
+    def _fail_request(self, point: CrashPoint, probe: Probe) -> Callable[[], Evidence]:
         token = self._request_fault("", point)
 
         def has_reached_effect() -> bool:
@@ -30,8 +31,8 @@ class WebErrorInjector(ErrorInjector):
             probe.mark_crash()
             log = self._control.read_fault_log(token)
             probe.marked_tasks = {event.detail for event in log if event.kind is FaultEventKind.ADOPTED}
-            self._judge.wait_for_copies(probe)
-            have_tasks_ended = self._judge.wait_for_tasks(probe)
+            self._watcher.wait_for_copies(probe)
+            have_tasks_ended = self._watcher.wait_for_tasks(probe)
             log = self._control.read_fault_log(token)
         finally:
             self._control.clear()
@@ -39,12 +40,12 @@ class WebErrorInjector(ErrorInjector):
             raise NotInjectable(Fact.of("unmarked_web", name=point.process))
         self._check_injected(point, log)
         if not have_tasks_ended:
-            return partial(make_unended_row, point, probe)
-        failure = reply.describe_failure(self._judge.usual_request.reply or reply)
+            return partial(make_unended_evidence, point, probe)
+        failure = reply.describe_failure(self._watcher.usual_probe.reply or reply)
         collect_evidence = partial(self._collect_evidence, point, probe, log, failure)
         self._wait_for_relay(probe, collect_evidence())
         self._check_alone(point, probe)
-        return lambda: self._make_row(collect_evidence(), probe)
+        return collect_evidence
 
 
 CRASHER = WebErrorInjector

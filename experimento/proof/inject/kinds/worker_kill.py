@@ -3,7 +3,7 @@
 from experimento.proof.inject.crasher import LoadSetup
 from experimento.proof.inject.task_crasher import PausedTask
 from experimento.proof.inject.worker_crasher import WorkerCrasher
-from experimento.proof.judge.crash_outcome import Crash
+from experimento.proof.model.evidence import Crash
 from experimento.proof.observe.probe import DueDeliveries
 
 

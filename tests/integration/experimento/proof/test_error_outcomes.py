@@ -3,17 +3,17 @@
 import sqlite3
 import uuid
 from contextlib import closing
-from functools import partial
+from dataclasses import replace
 
 import pytest
 
 from celery_accounting.faults import Fault
 from experimento.causes.trials import Trial
-from experimento.proof.compare.comparison import Reference
-from experimento.proof.judge.error_policy import ErrorEvidence, explain_error, judge_error
-from experimento.proof.judge.handling import UsualWork, list_effects_after_error
+from experimento.proof.compare.usual import Baseline, UsualRequest
+from experimento.proof.judge.error_policy import may_be_stuck
+from experimento.proof.judge.verdict import ERROR_POLICY, analyze
+from experimento.proof.model.evidence import Crash, Evidence, Observation
 from experimento.proof.model.points import CrashPoint, NextEffect
-from experimento.proof.model.recording import OwnedEffect, Recording, Site
 from experimento.proof.model.steps import CrashStep
 from tests.support.effects_bench import open_bench
 
@@ -65,6 +65,9 @@ def retry(work):
 SCHEMA = """
 CREATE TABLE orders (id PRIMARY KEY, state DEFAULT 'new', receipt, points DEFAULT 0, attempts DEFAULT 0, failed_at);
 CREATE TABLE history (id INTEGER PRIMARY KEY, ref, text);
+CREATE TABLE intentos (id INTEGER PRIMARY KEY, ref);
+CREATE TABLE quiz_attempt (id INTEGER PRIMARY KEY, score, tries_left);
+INSERT INTO quiz_attempt VALUES (1, 0, 50);
 """
 
 
@@ -80,10 +83,11 @@ def bench(tmp_path_factory):
 
 
 def run_order(bench, module, task):
-    """Return the recording of one order's task, and its error."""
+    """Return the observation of one order's task, and its error."""
     bench.database.execute("INSERT INTO orders (id) VALUES (?)", [task])
     answer = bench.send(module, task_id=task).get(timeout=60, interval=0.01)
-    return Recording([OwnedEffect(TASK, effect) for effect in bench.read_effects(task)]), answer.get("error", "")
+    operations = [operation for operation in bench.read() if operation.task == task]
+    return Observation(operations, own_tasks={task: TASK}), answer.get("error", "")
 
 
 def inject_error(bench, code, error):
@@ -91,25 +95,25 @@ def inject_error(bench, code, error):
     *options, position, fault = error.split()
     body = "def work():\n" + "".join(f"    {line}\n" for line in code.split(" | "))
     module = bench.write(body + ("retry(work)" if options else "work()"), SETUP)
-    baselines = [run_order(bench, module, uuid.uuid4().hex)[0] for _baseline in range(2)]
-    failed = baselines[0].effects[int(position) - 1].effect
+    baselines = [Baseline(run_order(bench, module, uuid.uuid4().hex)[0], frozenset()) for _baseline in range(2)]
+    failed = baselines[0].recording.effects[int(position) - 1].effect
     task = uuid.uuid4().hex
     bench.request_fault(task, failed.site, fault)
-    recording, failure = run_order(bench, module, task)
+    observation, failure = run_order(bench, module, task)
 
     log = bench.read_fault_log()
     assert log[0].kind == "injected"
-    compare = partial(Reference(baselines).compare, disrupted=[TASK])
-    after_error = list_effects_after_error(bench.read(), log)
-    remains = UsualWork(baselines, Site(TASK, failed.site)).find_remains(recording, after_error, compare)
+    observation = replace(observation, failed_runs={operation.run for operation in observation.operations})
     effect = NextEffect(failed.kind, failed.target, failed.where, failed.site)
     point = CrashPoint(TASK, CrashStep.EFFECT, Trial.TASK_ERROR, effect=effect, fault=Fault(fault))
-    return ErrorEvidence.from_log(point, remains, log, failure)
+    evidence = Evidence(Crash(point, has_begun=True), observation=observation, fault_log=log, failure=failure)
+    return analyze(evidence, ERROR_POLICY, UsualRequest(baselines, frozenset([TASK])))
 
 
 PAY = "post() | become('paid')"
 PAY_OR_MARK = "try: post() | except OSError: return become('failed') | become('paid')"
 LOG_ATTEMPT = "log('pending') | try: post() | except OSError: sql('UPDATE history SET text = 0 WHERE ref = :id'); raise"
+READ_AND_ADD = "key = 'tries:' + get_id() | store.set(key, int(store.get(key) or 0) + {}) | post()"
 LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
 
 
@@ -153,6 +157,14 @@ LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
         # Only a counter of attempts may grow with them.
         ("update('attempts = attempts + 1') | post()", "retried 2 refused", "recovered"),
         ("update('points = points + 1') | post()", "retried 2 refused", "repeated"),
+        ("update('attempts = attempts + 10') | post()", "retried 2 refused", "repeated"),
+        ("sql('UPDATE quiz_attempt SET score = score + 10') | post()", "retried 2 refused", "repeated"),
+        ("sql('UPDATE quiz_attempt SET tries_left = tries_left - 1') | post()", "retried 2 refused", "recovered"),
+        ("sql('INSERT INTO intentos (ref) VALUES (:id)') | post()", "retried 2 refused", "recovered"),
+        ("store.incr(f'attempts:{get_id()}') | post()", "retried 2 refused", "recovered"),
+        ("store.hincrby(f'attempts:{get_id()}', 'n', 10) | post()", "retried 2 refused", "repeated"),
+        (READ_AND_ADD.format(1), "retried 2 refused", "recovered"),
+        (READ_AND_ADD.format(10), "retried 2 refused", "repeated"),
         # Handlers that undo work.
         (
             "log('paid') | try: post() | except OSError: sql('DELETE FROM history WHERE ref = :id'); raise",
@@ -173,11 +185,11 @@ LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
     ],
 )
 def test_the_outcome_follows_what_the_code_left(bench, code, error, outcome):
-    assert judge_error(inject_error(bench, code, error)) == outcome
+    assert ERROR_POLICY.decide(inject_error(bench, code, error)).kind.error_outcome == outcome
 
 
 @pytest.mark.parametrize(
-    ("handler", "may_be_stuck"),
+    ("handler", "needs_rerun"),
     [
         ("raise", True),
         ("return log('failed')", True),
@@ -185,19 +197,19 @@ def test_the_outcome_follows_what_the_code_left(bench, code, error, outcome):
         ("become('new'); raise", False),
     ],
 )
-def test_only_a_state_that_stays_calls_for_another_run(bench, handler, may_be_stuck):
+def test_only_a_state_that_stays_calls_for_another_run(bench, handler, needs_rerun):
     code = f"become('busy') | try: post() | except OSError: {handler} | become('paid')"
-    assert inject_error(bench, code, "2 refused").may_be_stuck is may_be_stuck
+    assert may_be_stuck(inject_error(bench, code, "2 refused")) is needs_rerun
 
 
 @pytest.mark.parametrize(
-    ("start", "error", "may_be_stuck"), [("become('told')", "2 refused", True), (PAY, "3 refused", False)]
+    ("start", "error", "needs_rerun"), [("become('told')", "2 refused", True), (PAY, "3 refused", False)]
 )
-def test_a_recorded_failure_calls_for_another_run_if_the_work_began_with_a_claim(bench, start, error, may_be_stuck):
+def test_a_recorded_failure_calls_for_another_run_if_the_work_began_with_a_claim(bench, start, error, needs_rerun):
     code = f"{start} | try: mail() | except OSError: log('failed')"
-    assert inject_error(bench, code, error).may_be_stuck is may_be_stuck
+    assert may_be_stuck(inject_error(bench, code, error)) is needs_rerun
 
 
 def test_a_repeat_does_not_hide_the_work_that_the_retry_skipped(bench):
-    evidence = inject_error(bench, "mail() | if not lock(): return | post() | unlock()", "retried 3 refused")
-    assert [finding.diagnosis.value for finding in explain_error(evidence)] == ["retry_repeats", "retry_skips"]
+    analysis = inject_error(bench, "mail() | if not lock(): return | post() | unlock()", "retried 3 refused")
+    assert [harm.cause.value for harm in ERROR_POLICY.decide(analysis).harms] == ["retry_repeats", "retry_skips"]

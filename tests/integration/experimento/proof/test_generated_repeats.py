@@ -12,6 +12,7 @@ from tests.support.mariadb import mariadb
 from tests.support.postgres import postgres
 from tests.support.repeats.cases import STACKS, Stack, Variant, list_single_steps, make_case
 from tests.support.repeats.trial import open_shop
+from tests.support.seeds import read_seeds
 
 pytestmark = pytest.mark.extended
 
@@ -63,11 +64,7 @@ def select_steps(pattern):
 
 
 def select_seeds(default):
-    seeds = []
-    for span in os.environ.get("SEEDS", default).split(","):
-        first, _dash, last = span.partition("-")
-        seeds += range(int(first), int(last or first) + 1)
-    return select_stacks(map(make_case, seeds))
+    return select_stacks(map(make_case, read_seeds(default)))
 
 
 def select_stacks(cases):

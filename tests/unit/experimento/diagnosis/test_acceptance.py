@@ -20,7 +20,8 @@ from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.risks import list_risks
 from experimento.exits import Exit
 from experimento.journal.workers import TaskSettings
-from experimento.proof.model.points import BASELINE, CrashOutcome, CrashPoint, CrashRow, Deviation, EffectDifference
+from experimento.proof.model.points import BASELINE, CrashPoint, Deviation, EffectDifference
+from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.under_load import Proof
 from experimento.system.reading import read_system

@@ -20,10 +20,13 @@ from experimento.diagnosis.risk_text import NOTES
 from experimento.diagnosis.unmatched import check_effect_names
 from experimento.exits import Exit
 from experimento.proof.estimate import describe_plan
-from experimento.proof.judge.crash_policy import blame_later_failure, describe_differences
-from experimento.proof.model.points import BASELINE, CrashOutcome, CrashRow, ErrorOutcome, ErrorResult
+from experimento.proof.judge.verdict import judge_trial
+from experimento.proof.model.harm import describe_differences
+from experimento.proof.model.points import BASELINE
+from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorOutcome, ErrorResult
 from experimento.proof.wording import format_outcome, format_point
 from experimento.system.reading import read_system
+from tests.support.trials import call, make_trial
 from tests.unit.experimento.diagnosis.test_acceptance import (
     CHARGE,
     MAIL,
@@ -72,6 +75,7 @@ def flatten(diagnosis, before=None):
 RETRIED_CHARGE = fail(1, ErrorOutcome.REPEATED, repeated=BODY[:1], skipped_wait=180)
 CRASHED_CHARGE = crash(BODY, 1, repeated=BODY[:1])
 RECOVERED = fail(1, ErrorOutcome.RECOVERED)
+BREAKING = judge_trial(*make_trial([call("mail", "")], [call("mail", "")], Trial.TASK_ERROR, later_failure="500"))
 ERROR_TABLE = replace(accept(CHARGE), errors=(SQL,))
 
 
@@ -185,7 +189,7 @@ def test_the_rows_of_errors_alone_speak_of_no_crash():
         CrashRow(BASELINE, CrashOutcome.FAILED, diagnoses=(failure,), uncrashed_requests=3),
         replace(RETRIED_CHARGE, diagnoses=(to_document(repeat),)),
         replace(RECOVERED, needed_later_request=True),
-        blame_later_failure(RECOVERED, "500"),
+        BREAKING,
     ):
         assert_names_no_crash(judge_errors([row]))
     unexplained = fail(1, ErrorOutcome.REPEATED, repeated=BODY[:1], missing=BODY[1:])
@@ -193,7 +197,7 @@ def test_the_rows_of_errors_alone_speak_of_no_crash():
 
 
 def test_an_error_that_breaks_later_requests_is_not_called_harmless():
-    text = flatten(judge_errors([blame_later_failure(RECOVERED, "500")]))
+    text = flatten(judge_errors([BREAKING]))
     assert "un error rompe las peticiones siguientes" in text
     assert "sin daño" not in text
 

@@ -6,9 +6,7 @@ from dataclasses import replace
 import pytest
 
 from celery_accounting.effects.record import EffectKind
-from experimento.account.outcomes import Ending, Outcome
 from experimento.causes.catalogue import Diagnosis, Remedy
-from experimento.causes.findings import to_document
 from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis import history, render
@@ -17,20 +15,11 @@ from experimento.diagnosis.ranking import Severity, list_places, rank_findings
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.diagnosis.unmatched import check_effect_names, check_task_names
 from experimento.exits import Exit
-from experimento.proof.judge.crash_outcome import Aftermath
-from experimento.proof.judge.crash_policy import explain_effects
-from experimento.proof.model.points import (
-    BASELINE,
-    CrashOutcome,
-    CrashPoint,
-    CrashRow,
-    Deviation,
-    EffectDifference,
-    NextEffect,
-    RequestEffect,
-)
+from experimento.proof.model.points import BASELINE, CrashPoint, Deviation, EffectDifference, NextEffect, RequestEffect
+from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.steps import CrashStep
 from experimento.system.reading import read_system
+from tests.support.trials import judge_differences
 from tests.unit.experimento.diagnosis.test_acceptance import (
     CHARGE,
     MAIL,
@@ -73,10 +62,7 @@ def crash(body, position, *, repeated=(), missing=(), **gap_fields):
         for deviation, times, effects in ((Deviation.REPEATED, 2, repeated), (Deviation.MISSING, 0, missing))
         for effect in effects
     ]
-    aftermath = Aftermath((), Ending(Outcome.DONE), differences=differences)
-    findings = tuple(map(to_document, explain_effects(point, aftermath, is_loss_explained=False)))
-    outcome = CrashOutcome.LOST if missing else CrashOutcome.EFFECT_TWICE
-    return CrashRow(point, outcome, "r1", diagnoses=findings, effects=tuple(differences), is_compared=True)
+    return judge_differences(point, differences)
 
 
 def crash_and_rerun(body):

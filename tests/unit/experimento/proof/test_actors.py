@@ -6,7 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from celery_accounting.effects.record import Effect, EffectKind, Operation
-from experimento.proof.compare.actors import Actors, WebHabits
+from experimento.proof.compare.actors import Actors, WebProfile
+from experimento.proof.model.evidence import Observation
 
 EFFECTS = {
     "insert": Effect(EffectKind.SQL, "orders", ("views.py:1",)),
@@ -17,7 +18,7 @@ SITES = [EFFECTS["insert"].site, EFFECTS["publish"].site]
 
 
 @pytest.mark.parametrize(
-    ("early", "was_killed", "late", "parties", "is_crowded"),
+    ("early", "was_killed", "late", "parties", "has_overlap"),
     [
         ("insert publish", False, "insert publish visit", "own own client client background", False),
         ("insert", True, "insert publish", "own client client", False),  # it does not make up for the publication
@@ -25,30 +26,28 @@ SITES = [EFFECTS["insert"].site, EFFECTS["publish"].site]
         ("insert insert publish", False, "publish", "own client own client", True),
     ],
 )
-def test_another_request_begins_with_the_usual_first_effect(early, was_killed, late, parties, is_crowded):
+def test_another_request_begins_with_the_usual_first_effect(early, was_killed, late, parties, has_overlap):
     names = f"{early} {late}".split()
-    probe = SimpleNamespace(
-        id="" if was_killed else "request",
-        new_events=[],
-        own_tasks={},
+    observation = Observation(
+        has_id=not was_killed,
         operations=[Operation("web", number, 0, True, [EFFECTS[name]]) for number, name in enumerate(names)],
         operations_before_response=len(early.split()),
-        operations_before_crash=len(early.split()),
+        operations_before_fault=len(early.split()),
     )
-    actors = Actors(probe, WebHabits(Counter(SITES), SITES))
+    actors = Actors(observation, WebProfile(Counter(SITES), SITES))
 
     assert [actors.identify(position).party.name.lower() for position in range(len(names))] == parties.split()
-    assert actors.is_crowded is is_crowded
+    assert actors.has_overlap is has_overlap
 
 
 def test_a_marked_request_that_failed_early_gets_nothing_of_another_client():
     marked = Operation("web", 1, 0, True, [EFFECTS["visit"]], run="token")
     others = [Operation("web", 2, 0, True, [EFFECTS[name]]) for name in ("publish", "insert")]
     events = [SimpleNamespace(task=task, name="ship", parent="", kind="received") for task in ("ours", "theirs")]
-    probe = SimpleNamespace(
-        new_events=events, own_tasks={}, operations=[marked, *others], marked_tasks={"ours"}, excluded_names=()
+    observation = Observation(
+        events=events, own_tasks={}, operations=[marked, *others], marked_tasks={"ours"}, excluded_names=()
     )
-    actors = Actors(probe, WebHabits(Counter(SITES), SITES))
+    actors = Actors(observation, WebProfile(Counter(SITES), SITES))
 
     assert [actors.identify(position).party.name for position in range(3)] == ["OWN", "CLIENT", "CLIENT"]
     assert actors.tasks == {"ours": "ship"}

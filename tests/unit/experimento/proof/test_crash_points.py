@@ -8,7 +8,6 @@ import pytest
 
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.event import Event
-from experimento.account.outcomes import Ending, Outcome
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, to_document
 from experimento.causes.trials import Trial
@@ -18,20 +17,12 @@ from experimento.exits import Exit
 from experimento.journal.workers import Worker
 from experimento.output.document import Tone, to_plain
 from experimento.output.terminal import WIDE, make_literal_console
-from experimento.proof.judge.crash_outcome import Aftermath
-from experimento.proof.judge.crash_policy import explain_effects
-from experimento.proof.model.points import (
-    CrashOutcome,
-    CrashPoint,
-    CrashRow,
-    Deviation,
-    EffectDifference,
-    NextEffect,
-    RequestEffect,
-)
+from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference, NextEffect, RequestEffect
+from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.planning import plan_crashes
 from tests.support.releases import list_documented_shapes, to_shape
+from tests.support.trials import judge_differences
 
 
 def plan(*lines, pool="solo", has_broker=False):
@@ -105,8 +96,7 @@ ALTERED = EffectDifference(Deviation.ALTERED, "task", EffectKind.SQL, "orders (c
 
 def test_an_effect_with_altered_content_has_its_own_cause_and_remedy():
     differences = [ALTERED, replace(ALTERED, deviation=Deviation.UNSEEN)]
-    aftermath = Aftermath((), Ending(Outcome.DONE), differences=differences)
-    findings = explain_effects(TWICE.crashes[0].point, aftermath, is_loss_explained=False)
+    findings = judge_differences(TWICE.crashes[0].point, differences).findings
     assert [(one.diagnosis.value, one.remedy.value, len(one.evidence)) for one in findings] == [
         ("other_content", "check_content", 1),
         ("uncounted_repeat", "add_witness", 1),

@@ -5,14 +5,16 @@ import pytest
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
 from experimento.causes.trials import Trial
 from experimento.proof.gaps import commits_after_publication
-from experimento.proof.model.points import BASELINE, CrashOutcome, CrashPoint, CrashRow
-from experimento.proof.model.recording import WEB, OwnedEffect, Recording
+from experimento.proof.judge.verdict import CRASH_POLICY, judge
+from experimento.proof.model.points import BASELINE, CrashPoint
+from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe.sending import LockedOut, RateLimited, Refused, Reply, Unreachable
-from experimento.proof.observe.uncrashed import UncrashedRequests, mark_induced
+from experimento.proof.observe.uncrashed import UncrashedRequests, blame_on_proof
 from experimento.runs.records import Record, RequestOutcome
 from experimento.system.answers import Answer
 from experimento.system.reading import read_system
+from tests.support.trials import make_trial
 
 INSERT = Effect(EffectKind.SQL, "orders", ("views.py:9",))
 GOOD = CrashRow(BASELINE, CrashOutcome.ONCE)
@@ -39,7 +41,10 @@ def change_file(name, action=Action.SET, *, is_new=False):
 )
 def test_a_new_file_is_stray_only_if_nothing_else_changed(later_effects, names):
     effects = [change_file("a", is_new=True), *later_effects]
-    files = Recording([OwnedEffect(WEB, effect) for effect in effects]).list_stray_files()
+    evidence, usual = make_trial(
+        [*effects, INSERT._replace(target="last")], effects, Trial.WEB_KILL, is_unanswered=True
+    )
+    files = judge(evidence, CRASH_POLICY, usual).stray_files
     assert (files and [file.effect.target for file in files]) == names
 
 
@@ -56,7 +61,7 @@ def test_a_failure_after_a_crash_counts_once_it_also_happens_without_one():
     requests.note_crash(CrashPoint("mail", CrashStep.EFFECT, Trial.WORKER_KILL))
     suspected = requests.add(FAILED)
     assert requests.summarize(GOOD).outcome is CrashOutcome.UNKNOWN
-    mark_induced([suspected])
+    blame_on_proof([suspected])
     assert requests.summarize(GOOD).outcome is CrashOutcome.ONCE
     requests.note_recovery()
     requests.add(FAILED)

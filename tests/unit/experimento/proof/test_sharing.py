@@ -39,7 +39,7 @@ def make_effect(step, *, is_identical):
     return Effect(EffectKind.SQL, "mails", (verb,), Action.ADD if verb == "add" else Action.SET, changes=changes)
 
 
-def find_share(steps_by_actor, *, is_identical, is_crowded=False):
+def find_share(steps_by_actor, *, is_identical, has_overlap=False):
     """Return the verbs of the task's effects that are the request's, and those in doubt with a `?`."""
 
     def list_acts(script):
@@ -48,7 +48,7 @@ def find_share(steps_by_actor, *, is_identical, is_crowded=False):
 
     usual = [list_acts({VIEW: f"add {number}", TASK: f"mail {number}, mark {number}"}) for number in (1, 2)]
     baselines = [Recording([OwnedEffect(act.actor.owner, act.effect) for act in acts]) for acts in usual]
-    attribution = Attribution(Patterns(baselines), list_acts({VIEW: "add 7"} | steps_by_actor), is_crowded=is_crowded)
+    attribution = Attribution(Patterns(baselines), list_acts({VIEW: "add 7"} | steps_by_actor), has_overlap=has_overlap)
     share = attribution.find_share(baselines[0].count_sites())
     assert {change.row for _owner, effect in share.effects for change in effect.changes or ()} == {"7"}
     verbs = [effect.where for owner, effect in share.effects if owner != WEB]
@@ -94,4 +94,4 @@ def test_mails_that_do_not_match_the_rows_are_told_apart_only_by_recipient(steps
 
 
 def test_rows_prove_nothing_if_another_client_may_have_added_them():
-    assert find_share({NEXT: "mail 7, mail 8, mark 7 8"}, is_identical=False, is_crowded=True) == "mail? mark?"
+    assert find_share({NEXT: "mail 7, mail 8, mark 7 8"}, is_identical=False, has_overlap=True) == "mail? mark?"

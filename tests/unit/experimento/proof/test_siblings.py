@@ -8,7 +8,8 @@ import pytest
 from celery_accounting.event import Event
 from experimento.causes.trials import Trial
 from experimento.proof.estimate import estimate_seconds
-from experimento.proof.model.points import CrashOutcome, CrashPoint, CrashRow
+from experimento.proof.model.points import CrashPoint
+from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe.siblings import Siblings
 

@@ -1,0 +1,36 @@
+"""The last steps of a proof's diagnosis, which are the same after running the proof and after replaying it."""
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+
+from celery_accounting.effects.record import EffectKind
+from experimento.causes.model import Fact
+from experimento.diagnosis.acceptance import apply_acceptances
+from experimento.diagnosis.model import DiagnosisReport
+from experimento.diagnosis.risk_text import format_task_names
+from experimento.diagnosis.unmatched import check_effect_names
+from experimento.proof.compare.usual import UsualRequest
+from experimento.system.reading import System
+
+
+def add_usual_effects(report: DiagnosisReport, usual: UsualRequest | None, *, has_errors: bool) -> DiagnosisReport:
+    """Give a report the effects of the request without a fault."""
+    if usual is None:
+        return report
+    hanging_calls = tuple(usual.list_hanging_calls()) if has_errors else ()
+    return replace(
+        report, effects=usual.effect_count, request_effects=tuple(usual.list_effects()), hanging_calls=hanging_calls
+    )
+
+
+def apply_experiment_file(
+    report: DiagnosisReport, system: System, seen_effects: Collection[tuple[EffectKind, str]]
+) -> DiagnosisReport:
+    """Set aside the harm that the file accepts, and name the file's entries that match nothing."""
+    report = apply_acceptances(report)
+    return replace(report, unmatched=(*report.unmatched, *check_effect_names(system, report, seen_effects)))
+
+
+def note_ignored_effects(ignored: Sequence[str]) -> list[Fact]:
+    """Return the entry of "Not examined" for `[app] ignore_effects`, or an empty list."""
+    return [Fact.of("ignored_effects", effects=format_task_names(ignored))] if ignored else []

@@ -1,0 +1,180 @@
+"""Judge a stored proof again, with the `[[accept]]` tables and the `ignore_effects` of today's experiment file."""
+
+import json
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import NamedTuple
+
+from celery_accounting.effects.record import EffectKind
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from experimento.causes.model import Fact
+from experimento.diagnosis import history
+from experimento.diagnosis.assembly import add_usual_effects, apply_experiment_file, note_ignored_effects
+from experimento.diagnosis.inspection import add_risks
+from experimento.diagnosis.model import DiagnosisReport
+from experimento.diagnosis.stored_proof import EVIDENCE, StoredProof, hash_trial_keys
+from experimento.journal.deliveries import Deliveries
+from experimento.proof.compare.usual import UsualRequest
+from experimento.proof.gaps import GapFinder
+from experimento.proof.judge.error_policy import may_be_stuck
+from experimento.proof.judge.excuses import ALWAYS_IGNORED
+from experimento.proof.judge.verdict import ERROR_POLICY, add_baseline_harms, analyze, judge_trial
+from experimento.proof.model.evidence import Evidence
+from experimento.proof.model.points import BASELINE, NextEffect, name_effect
+from experimento.proof.model.recording import is_ignored
+from experimento.proof.model.row import CrashRow
+from experimento.proof.runner import list_named_effects
+from experimento.system.reading import System
+
+
+class NeedsNewTrials(SuiteError):
+    """Raised when a folder's evidence cannot show what a proof would find with today's experiment file."""
+
+
+class _Place(NamedTuple):
+    """An effect before which a request is crashed, or that is made to fail."""
+
+    task: str
+    is_error: bool
+    site: str
+    occurrence: int
+
+
+def find_proof(folder: Path) -> tuple[Path, DiagnosisReport]:
+    """Return a proof's folder and its diagnosis. A replay leads to its proof.
+
+    Raises ConfigurationError or NeedsNewTrials.
+    """
+    report = history.read_report(folder)
+    if report.replay_of:
+        folder = (folder / report.replay_of).resolve()
+        report = history.read_report(folder)
+    if not report.is_proved:
+        raise NeedsNewTrials(_("{folder} solo examinó los ajustes, y no guarda ninguna prueba.", folder=folder))
+    if not (folder / EVIDENCE).exists():
+        raise NeedsNewTrials(
+            _("{folder} no tiene evidence.json: es anterior a la versión 1.6, o su prueba no terminó.", folder=folder)
+        )
+    return folder, report
+
+
+def replay_proof(report: DiagnosisReport, proof: StoredProof, system: System) -> DiagnosisReport:
+    """Return the diagnosis that a proof would have given with another experiment file. Raises NeedsNewTrials."""
+    ignored = system.tables.app.ignore_effects if system.tables.app else ()
+    _check_file(report, proof, system)
+    _check_named_effects(proof, list_named_effects(system))
+    trials = proof.trials
+    usual = None
+    if proof.usual:
+        _check_ignored(proof, proof.usual.ignored_effects, ignored)
+        entries = [*ignored, *ALWAYS_IGNORED]
+        baselines = [
+            replace(baseline, observation=baseline.observation.ignore(entries)) for baseline in proof.usual.baselines
+        ]
+        usual = replace(proof.usual, baselines=baselines, ignored_effects=ignored)
+        trials = list(_select_trials(report, proof.trials, proof.usual, usual))
+    rows = [_drop_ignored_effects(row, ignored) for row in report.crashes if row.point == BASELINE]
+    rows += [judge_trial(evidence, usual) for evidence in trials]
+    unexamined = [fact for fact in report.unexamined if fact.code != "ignored_effects"]
+    replayed = replace(
+        add_risks(report, system, proof.deployment),
+        name=system.tables.name,
+        crashes=tuple(rows),
+        proofs=tuple(proof.proofs),
+        notes=tuple(note for note in report.notes if not _is_about_ignored_effect(note, ignored)),
+        unexamined=(*unexamined, *note_ignored_effects(ignored)),
+        proved_at=report.time,
+    )
+    return apply_experiment_file(
+        add_usual_effects(replayed, usual, has_errors=proof.has_errors), system, proof.seen_effects
+    )
+
+
+def _check_file(report: DiagnosisReport, proof: StoredProof, system: System) -> None:
+    digests = hash_trial_keys(system)
+    if system.tables.app and system.tables.app.errors == report.with_errors:  # as after `--errors`
+        del digests["app.errors"]
+    if changed := [key for key, digest in digests.items() if proof.file_digests.get(key, digest) != digest]:
+        raise NeedsNewTrials(
+            _("{file} difiere del archivo de la prueba en: {keys}.", file=system.file, keys=", ".join(changed))
+        )
+
+
+def _check_named_effects(proof: StoredProof, names: Iterable[str]) -> None:
+    """The agent records `file *.xyz` in place of `file *.*` only if the experiment file names it."""
+    masked = {f"{kind} {target}" for kind, target in proof.seen_effects if kind in (EffectKind.HTTP, EffectKind.FILE)}
+    for name in sorted(set(names).difference(proof.named_effects, masked)):
+        if pattern := next((pattern for pattern in masked if fnmatchcase(name, pattern)), None):
+            raise NeedsNewTrials(
+                _("No se sabe si «{name}» es el efecto que se registró como «{pattern}».", name=name, pattern=pattern)
+            )
+
+
+def _check_ignored(proof: StoredProof, ignored_then: Sequence[str], ignored: Sequence[str]) -> None:
+    for kind, target in proof.seen_effects:
+        if is_ignored(kind, target, ignored_then) and not is_ignored(kind, target, [*ignored, *ALWAYS_IGNORED]):
+            raise NeedsNewTrials(
+                _("«{name}» ya no está en ignore_effects, y la prueba no lo examinó.", name=name_effect(kind, target))
+            )
+    # Such a request would now have ended well. The proof would not have repeated or blamed the fault before it.
+    for missing in proof.shortfalls:
+        if all(is_ignored(effect.kind, effect.target, ignored) for effect in missing):
+            raise _make_other_course_error()
+
+
+def _select_trials(
+    report: DiagnosisReport, trials: Iterable[Evidence], usual_then: UsualRequest, usual: UsualRequest
+) -> Iterator[Evidence]:
+    """Yield the trials that a proof would still run, as it would observe them. No ignored effect is made to fail."""
+    places = _list_places(usual)
+    places_then = _list_places(usual_then)
+    if any(report.with_errors if place.is_error else report.with_crashes for place in places.keys() - places_then):
+        raise _make_other_course_error()
+    for stored in trials:
+        evidence = stored.ignore([*usual.ignored_effects, *ALWAYS_IGNORED])
+        point = evidence.point
+        place = point.effect and _Place(point.task, bool(point.fault), point.effect.site, point.effect.occurrence)
+        if place in places_then and place not in places:
+            if evidence.later_failure:  # the proof ended there
+                raise _make_other_course_error()
+            continue
+        if _lacks_rerun(evidence, usual) and not _lacks_rerun(stored, usual_then):
+            raise _make_other_course_error()
+        if point.effect and place in places:  # a helper may have fewer callers now
+            point = replace(point, effect=replace(point.effect, caller=places[place].caller))
+        yield replace(evidence, crash=replace(evidence.crash, point=point))
+
+
+def _list_places(usual: UsualRequest) -> dict[_Place, NextEffect]:
+    finder = GapFinder(usual)
+    observation = usual.last.observation
+    events = sorted(observation.events, key=lambda event: int(event.time))
+    runs = [run for run in Deliveries(events) if run.start and run.task in observation.own_tasks]
+    groups = [(usual.web, False, finder.list_web_gaps()), (usual.web, True, finder.list_error_targets(None))]
+    for run in runs:
+        groups += [(run.name, False, finder.list_task_gaps(run)), (run.name, True, finder.list_error_targets(run))]
+    return {_Place(task, is_error, gap.site, gap.occurrence): gap for task, is_error, gaps in groups for gap in gaps}
+
+
+def _lacks_rerun(evidence: Evidence, usual: UsualRequest) -> bool:
+    return bool(evidence.fault_log) and not evidence.rerun and may_be_stuck(analyze(evidence, ERROR_POLICY, usual))
+
+
+def _make_other_course_error() -> NeedsNewTrials:
+    return NeedsNewTrials(_("Con este ignore_effects, la prueba habría hecho otros ensayos."))
+
+
+def _drop_ignored_effects(baseline: CrashRow, ignored: Sequence[str]) -> CrashRow:
+    missing = [effect for effect in baseline.effects if not is_ignored(effect.kind, effect.target, ignored)]
+    return add_baseline_harms(baseline, baseline.findings, missing)
+
+
+def _is_about_ignored_effect(note: Fact, ignored: Sequence[str]) -> bool:
+    """Return whether a note asks for an entry of `ignore_effects` that the file now has."""
+    if note.code != "late_web":
+        return False
+    kind, _blank, target = json.loads(str(note.values["effect"])).partition(" ")
+    return is_ignored(EffectKind(kind), target, ignored)

@@ -1,0 +1,88 @@
+"""Select one request's effects from everything that was observed, and compare them with the usual ones."""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import cached_property
+
+from experimento.proof.compare.actors import Actors
+from experimento.proof.compare.sharing import Act, Attribution, Share
+from experimento.proof.compare.usual import UsualRequest
+from experimento.proof.model.evidence import Crash, Observation
+from experimento.proof.model.points import Deviation, Doubt, EffectDifference
+from experimento.proof.model.recording import WEB, OwnedEffect, Owner, Recording, is_cache
+
+
+class ObservedRequest:
+    """A request's part of an observation. Each step is computed when it is first needed."""
+
+    def __init__(self, usual: UsualRequest, observation: Observation) -> None:
+        self.usual = usual
+        self.observation = observation
+        self.actors = Actors(observation, usual.web_profile)
+        if observation.includes_relayed:
+            self.actors.presume_namesakes(usual.recorded_tasks)
+
+    @cached_property
+    def share(self) -> Share:
+        observation = self.observation
+        acts = []
+        for position, operation in enumerate(observation.operations):
+            if operation.has_ended:
+                actor = self.actors.identify(position)
+                is_after_crash = observation.follows_fault(position)
+                is_in_failed_run = operation.run in observation.failed_runs
+                acts += [Act(actor, effect, is_after_crash, is_in_failed_run) for effect in operation.effects]
+        attribution = Attribution(self.usual.patterns, acts, has_overlap=self.actors.has_overlap)
+        return attribution.find_share(self.usual.reference.effects)
+
+    @cached_property
+    def recording(self) -> Recording:
+        replaced_runs = Counter({name: self.usual.runs[name] for name in self.share.taken_over})
+        task_counts = self.observation.count_started(self.actors.tasks) | replaced_runs
+        interrupted = [*self._list_interrupted(), *self.share.doubts]
+        return self.usual.drop_unrecorded_tasks(Recording(self.share.effects, task_counts, interrupted))
+
+    def list_taken_over(self) -> set[str]:
+        """Return the names of its tasks whose work other tasks did, or may have done. A relay's copy is another."""
+        if self.observation.includes_relayed and self.observation.has_id:
+            return ObservedRequest(self.usual, replace(self.observation, includes_relayed=False)).share.taken_over
+        return self.share.taken_over
+
+    def count_extra_runs(self, crash: Crash) -> Counter[str]:
+        """Count, by name, how much more often than usual the body of each task began."""
+        runs = self.observation.count_runs(self.actors.tasks)
+        if crash.task and crash.point.step.is_in_pool and not crash.has_begun:
+            runs[crash.point.task] -= 1  # the journal has its start, but its body never began
+        return runs - self.usual.runs
+
+    def compare(self, crash: Crash, effects: Sequence[OwnedEffect] | None = None) -> list[EffectDifference]:
+        """Return how the request differs from the baselines, or how it would differ with only these `effects`."""
+        disrupted: set[Owner] = {*self.count_extra_runs(crash), *self.share.taken_over}
+        if crash.point.trial.hits_web:
+            disrupted.add(WEB)
+        elif crash.has_begun and not crash.has_returned:
+            disrupted.add(crash.point.task)
+        recording = self.recording if effects is None else self.recording._replace(effects=effects)
+        return list(map(self._explain_if_shared, self.usual.reference.compare(recording, disrupted=disrupted)))
+
+    def _explain_if_shared(self, difference: EffectDifference) -> EffectDifference:
+        """Add the reason to an effect that is in doubt because it may have been another request's."""
+        name_owner = self.usual.reference.name_owner
+        doubtful = {(name_owner(owner), effect.target, effect.where) for owner, effect in self.share.doubts}
+        is_shared = (difference.task, difference.target, difference.where) in doubtful
+        if is_shared and difference.deviation is Deviation.UNSEEN:
+            return replace(difference, doubt=Doubt.SHARED)
+        return difference
+
+    def _list_interrupted(self) -> list[OwnedEffect]:
+        """Return the first effect of each of the request's operations that began and never ended."""
+        unended: dict[tuple[str, int], OwnedEffect] = {}
+        for position, operation in enumerate(self.observation.operations):
+            key = (operation.process, operation.number)
+            actor = self.actors.identify(position)
+            if operation.has_ended:
+                unended.pop(key, None)
+            elif actor.party.is_request and not is_cache(operation):
+                unended[key] = OwnedEffect(actor.owner, operation.effects[0])
+        return list(unended.values())

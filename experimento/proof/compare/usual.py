@@ -1,0 +1,197 @@
+"""What a request does without a fault, as its baselines show."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
+from experimento.proof.compare.actors import WebProfile
+from experimento.proof.compare.comparison import Reference
+from experimento.proof.compare.patterns import Patterns
+from experimento.proof.model.evidence import Observation
+from experimento.proof.model.points import RequestEffect
+from experimento.proof.model.recording import WEB, OwnedEffect, Recording, list_effects, list_publications
+
+
+@dataclass(frozen=True, slots=True)
+class Baseline:
+    """A request without a crash, followed while the agent recorded."""
+
+    observation: Observation
+    web_processes: frozenset[str]  # the web server's process ids
+    foreign_sites: frozenset[str] = frozenset()  # those that the web server also has while the proof sends nothing
+
+    @property
+    def web_operations(self) -> list[Operation]:
+        return [self.observation.operations[position] for position in self._locate_web_operations()]
+
+    @property
+    def early_sites(self) -> list[str]:
+        """The sites of the web server's effects before its response, in order and without writes to a cache."""
+        early = self.observation.operations[: self.observation.operations_before_response]
+        effects = list_effects(operation for operation in early if operation.has_ended and self._is_from_web(operation))
+        return [effect.site for effect in effects if effect.action is not Action.CACHE]
+
+    @property
+    def late_sites(self) -> set[str]:
+        """The sites of the web server's effects after its response."""
+        positions = self._locate_web_operations()
+        late = [
+            self.observation.operations[index]
+            for index in positions
+            if index >= self.observation.operations_before_response
+        ]
+        return {effect.site for effect in list_effects(late)}
+
+    @property
+    def web_sites(self) -> set[str]:
+        return {effect.site for effect in list_effects(self.web_operations)}
+
+    @property
+    def recording(self) -> Recording:
+        tasks = self.observation.own_tasks
+        web_positions = set(self._locate_web_operations())
+        effects = []
+        for position, operation in enumerate(self.observation.operations):
+            owner = WEB if position in web_positions else tasks.get(operation.task)
+            if operation.has_ended and owner is not None:
+                effects += [OwnedEffect(owner, effect) for effect in operation.effects]
+        return Recording(effects, self.observation.count_started(tasks))
+
+    def _locate_web_operations(self) -> Iterator[int]:
+        """Yield the positions of the request's web operations.
+
+        Once its first effect comes again after the response, the sites that it has had are another client's.
+        """
+        first_sites = self.early_sites[:1]
+        own_sites: set[str] = set()
+        has_other_request = False
+        for position, operation in enumerate(self.observation.operations):
+            if not self._is_from_web(operation):
+                continue
+            sites = {effect.site for effect in operation.effects}
+            if position >= self.observation.operations_before_response and not sites.isdisjoint(first_sites):
+                has_other_request = True
+            if has_other_request and sites <= own_sites:
+                continue
+            if operation.has_ended:
+                own_sites |= sites
+            yield position
+
+    def _is_from_web(self, operation: Operation) -> bool:
+        if operation.task or operation.process not in self.web_processes:
+            return False
+        return not any(effect.site in self.foreign_sites for effect in operation.effects)
+
+
+@dataclass(frozen=True)
+class UsualRequest:
+    """The baselines of one proof, and what follows from them. Its fields are stored with the evidence."""
+
+    baselines: Sequence[Baseline]
+    recorded_tasks: frozenset[str]  # the names of the tasks whose workers record effects
+    web: str = ""  # the name of the web server's `[[process]]`
+    ignored_tasks: Sequence[str] = ()
+    ignored_effects: Sequence[str] = ()
+
+    @property
+    def last(self) -> Baseline:
+        return self.baselines[-1]
+
+    @cached_property
+    def reference(self) -> Reference:
+        recordings = [self.drop_unrecorded_tasks(baseline.recording) for baseline in self.baselines]
+        return Reference(recordings, self.ignored_tasks, self.web)
+
+    @cached_property
+    def patterns(self) -> Patterns:
+        return Patterns(self.reference.recordings)
+
+    @cached_property
+    def runs(self) -> Counter[str]:
+        """How often each task runs, by name."""
+        return self.last.observation.count_runs(self.last.observation.own_tasks)
+
+    @cached_property
+    def web_sites(self) -> set[str]:
+        return {site for baseline in self.baselines for site in baseline.web_sites}
+
+    @cached_property
+    def web_profile(self) -> WebProfile:
+        counts = Counter[str]()
+        for baseline in self.baselines:
+            counts |= Counter(baseline.web_sites)  # including the sites that changed nothing
+            counts |= Counter(effect.site for owner, effect in baseline.recording.effects if owner == WEB)
+        early_counts = [Counter(baseline.early_sites) for baseline in self.baselines]
+        early_sites = [site for site in early_counts[-1] if all(early[site] == counts[site] for early in early_counts)]
+        return WebProfile(counts, early_sites)
+
+    @property
+    def effect_count(self) -> int:
+        """The number of effects of one request."""
+        return self.last.recording.count_sites().total()
+
+    @property
+    def has_guessed_sql(self) -> bool:
+        """Whether an agent that is too old to read rows recorded some of the request's SQL."""
+        effects = [effect for _owner, effect in self.last.recording.effects if effect.kind is EffectKind.SQL]
+        return any(effect.changes is None and effect.item for effect in effects)
+
+    def list_effects(self) -> list[RequestEffect]:
+        """Return the distinct effects of one request in order, without its writes to a cache."""
+        effects = self.last.recording.effects
+        return self.describe_effects(owned for owned in effects if owned.effect.action is not Action.CACHE)
+
+    def describe_effects(self, effects: Iterable[OwnedEffect]) -> list[RequestEffect]:
+        """Return the distinct effects in order, as a report stores them."""
+        described = []
+        for owner, effect in effects:
+            task = self.reference.name_owner(owner)
+            caller = self.reference.find_caller(effect)
+            described.append(
+                RequestEffect(
+                    task, effect.kind, effect.target, effect.where, effect.site, caller, own_line=effect.own_line
+                )
+            )
+        return list(dict.fromkeys(described))
+
+    @property
+    def has_early_publication(self) -> bool:
+        """Whether a task may run before its data is committed, so that requests may fail without a crash."""
+        return any(operation.uncommitted for operation in self.last.observation.operations)
+
+    def find_idle_early_task(self, observation: Observation) -> str:
+        """Return the name of a task that was published before its commit and had none of its effects, or ""."""
+        early = list_publications(operation for operation in observation.operations if operation.uncommitted)
+        active_tasks = {
+            operation.name for operation in observation.operations if operation.has_ended and operation.effects
+        }
+        idle_tasks = {site.owner for site in self.reference.effects} - active_tasks
+        return next((effect.target for effect in early if effect.target in idle_tasks), "")
+
+    def list_polling_tasks(self) -> list[str]:
+        """Return the names of the tasks that publish themselves again even without an error."""
+        effects = [owned for recording in self.reference.recordings for owned in recording.effects]
+        return sorted(
+            {effect.target for owner, effect in effects if (effect.kind, effect.target) == (EffectKind.PUBLISH, owner)}
+        )
+
+    def list_hanging_calls(self) -> list[RequestEffect]:
+        """Return the calls without a timeout, in tasks without a time limit."""
+        observation = self.last.observation
+        tasks = observation.own_tasks
+        calls = []
+        for operation in observation.operations:
+            if operation.task in tasks and not operation.has_ended:
+                calls += [OwnedEffect(operation.name, effect) for effect in operation.effects if effect.can_hang]
+        return self.describe_effects(calls)
+
+    def is_web_effect(self, effect: Effect) -> bool:
+        """Return whether the web server has this effect equally often in every request."""
+        return effect.site in self.web_sites and self.reference.is_stable(WEB, effect.site)
+
+    def drop_unrecorded_tasks(self, recording: Recording) -> Recording:
+        """Remove from a recording's counts the tasks whose workers record no effects."""
+        counts = {name: count for name, count in recording.tasks.items() if name in self.recorded_tasks}
+        return recording._replace(tasks=counts)

@@ -1,0 +1,115 @@
+"""Choose the trials that a proof was asked for, and note what they leave unexamined."""
+
+import json
+from collections.abc import Collection, Sequence
+
+import click
+
+from celery_accounting.effects.record import Effect
+from comun.i18n.language import _
+from comun.text import clean
+from experimento.causes.model import Fact
+from experimento.causes.trials import Trial
+from experimento.processes.services import find_services
+from experimento.proof.model.points import CrashPoint, name_effect
+from experimento.proof.observe.follower import CrashPlan, Follower
+from experimento.proof.results import ProofRequest, ProofResults
+from experimento.system.reading import System
+
+
+def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, results: ProofResults) -> None:
+    """Record the trials to run, and notes on what they do not cover."""
+    if not plan.points:
+        results.notes.append(Fact("request_failed"))
+        return
+    wanted = plan._replace(points=[point for point in plan.points if _is_wanted(point, request)])
+    results.planned = wanted.task_names
+    results.idle_tasks = {point.task for point in plan.points if point.process} - wanted.task_names
+    web = follower.web
+    if web in request.tasks and web not in wanted.task_names:
+        message = _("«{name}» no tiene dos efectos entre los que provocar una caída.", name=web)
+        if not request.with_crashes:
+            message = _("«{name}» no tiene ningún efecto que hacer fallar.", name=web)
+        raise click.BadParameter(message, param_hint="--task")
+    results.points = [point for point in select_points(plan.points, request.tasks) if _is_wanted(point, request)]
+    results.task_names = follower.task_names
+
+    usual = follower.usual
+    if usual is None:
+        results.unexamined.append(Fact("no_effects"))
+        return
+    results.usual = usual
+    results.has_errors = request.with_errors
+    if request.with_errors and not web and not follower.system.tables.put.task:
+        results.unexamined.append(Fact("no_web_errors"))
+    if usual.has_guessed_sql:
+        results.unexamined.append(Fact("no_rows"))
+    if reason := _explain_uncrashed_web(plan, follower, request):
+        results.unexamined.append(reason)
+    if follower.has_relay:
+        results.unexamined.append(Fact("relay"))
+
+
+def _is_wanted(point: CrashPoint, request: ProofRequest) -> bool:
+    return request.with_errors if point.fault else request.with_crashes
+
+
+def _explain_uncrashed_web(plan: CrashPlan, follower: Follower, request: ProofRequest) -> Fact | None:
+    """Return why the plan has no crash of the web server; None if it has one, or the request is only a task."""
+    if not request.with_crashes or any(point.trial is Trial.WEB_KILL for point in plan.points):
+        return None
+    if follower.web:
+        return Fact.of("no_web_gap", name=follower.web)
+    if follower.system.tables.put.task:
+        return None
+    if names := list_service_names(follower.system):
+        return Fact.of("silent_web", names=", ".join(f"`{name}`" for name in names))
+    return Fact("no_web")
+
+
+def note_trailing_effects(follower: Follower, results: ProofResults) -> None:
+    """Report the effects outside tasks that were not compared.
+
+    The web server's effects get a note, since its crash would lose them. Others are only listed as unexamined.
+    """
+    source_lines_by_service: dict[str, list[str]] = {}
+    for name, effect in follower.trailing.list_effects(follower.usual, follower.web):
+        if name == follower.web:
+            results.add_note_once(_describe_late_effect(effect))
+        else:
+            source_lines_by_service.setdefault(name, []).append(f"`{effect.where}`")
+    if source_lines_by_service:  # these replace the general remark about a relay
+        results.unexamined = [fact for fact in results.unexamined if fact.code != "relay"]
+    for name, lines in source_lines_by_service.items():
+        distinct_lines = ", ".join(dict.fromkeys(lines))
+        results.unexamined.append(Fact.of("other_process", name=name, lines=distinct_lines))
+
+
+def list_service_names(system: System) -> list[str]:
+    return [instance.process.name for instance in find_services(system)]
+
+
+def _describe_late_effect(effect: Effect) -> Fact:
+    """Return the note on a late effect of the web server. `ignore_effects` accepts only a kind that the agent sees."""
+    code = "late_web" if effect.kind.is_seen else "late_unseen"
+    ignore_entry = json.dumps(name_effect(effect.kind, effect.target), ensure_ascii=False)
+    return Fact.of(code, where=effect.where, effect=ignore_entry)
+
+
+def select_points(points: Sequence[CrashPoint], tasks: Collection[str]) -> list[CrashPoint]:
+    """Return the crashes of some tasks, or all. Raises click.BadParameter if the request lacks one of them."""
+    if not tasks:
+        return list(points)
+    names = list(dict.fromkeys(point.task for point in points))
+    chosen = set()
+    for task in tasks:
+        matches = [task] if task in names else [name for name in names if name.endswith(f".{task}")]
+        if not matches:
+            message = _(
+                "La petición no tiene ninguna tarea «{task}». Tiene: {tasks}.",
+                task=clean(task, 200),
+                tasks=clean(", ".join(names), 1_000),
+            )
+            raise click.BadParameter(message, param_hint="--task")
+        chosen.update(matches)
+    return [point for point in points if point.task in chosen]

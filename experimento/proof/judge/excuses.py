@@ -1,0 +1,424 @@
+"""Every rule by which the judge sets an effect aside. The page of a diagnosis lists what each one did.
+
+To add a rule, write a subclass of `Excuse` with an example in its docstring, and put it in `EXCUSES`. A rule that
+rests on a name takes it in English and in Spanish, and also checks the data.
+"""
+
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from itertools import pairwise
+from typing import NamedTuple
+
+from celery_accounting.effects.digests import NULL
+from celery_accounting.effects.record import CURRENT_VALUE, Action, Effect, EffectKind, RowChange
+from celery_accounting.faults import Fault
+from comun.i18n.language import N_
+from experimento.proof.compare.changes import are_equal
+from experimento.proof.judge.model import Analysis
+from experimento.proof.model.points import Deviation, EffectDifference
+from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Site, is_ignored, list_effects
+from experimento.proof.model.row import ExcusedEffect
+
+
+class Write(NamedTuple):
+    """A whole effect, or its new value in one column of one row."""
+
+    effect: Effect
+    row: RowChange | None = None
+    column: str = ""
+
+    @property
+    def value(self) -> Sequence[str]:
+        """The digests of the column's value. The present time has none, and any other time has several."""
+        return self.row.after[self.column] if self.row and self.row.after else ()
+
+
+class Excuse:
+    """A reason why something is no harm. A rule answers one or more of these questions."""
+
+    code: str  # stored in diagnoses
+    title: str
+    ignored_effects: tuple[str, ...] = ()  # never compared and never made to fail, as with `[app] ignore_effects`
+
+    def covers(self, difference: EffectDifference, analysis: Analysis) -> bool:
+        """Return whether a missing, repeated or doubtful effect is harmless."""
+        return False
+
+    def is_bookkeeping(self, write: Write, analysis: Analysis) -> bool:
+        """Return whether a write is no work, so that a request which stops after it has done nothing."""
+        return False
+
+    def may_remain(self, owned: OwnedEffect, analysis: Analysis) -> bool:
+        """Return whether a request that fails visibly may leave an effect behind, without being half done."""
+        return False
+
+    def explains(self, effect: Effect, analysis: Analysis) -> bool:
+        """Return whether this is why the comparison passed over an extra effect. That only puts it on the page."""
+        return is_ignored(effect.kind, effect.target, self.ignored_effects)
+
+
+class IgnoredByFile(Excuse):
+    """The experiment file has `ignore_effects = ["sql audit"]`, and a second run adds another row to `audit`."""
+
+    code = "ignored"
+    title = N_("un efecto de `[app] ignore_effects`")
+
+    def explains(self, effect: Effect, analysis: Analysis) -> bool:
+        return is_ignored(effect.kind, effect.target, analysis.ignored_effects)
+
+
+class Session(Excuse):
+    """Django saves the session after the view, outside its transaction. A crash before that loses no work."""
+
+    code = "session"
+    title = N_("la sesión de Django")
+    ignored_effects = ("sql django_session",)
+
+
+class Cache(Excuse):
+    """A task calls Django's `cache.set` twice, or never. A cache may lose any entry."""
+
+    code = "cache"
+    title = N_("una caché")
+
+    def is_bookkeeping(self, write: Write, analysis: Analysis) -> bool:
+        return write.effect.action is Action.CACHE
+
+    def explains(self, effect: Effect, analysis: Analysis) -> bool:
+        return effect.action is Action.CACHE
+
+
+class DisposableKey(Excuse):
+    """A view runs `INCR ratelimit:17`, and dies. `INCRBY cache:balance 50` is work, unless that key expires."""
+
+    code = "disposable_key"
+    title = N_("una clave de caché o de un límite de peticiones")
+    _NAME = re.compile(
+        r"(?i)(?<![a-z])(?:rate[-_:]?limit|limiter|throttl|limitador|limite\w*(?:tasa|peticion)|(?:rl|cache)(?![a-z]))"
+    )
+
+    def is_bookkeeping(self, write: Write, analysis: Analysis) -> bool:
+        effect = write.effect
+        if effect.kind is not EffectKind.REDIS or not self._NAME.search(effect.target):
+            return False
+        is_counter = "INCR" in effect.target and _adds_one(effect)
+        if is_counter or effect.action is not Action.ADD:
+            return True
+        # A crash may come before the `EXPIRE`, so look at a whole request.
+        usual = [other for baseline in analysis.baselines for _owner, other in baseline.effects]
+        return any(other.expiry and _get_key(other) == _get_key(effect) for other in usual)
+
+
+class RecordedFailure(Excuse):
+    """A handler sets `state = 'failed'` or `failed_at = now()`. That is no repeat, and its row is not half done."""
+
+    code = "recorded_failure"
+    title = N_("el registro de un fallo")
+    _NAME = re.compile(r"(?i)fail|error|fall[aio]")
+
+    @classmethod
+    def is_record(cls, effect: Effect, *, is_lasting: bool) -> bool:
+        """Return whether a handler's effect tells of the failure. A clean-up does not, nor does `error = NULL`."""
+        if not effect.kind.is_store or effect.action is Action.REMOVE:
+            return False
+        writes = [write for write in list_column_writes(effect) if NULL not in write.value]
+        return is_lasting or any(cls._NAME.search(write.column) or AttemptCounter.is_counter(write) for write in writes)
+
+    def may_remain(self, owned: OwnedEffect, analysis: Analysis) -> bool:
+        failed_rows = {change.row for record in analysis.handling.records for change in record.changes or ()}
+        rows = {change.row for change in owned.effect.changes or ()}
+        return bool(rows) and rows <= failed_rows
+
+    def explains(self, effect: Effect, analysis: Analysis) -> bool:
+        return effect in analysis.handling.records
+
+
+class ErrorHandler(Excuse):
+    """A handler sends an alert. Or it deletes a row, so that the retry which adds it again makes no duplicate."""
+
+    code = "error_handler"
+    title = N_("lo que hace o deshace un manejador de errores")
+
+    def covers(self, difference: EffectDifference, analysis: Analysis) -> bool:
+        return difference.deviation is not Deviation.MISSING and difference.where in analysis.handling.compensated
+
+    def explains(self, effect: Effect, analysis: Analysis) -> bool:
+        return effect in analysis.handling.effects
+
+
+class Timestamp(Excuse):
+    """A second run only renews `updated_at`, or a view only sets `last_seen` before it dies."""
+
+    code = "timestamp"
+    title = N_("una marca de tiempo")
+
+    def is_bookkeeping(self, write: Write, analysis: Analysis) -> bool:
+        if write.row:
+            return not write.value
+        effect = write.effect  # an agent that reads no rows leaves timestamps out of the values
+        is_unread_update = effect.kind is EffectKind.SQL and effect.action is Action.SET and effect.changes is None
+        return is_unread_update and not effect.values
+
+    def explains(self, effect: Effect, analysis: Analysis) -> bool:
+        writes = list_column_writes(effect)
+        return bool(writes) and not any(write.value for write in writes)
+
+
+class AttemptCounter(Excuse):
+    """After an error, a retry runs `attempts = attempts + 1` again, or adds its row to `delivery_attempts`.
+
+    A column, a key or a log must be named for attempts, and grow by one for each. `quiz_attempt.score` has the name
+    only in its table, and `retries = retries + 10` grows by more. Both are harm.
+    """
+
+    code = "attempt_counter"
+    title = N_("un contador o un registro de intentos")
+    _NAME = re.compile(r"(?i)(?<![a-z])(?:retry|retries|tries)(?![a-z])|attempt|intentos?(?![a-z])")
+    _AMOUNT = re.compile(r"(?i)(?:score|points|balance|amount|credits?|fees?|puntos|puntuacion|saldo|importe|monto)$")
+    _COUNT = re.compile(r"(?i)n|num|number|count|counter|times|numero|contador|veces")  # in a table of attempts
+    _COUNTDOWN = re.compile(r"(?i)left|remaining|restantes")
+    _DETAIL = re.compile(r"(?i)last|ultim|error|reason|motivo|token|_(?:id|uuid|status|state|log)$")
+
+    def covers(self, difference: EffectDifference, analysis: Analysis) -> bool:
+        effects = analysis.list_effects_of(difference)
+        is_repeat = difference.deviation is Deviation.REPEATED and difference.kind.is_store
+        if not (analysis.point.fault and is_repeat and effects):
+            return False
+        if difference.kind is EffectKind.REDIS:
+            return self._is_named(difference.target) and self._are_counting_keys(effects)
+        has_one_per_attempt = difference.count - difference.expected <= self._count_retries(difference, analysis)
+        writes = [write for effect in effects for write in list_column_writes(effect)]
+
+        def counts_attempts(name: str) -> bool:
+            cells = [write for write in writes if write.row and name == f"{write.row.table}.{write.column}"]
+            if cells:
+                return all(map(self.is_counter, cells))
+            is_log = all(_adds_one_entry(effect, name) for effect in effects)
+            return self._is_named(name) and is_log and has_one_per_attempt
+
+        return all(map(counts_attempts, difference.changed or [difference.target]))
+
+    def is_bookkeeping(self, write: Write, analysis: Analysis) -> bool:
+        return bool(analysis.point.fault) and self.is_counter(write)
+
+    @classmethod
+    def is_counter(cls, write: Write) -> bool:
+        """Return whether a column counts an attempt, or describes one, as `next_retry_at` does."""
+        row = write.row
+        if row is None:
+            return False
+        is_count_in_table = cls._is_named(row.table) and cls._COUNT.fullmatch(write.column)
+        if not (cls._is_named(write.column) or is_count_in_table):
+            return False
+        if row.before is None or row.unit_steps is None:  # a first value, or an agent that records no steps
+            return True
+        is_time = len(write.value) != 1
+        is_detail = write.column not in row.steps and bool(cls._DETAIL.search(write.column))
+        step = -1 if cls._COUNTDOWN.search(write.column) else 1
+        return is_time or is_detail or row.unit_steps.get(write.column) == step
+
+    @classmethod
+    def _is_named(cls, name: str) -> bool:
+        """`attempt_score` and `quiz_attempt:*:score` are named for a score."""
+        return bool(cls._NAME.search(name)) and not cls._AMOUNT.search(name)
+
+    @staticmethod
+    def _are_counting_keys(effects: Sequence[Effect]) -> bool:
+        """Return whether each write to Redis adds one, or stores the number after the previous write's."""
+        if all(map(_adds_one, effects)):
+            return True
+        by_key = sorted(effects, key=lambda effect: effect.item)
+        pairs = [(earlier, later) for earlier, later in pairwise(by_key) if earlier.item == later.item]
+        return bool(pairs) and all(_stores_next_number(earlier, later) for earlier, later in pairs)
+
+    @staticmethod
+    def _count_retries(difference: EffectDifference, analysis: Analysis) -> int:
+        """Return how often a task, or one of its calls, was tried again. A loop of three calls may log three rows."""
+        point = analysis.point
+        failures = analysis.evidence.failed_attempts
+        surplus = analysis.count_surplus()
+        if point.effect and point.fault is not Fault.ANSWER_LOST:  # those attempts had no effect
+            surplus[Site(analysis.victim, point.effect.site)] += failures
+        calls = {owned.site for owned in analysis.effects if owned.effect.kind in (EffectKind.HTTP, EffectKind.MAIL)}
+        return max(failures, analysis.extra_runs[difference.task], *(surplus[site] for site in calls))
+
+
+class ExpiringLock(Excuse):
+    """A task takes a lock with `ex=60`, and fails before it releases it. The lock goes away by itself."""
+
+    code = "expiring_lock"
+    title = N_("un bloqueo que caduca")
+
+    def may_remain(self, owned: OwnedEffect, analysis: Analysis) -> bool:
+        return bool(owned.effect.expiry) and owned in analysis.handling.locks
+
+
+class StrayFile(Excuse):
+    """Django saves an upload, and dies before it commits the row. A file that existed before is no stray."""
+
+    code = "stray_file"
+    title = N_("un archivo suelto")
+
+    def may_remain(self, owned: OwnedEffect, analysis: Analysis) -> bool:
+        if owned.owner is not WEB or owned.effect.kind is not EffectKind.FILE:
+            return False
+        first_write = next(effect for _owner, effect in analysis.effects if effect.item == owned.effect.item)
+        return first_write.is_new
+
+
+class UnansweredRequest(Excuse):
+    """The web server dies before its first commit. The client sees that, so the request owes no effects."""
+
+    code = "unanswered"
+    title = N_("lo que falta de una petición sin respuesta ni efectos")
+
+    def covers(self, difference: EffectDifference, analysis: Analysis) -> bool:
+        observation = analysis.evidence.observation
+        if not (observation and analysis.evidence.is_unanswered) or has_left_work(analysis.effects, analysis):
+            return False
+        # A call that the agent cannot inspect may have changed something, if it began before the crash.
+        begun = list_effects(observation.operations[: observation.operations_before_fault])
+        return difference.deviation is not Deviation.UNSEEN or all(effect.where != difference.where for effect in begun)
+
+
+class IdempotentCall(Excuse):
+    """A retry sends its `POST` again with the same `Idempotency-Key`. The proof trusts the service to honour it."""
+
+    code = "idempotent_call"
+    title = N_("una llamada idempotente")
+
+    def explains(self, effect: Effect, analysis: Analysis) -> bool:
+        return effect.kind is EffectKind.HTTP and effect.action in (Action.SET, Action.REMOVE)
+
+
+class SameData(Excuse):
+    """A second run sets `state = 'paid'` again, or takes and releases its lock again. The data ends the same."""
+
+    code = "same_data"
+    title = N_("una escritura que deja los mismos datos")
+
+    def is_bookkeeping(self, write: Write, analysis: Analysis) -> bool:
+        effect = write.effect
+        return effect.action is Action.SET and _only_updates_rows(effect) and not list_column_writes(effect)
+
+    def explains(self, effect: Effect, analysis: Analysis) -> bool:
+        return effect.kind.is_store
+
+
+# If several rules fit, the page names the first.
+EXCUSES: tuple[Excuse, ...] = (
+    IgnoredByFile(),
+    Session(),
+    Cache(),
+    DisposableKey(),
+    RecordedFailure(),
+    ErrorHandler(),
+    Timestamp(),
+    AttemptCounter(),
+    ExpiringLock(),
+    StrayFile(),
+    UnansweredRequest(),
+    IdempotentCall(),
+    SameData(),
+)
+ALWAYS_IGNORED = tuple(entry for rule in EXCUSES for entry in rule.ignored_effects)
+
+
+def excuse_differences(analysis: Analysis) -> Analysis:
+    """Move the differences that a rule covers to `excused`."""
+    differences = []
+    excused = []
+    for effect in analysis.differences:
+        if rule := next((rule for rule in EXCUSES if rule.covers(effect, analysis)), None):
+            excused.append(ExcusedEffect(rule.code, effect.kind, effect.target, effect.where, effect.changed))
+        else:
+            differences.append(effect)
+    return replace(analysis, differences=differences, excused=excused)
+
+
+def find_bookkeeping_rule(write: Write, analysis: Analysis) -> Excuse | None:
+    """Return the rule by which a write is no work. An update is none if that holds for each of its columns."""
+    rule = next((rule for rule in EXCUSES if rule.is_bookkeeping(write, analysis)), None)
+    if rule or write.row or not _only_updates_rows(write.effect):
+        return rule
+    rules = [find_bookkeeping_rule(cell, analysis) for cell in list_column_writes(write.effect)]
+    return rules[0] if rules and all(rules) else None
+
+
+def list_changes(effects: Iterable[OwnedEffect], analysis: Analysis) -> list[OwnedEffect]:
+    """Return those of some effects that are known to be more than bookkeeping."""
+    seen = [owned for owned in effects if owned.owner is not RELAY and owned.effect.kind.is_seen]
+    return [owned for owned in seen if not find_bookkeeping_rule(Write(owned.effect), analysis)]
+
+
+def has_left_work(effects: Iterable[OwnedEffect], analysis: Analysis) -> bool:
+    """Return whether a request that failed visibly is half done with these effects."""
+    return not all(_find_leftover_rule(owned, analysis) for owned in list_changes(effects, analysis))
+
+
+def list_excused(analysis: Analysis) -> list[ExcusedEffect]:
+    """Return all that the rules set aside: differences, what a failed request left, and what was never compared."""
+    pairs: list[tuple[Excuse | None, Effect]] = []
+    for effect in _list_passed_over(analysis):
+        pairs.append((next((rule for rule in EXCUSES if rule.explains(effect, analysis)), None), effect))
+    if analysis.evidence.is_unanswered or (analysis.evidence.failure and analysis.own_missing):
+        for owned in analysis.effects:
+            if owned.owner == analysis.victim and owned.effect.action is not Action.CACHE:
+                rule = find_bookkeeping_rule(Write(owned.effect), analysis) or _find_leftover_rule(owned, analysis)
+                pairs.append((rule, owned.effect))
+    excused = [ExcusedEffect(rule.code, effect.kind, effect.target, effect.where) for rule, effect in pairs if rule]
+    return list(dict.fromkeys([*analysis.excused, *excused]))
+
+
+def _list_passed_over(analysis: Analysis) -> list[Effect]:
+    """Return the handlers' effects, the writes to a cache that differ, and the extra effects without a difference."""
+    differing = {(effect.kind, effect.where) for effect in analysis.differences}
+    differing |= {(effect.kind, effect.where) for effect in analysis.excused}
+    last_effects = {owned.site: owned.effect for owned in analysis.effects}
+    extra = [last_effects[site] for site in analysis.count_surplus() if site.owner is not RELAY]
+    usual = [owned for baseline in analysis.baselines for owned in baseline.effects]
+    absent = [owned.effect for owned in usual if owned.site not in last_effects]
+    return [
+        *analysis.handling.effects,
+        *(effect for effect in extra if effect.action is Action.CACHE or (effect.kind, effect.where) not in differing),
+        *(effect for effect in absent if effect.action is Action.CACHE),
+    ]
+
+
+def _find_leftover_rule(owned: OwnedEffect, analysis: Analysis) -> Excuse | None:
+    return next((rule for rule in EXCUSES if rule.may_remain(owned, analysis)), None)
+
+
+def list_column_writes(effect: Effect) -> list[Write]:
+    """Return a write for each column that an SQL statement changed or inserted, in each row."""
+    return [Write(effect, row, column) for row in effect.changes or () for column in row.after or ()]
+
+
+def _only_updates_rows(effect: Effect) -> bool:
+    if effect.changes is None or effect.unread or effect.action is Action.UNSURE:
+        return False
+    return all(row.before and row.after is not None for row in effect.changes)
+
+
+def _adds_one_entry(effect: Effect, table: str) -> bool:
+    """Return whether an effect inserts one row into a table, or appends once to a file."""
+    if rows := [row for row in effect.changes or () if row.table == table]:
+        return len(rows) == 1 and rows[0].before is None
+    is_increment = not all(effect.values.values())  # the database computes the value of `n = n + 10`
+    return effect.action is Action.ADD and effect.rows == 1 and not is_increment
+
+
+def _adds_one(effect: Effect) -> bool:
+    """Return whether a write to Redis adds exactly one. An agent before 1.9 does not say, and is trusted."""
+    return effect.counts_from is None or CURRENT_VALUE in effect.counts_from
+
+
+def _stores_next_number(earlier: Effect, later: Effect) -> bool:
+    """Return whether each field that a write to Redis changes is one more than the earlier write left."""
+    replaced = [value for name, value in earlier.values.items() if not are_equal(value, later.values.get(name, ()))]
+    return later.action is Action.SET and all(are_equal(value, later.counts_from or ()) for value in replaced)
+
+
+def _get_key(effect: Effect) -> str:
+    return effect.target.partition(" ")[2]

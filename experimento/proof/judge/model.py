@@ -1,0 +1,99 @@
+"""What the rules and the policies of the judge get, and what a policy returns."""
+
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from celery_accounting.effects.record import Effect
+from experimento.proof.model.evidence import Evidence
+from experimento.proof.model.harm import Harm, HarmKind
+from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference
+from experimento.proof.model.recording import WEB, OwnedEffect, Owner, Recording, Site
+from experimento.proof.model.row import ExcusedEffect
+
+
+@dataclass(frozen=True, slots=True)
+class Handling:
+    """What a task or a view did about an injected error. It is empty after a crash."""
+
+    left: Sequence[OwnedEffect] = ()  # its usual effects that happened, and were not undone
+    locks: Sequence[OwnedEffect] = ()  # those of them that it usually undoes or replaces, such as `processing`
+    effects: Sequence[Effect] = ()  # all that its handlers did
+    records: Sequence[Effect] = ()  # those of them that store the failure
+    compensated: Collection[str] = ()  # the lines that differ only if the handlers' effects are left out
+    is_marked_failed: bool = False  # a handler replaced a state that the usual work sets
+    has_claim: bool = False  # it stored something before the error and any other work, as a claim does
+    has_started_over: bool = False  # the failed run went back to an earlier line
+
+    @property
+    def calls(self) -> list[Effect]:
+        """What its handlers did outside its stores, such as an alert or a refund."""
+        return [effect for effect in self.effects if not effect.kind.is_store]
+
+
+@dataclass(frozen=True, slots=True)
+class Analysis:
+    """A trial's evidence, and how its request compares with the baselines."""
+
+    evidence: Evidence
+    effects: Sequence[OwnedEffect] = ()  # the request's own, in order
+    baselines: Sequence[Recording] = ()
+    ignored_effects: Sequence[str] = ()  # `[app] ignore_effects`
+    extra_runs: Counter[str] = field(default_factory=Counter)  # how much more often than usual each task ran
+    differences: Sequence[EffectDifference] = ()
+    taken_over: Collection[str] = ()  # the names of the tasks whose work other tasks did, or may have done
+    handling: Handling = field(default_factory=Handling)
+    excused: Sequence[ExcusedEffect] = ()  # the differences that a rule has taken out of `differences`
+    rerun: "Analysis | None" = None  # the same request, after its task ran once more
+
+    @property
+    def point(self) -> CrashPoint:
+        return self.evidence.point
+
+    @property
+    def victim(self) -> Owner:
+        """The task or the web server that had the fault."""
+        return WEB if self.point.trial.hits_web else self.point.task
+
+    def select(self, *deviations: Deviation) -> list[EffectDifference]:
+        return [difference for difference in self.differences if difference.deviation in deviations]
+
+    @property
+    def missing(self) -> list[EffectDifference]:
+        return self.select(Deviation.MISSING)
+
+    @property
+    def own_missing(self) -> list[EffectDifference]:
+        """The missing effects of the victim's own code, without the next steps of a canvas."""
+        return [effect for effect in self.missing if effect.task == self.point.task and effect.where]
+
+    def list_effects_of(self, difference: EffectDifference) -> list[Effect]:
+        """Return the request's effects that a difference is about, in order. It has none of a missing one."""
+        effects = [effect for _owner, effect in self.effects if effect.where == difference.where]
+        effects = [effect for effect in effects if effect.kind is difference.kind]
+        if difference.caller:
+            effects = [effect for effect in effects if difference.caller in effect.stack]
+        # A difference in a trigger's table has another target than its statement.
+        return [effect for effect in effects if effect.target == difference.target] or effects
+
+    def count_surplus(self) -> Counter[Site]:
+        """Count how many more effects each site had than in any baseline."""
+        usual_counts = Counter[Site]()
+        for baseline in self.baselines:
+            usual_counts |= Counter(owned.site for owned in baseline.effects)
+        return Counter(owned.site for owned in self.effects) - usual_counts
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """What a trial did to its request."""
+
+    kind: HarmKind  # the worst; without harms, a note or NONE
+    harms: Sequence[Harm] = ()
+    effects: Sequence[EffectDifference] = ()  # those of its harms, and those that explain a note or a doubt
+    is_counted: bool = False  # the agent or a witness counted the effects, and no doubt remains
+    why: str = ""  # why it is undecided
+    others: Mapping[str, HarmKind] = field(default_factory=dict)  # the independent tasks that it also hit, by name
+    left: Sequence[OwnedEffect] = ()  # what stays of the work that an error left unfinished
+    stray_files: Sequence[OwnedEffect] | None = None  # None unless it got no response and left nothing else
+    excused: Sequence[ExcusedEffect] = ()

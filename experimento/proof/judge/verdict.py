@@ -1,0 +1,120 @@
+"""The one path from a trial's evidence to its harms, and from those to the row that a diagnosis stores."""
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from celery_accounting.faults import MAX_ATTEMPTS
+from comun.i18n.language import _
+from experimento.causes.effects import BREAKS_LATER_REQUESTS
+from experimento.causes.findings import Finding
+from experimento.causes.model import Fact
+from experimento.proof.compare.request import ObservedRequest
+from experimento.proof.compare.usual import UsualRequest
+from experimento.proof.judge import crash_policy, error_policy
+from experimento.proof.judge.excuses import excuse_differences, list_excused
+from experimento.proof.judge.handling import separate_handlers
+from experimento.proof.judge.model import Analysis, Verdict
+from experimento.proof.model.evidence import Evidence
+from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
+from experimento.proof.model.points import EffectDifference
+from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorResult, choose_worst
+
+
+class Policy(NamedTuple):
+    """What a request owes after one kind of fault."""
+
+    compare: Callable[[Analysis, ObservedRequest], Analysis]  # adds the differences
+    decide: Callable[[Analysis], Verdict]
+
+
+CRASH_POLICY = Policy(crash_policy.compare_whole_request, crash_policy.decide)
+ERROR_POLICY = Policy(separate_handlers, error_policy.decide)
+
+
+def choose_policy(evidence: Evidence) -> Policy:
+    """Return the policy for a trial's kind of fault. A request without a fault is judged like a crashed one."""
+    return ERROR_POLICY if evidence.point.trial.spec.is_error else CRASH_POLICY
+
+
+def judge(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Verdict:
+    """Return the harms of a trial. `usual` is None if the workers record no effects."""
+    if evidence.why or not evidence.has_ended:
+        verdict = Verdict(HarmKind.UNDECIDED, why=evidence.why or _("alguna de sus tareas no terminó"))
+    else:
+        analysis = analyze(evidence, policy, usual)
+        verdict = replace(policy.decide(analysis), excused=list_excused(analysis))
+    if not evidence.later_failure:
+        return verdict
+    case = BREAKS_LATER_REQUESTS.blame(Fact.of("later_failed", why=evidence.later_failure))
+    return replace(verdict, harms=[*verdict.harms, Harm.blame(HarmKind.FAILED, evidence.point, case)])
+
+
+def analyze(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Analysis:
+    """Compare a trial's request with the baselines, and take out the differences that a rule excuses."""
+    if usual is None or evidence.observation is None:
+        return Analysis(evidence)
+    request = ObservedRequest(usual, evidence.observation)
+    analysis = Analysis(
+        evidence,
+        request.recording.effects,
+        usual.reference.recordings,
+        usual.ignored_effects,
+        request.count_extra_runs(evidence.crash),
+    )
+    if evidence.rerun:
+        after_rerun = replace(evidence, observation=evidence.rerun, rerun=None)
+        analysis = replace(analysis, rerun=analyze(after_rerun, policy, usual))
+    return excuse_differences(policy.compare(analysis, request))
+
+
+def judge_trial(evidence: Evidence, usual: UsualRequest | None) -> CrashRow:
+    """Judge a trial by the policy of its fault, and return its row."""
+    return make_row(judge(evidence, choose_policy(evidence), usual), evidence, usual)
+
+
+def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -> CrashRow:
+    """Return a verdict with the released codes and keys. The reports and the JUnit cases read only this."""
+    outcome = verdict.kind.row_outcome
+    if evidence.later_failure:
+        outcome = choose_worst([outcome, CrashOutcome.FAILED])
+    files = usual.describe_effects(verdict.stray_files or ()) if usual and outcome is CrashOutcome.ONCE else []
+    requests = [evidence.request] if evidence.request else []
+    return CrashRow(
+        evidence.point,
+        outcome,
+        evidence.request,
+        held=evidence.crash.held,
+        is_stranded=evidence.crash.is_stranded,
+        is_counted=verdict.is_counted,
+        why=verdict.why,
+        seconds=evidence.seconds,
+        diagnoses=tuple(harm.to_document(verdict.effects) | {"requests": requests} for harm in verdict.harms),
+        others={task: kind.row_outcome for task, kind in verdict.others.items()},
+        effects=tuple(verdict.effects),
+        is_compared=evidence.observation is not None or not evidence.has_ended,
+        sent_at=evidence.sent_at,
+        is_void=verdict.stray_files == [],
+        breaks_later_requests=bool(evidence.later_failure),
+        leftovers=tuple(replace(file, target=evidence.file_paths.get(file.site) or file.target) for file in files),
+        needed_later_request=evidence.awaited_later_request and not verdict.effects,
+        error=_describe_error(verdict, evidence, usual),
+        excused=tuple(verdict.excused),
+    )
+
+
+def add_baseline_harms(row: CrashRow, findings: Iterable[Finding], missing: Sequence[EffectDifference]) -> CrashRow:
+    """Give the one row of all the requests without a fault their merged findings and missing effects."""
+    harms = share_missing_effects([Harm.from_finding(finding, row.point) for finding in findings], missing)
+    return replace(row, diagnoses=tuple(harm.to_document(missing) for harm in harms), effects=tuple(missing))
+
+
+def _describe_error(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -> ErrorResult | None:
+    outcome = verdict.kind.error_outcome
+    if not (outcome and usual and evidence.fault_log and evidence.has_ended):
+        return None
+    attempts = max(evidence.failed_attempts, MAX_ATTEMPTS) if evidence.is_endless else evidence.failed_attempts
+    left = tuple(usual.describe_effects(verdict.left))
+    return ErrorResult(
+        outcome, attempts, evidence.skipped_wait, evidence.failure, left, evidence.rerun_at, evidence.failed_handler
+    )

@@ -1,0 +1,220 @@
+"""All that a trial observed, as plain data. The judge reads nothing else, so a stored trial can be judged again.
+
+These fields are a stored format: a new one needs a default, and any other change a new `stored_proof.VERSION`.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Annotated, Self
+
+from pydantic import PlainSerializer, PlainValidator
+
+from celery_accounting.effects import record
+from celery_accounting.effects.record import Operation
+from celery_accounting.event import Event, Kind
+from celery_accounting.faults import MAX_ATTEMPTS, MAX_HURRIED, FaultEvent, FaultEventKind
+from experimento.account.evidence import TaskState
+from experimento.account.outcomes import Ending, Outcome, Reason
+from experimento.causes.deploy import Deploy
+from experimento.causes.findings import Finding
+from experimento.causes.trials import Victim
+from experimento.journal.workers import Worker
+from experimento.proof.model.harm import HarmKind
+from experimento.proof.model.points import BASELINE, CrashPoint
+from experimento.proof.model.recording import mask_ignored
+
+_StoredOperation = Annotated[
+    Operation,
+    PlainValidator(record.parse_fields),
+    PlainSerializer(lambda operation: [record.VERSION, *operation]),
+]
+_BRANCH_OUTCOMES = {Outcome.LOST: HarmKind.LOST, Outcome.FAILED: HarmKind.FAILED}
+
+
+@dataclass(frozen=True, slots=True)
+class Crash:
+    """What the suite did to one task, and what it saw then."""
+
+    point: CrashPoint
+    task: str = ""  # the task's id; empty without a crash
+    worker: Worker | None = None
+    time: int = 0  # when its process was gone, in epoch microseconds
+    has_begun: bool = False  # the task's body had begun
+    has_returned: bool = False  # the task's body had returned
+    is_dropped: bool = False  # the worker outlived its pool process, and did not requeue the message
+    held: float = 0.0  # the visibility timeout that the suite cut short, in seconds
+    is_stranded: bool = False  # no running worker would have returned the message after that
+    deploy: Deploy | None = None
+    returned: Sequence[str] = ()  # the ids of the tasks that the suite requeued to skip their hold
+
+    @property
+    def was_cut(self) -> bool:
+        """Whether the task's process was killed, and did not shut down by itself."""
+        if self.deploy is not None:
+            return self.deploy.was_killed
+        return self.point.trial.spec.is_kill
+
+    def has_interrupted(self, receipt: Event) -> bool:
+        """Return whether this crash cut off the delivery that began with a RECEIVED event."""
+        if self.worker is None or receipt.process != self.worker.process:
+            return False
+        if int(receipt.time) >= self.time:
+            return False
+        if self.point.trial.spec.victim is Victim.TASK:
+            return self.was_cut and receipt.task == self.task
+        return True  # the whole worker was ended
+
+
+NO_CRASH = Crash(BASELINE)
+
+
+@dataclass(frozen=True, slots=True)
+class Branch:
+    """One of the tasks that a request publishes independently, with its descendants."""
+
+    tasks: Mapping[str, str]  # task id → task name
+    ending: Ending  # judged from the journals, without the witnesses
+    findings: Sequence[Finding] = ()
+
+    @property
+    def harm(self) -> HarmKind | None:
+        """LOST, FAILED or UNDECIDED; None if the branch did its work."""
+        if self.ending.fate.is_done:
+            return None
+        return _BRANCH_OUTCOMES.get(self.ending.fate, HarmKind.UNDECIDED)
+
+    @property
+    def deciding_task(self) -> str:
+        """The name of the task that decided its ending, or else of its first task."""
+        first_name = next(iter(self.tasks.values()), "?")
+        return self.tasks.get(self.ending.task) or first_name
+
+
+@dataclass(frozen=True)
+class RequestState:
+    """What the journals and the witnesses say of a request. `ending` and `findings` describe the crashed branch."""
+
+    events: Sequence[Event]
+    ending: Ending
+    findings: Sequence[Finding] = ()  # the causes that the account found
+    effects: int | None = None  # what the witnesses found: 1 as expected, 2 doubled; None without a witness
+    is_counted_by_witness: bool = False  # a witness would show a second effect
+    has_backend: bool = False  # a result backend is among the witnesses
+    task_state: TaskState | None = None  # the crashed task's state in that backend
+    others: Sequence[Branch] = ()  # the branches that were not crashed
+    is_sibling: bool = False  # the crashed task does not carry the request's id, so its ending ignores the witnesses
+
+    def add_branches(self, crash: Crash, branches: Sequence[Branch]) -> "RequestState":
+        """Return this evidence with the ending of the crashed branch, and the remaining branches as `others`.
+
+        `self` describes the first branch, which carries the request's id.
+        """
+        main = branches[0]
+        crashed = next((branch for branch in branches if crash.task and crash.task in branch.tasks), main)
+        others = [branch for branch in branches if branch is not crashed]
+        combined = replace(self, others=others)
+        if crashed is not main:
+            combined = replace(combined, has_backend=False, is_sibling=True)  # no client waits for its result
+            is_harm_seen_only_by_witnesses = not (crashed.harm or main.harm or self.ending.fate.is_done)
+            if not is_harm_seen_only_by_witnesses:
+                combined = replace(combined, ending=crashed.ending, findings=crashed.findings)
+        # If another branch was lost or failed, that explains why the witnesses miss an effect.
+        is_other_gone = any(branch.harm in (HarmKind.LOST, HarmKind.FAILED) for branch in others)
+        if is_other_gone and combined.ending.cause is Reason.NO_EFFECT:
+            return replace(combined, ending=crashed.ending, findings=crashed.findings, effects=None)
+        return combined
+
+
+@dataclass(frozen=True, slots=True)
+class Observation:
+    """What all the application's processes recorded during one request, whoever they worked for."""
+
+    operations: Sequence[_StoredOperation]
+    events: Sequence[Event] = ()  # of the tasks that are new since the request was sent
+    own_tasks: Mapping[str, str] = field(default_factory=dict)  # the names, by id, of those linked to the request
+    has_id: bool = True  # the client got a response with the request's id
+    operations_before_response: int = 0
+    operations_before_fault: int | None = None  # None without a fault
+    failed_runs: frozenset[str] = frozenset()  # the runs in which an error was injected
+    marked_tasks: frozenset[str] = frozenset()  # the ids of the tasks of a view that was made to fail
+    later_tasks: frozenset[str] = frozenset()  # the ids of the tasks of the proof's later requests
+    excluded_names: frozenset[str] = frozenset()  # the tasks that the proof does not wait for, such as a reminder
+    beats: frozenset[str] = frozenset()  # the ids of the beat processes
+    includes_relayed: bool = False  # a new task that is named like one of the request's may be a relay's, for it
+
+    def follows_fault(self, position: int) -> bool:
+        """Return whether the operation at a position came after the fault."""
+        return self.operations_before_fault is not None and position >= self.operations_before_fault
+
+    def count_runs(self, tasks: Collection[str]) -> Counter[str]:
+        """Count, by name, the runs of the tasks with these ids."""
+        return Counter(event.name for event in self.events if event.kind == Kind.STARTED and event.task in tasks)
+
+    def count_started(self, tasks: Mapping[str, str]) -> Counter[str]:
+        """Count, by name, those of the tasks that have started."""
+        started = {event.task for event in self.events if event.kind == Kind.STARTED}
+        return Counter(name for task, name in tasks.items() if task in started)
+
+    def ignore(self, entries: Collection[str]) -> Self:
+        """Return what would have been observed with these entries in `ignore_effects`."""
+        return replace(self, operations=[mask_ignored(operation, entries) for operation in self.operations])
+
+
+@dataclass(frozen=True, slots=True)
+class Evidence:
+    """One trial: a request, its fault, and what followed."""
+
+    crash: Crash  # for an injected error, only its point
+    request: str = ""  # its id; empty if it got no response
+    state: RequestState | None = None  # None after an error, or a crash of the web server
+    observation: Observation | None = None  # None if the workers record no effects
+    why: str = ""  # why no request got to the fault
+    has_ended: bool = True  # all its tasks ended
+    is_unanswered: bool = False  # the web server died before it answered
+    tolerated_hold: float = 0.0  # seconds for which a message may be held without harm
+    sent_at: float = 0.0  # in epoch seconds
+    seconds: float = 0.0
+
+    # Only after an injected error.
+    fault_log: Sequence[FaultEvent] = ()
+    failure: str = ""  # the task's final exception, or the status of the view's error; empty after a success
+
+    # Further observations, which only some trials need.
+    rerun: Observation | None = None  # after the task ran once more, to see whether it was stuck
+    rerun_at: float = 0.0
+    later_failure: str = ""  # how the requests after this one went wrong, without any fault
+    awaited_later_request: bool = False  # it lacked effects until the next request was sent
+    file_paths: Mapping[str, str] = field(default_factory=dict)  # where each site's stray file was found
+
+    @property
+    def point(self) -> CrashPoint:
+        return self.crash.point
+
+    def ignore(self, entries: Collection[str]) -> Self:
+        """Return the trial as it would have been observed with these entries in `ignore_effects`."""
+        observation = self.observation and self.observation.ignore(entries)
+        return replace(self, observation=observation, rerun=self.rerun and self.rerun.ignore(entries))
+
+    def count_in_log(self, kind: FaultEventKind) -> int:
+        return sum(event.kind is kind for event in self.fault_log)
+
+    @property
+    def failed_attempts(self) -> int:
+        return self.count_in_log(FaultEventKind.INJECTED)
+
+    @property
+    def skipped_wait(self) -> float:
+        """The seconds by which its retries were brought forward."""
+        return sum(event.seconds for event in self.fault_log)
+
+    @property
+    def is_endless(self) -> bool:
+        """Whether it was still retrying when the proof stopped failing it, or stopped hurrying it."""
+        has_outlasted_fault = self.failed_attempts >= MAX_ATTEMPTS and self.count_in_log(FaultEventKind.PASSED) > 0
+        return not self.failure and (has_outlasted_fault or self.count_in_log(FaultEventKind.HURRIED) >= MAX_HURRIED)
+
+    @property
+    def failed_handler(self) -> str:
+        """The `file:line` at which the code that handled the error raised another, or ""."""
+        return next((event.detail for event in self.fault_log if event.kind is FaultEventKind.HANDLER_FAILED), "")

@@ -1,0 +1,236 @@
+"""Read the new lines of an application's journals, and select the events of one request."""
+
+import time
+from collections import Counter
+from collections.abc import Collection, Sequence
+
+from celery_accounting.effects.record import Operation
+from celery_accounting.event import CHORD_UNLOCK, Event, Kind
+from comun.inputs.id_spelling import canonical
+from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
+from experimento.journal.effects import EffectTail
+from experimento.journal.tail import JournalEntry, JournalTail
+from experimento.journal.trace import Trace
+from experimento.journal.worker_records import Liveness, read_beats
+from experimento.proof.judge.excuses import ALWAYS_IGNORED
+from experimento.proof.model.evidence import NO_CRASH, Crash, Observation
+from experimento.proof.model.recording import mask_ignored
+from experimento.proof.observe.clocks import ClockAligner
+from experimento.proof.observe.siblings import Siblings, has_publisher_journal
+from experimento.system.application import ApplicationEvidence
+
+REREAD_INTERVAL = 0.25  # seconds between two accounts, or two queries of `known_as`
+
+
+class RequestLog:
+    """What has been recorded since its creation. It never waits."""
+
+    def __init__(self, sources: ApplicationEvidence, siblings: Siblings) -> None:
+        self.sources = sources
+        self._siblings = siblings
+        self._system = sources.system
+        self._earlier = frozenset(siblings.earlier)
+        self._tail = JournalTail(self._system.journals, relist=REREAD_INTERVAL)
+        self._effects = EffectTail(self._system.journals)
+        self._clocks = ClockAligner()
+        self.entries: list[JournalEntry] = []  # every task's events, in the order in which they were read
+        self._entries_before_response = 0
+        self._discovery_end = 0  # an index into `entries`; from there on, only expected tasks count as siblings
+        self.journal_id = ""  # the request's id as the journals spell it
+
+        # Monotonic times.
+        self._created_at = time.monotonic()
+        self._changed_at = self._created_at
+        self._id_sought_at = 0.0
+
+        self.id = ""  # the request's id, spelled as the client got it
+        self.trace = Trace(())
+        self.events: list[Event] = []  # the events of the request's tasks and siblings, sorted by time
+        self.deliveries = Deliveries()
+        self.siblings: list[Event] = []  # the first event of each sibling
+        self.names: set[str] = set()  # every task name that the request has had, even if later excluded
+        self.late_tasks: Counter[str] = Counter()  # the root tasks, by name, published after the response
+        self.has_journal = False  # the process that published the request's tasks keeps a journal
+        self.operations: list[Operation] = []  # what all processes have recorded since its creation
+        self.operations_before_response = 0
+        self.operations_before_fault: int | None = None
+        self.failed_runs: set[str] = set()  # the runs in which an error was injected
+        self.marked_tasks: set[str] = set()  # the ids of those that its view published, if the view was made to fail
+
+    def mark_response(self, request_id: str) -> None:
+        """Take the request's id, and mark everything recorded so far as preceding the response."""
+        self.id = request_id
+        self._read_new_records()
+        self.operations_before_response = len(self.operations)
+        self._entries_before_response = len(self.entries)
+        self._changed_at = time.monotonic()
+        self._find_journal_id()
+        self._select_events()
+
+    def observe(self) -> Observation:
+        """Return what has been read so far."""
+        return Observation(
+            tuple(self.operations),
+            [_drop_values(event) for event in self.new_events],
+            self.own_tasks,
+            has_id=bool(self.id),
+            operations_before_response=self.operations_before_response,
+            operations_before_fault=self.operations_before_fault,
+            failed_runs=frozenset(self.failed_runs),
+            marked_tasks=frozenset(self.marked_tasks),
+            excluded_names=frozenset(self._siblings.excluded),
+        )
+
+    def close(self) -> None:
+        """Keep the next requests from taking this one's tasks as theirs."""
+        self._siblings.earlier.update(entry.event.task for entry in self.entries)
+
+    @property
+    def seconds(self) -> float:
+        """The seconds from its creation to the request's last event."""
+        return self._changed_at - self._created_at
+
+    @property
+    def new_events(self) -> list[Event]:
+        """The events of every task that has appeared since its creation, whoever published it."""
+        events = (entry.event for entry in self.entries)
+        return [event for event in events if event.task and event.task not in self._earlier]
+
+    @property
+    def own_tasks(self) -> dict[str, str]:
+        """The names of its tasks by id, without the periodic ones that relayed them."""
+        return {task: name for task, name in self.trace.tasks.items() if name not in self._siblings.relays}
+
+    @property
+    def has_id(self) -> bool:
+        """Whether some task has the request's id."""
+        return bool(self.journal_id)
+
+    @property
+    def missing_siblings(self) -> Collection[str]:
+        """The names of the expected siblings that have not appeared."""
+        return self._siblings.expected - Counter(event.name for event in self.siblings)
+
+    @property
+    def unended_deliveries(self) -> list[Delivery]:
+        """The deliveries without an end, apart from those of a chord's polling task."""
+        return [delivery for delivery in self.deliveries if delivery.end is None and not delivery.is_poll]
+
+    @property
+    def silence(self) -> float:
+        """The seconds since the request's last event."""
+        return time.monotonic() - self._changed_at
+
+    def list_dead_processes(self) -> set[str]:
+        """Return the ids of the processes that recorded an event of the request, and are known to have ended."""
+        liveness = Liveness(self._system.journals)
+        processes = {(entry.host, entry.event.process) for entry in self.trace.entries}
+        return {process for host, process in processes if liveness.check(host, process) is False}
+
+    def mark_crash(self) -> int:
+        """Mark everything recorded so far as preceding the crash. Return the crash's time in epoch microseconds."""
+        self._tail.relist()
+        self.read()
+        if not self.was_crashed:
+            self.operations_before_fault = len(self.operations)
+        return self._clocks.mark()
+
+    @property
+    def was_crashed(self) -> bool:
+        return self.operations_before_fault is not None
+
+    @property
+    def clock_lead(self) -> float:
+        """The seconds by which some container's clock was seen to be ahead of ours."""
+        return self._clocks.lead
+
+    def list_open_tasks(self, crash: Crash = NO_CRASH) -> set[str]:
+        """Return the ids of the tasks that a living worker holds or runs, apart from what the crash cut off."""
+        dead = self.list_dead_processes()
+        tasks = set()
+        for delivery in self.deliveries.select(DeliveryState.RESERVED, DeliveryState.RUNNING):
+            receipt = delivery.receipt
+            if receipt is None or delivery.is_poll:
+                continue
+            if receipt.process not in dead and not crash.has_interrupted(receipt):
+                tasks.add(delivery.task)
+        return tasks
+
+    def read(self) -> None:
+        """Read the journals' new lines, and update what is known about the request."""
+        has_new_events = self._read_new_records()
+        has_new_id = not self.has_id and self._find_journal_id()
+        if has_new_events or has_new_id:
+            self._select_events()
+
+    def _read_new_records(self) -> bool:
+        """Store the new events and operations, and return whether there were events."""
+        entries = self._clocks.align(self._tail.read())
+        self.entries += entries
+        # Operations are read second, so that a task whose end has been read has all of them.
+        app = self._system.tables.app
+        ignored = {*ALWAYS_IGNORED, *(app.ignore_effects if app else ())}
+        self.operations += [mask_ignored(entry.operation, ignored) for entry in self._effects.read()]
+        return bool(entries)
+
+    def _select_events(self) -> None:
+        """Decide anew which of the events that have been read are this request's."""
+        can_do_without_id = bool(self.id) and self._siblings.may_lack_id
+        if not (self.has_id or can_do_without_id):
+            return
+        all_events = [entry.event for entry in self.entries]
+        with_id = Trace.of(self.journal_id, self.entries).tasks
+        beats = set()
+        if any(event.task and event.task not in with_id for event in all_events):
+            beats = {beat.process for beat in read_beats(self._system.journals)}
+
+        answered = self._entries_before_response
+        self.has_journal = has_publisher_journal(all_events, with_id, beats, answered)
+        if not self._system.tables.put.task:  # such a request is one message
+            self.siblings = self._siblings.select(
+                all_events, with_id, beats, answered=answered, closed=self._discovery_end
+            )
+        self._rebuild_trace()
+        if self._siblings.awaits_relay:  # a periodic task that published one of the request's is a relay
+            periodic = self._siblings.list_periodic_tasks(all_events, beats)
+            self._siblings.relays.update(periodic[event.parent] for event in self.events if event.parent in periodic)
+        self.names.update(self.own_tasks.values())
+        self.late_tasks = self._count_first_publications(all_events[answered:])
+
+    def _rebuild_trace(self) -> None:
+        sibling_ids = [sibling.task for sibling in self.siblings]
+        self.trace = Trace.of(self.journal_id, self.entries, *sibling_ids)
+        events = [entry.event for entry in self.trace.entries]
+        events.sort(key=lambda event: int(event.time))
+        added = set(events) - set(self.events)
+        if any(event.name != CHORD_UNLOCK for event in added):  # a chord's polling does not break the silence
+            self._changed_at = time.monotonic()
+        self.events = events
+        self.deliveries = Deliveries(events)
+
+    def _count_first_publications(self, events: Sequence[Event]) -> Counter[str]:
+        """Count, by name, the publications of the request's tasks that none of its other tasks made."""
+        tasks = self.own_tasks
+        publications = [event for event in events if event.kind == Kind.PUBLISHED and event.task in tasks]
+        return Counter(event.name for event in publications if event.parent not in tasks)
+
+    def _find_journal_id(self) -> bool:
+        """Look for the request's id among the events, in any spelling. Store it, and return whether it is there."""
+        if not self.id:
+            return False
+        needs_query = bool(self._system.tables.request.known_as)
+        if needs_query and time.monotonic() - self._id_sought_at < REREAD_INTERVAL:
+            return False
+        self._id_sought_at = time.monotonic()
+        wanted = canonical(self.sources.known_as([self.id])[self.id])
+        for entry in self.entries:
+            for candidate in (entry.event.request, entry.event.task):
+                if candidate and canonical(candidate) == wanted:
+                    self.journal_id = candidate
+                    return True
+        return False
+
+
+def _drop_values(event: Event) -> Event:
+    """Remove an event's request id and its error, which may be another client's. A start's detail is its attempt."""
+    return event._replace(request="", detail=event.detail if event.kind == Kind.STARTED else "")

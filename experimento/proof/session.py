@@ -1,0 +1,181 @@
+"""Lead one proof: follow a request, turn the pauses on, run the trials, and restore the application."""
+
+import time
+
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from experimento.causes.model import Fact
+from experimento.output.terminal import GrowingLine, echo
+from experimento.processes.instance import Instance, list_workers
+from experimento.processes.restarter import Restarter
+from experimento.processes.services import find_services, has_pauses_enabled
+from experimento.proof.coverage import list_service_names, note_trailing_effects, record_plan, select_points
+from experimento.proof.estimate import Forecast
+from experimento.proof.inject.crasher import CrashContext
+from experimento.proof.inject.pauses import PauseControl
+from experimento.proof.inject.task_crasher import ResponseWaits
+from experimento.proof.model.points import BASELINE
+from experimento.proof.model.row import CrashOutcome, CrashRow
+from experimento.proof.observe.follower import CrashPlan, Follower
+from experimento.proof.observe.sending import LockedOut
+from experimento.proof.planning import order_crashes
+from experimento.proof.results import ProofRequest, ProofResults
+from experimento.proof.trial_loop import TrialLoop
+
+
+class ProofSession:
+    """Prepares the application for the trials, and puts it back. Methods raise SuiteError or OSError."""
+
+    def __init__(
+        self, follower: Follower, restarter: Restarter, request: ProofRequest, results: ProofResults, line: GrowingLine
+    ) -> None:
+        self._follower = follower
+        self._restarter = restarter
+        self._request = request
+        self._results = results
+        self._progress_line = line
+        self._system = follower.system
+        self._worker_start_seconds = 1.0  # a guess, until it is measured
+        self._usual_row: CrashRow | None = None  # that of the request from which the crashes were planned
+
+    def run(self) -> bool:
+        """Plan and make the crashes. Return False if pauses cannot be used, so that only kills under load remain."""
+        try:
+            return self._follow_and_crash()
+        except LockedOut as exc:
+            if not self._follower.uncrashed.has_success:
+                self._results.notes.append(Fact("request_failed"))
+            self._usual_row = self._usual_row or CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(exc))
+            raise
+        finally:
+            self._update_baseline()
+
+    def _update_baseline(self) -> None:
+        """Make the first row sum up the requests without a crash. Without a table, add it only if one was harmed."""
+        uncrashed = self._follower.uncrashed
+        self._results.shortfalls = [request.row.effects for request in uncrashed.requests if request.row.effects]
+        first_harmed = next((request.row for request in uncrashed.requests if request.is_harmed), None)
+        if row := self._usual_row or first_harmed:
+            self._results.rows[:1] = [uncrashed.summarize(row)]
+
+    def _follow_and_crash(self) -> bool:
+        echo(
+            _("Siguiendo una petición sin ninguna caída…")
+            if self._request.with_crashes
+            else _("Siguiendo una petición normal…")
+        )
+        plan = self._follower.follow_request()
+        self._request.on_request()
+        services = list_service_names(self._system)
+        # A task that fails may have been published before its commit, which only the recorded effects can show.
+        may_be_uncommitted = bool(services) and plan.baseline.outcome in (CrashOutcome.FAILED, CrashOutcome.LOST)
+        if not plan.points and not may_be_uncommitted:
+            self._record_plan(plan)
+            return True
+        if plan.points:  # refuse a wrong `--task` before anything is restarted
+            select_points(plan.points, [task for task in self._request.tasks if task not in services])
+        self._results.planned = plan.task_names
+        self._results.task_names = self._follower.task_names
+        try:
+            return self._run_with_pauses(plan)
+        except ResponseWaits:
+            self._results.notes.append(Fact("response_waits"))
+            return False
+        finally:
+            trailing_tasks = self._follower.trailing.list_tasks() - self._follower.handler_tasks
+            self._results.task_names = self._follower.task_names | trailing_tasks
+            note_trailing_effects(self._follower, self._results)
+            self._restore_processes()
+
+    def _run_with_pauses(self, plan: CrashPlan) -> bool:
+        """Enable pauses, record the effects and make the crashes. Return False to fall back on kills under load."""
+        self._enable_pauses()
+        workers = list_workers(self._follower.list_instances())
+        incapable = [worker for worker in workers if not worker.injects_errors]
+        if incapable and self._request.with_errors:
+            # Errors alone then leave no result, which a note makes inconclusive.
+            facts = self._results.unexamined if self._request.with_crashes else self._results.notes
+            facts += [Fact.of("no_injection", node=worker.node) for worker in incapable]
+            self._request = self._request._replace(with_errors=False)
+            if not self._request.with_crashes:
+                return True
+        unpausable = [worker for worker in workers if not worker.can_pause]
+        if unpausable and plan.points:
+            self._results.notes += [Fact.of("no_pauses", node=worker.node) for worker in unpausable]
+            return False
+        if unpausable:  # the request fails even without a crash, so kills under load would add nothing
+            self._record_plan(plan)
+            return True
+        with PauseControl(self._system.journals, workers) as control:
+            if workers and all(worker.records_effects for worker in workers):
+                plan = self._replan_with_effects(control)
+            self._record_plan(plan)
+            if self._results.points:
+                self._run_trials(control)
+        return True
+
+    def _enable_pauses(self) -> None:
+        """Restart the processes that lack `CELERY_ACCOUNTING_PAUSES=1`.
+
+        None is restarted if a worker that needs it has no `start` command, or too old an agent.
+        """
+        instances = []
+        for instance in self._follower.list_instances():
+            self._worker_start_seconds = max(self._worker_start_seconds, instance.measure_start())
+            if not all(worker.can_pause for worker in instance.workers):
+                instances.append(instance)
+        if not all(map(_can_enable_pauses, instances)):
+            return
+        services = find_services(self._system)
+        instances += [service for service in services if service.process.start and not has_pauses_enabled(service)]
+        if not instances:
+            return
+        for instance in instances:
+            echo(_("Reiniciando «{name}» con pausas…", name=instance.process.name))
+        self._restarter.stop(instances)
+        began = time.monotonic()
+        self._restarter.start_all()
+        self._worker_start_seconds = time.monotonic() - began
+
+    def _replan_with_effects(self, control: PauseControl) -> CrashPlan:
+        """Record the request's effects, and return a plan that also has the crashes between them."""
+        if self._request.with_crashes:
+            echo(_("Registrando los efectos de unas peticiones sin ninguna caída…"))
+        else:
+            echo(_("Registrando los efectos de unas peticiones normales…"))
+        plan = self._follower.record_effects(control.mark_request)
+        self._request.on_request()
+        return plan
+
+    def _record_plan(self, plan: CrashPlan) -> None:
+        self._usual_row = plan.baseline
+        self._update_baseline()
+        record_plan(plan, self._follower, self._request, self._results)
+
+    def _run_trials(self, control: PauseControl) -> None:
+        def report_row() -> None:
+            self._update_baseline()
+            self._request.on_row()
+
+        points = order_crashes(self._results.points)
+        context = CrashContext(self._follower, self._restarter, control, points, self._request.tolerated_hold)
+        loop = TrialLoop(context, self._results, self._progress_line, report_row)
+        loop.run(Forecast(self._follower, self._worker_start_seconds))
+
+    def _restore_processes(self) -> None:
+        """Leave the application running without pauses, and note whatever could not be put back."""
+        notes = self._results.notes
+        try:
+            self._restarter.restore()
+        except KeyboardInterrupt:
+            notes.append(Fact("not_restored"))
+            raise
+        except SuiteError as exc:  # it must not hide an earlier error, nor an interrupt
+            notes.append(Fact.of("proof_aborted", why=str(exc)))
+        if changed := self._restarter.changed_settings:
+            notes.append(Fact.of("restart_differs", settings=", ".join(sorted(changed))))
+
+
+def _can_enable_pauses(instance: Instance) -> bool:
+    """Return whether the suite can restart an instance, and its celery_accounting is recent enough to pause."""
+    return bool(instance.process.start) and all(worker.can_pause is not None for worker in instance.workers)

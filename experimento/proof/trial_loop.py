@@ -1,0 +1,159 @@
+"""Run the planned trials in turn, judge each, and repeat those that were observed too early."""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
+from dataclasses import replace
+from itertools import groupby
+
+from comun.i18n.language import _
+from experimento.causes.model import Fact
+from experimento.causes.trials import Trial
+from experimento.output.terminal import GrowingLine, echo
+from experimento.proof.estimate import Forecast
+from experimento.proof.inject.crasher import CrashContext, Crasher, NotInjectable
+from experimento.proof.inject.injector import find_swept_errors
+from experimento.proof.inject.kinds import load_crasher
+from experimento.proof.judge.verdict import judge_trial
+from experimento.proof.model.points import CrashPoint
+from experimento.proof.model.row import CrashRow
+from experimento.proof.observe.sending import LockedOut
+from experimento.proof.observe.uncrashed import UncrashedRequest
+from experimento.proof.results import ProofResults
+from experimento.proof.wording import format_outcome, format_point
+
+_CONFIRMATIONS = 2  # repeats of a crash after which the next request must fail too, for the crash to be the cause
+
+
+class TrialLoop:
+    """Adds the evidence and the row of each trial to the results. Methods raise SuiteError or OSError."""
+
+    def __init__(
+        self, context: CrashContext, results: ProofResults, line: GrowingLine, on_row: Callable[[], object]
+    ) -> None:
+        self._context = context
+        self._follower = context.follower
+        self._results = results
+        self._progress_line = line
+        self._on_row = on_row
+        self._sharing_by_row: dict[int, tuple[bool, ...]] = {}  # what was known about shared work, by a row's position
+
+    def run(self, forecast: Forecast) -> None:
+        """Make the crashes, the least invasive first, and print each outcome. Stop if one breaks the application."""
+        results = self._results
+        forecast.announce(results.points)
+        context = self._context
+        points = context.points
+        trials = {point.trial for point in points}
+        crashers = {trial: load_crasher(trial)(context) for trial in trials}
+
+        for is_error, group in groupby(enumerate(points, start=1), lambda entry: bool(entry[1].fault)):
+            with self._watch_for_sweeper() if is_error else nullcontext():
+                for number, point in group:
+                    self._add_rows(crashers[point.trial], point, f"[{number}/{len(points)}]")
+                    remaining = points[number:]
+                    if remaining and results.rows[-1].breaks_later_requests:
+                        results.notes.append(Fact("application_broken"))
+                        return
+                    forecast.update(remaining, results.rows)
+        known_sharing = self._get_known_sharing()
+        outdated = [position for position, sharing in self._sharing_by_row.items() if sharing != known_sharing]
+        if not results.rows[-1].breaks_later_requests:
+            self._repeat_crashes([position for position in outdated if results.rows[position].effects], crashers)
+        self._follower.check_lockout()
+        if not any(row.breaks_later_requests for row in results.rows):
+            for request in self._follower.uncrashed.list_doubtful():
+                self._settle_doubt(request, context)
+
+    def _add_rows(self, crasher: Crasher, point: CrashPoint, label: str) -> None:
+        """Make one crash, and then the further fault that its outcome may call for."""
+        results = self._results
+        sharing = self._get_known_sharing()
+        if introduction := crasher.introduce(point):
+            echo(introduction)
+        self._progress_line.add(f"{label} {format_point(point)}:")
+        try:
+            row = self._make_crash(crasher, point)
+        except NotInjectable as exc:
+            self._progress_line.end(_("no se puede provocar") if exc.limit else _("no hay respuesta que perder"))
+            if exc.limit and exc.limit not in results.unexamined:
+                results.unexamined.append(exc.limit)
+            return
+        self._sharing_by_row[len(results.rows)] = sharing
+        results.rows.append(row)
+        self._report_row(row)
+        follow_up = crasher.plan_follow_up(results.trials[point])
+        if follow_up and not row.breaks_later_requests:
+            results.points.insert(results.points.index(point) + 1, follow_up)
+            self._add_rows(crasher, follow_up, label)
+
+    @contextmanager
+    def _watch_for_sweeper(self) -> Iterator[None]:
+        """Observe the application during the errors. If a sweeper appears, only those that it took up are outdated."""
+        rows = self._results.rows
+        with self._follower.make_probe() as observer:
+            yield
+            swept = find_swept_errors(self._follower, observer, rows, self._results.trials)
+        if swept is None:
+            return
+        for position, row in enumerate(rows):
+            if row.error:
+                self._sharing_by_row[position] = () if row.point in swept else self._get_known_sharing()
+
+    def _make_crash(self, crasher: Crasher, point: CrashPoint) -> CrashRow:
+        try:
+            evidence = crasher.crash(point)
+        except LockedOut:
+            self._progress_line.end(_("la aplicación ya no acepta la petición"))
+            raise
+        self._results.trials[point] = evidence
+        return judge_trial(evidence, self._follower.usual)
+
+    def _report_row(self, row: CrashRow) -> None:
+        self._progress_line.end(format_outcome(row))
+        self._on_row()
+
+    def _settle_doubt(self, request: UncrashedRequest, context: CrashContext) -> None:
+        """Repeat the crash after which a request went wrong, to see whether it was the cause."""
+        uncrashed = self._follower.uncrashed
+        point = request.suspect
+        if point is None or request not in uncrashed.list_doubtful():
+            return
+        echo(
+            _(
+                "Una petición salió mal tras este fallo; se repite para ver si fue la causa: {point}",
+                point=format_point(point),
+            )
+        )
+        if point.trial.hits_web:  # those crashes are otherwise made all together
+            context = replace(context, points=[point])
+        crasher = load_crasher(point.trial)(context)
+        for _repeat in range(_CONFIRMATIONS):
+            first_new = len(uncrashed.requests)
+            if crasher.crash(point).why:
+                return
+            self._follower.check_next_request()
+            if not any(later.symptom == request.symptom for later in uncrashed.requests[first_new:]):
+                request.suspect = None
+                return
+        uncrashed.dismiss_similar(request)
+        self._results.unexamined.append(
+            Fact.of("follows_crash", point=format_point(point), why=request.describe_failure())
+        )
+
+    def _get_known_sharing(self) -> tuple[bool, ...]:
+        watcher = self._follower.watcher
+        return (watcher.may_share_work, watcher.has_sweeper) if watcher else ()
+
+    def _repeat_crashes(self, positions: Sequence[int], crashers: Mapping[Trial, Crasher]) -> None:
+        """Replace the rows that were judged before the proof knew that later tasks take work over."""
+        if not positions:
+            return
+        echo(_("Otras tareas terminan el trabajo pendiente. Repitiendo los casos que se juzgaron sin esperarlas…"))
+        rows = self._results.rows
+        for number, position in enumerate(positions, start=1):
+            point = rows[position].point
+            self._progress_line.add(f"[{number}/{len(positions)}] {format_point(point)}:")
+            rows[position] = self._make_crash(crashers[point.trial], point)
+            self._report_row(rows[position])
+            if rows[position].breaks_later_requests:
+                return

@@ -1,0 +1,92 @@
+"""Each rule sets its example aside, and nothing that only has a similar name."""
+
+import random
+
+import pytest
+
+from celery_accounting.effects.record import CURRENT_VALUE, Action, RowChange
+from experimento.causes.trials import Trial
+from tests.support.trials import call, insert, judge_effects, update
+
+MAIL = call("mail", "smtp.test", line=9)
+STAMP = insert("orders")._replace(
+    action=Action.SET, changes=[RowChange("orders", "row", {"seen": ("1", "2")}, {"seen": ()})]
+)
+WORDS = "attempt attempts retry retries tries intentos cache failed error updated last rl log session quiz order"
+
+
+def retry(first, second):
+    """Judge a task that writes, fails to send its mail, and then does both."""
+    return judge_effects([first, MAIL], [first, second, MAIL], Trial.TASK_ERROR)
+
+
+@pytest.mark.parametrize(
+    ("table", "column", "step", "result"),
+    [
+        ("orders", "attempts", 1, "once attempt_counter"),
+        ("pedidos", "num_reintentos", 1, "once attempt_counter"),
+        ("orders", "retries_left", -1, "once attempt_counter"),
+        ("login_attempts", "count", 1, "once attempt_counter"),
+        ("orders", "retries", 10, "effect_twice"),
+        ("orders", "attempt_score", 1, "effect_twice"),
+        ("orders", "entries", 1, "effect_twice"),
+        ("quiz_attempt", "score", 10, "effect_twice"),
+        ("quiz_attempt", "right_answers", 1, "effect_twice"),
+    ],
+)
+def test_a_counter_of_attempts_needs_its_name_and_a_step_of_one(table, column, step, result):
+    assert retry(update(table, column, 0, step), update(table, column, step, 2 * step)) == result
+
+
+def test_a_log_of_attempts_gets_one_row_for_each():
+    assert retry(insert("mail_attempts", "a"), insert("mail_attempts", "b")) == "once attempt_counter"
+    assert retry(insert("attempt_answers", "a", "b"), insert("attempt_answers", "c", "d")) == "effect_twice"
+    loop = [insert("attempt_answers", key) for key in "abcd"]
+    assert judge_effects([*loop[:2], MAIL], [*loop, MAIL], Trial.TASK_ERROR) == "effect_twice"
+
+
+@pytest.mark.parametrize(("column", "result"), [("attempts", "once attempt_counter"), ("score", "effect_twice")])
+def test_with_an_agent_that_records_no_steps_the_name_of_the_column_decides(column, result):
+    writes = [update("quiz_attempt", column, number, number + 1) for number in range(2)]
+    assert retry(*(write._replace(changes=[write.changes[0]._replace(unit_steps=None)]) for write in writes)) == result
+
+
+@pytest.mark.parametrize(
+    ("effect", "result"),
+    [
+        (STAMP, "once timestamp"),
+        (call("redis", "SET views:*", Action.CACHE), "once cache"),
+        (insert("django_session", "a")._replace(action=Action.CACHE), "once session"),
+        (call("http", "POST bank.test/charges", Action.SET), "once idempotent_call"),
+        (call("file", "invoices/*.pdf", Action.SET), "once same_data"),
+        (call("http", "POST bank.test/attempts"), "effect_twice"),
+    ],
+)
+def test_a_harmless_repeat_names_its_rule(effect, result):
+    assert judge_effects([effect], [effect, effect]) == result
+
+
+@pytest.mark.parametrize(
+    ("effect", "result"),
+    [
+        (STAMP, "once timestamp unanswered"),
+        (call("file", "uploads/*.csv", Action.SET, is_new=True), "once stray_file unanswered"),
+        (call("redis", "INCRBY ratelimit:*", counts_from=[CURRENT_VALUE]), "once disposable_key unanswered"),
+        (call("redis", "INCRBY cache:balance"), "lost"),
+        (call("redis", "RPUSH throttled:jobs", counts_from=[CURRENT_VALUE]), "lost"),
+    ],
+)
+def test_a_view_that_dies_may_leave_only_what_a_rule_names(effect, result):
+    assert judge_effects([effect, MAIL], [effect], Trial.WEB_KILL, is_unanswered=True) == result
+
+
+@pytest.mark.parametrize("trial", [Trial.CHILD_KILL, Trial.TASK_ERROR])
+def test_no_name_of_a_table_or_a_task_hides_a_repeated_change_of_an_amount(trial, monkeypatch):
+    chance = random.Random(82)
+    for _case in range(200):
+        table, task = ("_".join(chance.sample(WORDS.split(), chance.randint(1, 3))) for _name in range(2))
+        monkeypatch.setattr("tests.support.trials.TASK", task)
+        column = chance.choice(["score", "total", "stock", "saldo", "price_cents", "last_bid"])
+        step = chance.choice([1, -1, 10, 2.5])
+        first, second = update(table, column, 0, step), update(table, column, step, 2 * step)
+        assert judge_effects([first, MAIL], [first, second, MAIL], trial) == "effect_twice", (task, second)
