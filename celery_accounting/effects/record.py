@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from celery_accounting.event import _StrEnum
 
-VERSION = 3
+VERSION = 3  # since celery_accounting 1.9
 _EFFECT_FIELDS = {1: 8, 2: 15, 3: 16}  # how many fields an effect has in each version
 _VERSION_2_ROW_FIELDS = 7
 SUFFIX = ".effects.jsonl"
@@ -126,7 +126,7 @@ class RowChange(NamedTuple):
     row: str  # digest of its table and primary key, equal in all requests of a proof
     before: Mapping[str, Sequence[str]] | None  # all its columns; None if the statement added the row
     after: Mapping[str, Sequence[str]] | None  # the columns that changed; None if the statement removed the row
-    steps: Mapping[str, str] = {}  # for each number that changed, the digest of the difference
+    steps: Mapping[str, str] = {}  # by column: the digest of a number's difference, OWN_VALUE or QUERIED
     keys: Sequence[str] = ()  # the columns that may hold a generated key
     references: Sequence[str] = ()  # the columns of its foreign keys
     unit_steps: Mapping[str, int] | None = None  # 1 or -1 for each column that changed by one; None before version 3

@@ -19,9 +19,17 @@ def update(table, column, before, after, *, line=1):
     """Return `UPDATE table SET column = column + n`. A value stands for its own digest."""
     steps = {column: after - before} if abs(after - before) == 1 else {}
     row = RowChange(
-        table, "row", {column: (str(before),)}, {column: (str(after),)}, {column: OWN_VALUE}, unit_steps=steps
+        table, table, {column: (str(before),)}, {column: (str(after),)}, {column: OWN_VALUE}, unit_steps=steps
     )
     return Effect(EffectKind.SQL, table, (f"tasks.py:{line}",), item="id", changes=[row])
+
+
+def save(*updates):
+    """Join the updates of several columns into one statement."""
+    rows = [effect.changes[0] for effect in updates]
+    fields = ("before", "after", "steps", "unit_steps")
+    merged = {name: dict(item for row in rows for item in getattr(row, name).items()) for name in fields}
+    return updates[0]._replace(changes=[rows[0]._replace(**merged)])
 
 
 def insert(table, *keys, line=1):

@@ -30,13 +30,16 @@ class Reference:
         # An example of each site's effects.
         self.effects = {site: tally.effect for tallies in self._tallies for site, tally in tallies.items()}
 
-    def compare(self, recording: Recording, *, disrupted: Collection[Owner]) -> list[EffectDifference]:
+    def compare(
+        self, recording: Recording, *, disrupted: Collection[Owner], excused: Collection[str] = ()
+    ) -> list[EffectDifference]:
         """Return how a request differs from the baselines.
 
         `disrupted` names the tasks that were interrupted or ran again. It includes WEB if the web server was killed,
-        and only then are the server's effects compared.
+        and only then are the server's effects compared. `excused` has the targets and the `table.column`s that may
+        be repeated.
         """
-        return _Comparison(self, recording, disrupted).list_differences()
+        return _Comparison(self, recording, disrupted, excused).list_differences()
 
     def name_owner(self, owner: Owner) -> str:
         """Return the name under which a report shows a task or the web server."""
@@ -72,7 +75,10 @@ class Reference:
 class _Comparison:
     """The comparison of one request with a reference."""
 
-    def __init__(self, reference: Reference, recording: Recording, disrupted: Collection[Owner]) -> None:
+    def __init__(
+        self, reference: Reference, recording: Recording, disrupted: Collection[Owner], excused: Collection[str]
+    ) -> None:
+        self._excused = excused
         self._reference = reference
         self._recording = recording
         self._disrupted = disrupted
@@ -91,13 +97,14 @@ class _Comparison:
         differences += self._describe_rows(rows.list_repeats())
         if not differences:
             differences += self._describe_rows(filter(self._is_after_usual_statement, rows.list_missing()))
-        differences += self._list_repeated()
+        differences += [repeat for repeat in self._list_repeated() if repeat.target not in self._excused]
         differences += self._list_unexpected()
         # After a loss, other effects naturally have another content. After a repeat, so do the stored values.
         has_loss = any(difference.deviation is Deviation.MISSING for difference in differences)
         if self._disrupted and not has_loss:
             compares_fields = not differences and not self._interrupted
-            differences += self._list_altered(compares_fields=compares_fields)
+            # Saving a whole row writes an excused counter back, so only the rows' real changes are compared then.
+            differences += self._list_altered(compares_fields=compares_fields and not self._excused)
             if compares_fields and len(self._reference.recordings) > 1:
                 differences += self._describe_rows(filter(self._is_after_usual_statement, rows.list_altered()))
         differences += self._list_unseen(rows)
@@ -139,7 +146,7 @@ class _Comparison:
 
     def _describe_rows(self, findings: Iterable[RowFinding]) -> Iterator[EffectDifference]:
         """Yield one difference for each statement, or one for each table if only its triggers or functions differ."""
-        distinct = dict.fromkeys(findings)
+        distinct = dict.fromkeys(finding for finding in findings if not self._is_excused(finding))
         harmed = {(finding.site, finding.table) for finding in distinct if finding.deviation.is_harm}
         groups = defaultdict(list)
         for finding in distinct:
@@ -154,6 +161,12 @@ class _Comparison:
             for table in tables:
                 yield self._merge_row_findings(table, [finding for finding in group if finding.table == table])
 
+    def _is_excused(self, finding: RowFinding) -> bool:
+        """The extra row of an excused log naturally has other values too."""
+        if finding.deviation is Deviation.ALTERED and finding.table in self._excused:
+            return True
+        return finding.deviation is not Deviation.MISSING and finding.name in self._excused
+
     def _merge_row_findings(self, table: str, findings: Sequence[RowFinding]) -> EffectDifference:
         """Return one difference in a table for the findings of one site."""
         own_findings = [finding for finding in findings if finding.table == table]
@@ -167,7 +180,7 @@ class _Comparison:
         if site not in self._new_tallies:
             usual_count = max(usual.count for usual in self._reference.list_tallies(site))
         difference = self._describe(deviation, site, effect, *(counts or (tally.count, usual_count)))
-        changed = tuple(dict.fromkeys(f"{finding.table}.{finding.column}".rstrip(".") for finding in findings))
+        changed = tuple(dict.fromkeys(finding.name for finding in findings))
         return replace(difference, changed=changed if deviation is Deviation.REPEATED else (), doubt=doubt)
 
     def _list_missing(self) -> Iterator[EffectDifference]:

@@ -1,7 +1,7 @@
 """Select one request's effects from everything that was observed, and compare them with the usual ones."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from functools import cached_property
 
@@ -56,7 +56,9 @@ class ObservedRequest:
             runs[crash.point.task] -= 1  # the journal has its start, but its body never began
         return runs - self.usual.runs
 
-    def compare(self, crash: Crash, effects: Sequence[OwnedEffect] | None = None) -> list[EffectDifference]:
+    def compare(
+        self, crash: Crash, effects: Sequence[OwnedEffect] | None = None, *, excused: Collection[str] = ()
+    ) -> list[EffectDifference]:
         """Return how the request differs from the baselines, or how it would differ with only these `effects`."""
         disrupted: set[Owner] = {*self.count_extra_runs(crash), *self.share.taken_over}
         if crash.point.trial.hits_web:
@@ -64,7 +66,8 @@ class ObservedRequest:
         elif crash.has_begun and not crash.has_returned:
             disrupted.add(crash.point.task)
         recording = self.recording if effects is None else self.recording._replace(effects=effects)
-        return list(map(self._explain_if_shared, self.usual.reference.compare(recording, disrupted=disrupted)))
+        differences = self.usual.reference.compare(recording, disrupted=disrupted, excused=excused)
+        return list(map(self._explain_if_shared, differences))
 
     def _explain_if_shared(self, difference: EffectDifference) -> EffectDifference:
         """Add the reason to an effect that is in doubt because it may have been another request's."""

@@ -31,6 +31,11 @@ class RowFinding(NamedTuple):
     doubt: Doubt | None = None
     counts: tuple[int, int] | None = None  # the actual and the usual number of rows, if those differ
 
+    @property
+    def name(self) -> str:
+        """`orders.points`, or `audit` if it concerns whole rows."""
+        return f"{self.table}.{self.column}" if self.column else self.table
+
 
 class _Writer(NamedTuple):
     """A site, and a column that it writes."""

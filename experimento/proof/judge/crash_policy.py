@@ -37,7 +37,8 @@ _CERTAIN = (HarmKind.LOST, HarmKind.FAILED, HarmKind.REPEATED)
 
 
 def compare_whole_request(analysis: Analysis, request: ObservedRequest) -> Analysis:
-    return replace(analysis, differences=request.compare(analysis.evidence.crash), taken_over=request.list_taken_over())
+    differences = request.compare(analysis.evidence.crash, excused=analysis.excused_names)
+    return replace(analysis, differences=differences, taken_over=request.list_taken_over())
 
 
 def decide(analysis: Analysis) -> Verdict:

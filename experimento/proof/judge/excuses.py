@@ -20,6 +20,10 @@ from experimento.proof.model.points import Deviation, EffectDifference
 from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Site, is_ignored, list_effects
 from experimento.proof.model.row import ExcusedEffect
 
+_AMOUNT = re.compile(  # the last word of a name says what it holds: `attempt_score`, but not `score_attempts`
+    r"(?i)(?:score|points|balance|amount|credits?|fees?|price|cost|cents|puntos|puntuacion|saldo|importe|monto)[:*]*$"
+)
+
 
 class Write(NamedTuple):
     """A whole effect, or its new value in one column of one row."""
@@ -27,6 +31,10 @@ class Write(NamedTuple):
     effect: Effect
     row: RowChange | None = None
     column: str = ""
+
+    @property
+    def name(self) -> str:
+        return f"{self.row.table}.{self.column}" if self.row else self.effect.target
 
     @property
     def value(self) -> Sequence[str]:
@@ -42,7 +50,7 @@ class Excuse:
     ignored_effects: tuple[str, ...] = ()  # never compared and never made to fail, as with `[app] ignore_effects`
 
     def covers(self, difference: EffectDifference, analysis: Analysis) -> bool:
-        """Return whether a missing, repeated or doubtful effect is harmless."""
+        """Return whether a missing, repeated or doubtful effect is harmless. For SQL, it has at most one column."""
         return False
 
     def is_bookkeeping(self, write: Write, analysis: Analysis) -> bool:
@@ -102,7 +110,7 @@ class DisposableKey(Excuse):
         effect = write.effect
         if effect.kind is not EffectKind.REDIS or not self._NAME.search(effect.target):
             return False
-        is_counter = "INCR" in effect.target and _adds_one(effect)
+        is_counter = "INCR" in effect.target and _adds_one(effect) and not _AMOUNT.search(effect.target)
         if is_counter or effect.action is not Action.ADD:
             return True
         # A crash may come before the `EXPIRE`, so look at a whole request.
@@ -175,7 +183,6 @@ class AttemptCounter(Excuse):
     code = "attempt_counter"
     title = N_("un contador o un registro de intentos")
     _NAME = re.compile(r"(?i)(?<![a-z])(?:retry|retries|tries)(?![a-z])|attempt|intentos?(?![a-z])")
-    _AMOUNT = re.compile(r"(?i)(?:score|points|balance|amount|credits?|fees?|puntos|puntuacion|saldo|importe|monto)$")
     _COUNT = re.compile(r"(?i)n|num|number|count|counter|times|numero|contador|veces")  # in a table of attempts
     _COUNTDOWN = re.compile(r"(?i)left|remaining|restantes")
     _DETAIL = re.compile(r"(?i)last|ultim|error|reason|motivo|token|_(?:id|uuid|status|state|log)$")
@@ -187,17 +194,11 @@ class AttemptCounter(Excuse):
             return False
         if difference.kind is EffectKind.REDIS:
             return self._is_named(difference.target) and self._are_counting_keys(effects)
-        has_one_per_attempt = difference.count - difference.expected <= self._count_retries(difference, analysis)
-        writes = [write for effect in effects for write in list_column_writes(effect)]
-
-        def counts_attempts(name: str) -> bool:
-            cells = [write for write in writes if write.row and name == f"{write.row.table}.{write.column}"]
-            if cells:
-                return all(map(self.is_counter, cells))
-            is_log = all(_adds_one_entry(effect, name) for effect in effects)
-            return self._is_named(name) and is_log and has_one_per_attempt
-
-        return all(map(counts_attempts, difference.changed or [difference.target]))
+        if writes := list_repeated_writes(difference, analysis):
+            return all(map(self.is_counter, writes))
+        name = _get_name(difference)
+        is_log = self._is_named(name) and all(_adds_one_entry(effect, name) for effect in effects)
+        return is_log and difference.count - difference.expected <= self._count_retries(difference, analysis)
 
     def is_bookkeeping(self, write: Write, analysis: Analysis) -> bool:
         return bool(analysis.point.fault) and self.is_counter(write)
@@ -221,7 +222,7 @@ class AttemptCounter(Excuse):
     @classmethod
     def _is_named(cls, name: str) -> bool:
         """`attempt_score` and `quiz_attempt:*:score` are named for a score."""
-        return bool(cls._NAME.search(name)) and not cls._AMOUNT.search(name)
+        return bool(cls._NAME.search(name)) and not _AMOUNT.search(name)
 
     @staticmethod
     def _are_counting_keys(effects: Sequence[Effect]) -> bool:
@@ -326,15 +327,40 @@ ALWAYS_IGNORED = tuple(entry for rule in EXCUSES for entry in rule.ignored_effec
 
 
 def excuse_differences(analysis: Analysis) -> Analysis:
-    """Move the differences that a rule covers to `excused`."""
+    """Move the differences that the rules cover to `excused`. Each column of a statement may have its own rule."""
     differences = []
-    excused = []
-    for effect in analysis.differences:
-        if rule := next((rule for rule in EXCUSES if rule.covers(effect, analysis)), None):
-            excused.append(ExcusedEffect(rule.code, effect.kind, effect.target, effect.where, effect.changed))
-        else:
-            differences.append(effect)
-    return replace(analysis, differences=differences, excused=excused)
+    excused = list(analysis.excused)
+    covered_repeats = set()
+    open_names = set()
+    for difference in analysis.differences:
+        for part in [replace(difference, changed=(name,)) for name in difference.changed] or [difference]:
+            rule = next((rule for rule in EXCUSES if rule.covers(part, analysis)), None)
+            if rule is None:
+                differences.append(difference)
+                open_names.add(_get_name(part))
+                continue
+            excused.append(ExcusedEffect(rule.code, part.kind, part.target, part.where, part.changed))
+            if part.deviation is Deviation.REPEATED:
+                covered_repeats.add(_get_name(part))
+    if covered_repeats:  # a new row may copy an excused counter, as into `receipts.attempt`
+        writes = [write for _owner, effect in analysis.effects for write in list_column_writes(effect) if write.value]
+        covered_repeats |= {write.name for write in writes if find_bookkeeping_rule(write, analysis)}
+    return replace(
+        analysis,
+        differences=list(dict.fromkeys(differences)),
+        excused=excused,
+        excused_names=covered_repeats - open_names,
+    )
+
+
+def list_repeated_writes(difference: EffectDifference, analysis: Analysis) -> list[Write]:
+    """Return each write of a line to the column that it repeated; none if the difference is about no column."""
+    writes = [write for effect in analysis.list_effects_of(difference) for write in list_column_writes(effect)]
+    return [write for write in writes if write.name in difference.changed]
+
+
+def _get_name(difference: EffectDifference) -> str:
+    return difference.changed[0] if difference.changed else difference.target
 
 
 def find_bookkeeping_rule(write: Write, analysis: Analysis) -> Excuse | None:

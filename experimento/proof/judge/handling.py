@@ -47,7 +47,7 @@ class _HandlerFinder:
         failed = Site(analysis.victim, cast("NextEffect", analysis.point.effect).site)
         self._analysis = analysis
         self._request = request
-        self._compare = partial(request.compare, analysis.evidence.crash)
+        self._compare = partial(request.compare, analysis.evidence.crash, excused=analysis.excused_names)
         self._failed = failed
         self._owners: set[Owner] = {WEB, RELAY}
         self._effects: dict[Site, list[Effect]] = defaultdict(list)  # in the order of the code
@@ -194,7 +194,6 @@ def _find_lasting(effects: Sequence[OwnedEffect], analysis: Analysis) -> set[_Ch
         for write in list_column_writes(owned.effect)
         if not find_bookkeeping_rule(write, analysis)
     }
-    changing_sites = {owned.site for owned in list_changes(effects, analysis)}
     lasting: set[_Change] = set()
     for row in RequestRows(effects, unread=()).histories:
         if row.addition and row.removal:
@@ -207,13 +206,13 @@ def _find_lasting(effects: Sequence[OwnedEffect], analysis: Analysis) -> set[_Ch
 
     last_actions = {effect.item: effect.action for _owner, effect in effects}
     written_items = {effect.item for _owner, effect in effects if effect.action is not Action.REMOVE}
-    for owned in effects:
+    for owned in list_changes(effects, analysis):
         effect = owned.effect
         is_removed = effect.item in written_items and last_actions[effect.item] is Action.REMOVE
         lacks_rows = effect.changes is None or effect.unread
         if lacks_rows and not is_removed:
             lasting.add((owned.site, None))
-    return {(site, column) for site, column in lasting if site in changing_sites}
+    return lasting
 
 
 def _replaces_constant(row: RowChange, usual_rows: Sequence[RowChange]) -> bool:

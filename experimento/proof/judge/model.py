@@ -44,6 +44,7 @@ class Analysis:
     taken_over: Collection[str] = ()  # the names of the tasks whose work other tasks did, or may have done
     handling: Handling = field(default_factory=Handling)
     excused: Sequence[ExcusedEffect] = ()  # the differences that a rule has taken out of `differences`
+    excused_names: Collection[str] = ()  # the targets and the `table.column`s whose repeats are all excused
     rerun: "Analysis | None" = None  # the same request, after its task ran once more
 
     @property

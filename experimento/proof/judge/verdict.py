@@ -39,7 +39,8 @@ def choose_policy(evidence: Evidence) -> Policy:
 
 def judge(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Verdict:
     """Return the harms of a trial. `usual` is None if the workers record no effects."""
-    if evidence.why or not evidence.has_ended:
+    was_observed = evidence.state or (evidence.observation and usual)
+    if not (was_observed and evidence.has_ended):
         verdict = Verdict(HarmKind.UNDECIDED, why=evidence.why or _("alguna de sus tareas no terminó"))
     else:
         analysis = analyze(evidence, policy, usual)
@@ -65,7 +66,10 @@ def analyze(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> A
     if evidence.rerun:
         after_rerun = replace(evidence, observation=evidence.rerun, rerun=None)
         analysis = replace(analysis, rerun=analyze(after_rerun, policy, usual))
-    return excuse_differences(policy.compare(analysis, request))
+    analysis = excuse_differences(policy.compare(analysis, request))
+    if analysis.excused_names:  # a repeat hides lesser differences, such as another total beside `attempts + 1`
+        analysis = excuse_differences(policy.compare(analysis, request))
+    return analysis
 
 
 def judge_trial(evidence: Evidence, usual: UsualRequest | None) -> CrashRow:

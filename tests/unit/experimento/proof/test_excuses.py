@@ -6,7 +6,8 @@ import pytest
 
 from celery_accounting.effects.record import CURRENT_VALUE, Action, RowChange
 from experimento.causes.trials import Trial
-from tests.support.trials import call, insert, judge_effects, update
+from experimento.proof.judge.verdict import judge_trial
+from tests.support.trials import call, insert, judge_effects, make_trial, save, update
 
 MAIL = call("mail", "smtp.test", line=9)
 STAMP = insert("orders")._replace(
@@ -36,6 +37,21 @@ def retry(first, second):
 )
 def test_a_counter_of_attempts_needs_its_name_and_a_step_of_one(table, column, step, result):
     assert retry(update(table, column, 0, step), update(table, column, step, 2 * step)) == result
+
+
+def test_each_column_of_a_statement_is_judged_by_itself():
+    first, second = (save(update("quiz", "attempts", n, n + 1), update("quiz", "score", n, n + 1)) for n in range(2))
+    row = judge_trial(*make_trial([first, MAIL], [first, second, MAIL], Trial.TASK_ERROR))
+    assert [effect.changed for effect in row.effects] == [("quiz.score",)]
+    assert [effect.changed for effect in row.excused] == [("quiz.attempts",)]
+
+
+def test_an_excused_counter_does_not_hide_another_total():
+    first, second = (update("orders", "attempts", number, number + 1) for number in range(2))
+    usual, other = (update("bills", "total", 0, total, line=2) for total in (50, 99))
+    assert (
+        judge_effects([first, usual, MAIL], [first, second, other, MAIL], Trial.TASK_ERROR) == "unknown attempt_counter"
+    )
 
 
 def test_a_log_of_attempts_gets_one_row_for_each():
@@ -72,7 +88,8 @@ def test_a_harmless_repeat_names_its_rule(effect, result):
         (STAMP, "once timestamp unanswered"),
         (call("file", "uploads/*.csv", Action.SET, is_new=True), "once stray_file unanswered"),
         (call("redis", "INCRBY ratelimit:*", counts_from=[CURRENT_VALUE]), "once disposable_key unanswered"),
-        (call("redis", "INCRBY cache:balance"), "lost"),
+        (call("redis", "INCRBY cache:sales"), "lost"),
+        (call("redis", "INCRBY cache:balance", counts_from=[CURRENT_VALUE]), "lost"),
         (call("redis", "RPUSH throttled:jobs", counts_from=[CURRENT_VALUE]), "lost"),
     ],
 )
