@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from celery_accounting.event import _StrEnum
 
 VERSION = 3  # since celery_accounting 1.9
-_EFFECT_FIELDS = {1: 8, 2: 15, 3: 16}  # how many fields an effect has in each version
+_EFFECT_FIELDS = {1: 8, 2: 15, 3: 17}  # how many fields an effect has in each version
 _VERSION_2_ROW_FIELDS = 7
 SUFFIX = ".effects.jsonl"
 OWN_VALUE = "own"  # the step of a column that is computed from its own value, whatever the difference
@@ -154,6 +154,7 @@ class Effect(NamedTuple):
     expiry: float = 0.0  # the seconds after which a key that it sets in Redis expires; 0 if it does not
     # In Redis, the digest of the number before each number that it stores, or CURRENT_VALUE. None before version 3.
     counts_from: Sequence[str] | None = None
+    hash_field: str = ""  # the masked name of the one field that it changes in a Redis hash
 
     @property
     def is_by_application(self) -> bool:
@@ -264,6 +265,7 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
     can_hang: object = False,
     expiry: float = 0.0,
     counts_from: Sequence[str] | None = None,
+    hash_field: str = "",
 ) -> Effect:
     row_changes = None if changes is None else tuple(_parse_row_change(RowChange(*change)) for change in changes)
     return Effect(
@@ -283,6 +285,7 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
         can_hang=bool(can_hang),
         expiry=float(expiry),
         counts_from=None if counts_from is None else tuple(map(str, counts_from)),
+        hash_field=str(hash_field),
     )
 
 

@@ -1,6 +1,5 @@
 """Build the document of a diagnosis, and render it in each format."""
 
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
@@ -16,6 +15,7 @@ from experimento.causes.findings import Finding, format_count, format_evidence, 
 from experimento.diagnosis import crash_table, error_text, history, unmatched
 from experimento.diagnosis.acceptance_text import build_offer, describe_acceptances
 from experimento.diagnosis.before_after import build_comparison, format_time, make_table
+from experimento.diagnosis.excuse_text import build_excuses
 from experimento.diagnosis.findings_text import build_findings
 from experimento.diagnosis.model import (
     DiagnosisReport,
@@ -61,11 +61,10 @@ from experimento.output.document import (
     Tone,
     Untrusted,
 )
-from experimento.proof.judge.excuses import EXCUSES
 from experimento.proof.model.points import BASELINE, Deviation
 from experimento.proof.model.row import CrashOutcome
 from experimento.proof.under_load import COUNTS
-from experimento.proof.wording import describe_effect, format_effect
+from experimento.proof.wording import format_effect
 from experimento.reports import page
 
 _TONES = {Exit.MET: Tone.GOOD, Exit.NOT_MET: Tone.BAD, Exit.INCONCLUSIVE: Tone.UNSURE}
@@ -105,7 +104,7 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
         OnPage([faults], [] if before else [faults]),  # the comparison has the same figures
         *([] if ends_with_findings else background),
         Section(_("No se examinó"), [unexamined]),
-        OnPage([_build_excuses(report)]),
+        build_excuses(report.crashes),
         _build_acceptances(report, findings),
         *(changes if ends_with_findings else []),
         OnPage([Details(_("Ajustes registrados"), [settings] if settings.rows else [])]),
@@ -269,20 +268,6 @@ def _build_acceptances(report: DiagnosisReport, findings: Sequence[RankedFinding
             offers += build_offer(number, finding.offer)
     title = _("Resultados aceptados") if tables else _("Aceptar un resultado")
     return Section(title, [Bullets([*map(quote, tables)]), OnPage([], offers)])
-
-
-def _build_excuses(report: DiagnosisReport) -> Section:
-    """List the effects that each rule of the judge set aside, and in how many trials."""
-    trials = Counter(effect for row in report.crashes for effect in row.excused)
-    lines_by_rule: dict[str, list[Text]] = {}
-    for effect, number in trials.items():
-        name = describe_effect(effect.kind, ", ".join(effect.changed) or effect.target)
-        place = f"{name}, {effect.where}" if effect.where else name
-        line = ngettext("{effect}: en {n} ensayo", "{effect}: en {n} ensayos", number, effect=place, n=count(number))
-        lines_by_rule.setdefault(effect.rule, []).append(Untrusted(line, crash_table.LONGEST_CELL))
-    titles = {rule.code: capitalise_first(_(rule.title)) for rule in EXCUSES}
-    items = [Item(quote(titles.get(code, code)), lines) for code, lines in lines_by_rule.items()]
-    return Section(_("Qué no se contó como daño"), [Bullets(items)])
 
 
 def _build_limits(report: DiagnosisReport) -> Document:

@@ -1,6 +1,7 @@
 """Judge a stored proof again, with the `[[accept]]` tables and the `ignore_effects` of today's experiment file."""
 
 import json
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
@@ -28,6 +29,8 @@ from experimento.proof.model.recording import is_ignored
 from experimento.proof.model.row import CrashRow
 from experimento.proof.runner import list_named_effects
 from experimento.system.reading import System
+
+_HOST_AND_ROUTE = re.compile(r"^[^/]*(?:/(?:api|v\d+)(?=/))*(?:/[^/]*)?")
 
 
 class NeedsNewTrials(SuiteError):
@@ -107,10 +110,17 @@ def _check_named_effects(proof: StoredProof, names: Iterable[str]) -> None:
     """The agent records `file *.xyz` in place of `file *.*` only if the experiment file names it."""
     masked = {f"{kind} {target}" for kind, target in proof.seen_effects if kind in (EffectKind.HTTP, EffectKind.FILE)}
     for name in sorted(set(names).difference(proof.named_effects, masked)):
-        if pattern := next((pattern for pattern in masked if fnmatchcase(name, pattern)), None):
+        if pattern := next((pattern for pattern in masked if _may_unmask(name, pattern)), None):
             raise NeedsNewTrials(
                 _("No se sabe si «{name}» es el efecto que se registró como «{pattern}».", name=name, pattern=pattern)
             )
+
+
+def _may_unmask(name: str, recorded: str) -> bool:
+    """Return whether a name differs from a recorded one only in an extension, a subdomain or a URL's first name."""
+    if recorded.startswith("file "):
+        return recorded.endswith(".*") and name.rpartition(".")[0] == recorded.removesuffix(".*")
+    return fnmatchcase(name, recorded) and _HOST_AND_ROUTE.sub("", name) == _HOST_AND_ROUTE.sub("", recorded)
 
 
 def _check_ignored(proof: StoredProof, ignored_then: Sequence[str], ignored: Sequence[str]) -> None:
@@ -141,8 +151,12 @@ def _select_trials(
             if evidence.later_failure:  # the proof ended there
                 raise _make_other_course_error()
             continue
-        if _lacks_rerun(evidence, usual) and not _lacks_rerun(stored, usual_then):
-            raise _make_other_course_error()
+        if not _needs_rerun(evidence, usual):
+            evidence = replace(evidence, rerun=None, rerun_at=0.0)
+        elif not _needs_rerun(stored, usual_then):
+            raise NeedsNewTrials(
+                _("Con este ignore_effects, solo otra ejecución diría si «{task}» queda atascada.", task=point.task)
+            )
         if point.effect and place in places:  # a helper may have fewer callers now
             point = replace(point, effect=replace(point.effect, caller=places[place].caller))
         yield replace(evidence, crash=replace(evidence.crash, point=point))
@@ -159,8 +173,8 @@ def _list_places(usual: UsualRequest) -> dict[_Place, NextEffect]:
     return {_Place(task, is_error, gap.site, gap.occurrence): gap for task, is_error, gaps in groups for gap in gaps}
 
 
-def _lacks_rerun(evidence: Evidence, usual: UsualRequest) -> bool:
-    return bool(evidence.fault_log) and not evidence.rerun and may_be_stuck(analyze(evidence, ERROR_POLICY, usual))
+def _needs_rerun(evidence: Evidence, usual: UsualRequest) -> bool:
+    return bool(evidence.fault_log) and may_be_stuck(analyze(evidence, ERROR_POLICY, usual))
 
 
 def _make_other_course_error() -> NeedsNewTrials:

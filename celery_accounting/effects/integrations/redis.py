@@ -259,7 +259,11 @@ def _describe_write(caller: Caller, name: str, arguments: Sequence[Any]) -> Effe
     masked_key = generalise_key(_decode(key), caller.origin.files)
     target = f"{masked_name} {masked_key}".strip()
     effect = caller.make_effect(EffectKind.REDIS, target, action, item, values)
-    return effect._replace(expiry=expiry, counts_from=counts_from) if digests else effect
+    if not digests:
+        return effect
+    has_one_field = name in ("HINCRBY", "HSET") and len(operands) == 2
+    hash_field = generalise_key(_decode(operands[0]), caller.origin.files) if has_one_field else ""
+    return effect._replace(expiry=expiry, counts_from=counts_from, hash_field=hash_field)
 
 
 def _adds_one(name: str, operands: Sequence[Any]) -> bool:

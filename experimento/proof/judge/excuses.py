@@ -20,8 +20,11 @@ from experimento.proof.model.points import Deviation, EffectDifference
 from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Site, is_ignored, list_effects
 from experimento.proof.model.row import ExcusedEffect
 
-_AMOUNT = re.compile(  # the last word of a name says what it holds: `attempt_score`, but not `score_attempts`
-    r"(?i)(?:score|points|balance|amount|credits?|fees?|price|cost|cents|puntos|puntuacion|saldo|importe|monto)[:*]*$"
+_AMOUNT = re.compile(
+    r"""(?ix)
+    (?:score|points|balance|amount|credits?|fees?|price|cost|cents) [:*]*$  # `attempt_score`, not `score_attempts`
+    | (?<!intentos_) (?:puntos|puntuacion|saldo|importe|monto|precio)       # `puntos_intento`, not `intentos_saldo`
+    """
 )
 
 
@@ -47,6 +50,7 @@ class Excuse:
 
     code: str  # stored in diagnoses
     title: str
+    is_guess = False  # it excuses a real repeat by its name, so the terminal lists it too
     ignored_effects: tuple[str, ...] = ()  # never compared and never made to fail, as with `[app] ignore_effects`
 
     def covers(self, difference: EffectDifference, analysis: Analysis) -> bool:
@@ -182,7 +186,15 @@ class AttemptCounter(Excuse):
 
     code = "attempt_counter"
     title = N_("un contador o un registro de intentos")
-    _NAME = re.compile(r"(?i)(?<![a-z])(?:retry|retries|tries)(?![a-z])|attempt|intentos?(?![a-z])")
+    is_guess = True
+    _NAME = re.compile(r"(?i)retry|retries|(?<![a-z])tries(?![a-z])|attempt|intento(?!u)")
+    # Any list grows by one, so its entries must be the attempts themselves: `retry_log`, but not `retry_charges`.
+    _LOG_NAME = re.compile(
+        r"""(?ix)
+        (?:attempts?|retry|tries) [-_]? (?:logs?|history|events?|records?|audit|entry|entries)? (?![-_]?[a-z])
+        | intentos | (?<![a-z]s_)intento
+        """
+    )
     _COUNT = re.compile(r"(?i)n|num|number|count|counter|times|numero|contador|veces")  # in a table of attempts
     _COUNTDOWN = re.compile(r"(?i)left|remaining|restantes")
     _DETAIL = re.compile(r"(?i)last|ultim|error|reason|motivo|token|_(?:id|uuid|status|state|log)$")
@@ -193,11 +205,11 @@ class AttemptCounter(Excuse):
         if not (analysis.point.fault and is_repeat and effects):
             return False
         if difference.kind is EffectKind.REDIS:
-            return self._is_named(difference.target) and self._are_counting_keys(effects)
+            return all(map(self._is_named_key, effects)) and self._are_counting_keys(effects)
         if writes := list_repeated_writes(difference, analysis):
             return all(map(self.is_counter, writes))
         name = _get_name(difference)
-        is_log = self._is_named(name) and all(_adds_one_entry(effect, name) for effect in effects)
+        is_log = self._is_named_log(name) and all(_adds_one_entry(effect, name) for effect in effects)
         return is_log and difference.count - difference.expected <= self._count_retries(difference, analysis)
 
     def is_bookkeeping(self, write: Write, analysis: Analysis) -> bool:
@@ -223,6 +235,16 @@ class AttemptCounter(Excuse):
     def _is_named(cls, name: str) -> bool:
         """`attempt_score` and `quiz_attempt:*:score` are named for a score."""
         return bool(cls._NAME.search(name)) and not _AMOUNT.search(name)
+
+    @classmethod
+    def _is_named_log(cls, name: str) -> bool:
+        return cls._is_named(name) and bool(cls._LOG_NAME.search(name))
+
+    @classmethod
+    def _is_named_key(cls, effect: Effect) -> bool:
+        if effect.target.startswith(("LPUSH", "RPUSH", "XADD")):
+            return cls._is_named_log(effect.target)
+        return cls._is_named(f"{effect.target}:{effect.hash_field}")
 
     @staticmethod
     def _are_counting_keys(effects: Sequence[Effect]) -> bool:
@@ -339,7 +361,7 @@ def excuse_differences(analysis: Analysis) -> Analysis:
                 differences.append(difference)
                 open_names.add(_get_name(part))
                 continue
-            excused.append(ExcusedEffect(rule.code, part.kind, part.target, part.where, part.changed))
+            excused.append(ExcusedEffect(rule.code, part.kind, part.target, part.where, part.own_line, part.changed))
             if part.deviation is Deviation.REPEATED:
                 covered_repeats.add(_get_name(part))
     if covered_repeats:  # a new row may copy an excused counter, as into `receipts.attempt`
@@ -393,23 +415,30 @@ def list_excused(analysis: Analysis) -> list[ExcusedEffect]:
             if owned.owner == analysis.victim and owned.effect.action is not Action.CACHE:
                 rule = find_bookkeeping_rule(Write(owned.effect), analysis) or _find_leftover_rule(owned, analysis)
                 pairs.append((rule, owned.effect))
-    excused = [ExcusedEffect(rule.code, effect.kind, effect.target, effect.where) for rule, effect in pairs if rule]
+    excused = [
+        ExcusedEffect(rule.code, effect.kind, effect.target, effect.where, effect.own_line)
+        for rule, effect in pairs
+        if rule
+    ]
     return list(dict.fromkeys([*analysis.excused, *excused]))
 
 
 def _list_passed_over(analysis: Analysis) -> list[Effect]:
     """Return the handlers' effects, the writes to a cache that differ, and the extra effects without a difference."""
-    differing = {(effect.kind, effect.where) for effect in analysis.differences}
-    differing |= {(effect.kind, effect.where) for effect in analysis.excused}
+    differing = {*map(_locate, analysis.differences), *map(_locate, analysis.excused)}
     last_effects = {owned.site: owned.effect for owned in analysis.effects}
     extra = [last_effects[site] for site in analysis.count_surplus() if site.owner is not RELAY]
     usual = [owned for baseline in analysis.baselines for owned in baseline.effects]
     absent = [owned.effect for owned in usual if owned.site not in last_effects]
     return [
         *analysis.handling.effects,
-        *(effect for effect in extra if effect.action is Action.CACHE or (effect.kind, effect.where) not in differing),
+        *(effect for effect in extra if effect.action is Action.CACHE or _locate(effect) not in differing),
         *(effect for effect in absent if effect.action is Action.CACHE),
     ]
+
+
+def _locate(effect: Effect | EffectDifference | ExcusedEffect) -> tuple[EffectKind, str, str]:
+    return effect.kind, effect.where, effect.own_line
 
 
 def _find_leftover_rule(owned: OwnedEffect, analysis: Analysis) -> Excuse | None:

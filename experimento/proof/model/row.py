@@ -70,6 +70,7 @@ class ExcusedEffect:
     kind: EffectKind
     target: str
     where: str
+    own_line: str = ""
     changed: tuple[str, ...] = ()  # as in `EffectDifference`
 
 

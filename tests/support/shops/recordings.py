@@ -39,6 +39,7 @@ def save_recording(name: str, shop: Shop, truth: list) -> None:
         str(shop.folder): "/shop",
         sys.prefix: "/venv",
         str(ROOT): "/suite",
+        f"({host}, ": "(host, ",
         f"@{host}": "@host",
         f'"{host}/': '"host/',
         f'"{host}\\"': '"host\\"',

@@ -163,6 +163,8 @@ LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
         ("sql('INSERT INTO intentos (ref) VALUES (:id)') | post()", "retried 2 refused", "recovered"),
         ("store.incr(f'attempts:{get_id()}') | post()", "retried 2 refused", "recovered"),
         ("store.hincrby(f'attempts:{get_id()}', 'n', 10) | post()", "retried 2 refused", "repeated"),
+        ("store.hincrby(f'attempt:{get_id()}', 'score') | post()", "retried 2 refused", "repeated"),
+        ("store.hincrby(f'order:{get_id()}', 'retries') | post()", "retried 2 refused", "recovered"),
         (READ_AND_ADD.format(1), "retried 2 refused", "recovered"),
         (READ_AND_ADD.format(10), "retried 2 refused", "repeated"),
         # Handlers that undo work.

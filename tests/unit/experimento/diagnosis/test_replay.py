@@ -8,6 +8,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from celery_accounting.effects.record import EffectKind
 from comun.errors import ConfigurationError
 from experimento.cli.diagnose import command
 from experimento.diagnosis import history
@@ -104,6 +105,22 @@ def test_another_request_needs_new_trials(recording, old, new, key):
     code, output, folder = replay(recording)
     assert (code, folder) == (Exit.INCONCLUSIVE, None)
     assert f"en: {key}.\nHacen falta ensayos nuevos" in output
+
+
+@pytest.mark.parametrize(
+    ("entry", "code"),
+    [
+        ("http POST bank.test/v1/debits/*", Exit.INCONCLUSIVE),
+        ("file out/*.xyz", Exit.INCONCLUSIVE),
+        ("http POST bank.test/v1/debits/ana", Exit.NOT_MET),  # no proof would record these two
+        ("file out/ana.xyz", Exit.NOT_MET),
+    ],
+)
+def test_a_name_that_a_new_proof_would_unmask_needs_new_trials(recording, entry, code):
+    seen = [(EffectKind.HTTP, "POST bank.test/v1/*/*"), (EffectKind.FILE, "out/*.*")]
+    write_proof(recording.folder, replace(recording.proof, seen_effects=seen), recording.report)
+    ignore(recording, entry)
+    assert replay(recording)[0] is code
 
 
 def test_a_proof_of_an_earlier_release_is_said_to_have_no_evidence(recording):

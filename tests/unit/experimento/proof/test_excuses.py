@@ -6,6 +6,8 @@ import pytest
 
 from celery_accounting.effects.record import CURRENT_VALUE, Action, RowChange
 from experimento.causes.trials import Trial
+from experimento.diagnosis.model import DiagnosisReport
+from experimento.diagnosis.render import render_text
 from experimento.proof.judge.verdict import judge_trial
 from tests.support.trials import call, insert, judge_effects, make_trial, save, update
 
@@ -30,6 +32,8 @@ def retry(first, second):
         ("login_attempts", "count", 1, "once attempt_counter"),
         ("orders", "retries", 10, "effect_twice"),
         ("orders", "attempt_score", 1, "effect_twice"),
+        ("orders", "retrycount", 1, "once attempt_counter"),
+        ("orders", "puntos_intento", 1, "effect_twice"),
         ("orders", "entries", 1, "effect_twice"),
         ("quiz_attempt", "score", 10, "effect_twice"),
         ("quiz_attempt", "right_answers", 1, "effect_twice"),
@@ -54,10 +58,34 @@ def test_an_excused_counter_does_not_hide_another_total():
     )
 
 
+@pytest.mark.parametrize(
+    ("names", "result"),
+    [
+        (
+            "shop_deliveryattempt retry_log attempt_history task_retries intentos_envio tienda_intentoenvio",
+            "once attempt_counter",
+        ),
+        ("retry_charges attempt_answers payout_retry_queue entries payment_intent respuestas_intento", "effect_twice"),
+    ],
+)
+def test_the_entries_of_a_log_must_be_the_attempts_themselves(names, result):
+    for name in names.split():
+        assert retry(insert(name, "a"), insert(name, "b")) == result, name
+        for effect in (call("file", f"{name}.csv"), call("redis", f"RPUSH {name}:*", counts_from=[CURRENT_VALUE])):
+            assert retry(effect, effect) == result, effect
+
+
+def test_the_terminal_shows_what_a_name_excused():
+    first, second = (update("orders", "attempts", n, n + 1)._replace(own_line="jobs.py:4") for n in range(2))
+    row = judge_trial(*make_trial([first, MAIL], [first, second, MAIL], Trial.TASK_ERROR))
+    report = DiagnosisReport("app", "app.toml", 1.0, {}, {}, (), is_proved=True, crashes=(row,))
+    assert "escritura en orders.attempts, jobs.py:4 → tasks.py:1: en 1 ensayo" in render_text(report, None)
+
+
 def test_a_log_of_attempts_gets_one_row_for_each():
     assert retry(insert("mail_attempts", "a"), insert("mail_attempts", "b")) == "once attempt_counter"
-    assert retry(insert("attempt_answers", "a", "b"), insert("attempt_answers", "c", "d")) == "effect_twice"
-    loop = [insert("attempt_answers", key) for key in "abcd"]
+    assert retry(insert("mail_attempts", "a", "b"), insert("mail_attempts", "c", "d")) == "effect_twice"
+    loop = [insert("mail_attempts", key) for key in "abcd"]
     assert judge_effects([*loop[:2], MAIL], [*loop, MAIL], Trial.TASK_ERROR) == "effect_twice"
 
 
