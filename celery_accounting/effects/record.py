@@ -222,15 +222,7 @@ def _encode_line(fields: Sequence[object]) -> bytes:
 def parse(line: bytes) -> Operation:
     """Parse a record. Raises ValueError if it is damaged or has another version."""
     try:
-        return parse_fields(json.loads(line))
-    except RecursionError as exc:
-        raise ValueError(line[:100]) from exc
-
-
-def parse_fields(fields: Any) -> Operation:
-    """Parse a record whose JSON is already decoded. Raises ValueError as `parse` does."""
-    try:
-        version, process, number, time, has_ended, effects, task, name, run, uncommitted = fields
+        version, process, number, time, has_ended, effects, task, name, run, uncommitted = json.loads(line)
         if version not in _EFFECT_FIELDS:
             raise ValueError(version)
         return Operation(
@@ -244,8 +236,8 @@ def parse_fields(fields: Any) -> Operation:
             run=str(run),
             uncommitted=uncommitted and _parse_effect(*uncommitted),
         )
-    except (TypeError, AttributeError, OverflowError) as exc:
-        raise ValueError(exc) from exc
+    except (TypeError, AttributeError, OverflowError, RecursionError) as exc:
+        raise ValueError(line[:100]) from exc
 
 
 def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect

@@ -95,7 +95,7 @@ def read_proof(folder: Path, report: DiagnosisReport) -> StoredProof:
         return quoted.get(match[2], match[1]) if match else text
 
     try:
-        document = json.loads(read_text(path))
+        document = json.loads(read_text(path, limit=history.MAX_SIZE))
         check_version(path, document["version"], VERSION)
         proof = _make_adapter().validate_python(_map_texts(document, restore))
     except OSError as exc:

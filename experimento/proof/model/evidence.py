@@ -24,10 +24,11 @@ from experimento.proof.model.harm import HarmKind
 from experimento.proof.model.points import BASELINE, CrashPoint
 from experimento.proof.model.recording import mask_ignored
 
+# An operation is stored as its line in the agent's file.
 _StoredOperation = Annotated[
     Operation,
-    PlainValidator(record.parse_fields),
-    PlainSerializer(lambda operation: [record.VERSION, *operation]),
+    PlainValidator(lambda line: record.parse(str(line).encode())),
+    PlainSerializer(lambda operation: record.compose(operation, version=record.VERSION).decode().rstrip()),
 ]
 _BRANCH_OUTCOMES = {Outcome.LOST: HarmKind.LOST, Outcome.FAILED: HarmKind.FAILED}
 

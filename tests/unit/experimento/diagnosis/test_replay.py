@@ -145,6 +145,13 @@ def test_evidence_that_cannot_be_used_is_refused(recording, old, new, message):
         replay(recording)
 
 
+def test_evidence_may_be_larger_than_a_file_that_a_user_writes(recording):
+    proof = replace(recording.proof, trials=recording.proof.trials * 80)
+    write_proof(recording.folder, proof, recording.report)
+    assert (recording.folder / EVIDENCE).stat().st_size > 4 * 2**20
+    assert read_proof(recording.folder, recording.report) == proof
+
+
 def test_a_replay_takes_no_option_that_runs_trials(recording):
     with pytest.raises(click.UsageError, match="no ejecuta nada"):
         replay(recording, "--prove")
