@@ -17,7 +17,7 @@ from experimento.diagnosis.model import VERSION, DiagnosisReport, judge_risks
 DOCUMENT = "diagnosis.json"
 PAGE = "diagnosis.html"
 JUNIT = "junit.xml"
-MAX_SIZE = 2**31  # bytes; a proof of a task that writes thousands of rows stores many megabytes
+_MAX_SIZE = 2**28  # bytes; the proof of a request with hundreds of effects takes several megabytes
 _REPORT = TypeAdapter(DiagnosisReport)
 
 
@@ -41,7 +41,7 @@ def read_report(folder: Path) -> DiagnosisReport:
     """Read the diagnosis in a folder. Raises ConfigurationError."""
     path = folder / DOCUMENT
     try:
-        document = json.loads(read_text(path, limit=MAX_SIZE))
+        document = json.loads(read_text(path, limit=_MAX_SIZE))
         check_version(path, document["version"], VERSION)
         report = _REPORT.validate_python(document)
         judge_risks(report)  # reads the stored findings

@@ -21,7 +21,6 @@ from comun.errors import ConfigurationError
 from comun.formats import check_version
 from comun.i18n.language import _
 from comun.inputs import toml_reader
-from comun.inputs.text_reader import UnreadableText, read_text
 from experimento.causes.model import Deployment
 from experimento.diagnosis import history
 from experimento.diagnosis.model import DiagnosisReport
@@ -95,12 +94,12 @@ def read_proof(folder: Path, report: DiagnosisReport) -> StoredProof:
         return quoted.get(match[2], match[1]) if match else text
 
     try:
-        document = json.loads(read_text(path, limit=history.MAX_SIZE))
+        document = json.loads(files.read_bytes(path))
         check_version(path, document["version"], VERSION)
         proof = _make_adapter().validate_python(_map_texts(document, restore))
     except OSError as exc:
         raise ConfigurationError(files.describe_error(exc)) from exc
-    except (UnreadableText, ValueError, LookupError, TypeError, RecursionError) as exc:
+    except (ValueError, LookupError, TypeError, RecursionError) as exc:
         raise ConfigurationError(_("{path}: la evidencia está dañada. Repita la prueba.", path=path)) from exc
     if proof.time != report.time:
         raise ConfigurationError(_("{path}: es la evidencia de otro diagnóstico.", path=path))

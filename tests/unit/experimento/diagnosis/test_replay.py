@@ -146,9 +146,9 @@ def test_evidence_that_cannot_be_used_is_refused(recording, old, new, message):
 
 
 def test_evidence_may_be_larger_than_a_file_that_a_user_writes(recording):
-    proof = replace(recording.proof, trials=recording.proof.trials * 80)
+    proof = replace(recording.proof, trials=recording.proof.trials * 300)
     write_proof(recording.folder, proof, recording.report)
-    assert (recording.folder / EVIDENCE).stat().st_size > 4 * 2**20
+    assert (recording.folder / EVIDENCE).stat().st_size > 16 * 2**20
     assert read_proof(recording.folder, recording.report) == proof
 
 

@@ -1,9 +1,12 @@
 """Lines of effects that cannot be read."""
 
+import json
+
 import pytest
 
-from celery_accounting.effects.record import SUFFIX, Operation, compose
+from celery_accounting.effects.record import SUFFIX, Operation, compose, parse
 from experimento.journal.effects import EffectTail
+from tests.support.trials import update
 
 KILLED = compose(Operation("1.2-3-ab", 1, 1, has_ended=True, effects=[]))
 OTHER = compose(Operation("4.5-3-cd", 1, 1, has_ended=True, effects=[]))
@@ -29,3 +32,12 @@ def test_only_a_line_that_a_kill_cut_is_excused(tmp_path, before, after, count, 
     path.write_bytes(before + after)
     assert len(tail.read()) == count
     assert tail.is_damaged == is_damaged
+
+
+def test_a_suite_of_release_1_5_gets_only_the_fields_that_it_can_read():
+    operation = Operation("1.2-3-ab", 1, 1, has_ended=True, effects=[update("orders", "attempts", 0, 1)])
+    line = compose(operation, version=2)
+    version, _process, _number, _time, _has_ended, (effect,), *_rest = json.loads(line)
+    assert (version, len(effect), len(effect[8][0])) == (2, 15, 7)
+    assert parse(line).effects[0].changes[0].unit_steps is None
+    assert parse(compose(operation, version=3)).effects[0].changes[0].unit_steps == {"attempts": 1}
