@@ -30,7 +30,7 @@ class Fact:
     """One piece of evidence. Its cause has the sentence of each code."""
 
     code: str
-    values: Mapping[str, str | float] = field(default_factory=dict)
+    values: Mapping[str, str | int | float] = field(default_factory=dict)
 
     @classmethod
     def of(cls, code: str, **values: str | float) -> "Fact":

@@ -101,7 +101,7 @@ from experimento.system.suite import make_variable_lookup
 )
 @localized.option(
     "--replay",
-    type=click.Path(path_type=Path, exists=True, file_okay=False),
+    type=click.Path(path_type=Path, exists=True),
     metavar=N_("CARPETA"),
     help=N_("Juzga de nuevo una prueba guardada, con los [[accept]] y el ignore_effects de hoy. No ejecuta nada."),
 )

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from celery_accounting.effects.record import EffectKind
-from comun.errors import SuiteError
+from comun.errors import ConfigurationError, SuiteError
 from comun.i18n.language import _
 from experimento.causes.model import Fact
 from experimento.diagnosis import history
@@ -46,14 +46,24 @@ class _Place(NamedTuple):
     occurrence: int
 
 
-def find_proof(folder: Path) -> tuple[Path, DiagnosisReport]:
-    """Return a proof's folder and its diagnosis. A replay leads to its proof.
+def find_proof(path: Path) -> tuple[Path, DiagnosisReport]:
+    """Return the folder and the diagnosis of a proof, given that folder, a file in it, or a replay of it.
 
     Raises ConfigurationError or NeedsNewTrials.
     """
+    folder = path if path.is_dir() else path.parent
+    if not (folder / history.DOCUMENT).exists():
+        message = _("{folder} no es la carpeta de un diagnóstico: no tiene diagnosis.json.", folder=folder)
+        if latest := history.find_latest_folder(folder) or history.find_latest_folder(folder.parent):
+            message += " " + _("El diagnóstico más reciente es {folder}.", folder=latest)
+        raise ConfigurationError(message)
     report = history.read_report(folder)
     if report.replay_of:
         folder = (folder / report.replay_of).resolve()
+        if not folder.exists():
+            raise ConfigurationError(
+                _("{path} viene de la prueba {folder}, que ya no está ahí.", path=path, folder=folder)
+            )
         report = history.read_report(folder)
     if not report.is_proved:
         raise NeedsNewTrials(_("{folder} solo examinó los ajustes, y no guarda ninguna prueba.", folder=folder))

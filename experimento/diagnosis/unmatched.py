@@ -61,10 +61,12 @@ def check_effect_names(system: System, report: DiagnosisReport, seen: _Effects) 
     app = system.tables.app
     if app and report.request_effects:
         yield from _check_items("`[app] ignore_effects`", app.ignore_effects, seen)
+    ignored = app.ignore_effects if app else ()  # such an entry matches no harm, and is no typo
     coverage = Coverage(report)
     for table in report.acceptances:
         if table.is_known:
-            yield from _check_table(table, report, coverage, seen)
+            facts = _check_table(table, report, coverage, seen)
+            yield from (fact for fact in facts if fact.values.get("entry") not in ignored)
 
 
 def _check_table(table: Acceptance, report: DiagnosisReport, coverage: Coverage, seen: _Effects) -> Iterator[Fact]:

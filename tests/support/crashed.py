@@ -100,6 +100,7 @@ class CrashedApp:
         """Return the finished command and the diagnosis that it stored."""
         argv = self.make_command("diagnose", "--prove", *options)
         done = forks.run(argv, cwd=self.folder, env=self.environment, timeout=1_200)
+        assert "Pydantic" not in done.stderr  # its warning about a field of another type
         self.check_replay()
         return done, self.read_report()
 

@@ -126,7 +126,7 @@ class RecordedFailure(Excuse):
     """A handler sets `state = 'failed'` or `failed_at = now()`. That is no repeat, and its row is not half done."""
 
     code = "recorded_failure"
-    title = N_("el registro de un fallo")
+    title = N_("el registro de un fallo, y la fila que marca como fallida")
     _NAME = re.compile(r"(?i)fail|error|fall[aio]")
 
     @classmethod
@@ -185,14 +185,14 @@ class AttemptCounter(Excuse):
     """
 
     code = "attempt_counter"
-    title = N_("un contador o un registro de intentos")
+    title = N_("tras un error, un contador o un registro de intentos")
     is_guess = True
     _NAME = re.compile(r"(?i)retry|retries|(?<![a-z])tries(?![a-z])|attempt|intento(?!u)")
     # Any list grows by one, so its entries must be the attempts themselves: `retry_log`, but not `retry_charges`.
     _LOG_NAME = re.compile(
         r"""(?ix)
         (?:attempts?|retry|tries) [-_]? (?:logs?|history|events?|records?|audit|entry|entries)? (?![-_]?[a-z])
-        | intentos | (?<![a-z]s_)intento
+        | intento  # Spanish puts the noun first, after a prefix such as that of a Django app
         """
     )
     _COUNT = re.compile(r"(?i)n|num|number|count|counter|times|numero|contador|veces")  # in a table of attempts
@@ -407,12 +407,12 @@ def has_left_work(effects: Iterable[OwnedEffect], analysis: Analysis) -> bool:
 
 def list_excused(analysis: Analysis) -> list[ExcusedEffect]:
     """Return all that the rules set aside: differences, what a failed request left, and what was never compared."""
-    pairs: list[tuple[Excuse | None, Effect]] = []
-    for effect in _list_passed_over(analysis):
-        pairs.append((next((rule for rule in EXCUSES if rule.explains(effect, analysis)), None), effect))
+    pairs = [(_find_explaining_rule(effect, analysis), effect) for effect in _list_passed_over(analysis)]
     if analysis.evidence.is_unanswered or (analysis.evidence.failure and analysis.own_missing):
         for owned in analysis.effects:
-            if owned.owner == analysis.victim and owned.effect.action is not Action.CACHE:
+            if owned.effect.action is Action.CACHE:
+                pairs.append((_find_explaining_rule(owned.effect, analysis), owned.effect))
+            elif owned.owner == analysis.victim:
                 rule = find_bookkeeping_rule(Write(owned.effect), analysis) or _find_leftover_rule(owned, analysis)
                 pairs.append((rule, owned.effect))
     excused = [
@@ -439,6 +439,10 @@ def _list_passed_over(analysis: Analysis) -> list[Effect]:
 
 def _locate(effect: Effect | EffectDifference | ExcusedEffect) -> tuple[EffectKind, str, str]:
     return effect.kind, effect.where, effect.own_line
+
+
+def _find_explaining_rule(effect: Effect, analysis: Analysis) -> Excuse | None:
+    return next((rule for rule in EXCUSES if rule.explains(effect, analysis)), None)
 
 
 def _find_leftover_rule(owned: OwnedEffect, analysis: Analysis) -> Excuse | None:

@@ -152,6 +152,19 @@ def test_evidence_may_be_larger_than_a_file_that_a_user_writes(recording):
     assert read_proof(recording.folder, recording.report) == proof
 
 
+def test_a_wrong_path_leads_to_the_right_folder(recording):
+    assert replay(recording, folder=recording.folder / history.DOCUMENT)[0] is Exit.NOT_MET
+    with pytest.raises(ConfigurationError, match=r"más reciente es .*proof"):
+        replay(recording, folder=recording.folder.parent)
+
+
+def test_an_accepted_effect_that_is_also_ignored_is_not_called_a_typo(recording):
+    ignore(recording, "mail")
+    table = EARLY_ACK_TABLE.replace("lost", "effect_twice") + 'errors = ["redis"]\neffects = ["mail", "redis"]\n'
+    edit_file(recording, "[put]", f"{table}[put]")
+    assert history.read_report(replay(recording)[2]).unmatched == ()
+
+
 def test_a_replay_takes_no_option_that_runs_trials(recording):
     with pytest.raises(click.UsageError, match="no ejecuta nada"):
         replay(recording, "--prove")

@@ -62,10 +62,10 @@ def test_an_excused_counter_does_not_hide_another_total():
     ("names", "result"),
     [
         (
-            "shop_deliveryattempt retry_log attempt_history task_retries intentos_envio tienda_intentoenvio",
+            "shop_deliveryattempt retry_log attempt_history task_retries intentos_envio facturas_intento",
             "once attempt_counter",
         ),
-        ("retry_charges attempt_answers payout_retry_queue entries payment_intent respuestas_intento", "effect_twice"),
+        ("retry_charges attempt_answers payout_retry_queue entries payment_intent puntos_intento", "effect_twice"),
     ],
 )
 def test_the_entries_of_a_log_must_be_the_attempts_themselves(names, result):
@@ -114,6 +114,7 @@ def test_a_harmless_repeat_names_its_rule(effect, result):
     ("effect", "result"),
     [
         (STAMP, "once timestamp unanswered"),
+        (call("redis", "SET views:*", Action.CACHE), "once cache unanswered"),
         (call("file", "uploads/*.csv", Action.SET, is_new=True), "once stray_file unanswered"),
         (call("redis", "INCRBY ratelimit:*", counts_from=[CURRENT_VALUE]), "once disposable_key unanswered"),
         (call("redis", "INCRBY cache:sales"), "lost"),
