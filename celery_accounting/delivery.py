@@ -44,6 +44,7 @@ def describe(consumer: Any) -> dict[str, Any]:
         "can_pause": allows_pauses(),
         "records_effects": records_effects(),
         "injects_errors": records_effects(),
+        "expires_keys": records_effects(),
         "versions": {"celery": celery.__version__, "kombu": kombu.__version__, "python": platform.python_version()},
         "transport": transport,
         "broker_url": without_secrets(app.conf.broker_read_url),

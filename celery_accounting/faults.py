@@ -7,18 +7,24 @@ They are in the journal's folder, and count only under the opt-in and the lease 
 - `pause-fault.log` gets one `FaultEvent` for each thing that an agent does about it.
 - `pause-rerun.request` holds `{"task": ID}`, for the task that was last paused as `reserved`. Its worker claims
   the file, and publishes the same message again, once.
+- `pause.clock` has the suite's `ClockEvent`s, and `pause.clock.log` the agents'. They also serve crashes, and last
+  until the next request.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 
 from celery_accounting.event import _StrEnum
 
 FAULT = "fault"  # these two name files, as the steps of a pause do
 RERUN = "rerun"
+CLOCK = "pause.clock"
+CLOCK_LOG = "pause.clock.log"
 HEADER = "X-Celery-Accounting-Fault"
 MAX_ATTEMPTS = 25  # a permanent fault ends after this many runs, or this many attempts in one run
 MAX_HURRIED = MAX_ATTEMPTS + 5  # the retries of one request that are brought forward
@@ -30,6 +36,16 @@ class Fault(_StrEnum):
     REFUSED = "refused"  # nothing happened
     ANSWER_LOST = "answer_lost"  # it happened, and then the caller got a timeout or a broken connection
     UNAVAILABLE = "unavailable"  # nothing happened, and an HTTP call got a 503
+    # An effect's `extra_faults` say which of the following it can have.
+    HANG_UP = "hang_up"  # it happened, and the server hung up before the caller's timeout
+    TIME_LIMIT = "time_limit"  # the call happened, or a child process hung, and the task's time limit expired
+    CUT = "cut"  # a mail server hung up before it got the mail
+    TIMEOUT = "timeout"  # a child process did nothing until the caller's timeout
+
+    @property
+    def loses_answer(self) -> bool:
+        """Whether the server gets the call, although the caller gets an error."""
+        return self in (Fault.ANSWER_LOST, Fault.HANG_UP, Fault.TIME_LIMIT)
 
 
 class FaultRequest(NamedTuple):
@@ -54,6 +70,9 @@ class FaultEventKind(_StrEnum):
     UNSUPPORTED = "unsupported"  # this library cannot be made to fail in this way, so the operation went on
     HURRIED = "hurried"  # it brought a retry forward
     HANDLER_FAILED = "handler_failed"  # the task ended because the code that handled the error raised another
+    RAISED = "raised"  # the task ended with an exception
+    LIMIT_REACHED = "limit_reached"  # a call is waiting for the pool to enforce a time limit
+    LIMIT_ENFORCED = "limit_enforced"  # the pool has done so, and has called the task's handlers
 
 
 class FaultEvent(NamedTuple):
@@ -64,7 +83,40 @@ class FaultEvent(NamedTuple):
     process: str = ""  # with `number`, it identifies the operation in the file of effects
     number: int = 0
     seconds: float = 0.0  # the wait that a hurried retry skipped
-    detail: str = ""  # the `file:line` at which a handler failed, or the id of an adopted task
+    # By kind: an adopted task's id, a failed handler's `file:line`, an exception's full name, or `soft` or `hard`.
+    # For an injected error, an id that it shares with a library's own retries of the same call.
+    detail: str = ""
+
+
+class ClockEventKind(_StrEnum):
+    """What happened to the time of the proof's request."""
+
+    SET = "set"  # the request gave a key in Redis an expiry
+    SKIPPED = "skipped"  # the proof skipped the wait of some tasks
+    EXPIRED = "expired"  # an agent removed a key that would have expired during such waits
+
+
+class ClockEvent(NamedTuple):
+    """One line of `pause.clock`."""
+
+    kind: ClockEventKind
+    key: str = ""  # `Effect.key`
+    name: str = ""  # that key, masked
+    time: float = 0.0  # when it was set, in epoch seconds
+    expiry: float = 0.0  # in seconds from then
+    wait: float = 0.0  # the seconds that were skipped
+    tasks: Sequence[str] = ()  # the ids of the tasks that did not wait
+
+
+def read_clock(folder: Path) -> list[ClockEvent]:
+    """Return the events of the current request, as far as they can be read."""
+    events = []
+    for name in (CLOCK, CLOCK_LOG):
+        with suppress(OSError, ValueError, TypeError):
+            for line in (folder / name).read_bytes().splitlines():
+                kind, *fields = json.loads(line)
+                events.append(ClockEvent(ClockEventKind(kind), *fields))
+    return events
 
 
 def parse_event(line: bytes) -> FaultEvent:

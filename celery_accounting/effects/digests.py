@@ -161,6 +161,10 @@ class Digests:
         digests = [shorten_to_word(self._digest(phrase)) for phrase in phrases]
         return (*digests, *nulls)[:MAX_WORDS]
 
+    def find_times(self, value: object, name: str, utc_offset: int) -> list[Time]:
+        """Return the times in a column's value."""
+        return find_times(normalise(value), self._began, name, utc_offset)
+
     def _describe_times(self, text: str, times: list[Time]) -> tuple[str, ...]:
         exact = replace_times(text, times, [time.spell_exactly() for time in times])
         if exact == NOW:

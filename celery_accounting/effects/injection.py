@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
@@ -16,12 +17,15 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from celery_accounting import pause
+from celery_accounting.effects.origin import find_library_call
+from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.runs import Run
 from celery_accounting.faults import FAULT, MAX_ATTEMPTS, Fault, FaultEvent, FaultEventKind, FaultRequest
 
 _SAFE_FLAGS = getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_BINARY", 0)
 APPEND_FLAGS = os.O_WRONLY | os.O_APPEND | os.O_CREAT | _SAFE_FLAGS
 _MAX_REQUEST = 65_536  # bytes
+_OUTAGE = 20.0  # seconds that one error lasts, as while a server restarts
 _FIELD_TYPES = (str, str, str, int, str, bool, list)  # of a stored `FaultRequest`
 FAILED_RUN = "failed"  # the markers: one for each run in which an attempt failed
 _EXHAUSTED = "exhausted"  # a permanent fault has reached its limit
@@ -45,12 +49,7 @@ class ActiveFault(NamedTuple):
 
     def log(self, kind: FaultEventKind, process: str, number: int = 0, seconds: float = 0.0, detail: str = "") -> None:
         event = FaultEvent(self.request.token, kind, process, number, seconds, detail)
-        with suppress(OSError):
-            descriptor = os.open(pause.get_path(self.folder, FAULT, "log"), APPEND_FLAGS, 0o600)
-            try:
-                os.write(descriptor, json.dumps(event).encode() + b"\n")
-            finally:
-                os.close(descriptor)
+        append_event(pause.get_path(self.folder, FAULT, "log"), event)
 
     def add_marker(self, name: str, key: object = "") -> bool:
         """Create a marker, and return whether this call did. Only one process can."""
@@ -84,6 +83,15 @@ class FaultTally:
         self.token = token
         self.occurrences = count(1)  # numbers its operations at the fault's site
         self.failures = 0
+        self._call: object = None  # the one that failed last
+        self._failed_at = 0.0  # when it first did
+
+    def identify_error(self, call: object) -> str:
+        """Return the id of a call's failure. A library's own retries share it, unless they outlast a short outage."""
+        if call is not self._call or time.time() - self._failed_at > _OUTAGE:
+            self._call = call
+            self._failed_at = time.time()
+        return repr(self._failed_at)
 
 
 marked_request: ContextVar[FaultTally | None] = ContextVar("marked_request", default=None)
@@ -93,12 +101,14 @@ marked_request: ContextVar[FaultTally | None] = ContextVar("marked_request", def
 class Injection:
     """The fault of one operation. A library that retries by itself makes several attempts in one operation."""
 
-    def __init__(self, active: ActiveFault, tally: FaultTally, process: str, number: int) -> None:
+    def __init__(self, active: ActiveFault, tally: FaultTally, run: Run, process: str, number: int) -> None:
         self.fault = active.request.fault
         self.site = active.request.site
         self.was_consulted = False
         # The result and the error that the end record follows, if the caller was shown something else.
         self.true_outcome: tuple[Any, BaseException | None] | None = None
+        self.end_operation: Callable[[], None] = lambda: None  # writes the end record, before the process is killed
+        self.run = run
         self._active = active
         self._tally = tally
         self._process = process
@@ -115,7 +125,9 @@ class Injection:
         self._tally.failures += 1
         if self._tally.failures >= MAX_ATTEMPTS:
             self._active.add_marker(_EXHAUSTED)
-        self._log(FaultEventKind.INJECTED)
+        is_http = self.site.startswith(EffectKind.HTTP)  # each of its client's retries is another operation
+        call = find_library_call(self.run) if is_http else self
+        self._log(FaultEventKind.INJECTED, self._tally.identify_error(call))
         return self.fault
 
     def close(self) -> None:
@@ -133,8 +145,8 @@ class Injection:
         self._active.add_marker(_EXHAUSTED)
         return False
 
-    def _log(self, kind: FaultEventKind) -> None:
-        self._active.log(kind, self._process, self._number)
+    def _log(self, kind: FaultEventKind, detail: str = "") -> None:
+        self._active.log(kind, self._process, self._number, detail=detail)
 
 
 def find_injection(active: ActiveFault, run: Run, site: str, process: str, number: int) -> Injection | None:
@@ -147,7 +159,7 @@ def find_injection(active: ActiveFault, run: Run, site: str, process: str, numbe
         return None
     is_named_operation = run.task == request.task and next(tally.occurrences) == request.occurrence
     if is_named_operation or active.has_marker(FAILED_RUN, 0):
-        return Injection(active, tally, process, number)
+        return Injection(active, tally, run, process, number)
     return None
 
 
@@ -161,6 +173,16 @@ def _find_tally(active: ActiveFault, run: Run) -> FaultTally | None:
     if tally and tally.token == token and not run.task:
         return tally
     return None
+
+
+def append_event(path: Path, event: tuple[object, ...]) -> None:
+    """Add a line of JSON to a file that several processes write."""
+    with suppress(OSError):
+        descriptor = os.open(path, APPEND_FLAGS, 0o600)
+        try:
+            os.write(descriptor, json.dumps(event).encode() + b"\n")
+        finally:
+            os.close(descriptor)
 
 
 def call_marked(tally: FaultTally | None, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

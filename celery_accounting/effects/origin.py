@@ -17,7 +17,7 @@ from celery_accounting.effects.modules import (
     is_application,
     is_entry_point,
 )
-from celery_accounting.effects.record import Effect
+from celery_accounting.effects.record import CALLBACK_RUN, Effect
 from celery_accounting.effects.runs import Run
 from celery_accounting.effects.trail import OVERRIDDEN_METHODS, Trail, read_trail
 
@@ -84,6 +84,17 @@ def find_calling_frame() -> FrameType:
     return frame
 
 
+def find_library_call(run: Run) -> FrameType:
+    """Return the frame of the function that the application's innermost line is calling."""
+    frame = sys._getframe(1)
+    while frame.f_back:
+        namespace = frame.f_back.f_globals
+        if is_application(KNOWN_MODULES.get(namespace.get("__file__")) or classify_module(namespace), run.package):
+            break
+        frame = frame.f_back
+    return frame
+
+
 def find_origin(run: Run) -> Origin:
     """Return the origin of the current call, which belongs to `run`."""
     if origin := carried_origin.get():
@@ -122,7 +133,7 @@ class _StackReader:
                 if role is Role.LOGGING:
                     return Origin(is_private=True, is_background=True)
                 if is_entry_point(frame, role):
-                    self._note_entry_point(role)
+                    self._note_entry_point(Role.TRACER if role is Role.WORKER and run.id == CALLBACK_RUN else role)
                     break
                 self._note_library(frame, role)
             callee = frame

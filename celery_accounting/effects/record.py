@@ -11,11 +11,13 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from celery_accounting.event import _StrEnum
+from celery_accounting.faults import ClockEvent, ClockEventKind, Fault
 
 VERSION = 3  # since celery_accounting 1.9
-_EFFECT_FIELDS = {1: 8, 2: 15, 3: 17}  # how many fields an effect has in each version
+_EFFECT_FIELDS = {1: 8, 2: 15, 3: 22}  # how many fields an effect has in each version
 _VERSION_2_ROW_FIELDS = 7
 SUFFIX = ".effects.jsonl"
+CALLBACK_RUN = "callback"  # the run of the handlers that a worker calls when a time limit expires
 OWN_VALUE = "own"  # the step of a column that is computed from its own value, whatever the difference
 QUERIED = "queried"  # the step of a column that is computed by a subquery
 CURRENT_VALUE = "current"  # in `Effect.counts_from`: the command adds one to whatever its key holds
@@ -130,6 +132,8 @@ class RowChange(NamedTuple):
     keys: Sequence[str] = ()  # the columns that may hold a generated key
     references: Sequence[str] = ()  # the columns of its foreign keys
     unit_steps: Mapping[str, int] | None = None  # 1 or -1 for each column that changed by one; None before version 3
+    parts: Mapping[str, str] = {}  # as in `Effect`, of the values in `after`
+    leases: Mapping[str, int] = {}  # the seconds for which a column's time may claim the row; 0 if that is unknown
 
 
 class Effect(NamedTuple):
@@ -149,12 +153,17 @@ class Effect(NamedTuple):
     unread: Mapping[str, Obstacle] = {}  # the tables that `changes` does not cover; `*` stands for unknown ones
     own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
     is_indirect: bool = False  # only libraries were running: `stack` has their lines, or those that awaited them
-    is_new: bool = False  # a file that did not exist before, and is not opened to append
-    can_hang: bool = False  # a mail or an HTTP call with no timeout, in a task with no time limit
+    is_new: bool = False  # a new file that is not opened to append, or a part of an unfinished upload
+    can_hang: bool = False  # a mail or an HTTP call with no timeout, in a task with no soft time limit
     expiry: float = 0.0  # the seconds after which a key that it sets in Redis expires; 0 if it does not
     # In Redis, the digest of the number before each number that it stores, or CURRENT_VALUE. None before version 3.
     counts_from: Sequence[str] | None = None
     hash_field: str = ""  # the masked name of the one field that it changes in a Redis hash
+    is_read: bool = False  # it changes nothing but can fail, as a GET or a mail's connection can. It has no end record
+    extra_faults: Sequence[Fault] = ()  # those that it can have, beyond the ones of its kind
+    parts: Mapping[str, str] = {}  # see `parts.describe_parts`
+    key: str = ""  # the digest of the key that has `expiry`
+    is_best_effort: bool = False  # it counts as a write to a cache only because the code ignores its errors
 
     @property
     def is_by_application(self) -> bool:
@@ -171,7 +180,13 @@ class Effect(NamedTuple):
         """The call site: a key that identifies this effect in every request and every turn of a loop."""
         has_fixed_target = self.kind in (EffectKind.SQL, EffectKind.PUBLISH)
         target = self.target if has_fixed_target else ""
+        if self.is_read:  # a write may have the same stack
+            target = "read"
         return " ".join((self.kind, target, *self.stack))
+
+    def describe_expiry(self, set_at: float) -> ClockEvent:
+        """Return the event of a write that has a `key`."""
+        return ClockEvent(ClockEventKind.SET, self.key, self.target.partition(" ")[2], set_at, self.expiry)
 
 
 class Operation(NamedTuple):
@@ -191,6 +206,10 @@ class Operation(NamedTuple):
     def is_marked(self) -> bool:
         """Whether it belongs to the web request that `diagnose --errors` makes fail."""
         return bool(self.run) and not self.task
+
+    @property
+    def is_read(self) -> bool:
+        return bool(self.effects) and self.effects[0].is_read
 
 
 def compose(operation: Operation, *, version: int = 1) -> bytes:
@@ -258,6 +277,11 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
     expiry: float = 0.0,
     counts_from: Sequence[str] | None = None,
     hash_field: str = "",
+    is_read: object = False,
+    extra_faults: Sequence[str] = (),
+    parts: Mapping[str, str] | None = None,
+    key: str = "",
+    is_best_effort: object = False,
 ) -> Effect:
     row_changes = None if changes is None else tuple(_parse_row_change(RowChange(*change)) for change in changes)
     return Effect(
@@ -278,6 +302,11 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
         expiry=float(expiry),
         counts_from=None if counts_from is None else tuple(map(str, counts_from)),
         hash_field=str(hash_field),
+        is_read=bool(is_read),
+        extra_faults=tuple(map(Fault, extra_faults)),
+        parts=dict(parts or {}),
+        key=str(key),
+        is_best_effort=bool(is_best_effort),
     )
 
 
@@ -291,6 +320,8 @@ def _parse_row_change(stored: RowChange) -> RowChange:
         keys=tuple(map(str, stored.keys)),
         references=tuple(map(str, stored.references)),
         unit_steps=None if stored.unit_steps is None else dict(stored.unit_steps),
+        parts=dict(stored.parts),
+        leases={column: int(seconds) for column, seconds in stored.leases.items()},
     )
 
 

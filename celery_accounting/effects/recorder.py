@@ -91,6 +91,8 @@ class OpenOperation:
         self._run = run
         self._intent = intent
         self._has_ended = False
+        if injection:
+            injection.end_operation = self.end
 
     def end(self, result: Any = None, error: BaseException | None = None) -> None:
         """Write the end record, which lists the effects that happened. Later calls do nothing."""
@@ -101,9 +103,15 @@ class OpenOperation:
             self.injection.close()
             result, error = self.injection.true_outcome or (result, error)
         effect, conclude, uncommitted = self._intent
+        if effect.is_read:
+            return
         effects = guard(conclude, result, error) if conclude else [effect]
         if effects is None:  # `conclude` failed
             effects = mark_unsure([effect])
+        self._run.additions += sum(effect.action in (Action.ADD, Action.UNSURE) for effect in effects)
+        self._run.expiring_keys += [
+            effect.describe_expiry(time.time()) for effect in effects if effect.key and self._run.task
+        ]
         guard(RECORDER.write, self._number, self._run, effects, uncommitted, has_ended=True)
 
 
@@ -172,9 +180,9 @@ class Recorder:
         self._cached_digests = (version, digests)
         return digests
 
-    def is_version_2_wanted(self) -> bool:
-        """Return whether a proof is in progress whose suite reads every field of an effect."""
-        return self.read_digests().lease.startswith(pause.ROWS_PREFIX.encode())
+    def read_version(self) -> int:
+        """Return the newest version of the records that the proof in progress can read; 1 outside a proof."""
+        return _choose_version(self.read_digests().lease)
 
     def read_fault(self) -> ActiveFault | None:
         """Return the fault that the suite is requesting."""
@@ -190,7 +198,8 @@ class Recorder:
             return None
         self._pause_before(intent.effect, run)
         number = next(self._numbers)
-        run.last_effect = intent.effect
+        if not intent.effect.is_read:
+            run.last_effect = intent.effect
         guard(self.write, number, run, [intent.effect], intent.uncommitted, has_ended=False)
         return OpenOperation(number, run, intent, guard(self._find_injection, intent.effect, run, number))
 
@@ -207,15 +216,6 @@ class Recorder:
         number = next(self._numbers)
         self.write(number, run, [effect], has_ended=False)
         self.write(number, run, [effect], has_ended=True)
-
-    def note_read(self, effect: Effect, run: Run) -> None:
-        """Record a call that changes nothing, and is never made to fail."""
-        # The suite counts a site's occurrences by its start records, and a write may share this site.
-        self._pause_before(effect, run)
-        number = next(self._numbers)
-        self._find_injection(effect, run, number)
-        self.write(number, run, [effect], has_ended=False)
-        self.write(number, run, [], has_ended=True)
 
     def add_blind_spot(self, key: object, effect: Effect, is_open: Callable[[], bool] = lambda: True) -> None:
         """Record an unseen effect in the running tasks, and in every later run while `is_open()` holds."""
@@ -293,6 +293,8 @@ class Recorder:
     def _choose_run(self, effect: Effect) -> Run | None:
         """Return the run that causes an effect, or None. If several may, each gets an unseen effect instead."""
         runs = RUNS.find()
+        if effect.is_read:
+            return runs[0] if len(runs) == 1 else None
         if len(runs) != 1:
             for run in runs:
                 self.note(make_unseen(EffectKind.DRIVER, "threading", effect.stack), run)

@@ -8,6 +8,8 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any
 
+from celery_accounting.faults import ClockEvent
+
 
 class Run:
     """One execution of a task. Everything outside tasks, as in a web process, shares `OUTSIDE_TASKS`."""
@@ -21,8 +23,12 @@ class Run:
         self.read_paths: set[str] = set()  # the files that it has opened for reading
         self.last_effect: object = None  # the first effect of its latest operation
         self.fault_tallies: dict[str, Any] = {}  # its `FaultTally` for each token
-        self.is_unlimited = False  # it is known to have no time limit that its pool enforces
-        self.hanging_reads: set[str] = set()  # the sites of its HTTP reads that have no timeout
+        self.limits: dict[str, float] | None = None  # the seconds of its `soft` and `hard` limits, if known
+        self.additions = 0  # how many of its effects a second run would add again
+        self.key_lookups: dict[str, int] = {}  # by each key that it has read in Redis, its `additions` at that time
+        self.expiring_keys: list[ClockEvent] = []  # those that it has set
+        self.overdue_keys: dict[str, ClockEvent] = {}  # those that would have expired before it, by their digests
+        self.skipped_wait = 0.0  # the seconds by which its retry was brought forward
         self.row_memory: Any = None  # its `RequestMemory`, once it has observed rows
         self.at_end: dict[object, Callable[[], None]] = {}  # callbacks that record its last effects
 
@@ -39,6 +45,7 @@ class Runs:
     def __init__(self) -> None:
         self.running: dict[Run, None] = {}  # an ordered set
         self.is_worker = False
+        self.worker: Any = None  # Celery's `WorkController`
         self.pool: Any = None  # the worker's pool; unknown in a child that was spawned instead of forked
 
     def find(self) -> list[Run]:

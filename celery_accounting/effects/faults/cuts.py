@@ -65,7 +65,7 @@ class Attempts:
 def get_injection(kind: EffectKind) -> Injection | None:
     """Return the fault of the watched call in progress, if the call is of this kind and a cut can cause it."""
     injection = current_injection.get()
-    if not injection or injection.fault is Fault.UNAVAILABLE or os.name == "nt":
+    if not injection or injection.fault not in (Fault.REFUSED, Fault.ANSWER_LOST) or os.name == "nt":
         return None
     return injection if injection.site.partition(" ")[0] == kind.value else None
 

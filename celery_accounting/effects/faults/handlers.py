@@ -1,14 +1,21 @@
-"""Find the line at which an `except` or `finally` block raised an error by accident."""
+"""Examine the application's `except` blocks: those that raise an error by accident, and those that ignore one."""
 
 from __future__ import annotations
 
+import ast
+import re
+from collections.abc import Sequence
 from dis import opname
+from functools import lru_cache
+from pathlib import Path
 from traceback import walk_tb
 from types import TracebackType
 
 from celery_accounting.effects.modules import FILES_BY_LABEL, get_module_name
 
 _MAX_CAUSES = 8  # exceptions of a chain that are examined
+_REDIS_ERROR = re.compile(r"(?i)redis|valkey|\bConnectionError")
+_ANY_ERROR = re.compile(r"\b(?:Base)?Exception\b")
 
 
 def locate_failed_handler(error: BaseException, site: str) -> str:
@@ -49,3 +56,37 @@ def _list_entries(error: BaseException, site: str) -> list[tuple[str, TracebackT
             entries.append((f"{label}:{entry.tb_lineno}", entry))
         entry = entry.tb_next
     return entries
+
+
+def ignores_redis_errors(stack: Sequence[str]) -> bool:
+    """Return whether a call is made under `except RedisError: pass` or the like.
+
+    `except Exception` counts only around the call alone. Around more, it says nothing about this call.
+    """
+    for depth, place in enumerate(stack):
+        label, _colon, line = place.rpartition(":")
+        for body, errors, handler in _list_handlers(FILES_BY_LABEL.get(label, "")):
+            if not body[0].lineno <= int(line) <= (body[-1].end_lineno or 0):
+                continue
+            is_alone = depth == 0 and len(body) == 1 and not hasattr(body[0], "body")
+            if _REDIS_ERROR.search(errors) or (is_alone and _ANY_ERROR.search(errors)):
+                nodes = [node for statement in handler for node in ast.walk(statement)]
+                return not any(isinstance(node, ast.Raise) or getattr(node, "attr", "") == "retry" for node in nodes)
+    return False
+
+
+@lru_cache(maxsize=64)
+def _list_handlers(path: str) -> list[tuple[list[ast.stmt], str, list[ast.stmt]]]:
+    """Return the guarded statements, the errors and the statements of a file's handlers, the innermost first."""
+    try:
+        nodes = list(ast.walk(ast.parse(Path(path).read_bytes())))
+    except (OSError, SyntaxError, ValueError):
+        return []
+    handlers = []
+    for node in reversed(nodes):
+        if isinstance(node, ast.Try):
+            for handler in node.handlers:
+                handlers.append((node.body, ast.unparse(handler.type) if handler.type else "Exception", handler.body))
+        elif isinstance(node, ast.With):
+            handlers += [(node.body, item, []) for item in map(ast.unparse, node.items) if "suppress(" in item]
+    return handlers

@@ -12,6 +12,7 @@ from importlib import import_module
 from types import SimpleNamespace
 from typing import Any
 
+from celery_accounting.effects.faults.limits import ends_in_timeout, request_limit, wait_for_limit
 from celery_accounting.effects.injection import Injection
 from celery_accounting.effects.patching import wrap
 from celery_accounting.effects.record import EffectKind
@@ -25,7 +26,7 @@ _DISCONNECTED = "Server disconnected without sending a response."  # httpcore's 
 
 def block_request(connection: Any, injection: Injection) -> None:
     """Keep the request that `http.client` is about to send from its server, if the fault asks for that."""
-    if injection.fault is Fault.ANSWER_LOST or not injection.take():
+    if injection.fault.loses_answer or not injection.take():
         return
     injection.true_outcome = (None, make_refusal())
     if injection.fault is Fault.UNAVAILABLE:
@@ -41,15 +42,16 @@ def block_request(connection: Any, injection: Injection) -> None:
 
 def lose_response(connection: Any, injection: Injection) -> None:
     """Take the server's response before `http.client` reads it, if the fault asks for that."""
-    if injection.fault is not Fault.ANSWER_LOST or not connection.sock or not injection.take():
+    if not injection.fault.loses_answer or not connection.sock or not injection.take():
         return
-    has_timeout = connection.sock.gettimeout() is not None
+    timeout = connection.sock.gettimeout()
     try:
         with connection.response_class(connection.sock, method=connection._method) as response:
             response.begin()
         injection.true_outcome = (response, None)
     finally:
-        _replace_socket(connection, DeadSocket(times_out=has_timeout))
+        _replace_socket(connection, DeadSocket(times_out=ends_in_timeout(injection, timeout)))
+    wait_for_limit(injection, timeout)
 
 
 def _replace_socket(connection: Any, replacement: DeadSocket | None) -> None:
@@ -94,10 +96,10 @@ class _AsyncUnavailableStream(_UnavailableStream):
         return _UNAVAILABLE
 
 
-def _get_injection(fault: Fault) -> Injection | None:
-    """Return the injection of the HTTP call in progress, if it has this fault."""
+def _get_injection(*faults: Fault) -> Injection | None:
+    """Return the injection of the HTTP call in progress, if it has one of these faults."""
     injection = current_injection.get()
-    if injection and injection.fault is fault and injection.site.startswith(EffectKind.HTTP):
+    if injection and injection.fault in faults and injection.site.startswith(EffectKind.HTTP):
         return injection
     return None
 
@@ -133,10 +135,13 @@ def _send_headers(send: Callable[..., Any], connection: Any, request: Any) -> An
 
 def _receive_headers(receive: Callable[..., Any], connection: Any, request: Any) -> Any:
     head = receive(connection, request)
-    if not _lose_head(request, head):
+    injection = _lose_head(request, head)
+    if not injection:
         return head
+    timeout = get_read_timeout(request)
     httpcore = sys.modules["httpcore"]
-    if has_read_timeout(request):
+    wait_for_limit(injection, timeout)
+    if ends_in_timeout(injection, timeout):
         with closing(DeadSocket(times_out=True)) as silent_socket:
             httpcore._backends.sync.SyncStream(silent_socket).read(1, INSTANT)
     raise httpcore.RemoteProtocolError(_DISCONNECTED)
@@ -144,24 +149,29 @@ def _receive_headers(receive: Callable[..., Any], connection: Any, request: Any)
 
 async def _receive_headers_async(receive: Callable[..., Any], connection: Any, request: Any) -> Any:
     head = await receive(connection, request)
-    if not _lose_head(request, head):
+    injection = _lose_head(request, head)
+    if not injection:
         return head
-    if has_read_timeout(request):
-        backend = import_module("httpcore._backends.anyio")
+    timeout = get_read_timeout(request)
+    backend = import_module("httpcore._backends.anyio")
+    for seconds in request_limit(injection, timeout):
+        await backend.anyio.sleep(seconds)
+    if ends_in_timeout(injection, timeout):
         silent_stream = SimpleNamespace(receive=lambda **_options: backend.anyio.sleep_forever())
         await backend.AnyIOStream(silent_stream).read(1, INSTANT)
     raise sys.modules["httpcore"].RemoteProtocolError(_DISCONNECTED)
 
 
-def _lose_head(request: Any, head: tuple[Any, ...]) -> bool:
-    """Return whether the caller must not get a response. If so, keep its status for the record."""
-    injection = _get_injection(Fault.ANSWER_LOST)
+def _lose_head(request: Any, head: tuple[Any, ...]) -> Injection | None:
+    """Return the fault, if the caller must not get a response. Keep the response's status for the record."""
+    injection = _get_injection(*(fault for fault in Fault if fault.loses_answer))
     if not injection or request.method == b"CONNECT" or not injection.take():
-        return False
+        return None
     injection.true_outcome = (SimpleNamespace(status_code=head[1]), None)
-    return True
+    return injection
 
 
-def has_read_timeout(request: Any) -> bool:
-    """Return whether a request of httpx or httpcore limits the wait for its response."""
-    return request.extensions.get("timeout", {}).get("read") is not None
+def get_read_timeout(request: Any) -> float | None:
+    """Return the seconds for which a request of httpx or httpcore waits for its response."""
+    timeout: float | None = request.extensions.get("timeout", {}).get("read")
+    return timeout

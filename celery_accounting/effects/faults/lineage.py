@@ -30,7 +30,7 @@ def watch_application(module: Any) -> None:
 def watch_tracer(module: Any) -> None:
     wrap(module, "send_prerun", _send_prerun)
     wrap(module, "send_postrun", _send_postrun)
-    watch_before(module.TraceInfo, "handle_failure", _log_failed_handler)
+    watch_before(module.TraceInfo, "handle_failure", _log_failure)
 
 
 def adopt_task(task_id: str) -> None:
@@ -78,11 +78,14 @@ def _release_retry(task: Any) -> None:
         active.remove_marker(_ENDING, (str(task.request.id), task.name))
 
 
-def _log_failed_handler(_info: Any, task: Any, *_args: Any, **_kwargs: Any) -> None:
+def _log_failure(_info: Any, task: Any, *_args: Any, **_kwargs: Any) -> None:
     error = sys.exc_info()[1]
     active = RECORDER.read_fault()
     if not (error and active and active.request.task == task.request.id):
         return
+    if RECORDER.read_version() >= 3:
+        name = f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
+        active.log(FaultEventKind.RAISED, RECORDER.process, detail=name)
     if where := locate_failed_handler(error, active.request.site):
         RECORDER.record_places([where])
         active.log(FaultEventKind.HANDLER_FAILED, RECORDER.process, detail=where)
@@ -111,6 +114,7 @@ def _hurry_retry(
     if delay:
         active.add_marker(_ENDING, (run.task, run.name))
     active.log(FaultEventKind.HURRIED, RECORDER.process, seconds=delay)
+    run.skipped_wait = delay
     call.arguments.update(countdown=None, eta=None)
     return call
 

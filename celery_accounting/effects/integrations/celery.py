@@ -8,7 +8,7 @@ from functools import partial
 from inspect import unwrap
 from typing import Any
 
-from celery_accounting.effects.faults import cuts, lineage
+from celery_accounting.effects.faults import clock, cuts, lineage
 from celery_accounting.effects.integrations import sessions
 from celery_accounting.effects.integrations.web import watch_constructor
 from celery_accounting.effects.modules import add_package, get_package
@@ -57,7 +57,8 @@ def watch_amqp(module: Any) -> None:
     wrap(module.Channel, "basic_publish_confirm", partial(_publish_on_channel, is_confirmed=True))
 
 
-def _mark_as_worker(*_args: Any, **_kwargs: Any) -> None:
+def _mark_as_worker(worker: Any, *_args: Any, **_kwargs: Any) -> None:
+    RUNS.worker = worker
     RUNS.is_worker = True
 
 
@@ -82,6 +83,7 @@ def _start_run(task: Any, task_id: str) -> None:
     RUNS.is_worker = True
     RUNS.running[run] = None
     current_run.set(run)
+    clock.find_overdue_keys(run, str(task.request.parent_id or ""))
     sessions.forget_sessions()
     RECORDER.note_blind_spots(run)
     files.watch_held_files(run)
@@ -110,6 +112,7 @@ def _end_run(task: Any) -> None:
     if task.request.is_eager or not run:
         return
     _record_pending_effects(run)
+    clock.note_skipped_wait(run)
     RUNS.running.pop(run, None)
     current_run.set(None)
 

@@ -1,4 +1,4 @@
-"""Record the HTTP calls that may change something. During a proof, also the reads that can hang.
+"""Record the HTTP calls that may change something. During a proof, also the reads.
 
 This watches httpx and `http.client`, which requests, urllib3 and boto3 use.
 """
@@ -8,146 +8,29 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable
-from functools import partial
-from hashlib import blake2b
 from typing import Any
-from urllib.parse import unquote_plus
 
-from celery_accounting.effects.digests import make_unknown
-from celery_accounting.effects.faults.hangs import find_unlimited_run
-from celery_accounting.effects.faults.http_faults import block_request, has_read_timeout, lose_response
+from celery_accounting.effects.faults.http_faults import block_request, get_read_timeout, lose_response
+from celery_accounting.effects.integrations.http_effects import READ_METHODS, HttpCall, decode_header
 from celery_accounting.effects.modules import get_module_name
 from celery_accounting.effects.patching import watch_before, watch_call, wrap
-from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import (
     RECORDER,
-    Caller,
     Intent,
-    OpenOperation,
     guard,
-    mark_unsure,
-    was_never_sent,
 )
-from celery_accounting.effects.runs import Run, current_run
-from celery_accounting.effects.targets import name_request
+from celery_accounting.effects.runs import current_run
 
-_READS = frozenset(("GET", "HEAD", "OPTIONS", "TRACE", "CONNECT", "PROPFIND", "REPORT", "SEARCH", "QUERY"))
-_ACTIONS = {"POST": Action.ADD, "PATCH": Action.ADD, "PUT": Action.SET, "DELETE": Action.REMOVE}
-_IDEMPOTENCY_HEADER = re.compile(r"idempoten|^paypal-request-id$|^repeatability-request-id$")
-# The query parameters of a signed URL (AWS, Google Cloud, Azure), which differ in every request.
-_SIGNATURE = re.compile(r"(?i)(?<=[?&])(?:x-amz-|x-goog-|signature=|expires=|sig=|se=|st=)[^&]*")
 _ABSOLUTE_URL = re.compile(r"https?://(?P<host>[^/?]*)(?P<path>.*)")
 _DEFAULT_PORTS = (None, 80, 443)
-_NO_RESPONSE = 0  # in place of a status
-_SUCCESSES = range(1, 400)
-_REFUSALS = frozenset((307, 308, *range(400, 500)))  # the first two ask to send the request elsewhere
-_MAX_BODY = 262_144  # bytes that are searched for times; the rest is compared as it is
 _MAX_CLIENT_FRAMES = 24  # searched for urllib3's pool, above a call of `putrequest`
-_CALL = "_accounting_call"  # the attribute of a connection that holds its current `_Call`
+_CALL = "_accounting_call"  # the attribute of a connection that holds its current `HttpCall`
 
 
-class _Call:
-    """One request, as it is being written."""
-
-    def __init__(self, caller: Caller, method: str, host: str, path: str, *, can_hang: bool) -> None:
-        self._can_hang = can_hang
-        self._caller = caller
-        self._method = method
-        self._host = host
-        self._path = path
-        masked_method = method if method.isalpha() else "*"
-        self._target = name_request(masked_method, host, path, caller.origin.files, RECORDER.folder)
-        self._idempotency_key = ""
-        self._content_type = ""
-        self._body = bytearray()
-        self._overflow_hash = blake2b()  # covers the bytes beyond `_MAX_BODY`
-        self.operation: OpenOperation | None = None
-        self.is_in_body = False  # the headers have been sent
-
-    def add_header(self, name: Any, value: Any) -> None:
-        name = _decode(name).lower()
-        if name == "content-type":
-            self._content_type = _decode(value)
-        elif _IDEMPOTENCY_HEADER.search(name):
-            self._idempotency_key = _decode(value)
-
-    def add_body(self, data: Any) -> None:
-        """Keep a chunk of the body during a proof. A stream cannot be read, so it equals no other body."""
-        if not self._caller.digests:
-            return
-        is_readable = isinstance(data, (bytes, bytearray, memoryview))
-        chunk = bytes(data) if is_readable else make_unknown().encode()
-        room = _MAX_BODY - len(self._body)
-        self._body += chunk[:room]
-        self._overflow_hash.update(chunk[room:])
-
-    def make_intent(self, get_status: Callable[[Any], int]) -> Intent:
-        """Return the call's intent. The response's status decides whether the effect happened."""
-
-        def conclude(response: Any, error: BaseException | None) -> list[Effect]:
-            status = _NO_RESPONSE if response is None else get_status(response)
-            if was_never_sent(error) or status in _REFUSALS:
-                return []
-            effects = [self._make_effect()]
-            return effects if status in _SUCCESSES else mark_unsure(effects)
-
-        preview = self._caller.make_effect(EffectKind.HTTP, self._target, self._action)
-        return Intent(preview._replace(can_hang=self._can_hang), conclude)
-
-    def note_hanging_read(self, run: Run) -> None:
-        """Record that this read has no timeout, once for each site and run."""
-        effect = self._caller.make_effect(EffectKind.HTTP, self._target, Action.CACHE)
-        if effect.site not in run.hanging_reads:
-            run.hanging_reads.add(effect.site)
-            RECORDER.note_read(effect._replace(can_hang=True), run)
-
-    @property
-    def _action(self) -> Action:
-        if self._idempotency_key:
-            return Action.SET
-        return _ACTIONS.get(self._method, Action.UNSURE)
-
-    def _make_effect(self) -> Effect:
-        """Return the effect of the complete request, identified by its key, its URL or its content."""
-        digests = self._caller.digests
-        url = self._host + _SIGNATURE.sub("", self._path)
-        text = self._decode_body()
-        body = [text, self._overflow_hash.hexdigest()]
-        values = {}
-        if self._idempotency_key:
-            item = digests.identify(self._host, self._idempotency_key)
-        elif self._method == "PUT":
-            item = digests.identify(url)
-            values = digests.describe_fields(url, [("body", body)])
-        elif self._method == "DELETE":
-            item = digests.identify(url)
-        else:
-            item = digests.identify_content(self._method, url, body)
-        effect = self._caller.make_effect(EffectKind.HTTP, self._target, self._action, item, values)
-        content = digests.describe_words(url.replace("/", " "), text)
-        return effect._replace(content=content, can_hang=self._can_hang)
-
-    def _decode_body(self) -> str:
-        """Return the body as text, without URL encoding and without the random multipart boundary."""
-        text = self._body.decode("utf-8", "surrogateescape")
-        boundary = self._content_type.partition("boundary=")[2].strip('"')
-        if boundary:
-            text = text.replace(boundary, "")
-        if "urlencoded" in self._content_type:
-            text = unquote_plus(text, errors="surrogateescape")
-        return text
-
-
-def _decode(value: Any) -> str:
-    return value.decode("latin-1") if isinstance(value, bytes) else str(value)
-
-
-def _start_call(method: Any, host: str, port: int | None, path: str, has_timeout: Callable[[], bool]) -> _Call | None:
-    """Return a new call, or None if the request only reads or does not count as an effect."""
-    method = _decode(method).upper()
-    unlimited_run = find_unlimited_run()
-    can_hang = unlimited_run is not None and not has_timeout()
-    if method in _READS and not can_hang:
+def _start_call(method: Any, host: str, port: int | None, path: str, timeout: float | None) -> HttpCall | None:
+    """Return a new call, or None if the request is not recorded."""
+    method = decode_header(method).upper()
+    if method in READ_METHODS and RECORDER.read_version() == 1:
         return None
     caller = RECORDER.find_caller()
     if not caller:
@@ -156,11 +39,7 @@ def _start_call(method: Any, host: str, port: int | None, path: str, has_timeout
         host, path = url.group("host", "path")
     elif port not in _DEFAULT_PORTS:
         host = f"{host}:{port}"
-    call = _Call(caller, method, host, path, can_hang=can_hang)
-    if unlimited_run and method in _READS:
-        call.note_hanging_read(unlimited_run)
-        return None
-    return call
+    return HttpCall(caller, method, host, path, timeout)
 
 
 def watch_http_client(module: Any) -> None:
@@ -176,16 +55,16 @@ def watch_http_client(module: Any) -> None:
 def _note_request(connection: Any, method: Any, url: Any, *_args: Any, **_kwargs: Any) -> None:
     """Attach a new call to a connection, in place of its previous one."""
     _end_unanswered_call(connection)
-    has_timeout = partial(_will_time_out, connection)
+    timeout = _find_timeout(connection)
     if connection._tunnel_host:
-        call = _start_call(method, connection._tunnel_host, connection._tunnel_port, _decode(url), has_timeout)
+        call = _start_call(method, connection._tunnel_host, connection._tunnel_port, decode_header(url), timeout)
     else:
-        call = _start_call(method, connection.host, connection.port, _decode(url), has_timeout)
+        call = _start_call(method, connection.host, connection.port, decode_header(url), timeout)
     setattr(connection, _CALL, call)
 
 
-def _will_time_out(connection: Any) -> bool:
-    """Return whether a connection's socket will have a timeout while it waits for the response."""
+def _find_timeout(connection: Any) -> float | None:
+    """Return the timeout that a connection's socket will have while it waits for the response."""
     if timeouts := _find_urllib3_timeouts():
         timeout = timeouts.read_timeout
     elif connection.sock:
@@ -195,7 +74,7 @@ def _will_time_out(connection: Any) -> bool:
     is_default = timeout is not None and not isinstance(timeout, (int, float))
     if is_default:
         timeout = sys.modules["socket"].getdefaulttimeout()
-    return timeout is not None
+    return None if timeout is None else float(timeout)
 
 
 def _find_urllib3_timeouts() -> Any:
@@ -286,7 +165,7 @@ def watch_httpx(module: Any) -> None:
 
 def _describe_httpx(_transport: Any, request: Any) -> Intent | None:
     url = request.url
-    call = _start_call(request.method, url.host, url.port, _decode(url.raw_path), partial(has_read_timeout, request))
+    call = _start_call(request.method, url.host, url.port, decode_header(url.raw_path), get_read_timeout(request))
     if not call:
         return None
     for name, value in request.headers.raw:

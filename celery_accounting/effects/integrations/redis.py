@@ -6,18 +6,21 @@ A fault cuts the connection during one attempt, below the client's `Retry`.
 from __future__ import annotations
 
 import math
+import re
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from inspect import iscoroutinefunction
 from itertools import dropwhile, takewhile
 from types import FrameType
 from typing import Any
 
-from celery_accounting.effects.faults import cuts
+from celery_accounting.effects.faults import clock, cuts
+from celery_accounting.effects.faults.handlers import ignores_redis_errors
 from celery_accounting.effects.injection import Injection
 from celery_accounting.effects.modules import get_module_name
+from celery_accounting.effects.parts import describe_parts
 from celery_accounting.effects.patching import watch_call, wrap
 from celery_accounting.effects.record import CURRENT_VALUE, Action, Effect, EffectKind
 from celery_accounting.effects.recorder import (
@@ -25,10 +28,12 @@ from celery_accounting.effects.recorder import (
     Caller,
     Intent,
     current_injection,
+    guard,
     in_watched_call,
     mark_unsure,
     was_never_sent,
 )
+from celery_accounting.effects.runs import current_run
 from celery_accounting.effects.targets import generalise_key
 
 _READS = frozenset(
@@ -56,6 +61,8 @@ _REPLIES_WITH_COUNT = frozenset(
     """SETNX MSETNX HSETNX SADD PFADD EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST DEL UNLINK HDEL SREM ZREM LREM XDEL XACK
     ZREMRANGEBYSCORE ZREMRANGEBYLEX ZREMRANGEBYRANK LPUSHX RPUSHX ZPOPMIN ZPOPMAX XTRIM""".split()  # noqa: SIM905
 )
+_LOOKUPS = ("GET", "MGET", "EXISTS", "TTL", "PTTL")
+_FLAG = re.compile(r"(?i)|1|x|true|yes|ok|done|sent|[a-z]+(?:ed|[ai]d[ao])")
 _SCRIPTS = ("EVAL", "EVALSHA", "FCALL")
 _ZADD_OPTIONS = ("NX", "XX", "GT", "LT", "CH", "INCR")
 _SET_COMPARISONS = ("IFEQ", "IFNE")  # a value follows these options
@@ -92,6 +99,11 @@ def watch(module: Any) -> None:
 def _attempt(send: Callable[..., Any], client: Any, connection: Any, request: Any, /, *args: Any, **kwargs: Any) -> Any:
     """Make one attempt, with its fault if it has one. `request` is a command's name, or a pipeline's commands."""
     call = partial(send, client, connection, request, *args, **kwargs)
+    for name, key in guard(clock.take_overdue_keys, _list_words(request, args)) or ():
+        connection.send_command("PTTL", name)
+        if clock.claim_expiry(key, connection.read_response()):
+            connection.send_command("PEXPIRE", name, 0)
+            connection.read_response()
     injection = _find_injection(request)
     if not injection:
         return call()
@@ -112,6 +124,11 @@ async def _attempt_async(
     send: Callable[..., Any], client: Any, connection: Any, request: Any, /, *args: Any, **kwargs: Any
 ) -> Any:
     call = partial(send, client, connection, request, *args, **kwargs)
+    for name, key in guard(clock.take_overdue_keys, _list_words(request, args)) or ():
+        await connection.send_command("PTTL", name)
+        if clock.claim_expiry(key, await connection.read_response()):
+            await connection.send_command("PEXPIRE", name, 0)
+            await connection.read_response()
     injection = _find_injection(request)
     if not injection:
         return await call()
@@ -126,6 +143,15 @@ async def _attempt_async(
     await connection.connect()
     _cut(client, connection, was_watching=was_watching)
     return await connection.read_response()
+
+
+def _list_words(request: Any, command: Sequence[Any]) -> Iterator[Any]:
+    """Yield the words of a command, or of all the commands of a pipeline."""
+    if isinstance(request, (list, tuple)):
+        for words, _options in request:
+            yield from words
+    else:
+        yield from command
 
 
 def _find_injection(request: Any) -> Injection | None:
@@ -165,6 +191,9 @@ def _describe_commands(commands: Sequence[Sequence[Any]], *, is_pipeline: bool) 
     if in_watched_call.get():  # Celery is publishing a task
         return None
     names = [_name_command(command[0]) for command in commands]
+    if run := current_run.get():
+        keys = [key for name, command in zip(names, commands) if name in _LOOKUPS for key in command[1:]]
+        run.key_lookups.update(dict.fromkeys(map(_decode, keys), run.additions))
     if _READS.issuperset(names):
         return None
     caller = RECORDER.find_caller()
@@ -263,7 +292,32 @@ def _describe_write(caller: Caller, name: str, arguments: Sequence[Any]) -> Effe
         return effect
     has_one_field = name in ("HINCRBY", "HSET") and len(operands) == 2
     hash_field = generalise_key(_decode(operands[0]), caller.origin.files) if has_one_field else ""
-    return effect._replace(expiry=expiry, counts_from=counts_from, hash_field=hash_field)
+    if expiry and _is_best_effort(effect, name, key, operands):
+        effect = effect._replace(action=Action.CACHE, is_best_effort=True)
+    return effect._replace(
+        expiry=expiry,
+        counts_from=counts_from,
+        hash_field=hash_field,
+        parts=describe_parts(digests, {"": operands}),
+        key=digests.identify(key) if expiry else "",
+    )
+
+
+def _is_best_effort(effect: Effect, name: str, key: Any, operands: Sequence[Any]) -> bool:
+    """Return whether an expiring write fills a cache. It does not if its absence would repeat an effect.
+
+    That is so if the run looked the key up, and then sent or added something, or stores a mere flag such as `1`.
+    """
+    is_plain_set = name in ("SET", "SETEX", "PSETEX") and not _read_options(name, operands) & {"NX", "GET"}
+    if not (is_plain_set and operands and effect.action is Action.SET and RECORDER.read_version() >= 3):
+        return False
+    run = current_run.get()
+    if run and _decode(key) in run.key_lookups:
+        value = operands[0] if name == "SET" else operands[-1]
+        is_timestamp = not effect.values
+        if run.additions > run.key_lookups[_decode(key)] or is_timestamp or _FLAG.fullmatch(_decode(value)):
+            return False
+    return ignores_redis_errors(effect.stack)
 
 
 def _adds_one(name: str, operands: Sequence[Any]) -> bool:
@@ -341,13 +395,11 @@ def _is_zadd_option(word: Any) -> bool:
 
 
 def _find_lock_method() -> str:
-    """Return the method of redis-py's `Lock` that is sending the command; empty if there is none."""
+    """Return the method of redis-py's `Lock` that is sending the command, or "". A tracer may be in between."""
     frame: FrameType | None = sys._getframe(1)
     while frame:
         module_name = get_module_name(frame)
-        if not module_name.startswith(("celery_accounting", "redis", "valkey")):
-            break
-        if module_name.endswith(".lock"):
+        if module_name.startswith(("redis", "valkey")) and module_name.endswith(".lock"):
             return frame.f_code.co_name
         frame = frame.f_back
     return ""

@@ -5,14 +5,16 @@ from __future__ import annotations
 import email
 import re
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
-from celery_accounting.effects.faults.hangs import find_unlimited_run
+from celery_accounting.effects.faults.limits import describe_wait, ends_in_timeout, wait_for_limit
+from celery_accounting.effects.parts import describe_parts
 from celery_accounting.effects.patching import ignore_call, watch_before, watch_call, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Intent, current_injection, mark_unsure
-from celery_accounting.effects.runtime.sockets import DeadSocket
+from celery_accounting.effects.runtime.sockets import DeadSocket, refuse_connections
 from celery_accounting.effects.targets import mask
 from celery_accounting.faults import Fault
 
@@ -37,6 +39,21 @@ def watch(module: Any) -> None:
     ignore_call(module.SMTP, "send")  # so that the watcher of sockets need not read the stack
     wrap(module.SMTP, "data", _send_data)
     watch_call(module.SMTP, "data", _describe_mail)
+    wrap(module.SMTP, "connect", _connect)
+    watch_call(module.SMTP, "connect", _describe_connection)
+
+
+def _describe_connection(*_args: Any, **_kwargs: Any) -> Intent | None:
+    """Describe the opening of a connection, which is where a server that is down makes a mail fail."""
+    caller = RECORDER.find_caller() if RECORDER.read_version() >= 3 else None
+    return Intent(caller.make_effect(EffectKind.MAIL, "", Action.CACHE)._replace(is_read=True)) if caller else None
+
+
+def _connect(connect: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    injection = current_injection.get()
+    is_refused = injection and injection.site.startswith(EffectKind.MAIL) and injection.take()
+    with refuse_connections() if is_refused else nullcontext():
+        return connect(*args, **kwargs)
 
 
 def _send_data(send_data: Callable[..., Any], client: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -44,13 +61,15 @@ def _send_data(send_data: Callable[..., Any], client: Any, /, *args: Any, **kwar
     injection = current_injection.get()
     if not injection or not injection.site.startswith(EffectKind.MAIL):
         return send_data(client, *args, **kwargs)
-    if injection.fault is Fault.REFUSED and injection.take():
+    if injection.fault in (Fault.REFUSED, Fault.CUT) and injection.take():
         injection.true_outcome = ((_FIRST_REFUSAL, b""), None)
         _cut_connection(client, times_out=False)
     reply = send_data(client, *args, **kwargs)
-    if injection.fault is Fault.ANSWER_LOST and injection.take():
+    if injection.fault.loses_answer and injection.take():
         injection.true_outcome = (reply, None)
-        _cut_connection(client, times_out=client.sock.gettimeout() is not None)
+        timeout = client.sock.gettimeout()
+        _cut_connection(client, times_out=ends_in_timeout(injection, timeout))
+        wait_for_limit(injection, timeout)
         return client.getreply()
     return reply
 
@@ -85,11 +104,10 @@ def _describe_mail(client: Any, msg: Any) -> Intent | None:
     subject = _read_subject(message)
     item = caller.digests.identify_content(recipients, subject)
     effect = caller.make_effect(EffectKind.MAIL, _name_server(client), Action.ADD, item)
-    if find_unlimited_run():
-        effect = effect._replace(can_hang=client.sock.gettimeout() is None)
+    effect = describe_wait(effect, client.sock.gettimeout())
     if caller.digests:
         content = caller.digests.describe_words(recipients, subject, *_read_texts(message))
-        effect = effect._replace(content=content)
+        effect = effect._replace(content=content, parts=describe_parts(caller.digests, {"": subject}))
     return Intent(effect, partial(_conclude_mail, effect))
 
 

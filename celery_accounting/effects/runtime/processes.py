@@ -1,14 +1,21 @@
-"""Report child processes as unseen: when they start, and in every later run while they are alive."""
+"""Report child processes as unseen: when they start, and in every later run while they are alive.
+
+A fault replaces the command with one that only fails.
+"""
 
 from __future__ import annotations
 
 import os
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from inspect import signature
+from traceback import walk_stack
+from typing import Any, NoReturn
 
+from celery_accounting.effects.faults.limits import find_limit, wait_for_limit
+from celery_accounting.effects.injection import Injection
 from celery_accounting.effects.modules import get_module_name
 from celery_accounting.effects.origin import find_calling_frame
 from celery_accounting.effects.patching import call_watched, wrap
@@ -16,6 +23,7 @@ from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import (
     RECORDER,
     Intent,
+    current_injection,
     describe_unseen,
     guard,
     in_watched_call,
@@ -23,7 +31,9 @@ from celery_accounting.effects.recorder import (
     make_unseen,
 )
 from celery_accounting.effects.targets import generalise_program
+from celery_accounting.faults import Fault
 
+_FAILING_COMMAND = "exit 1"
 _PROGRAM = re.compile(r"[\w.+-]{1,40}")
 
 
@@ -36,27 +46,90 @@ def watch_multiprocessing(module: Any) -> None:
     wrap(module.BaseProcess, "start", partial(_start_child, library))
 
 
-def _start_subprocess(start: Callable[..., Any], child: Any, /, *args: Any, **kwargs: Any) -> Any:
+def watch_os(module: Any) -> None:
+    wrap(module, "system", _run_in_shell)
+
+
+def _run_in_shell(system: Callable[..., Any], /, command: Any) -> Any:
+    def run() -> Any:
+        injection = current_injection.get()
+        return system(_FAILING_COMMAND if injection and _take_fault(injection) else command)
+
+    return call_watched(guard(_describe_command, command, [Fault.REFUSED]), run)
+
+
+def _start_subprocess(start: Callable[..., Any], child: Any, /, *args: Any, **kwargs: Any) -> None:
     command = args[0] if args else kwargs.get("args")
-    program = guard(_name_program, command) or "*"
-    return _start_child(program, start, child, *args, **kwargs)
+
+    def run() -> None:
+        injection = current_injection.get()
+        if not (injection and _take_fault(injection)):
+            start(child, *args, **kwargs)
+            return
+        call = signature(start).bind(child, *args, **kwargs)
+        call.arguments.update(args=_FAILING_COMMAND, shell=True, executable=None)  # noqa: S604 - a constant
+        start(*call.args, **call.kwargs)
+        child.args = command
+        if injection.fault is not Fault.REFUSED:
+            child.wait = partial(_hang, child, injection)
+            child.communicate = lambda input=None, timeout=None: _hang(child, injection, timeout)  # noqa: A006
+
+    # This sets `in_watched_call`, so that the audit hook does not report the same child again.
+    call_watched(guard(lambda: _describe_command(command, _list_faults())), run)
+    guard(lambda: _watch_child(_name_program(command), child))
 
 
-def _start_child(program: str, start: Callable[..., Any], child: Any, /, *args: Any, **kwargs: Any) -> Any:
-    """Start a child process, and report it as unseen now and for as long as it lives."""
-    origin = guard(locate_call)
-    if origin:
-        RECORDER.record(describe_unseen(EffectKind.PROCESS, program, origin))
-    if program in ("multiprocessing", "billiard"):
-        # A forked child never returns from this call, so `call_watched` would leave its flag set there.
-        result = start(child, *args, **kwargs)
-    else:
-        # This sets `in_watched_call`, so that the audit hook does not report the same child again.
-        result = call_watched(None, start, child, *args, **kwargs)
-    if origin and not origin.is_private:
-        effect = origin.locate(make_unseen(EffectKind.PROCESS, program))
-        guard(lambda: RECORDER.add_blind_spot(child.pid, effect, partial(_is_alive, child.pid)))
+def _list_faults() -> list[Fault]:
+    """Return how a child can fail. Only `subprocess.run` and its kin know their timeout when they start it."""
+    timeout = None
+    for frame, _line in walk_stack(sys._getframe()):
+        module_name = get_module_name(frame)
+        if module_name == "asyncio.base_subprocess":  # it waits in its own way
+            return [Fault.REFUSED]
+        if module_name in ("subprocess", "gevent.subprocess") and frame.f_code.co_name in ("run", "call"):
+            timeout = frame.f_locals.get("timeout")
+    if find_limit(timeout):
+        return [Fault.REFUSED, Fault.TIME_LIMIT]
+    return [Fault.REFUSED] if timeout is None else [Fault.REFUSED, Fault.TIMEOUT]
+
+
+def _describe_command(command: Any, faults: Sequence[Fault]) -> Intent | None:
+    intent = describe_unseen(EffectKind.PROCESS, _name_program(command), locate_call())
+    if not intent:
+        return None
+    effect = intent.effect._replace(extra_faults=tuple(faults))
+    return Intent(effect, lambda result, _error: [] if result is _FAILING_COMMAND else [effect])
+
+
+def _take_fault(injection: Injection) -> bool:
+    """Return whether a command has to be replaced. An older suite could not judge the result."""
+    if not (injection.site.startswith(EffectKind.PROCESS) and RECORDER.read_version() >= 3 and injection.take()):
+        return False
+    injection.true_outcome = (_FAILING_COMMAND, None)
+    return True
+
+
+def _hang(child: Any, injection: Injection, timeout: float | None = None) -> NoReturn:
+    """End the first wait for a child as if that never exited."""
+    del child.wait, child.communicate
+    wait_for_limit(injection, timeout)
+    raise sys.modules["subprocess"].TimeoutExpired(child.args, timeout)
+
+
+def _start_child(library: str, start: Callable[..., Any], child: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """A forked child never returns from `start`, so `call_watched` would leave its flag set there."""
+    RECORDER.record(guard(lambda: describe_unseen(EffectKind.PROCESS, library, locate_call())))
+    result = start(child, *args, **kwargs)
+    guard(_watch_child, library, child)
     return result
+
+
+def _watch_child(program: str, child: Any) -> None:
+    """Report a child process as unseen for as long as it lives."""
+    origin = locate_call()
+    if not origin.is_private:
+        effect = origin.locate(make_unseen(EffectKind.PROCESS, program))
+        RECORDER.add_blind_spot(child.pid, effect, partial(_is_alive, child.pid))
 
 
 def _is_alive(pid: int) -> bool:

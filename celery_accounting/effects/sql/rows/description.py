@@ -8,6 +8,7 @@ from decimal import Decimal
 from typing import Any
 
 from celery_accounting.effects.digests import Digests, normalise
+from celery_accounting.effects.parts import describe_parts
 from celery_accounting.effects.record import OWN_VALUE, QUERIED, RowChange
 from celery_accounting.effects.sql.rows.reader import Difference, Reader, Table
 from celery_accounting.effects.sql.statements import Statement
@@ -15,6 +16,8 @@ from celery_accounting.effects.sql.tokens import Tokens, get_word, has_word, sim
 
 _UUID = re.compile(r"[0-9a-f]{32}")  # as `normalise` writes it
 _TOKEN = re.compile(r"[0-9A-Za-z]{16}")  # the random part of a key such as a ULID
+_MAX_DETAILED_ROWS = 8  # of one statement
+_LEASE_NAME = re.compile(r"(?i)(?<![a-z])(?:leas|lock|claim|until|expir|heartbeat|reserv|bloque|hasta|caduc|vence)")
 _KEY_NAME = re.compile(r"(?:.*_)?(?:id|pk|uid|uuid|key)")
 
 
@@ -41,13 +44,16 @@ class RowDescriber:
         def describe_values(values: Mapping[str, object]) -> dict[str, Sequence[str]]:
             return {name: digests.describe(value, name, utc_offset=reader.utc_offset) for name, value in values.items()}
 
-        for key, old_row, new_row in differences:
+        for position, (key, old_row, new_row) in enumerate(differences):
             row = digests.identify(reader.database, table.reference, *map(str, key))
             before = {} if old_row is None else reader.decode(table, old_row)
             after = {} if new_row is None else reader.decode(table, new_row)
             if old_row is None:
                 keys = _list_generated_keys(table, after)
-                yield RowChange(table.name, row, None, describe_values(after), keys=keys, references=table.references)
+                change = RowChange(
+                    table.name, row, None, describe_values(after), keys=keys, references=table.references
+                )
+                yield self._add_details(change, after) if position < _MAX_DETAILED_ROWS else change
             elif new_row is None:
                 yield RowChange(table.name, row, describe_values(before), None)
             else:
@@ -57,7 +63,7 @@ class RowDescriber:
                 values = describe_values(changed)
                 # A time that is moved by a few seconds is a new time, although it is as many minutes from now.
                 values |= {name: values[name][:1] for name in shifted if name in values}
-                yield RowChange(
+                change = RowChange(
                     table.name,
                     row,
                     describe_values(before),
@@ -66,6 +72,27 @@ class RowDescriber:
                     references=table.references,
                     unit_steps=_find_unit_steps(before, changed),
                 )
+                yield self._add_details(change, changed) if position < _MAX_DETAILED_ROWS else change
+
+    def _add_details(self, change: RowChange, values: Mapping[str, object]) -> RowChange:
+        """Add the parts of a row's new values, and its leases."""
+        leases = {}
+        for column, digests in (change.after or {}).items():
+            may_be_time = len(digests) != 1
+            if not (may_be_time and _may_be_lease(column, self._statement.tokens)):
+                continue
+            for time in self._digests.find_times(values[column], column, self._reader.utc_offset):
+                if time.is_present or time.distance > 0:
+                    leases[column] = 0 if time.is_present else round(time.distance)
+        return change._replace(parts=describe_parts(self._digests, values), leases=leases)
+
+
+def _may_be_lease(column: str, tokens: Tokens) -> bool:
+    """Return whether a claim may end with time. `WHERE started_at < ?` says so, and `claimed_at IS NULL` alone not."""
+    uses = {get_word(tokens, index + 1) for index, token in enumerate(tokens) if token.text == column}
+    if any(use.startswith(("<", ">")) for use in uses):
+        return True
+    return "is" not in uses and bool(_LEASE_NAME.search(column))
 
 
 def _name_step(column: str, expression: Tokens) -> str:
