@@ -28,10 +28,28 @@ NARROW_RETRY = Advice(
     "narrow_retry",
     N_(
         "Tras un timeout o una conexión rota, el efecto puede haber ocurrido. Limite `autoretry_for`, el `except` o "
-        "los reintentos del cliente a los errores en que no ocurrió, como una conexión rechazada; o acepte la "
-        "repetición con `[[accept]]` (docs/es/remedies.md)."
+        "los reintentos del cliente a los errores en que no ocurrió, como `ConnectionRefusedError` en un correo. "
+        "`ConnectionError` y `SMTPException` incluyen los cortes. O acepte la repetición con `[[accept]]` "
+        "(docs/es/remedies.md)."
     ),
     N_("Los demás errores ya no se reintentan, así que alguien debe revisar esos fallos."),
+)
+OUTLAST_WAIT = Advice(
+    "outlast_wait",
+    N_(
+        "Una clave caduca antes de que llegue el reintento. Si marca el trabajo como hecho, dele una caducidad mayor "
+        "que todos los reintentos y el plazo de visibilidad, o guarde la marca en una fila (docs/es/remedies.md)."
+    ),
+    N_("Las marcas ocupan memoria durante más tiempo."),
+)
+END_BEFORE_LIMIT = Advice(
+    "end_before_limit",
+    N_(
+        "Dele a la llamada un `timeout` menor que el límite de tiempo de la tarea. O ponga un `soft_time_limit` menor "
+        "que `time_limit`, y registre el fallo al recibir `SoftTimeLimitExceeded`: el límite duro no ejecuta ningún "
+        "`except Exception` (docs/es/remedies.md)."
+    ),
+    N_("Una llamada lenta falla antes. Solo el pool prefork tiene límite blando."),
 )
 TASK_PER_EFFECT = Advice(
     "task_per_effect",
@@ -111,7 +129,7 @@ RETRY_REPEATS = Cause(
     "retry_repeats",
     N_("un reintento repite un efecto"),
     _RETRYING,
-    [KEEP_KEY, KEEP_ADDRESS, NARROW_RETRY, TASK_PER_EFFECT, SKIP_SECOND_MESSAGE, UNIQUE_KEY],
+    [KEEP_KEY, KEEP_ADDRESS, NARROW_RETRY, TASK_PER_EFFECT, SKIP_SECOND_MESSAGE, UNIQUE_KEY, OUTLAST_WAIT],
     Trial.TASK_ERROR,
     evidence={"error_injected": N_("Se hizo fallar `{where}` ({kind} `{target}`).")},
 )
@@ -123,13 +141,21 @@ STUCK_AFTER_ERROR = Cause(
     "stuck_after_error",
     N_("un error deja el trabajo atascado"),
     "userguide/tasks.html#handlers",
-    [RELEASE_ON_FAILURE, FIX_HANDLER, NAME_OWNER, MARK_LAST],
+    [RELEASE_ON_FAILURE, FIX_HANDLER, NAME_OWNER, MARK_LAST, END_BEFORE_LIMIT],
     Trial.TASK_ERROR,
 )
 ERROR_HALF_DONE = Cause(
     "error_half_done",
     N_("un solo error deja el trabajo a medias"),
     _RETRYING,
-    [RETRY_SAFELY, RELEASE_ON_FAILURE, FIX_HANDLER, DEFER_TO_OUTBOX, ONE_TRANSACTION, PUBLISH_ON_COMMIT],
+    [
+        RETRY_SAFELY,
+        RELEASE_ON_FAILURE,
+        FIX_HANDLER,
+        DEFER_TO_OUTBOX,
+        ONE_TRANSACTION,
+        PUBLISH_ON_COMMIT,
+        END_BEFORE_LIMIT,
+    ],
     Trial.TASK_ERROR,
 )

@@ -3,6 +3,7 @@
 An accepted finding moves from its row's `diagnoses` to its `accepted`, so no verdict counts it.
 The tables of one task add up, except that a table with `before` or `errors` stands alone.
 A table with `errors` covers only injected errors, and any other table only crashes.
+It also covers its harm after a supplementary error of any effect, which an older file could not list.
 """
 
 from collections import Counter, defaultdict
@@ -169,7 +170,7 @@ def concerns(table: Acceptance, harm: Harm) -> bool:
     has_outcome = table.outcome == harm.finding.outcome or (table.outcome == Outcome.LOST.value and harm.is_dropped)
     if not (harm.is_crash_outcome and table.task == harm.task and has_outcome):
         return False
-    if not table.gaps or ANY_CRASH in table.gaps:
+    if not table.gaps or ANY_CRASH in table.gaps or harm.is_supplementary:
         return True
     return harm.gap is not None and is_listed(harm.gap.kind, harm.gap.target, table.gaps)
 
@@ -208,6 +209,7 @@ def apply_acceptances(report: DiagnosisReport) -> DiagnosisReport:
     """Return the report without the findings that its `acceptances` cover."""
     if not report.acceptances:
         return report
+    report = _choose_accepted_worst_cases(report)
     coverage = Coverage(report)
     harms_by_table = defaultdict(list)
     for harm in list_harms(report):
@@ -225,6 +227,17 @@ def apply_acceptances(report: DiagnosisReport) -> DiagnosisReport:
     rows = [_set_aside_in_row(row, list_row_harms(row, report.request_effects), coverage) for row in report.crashes]
     proofs = [_set_aside_under_load(proof, coverage) for proof in report.proofs]
     return replace(report, crashes=tuple(rows), proofs=tuple(proofs), acceptances=tuple(acceptances))
+
+
+def _choose_accepted_worst_cases(report: DiagnosisReport) -> DiagnosisReport:
+    """An undecided row needs no decision if the tables cover the harm that it may be."""
+    coverage = Coverage(replace(report, crashes=tuple(row.worst_case or row for row in report.crashes)))
+
+    def choose_row(row: CrashRow) -> CrashRow:
+        worst = row.worst_case
+        return worst if worst and all(map(coverage.find_cover, list_row_harms(worst, report.request_effects))) else row
+
+    return replace(report, crashes=tuple(map(choose_row, report.crashes)))
 
 
 def _count_requests(harms: Sequence[Harm]) -> int:
@@ -276,7 +289,7 @@ def _list_hidden_doubts(row: CrashRow, harms: Sequence[Harm], accepted: Sequence
         unsure.add(CrashOutcome.RAN_TWICE)
     subjects = [f"{effect.kind} {effect.target}" for effect in row.effects if is_open(effect)]
     subjects += [task for task, outcome in row.others.items() if outcome in unsure]
-    if not subjects:
+    if not subjects or row.point.is_supplementary:
         return []
     evidence = Fact.of("beside_accepted", subjects=", ".join(dict.fromkeys(subjects)))
     doubts = [effect for effect in row.effects if effect.deviation in (Deviation.UNSEEN, Deviation.UNEXPECTED)]

@@ -6,6 +6,7 @@ from dataclasses import replace
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.model import Fact
 from experimento.diagnosis.acceptance import apply_acceptances
+from experimento.diagnosis.error_text import list_unexamined_errors
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.diagnosis.risk_text import format_task_names
 from experimento.diagnosis.unmatched import check_effect_names
@@ -28,6 +29,8 @@ def apply_experiment_file(
 ) -> DiagnosisReport:
     """Set aside the harm that the file accepts, and name the file's entries that match nothing."""
     report = apply_acceptances(report)
+    unexamined = [fact for fact in report.unexamined if fact.code != "undecided_errors"]  # a replay has the old ones
+    report = replace(report, unexamined=(*unexamined, *list_unexamined_errors(report.error_rows)))
     return replace(report, unmatched=(*report.unmatched, *check_effect_names(system, report, seen_effects)))
 
 

@@ -272,7 +272,7 @@ def choose_tone(row: CrashRow) -> Tone:
         return Tone.BAD if harms & {"lost", "failed"} else Tone.BROKEN
     if _is_harmful(row) or _is_undecided(row):
         return Tone.UNSURE
-    return Tone.NEUTRAL if row.accepted else Tone.GOOD
+    return Tone.NEUTRAL if row.accepted or row.is_unexamined else Tone.GOOD
 
 
 def tabulate_changed_crashes(before: Sequence[CrashRow], after: Sequence[CrashRow]) -> Table:
@@ -297,7 +297,8 @@ def list_crash_cases(
             remedy = respell_settings(finding.remedy.text, names)
             details.append(f"{_name_cause(finding.diagnosis, row)}: {format_evidence(finding)} {remedy}")
         effects = [format_difference(effect, is_error=bool(row.point.fault)) for effect in row.effects]
-        notes = [format_outcome(row)] if row.outcome is CrashOutcome.NOTED else []  # a passed case has no message
+        is_noted = row.outcome is CrashOutcome.NOTED or row.is_unexamined
+        notes = [format_outcome(row)] if is_noted else []  # a passed case has no message
         yield junit.Case(
             _name_row(row, is_errors_only=is_errors_only),
             "failure" if _is_harmful(row) else "skipped" if _is_undecided(row) else None,

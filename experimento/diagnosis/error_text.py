@@ -2,6 +2,7 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
+from typing import cast
 
 from celery_accounting.faults import Fault
 from comun.config.durations import spoken
@@ -9,6 +10,7 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
+from experimento.causes.model import Fact
 from experimento.diagnosis.crash_table import LONGEST_CELL, choose_tone, describe_outcome, link_causes, list_accepted
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.diagnosis.risk_text import quote
@@ -125,13 +127,13 @@ def tabulate_changed_errors(before: Sequence[CrashRow], after: Sequence[CrashRow
 def _index_errors(rows: Sequence[CrashRow]) -> dict[Hashable, CrashRow]:
     """Identify each error by its position among the effects on one target. A fix moves lines and reorders effects."""
     index: dict[Hashable, CrashRow] = {}
-    positions_by_target: dict[Hashable, dict[int, int]] = defaultdict(dict)
+    positions_by_target: dict[Hashable, dict[Hashable, int]] = defaultdict(dict)
     for row in rows:
         task, _effect, fault = list_point_cells(row.point)
         if effect := row.point.effect:
             target = (task, effect.kind, effect.target)
             positions = positions_by_target[target]
-            index[target, positions.setdefault(effect.number, len(positions)), fault] = row
+            index[target, positions.setdefault((effect.site, effect.number), len(positions)), fault] = row
     return index
 
 
@@ -176,13 +178,22 @@ def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Ite
     """Yield an item for each outcome that is worth knowing and fails nothing, with the lines that have it."""
     lines_by_note: dict[str, list[str]] = defaultdict(list)
     exhausted: dict[str, str] = {}  # a line's first fault speaks for its others
+    unretried = _find_unretried_errors(report.error_rows)
+    for point, exception in unretried.items():
+        note = _("reintenta otros errores, pero no `{error}`: añádalo a `autoretry_for` o al `except`", error=exception)
+        line = _format_line(cast("NextEffect", point.effect))
+        lines_by_note[note].append(_("si falla: {effect} ({faults})", effect=line, faults=describe_fault(point)))
+        if _also_follows_lost_answer(point, exception, report.error_rows):
+            lines_by_note[note].append(
+                _("un corte tras el efecto lanza lo mismo, así que la llamada debe ser idempotente")
+            )
     for row in report.error_rows:
-        if row.outcome is not CrashOutcome.NOTED or not (row.point.effect and row.error):
+        if row.outcome is not CrashOutcome.NOTED or row.point in unretried or not (row.point.effect and row.error):
             continue
         line = _format_line(row.point.effect)
         note = describe_noted_error(row)
         if row.error.outcome is ErrorOutcome.GAVE_UP and row.effects:  # one item, whatever the number of attempts
-            if row.error.left and row.point.fault is not Fault.ANSWER_LOST:
+            if row.error.left and not row.point.lets_effect_happen:
                 note += "; " + _("queda: {effect}", effect=_format_line(row.error.left[-1]))
             exhausted.setdefault(line, f"{line}: {note}")
             lines_by_note[_("un error que persiste agota los reintentos")].append(exhausted[line])
@@ -196,8 +207,36 @@ def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Ite
         yield Item(title, [*map(quote, _shorten(distinct) if is_brief else distinct)], Tone.NEUTRAL)
 
 
+def _find_unretried_errors(rows: Sequence[CrashRow]) -> dict[CrashPoint, str]:
+    """Return the exception of each outage that ends a task, although the same call is retried after another error."""
+    retried = {(row.point.task, row.point.effect, row.point.fault) for row in rows if row.point.is_permanent}
+    exceptions = {}
+    for row in rows:
+        point = row.point
+        retried_faults = {fault for task, effect, fault in retried if (task, effect) == (point.task, point.effect)}
+        is_outage = point.fault in (Fault.REFUSED, Fault.UNAVAILABLE) and point.effect and point.effect.kind.is_seen
+        if is_outage and retried_faults and point.fault not in retried_faults and row.error and row.error.exception:
+            exceptions[point] = clean(row.error.exception, 120)
+    return exceptions
+
+
+def _also_follows_lost_answer(point: CrashPoint, exception: str, rows: Sequence[CrashRow]) -> bool:
+    errors = [row.error for row in rows if row.point.effect == point.effect and row.point.lets_effect_happen]
+    return any(error and error.exception == exception for error in errors)
+
+
+def list_unexamined_errors(rows: Sequence[CrashRow]) -> Iterator[Fact]:
+    """Yield an entry of "Not examined" for each line whose supplementary errors stayed undecided."""
+    points_by_line = defaultdict(list)
+    for row in rows:
+        if row.is_unexamined and row.point.effect:
+            points_by_line[_format_line(row.point.effect), row.why].append(row.point)
+    for (line, why), points in points_by_line.items():
+        yield Fact.of("undecided_errors", effect=line, faults=_name_faults(points), why=why)
+
+
 def describe_hanging_call() -> str:
-    return _("una llamada puede colgarse: póngale un `timeout`, o un `time_limit` a su tarea")
+    return _("una llamada puede colgarse: póngale un `timeout`, o un `soft_time_limit` a su tarea")
 
 
 def _shorten(lines: list[str]) -> list[str]:

@@ -33,7 +33,7 @@ from experimento.output.document import (
 )
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference, RequestEffect, list_lines
-from experimento.proof.wording import describe_difference, describe_effect
+from experimento.proof.wording import describe_difference, describe_effect, describe_expired_key
 
 # What fits on about one screen of a terminal.
 _FULL_FINDINGS = 3  # the later ones have no explanation and no source
@@ -180,6 +180,8 @@ def _explain(finding: RankedFinding, report: DiagnosisReport) -> list[Text]:
     sentences += _describe_consequences(crashed)
     sentences += describe_error_consequences(failed)
     sentences += [] if failed else _describe_gaps(finding)
+    expired_keys = {key.name: key for harm in finding.harms if harm.row for key in harm.row.expired_keys}
+    sentences += [f"{describe_expired_key(key)}." for key in expired_keys.values()]
     if lock := finding.lock:
         sentences.append(
             _("Queda puesta la clave de `{target}`, {lines}.", target=lock.target, lines=_format_lines(lock))

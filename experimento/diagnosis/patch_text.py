@@ -97,6 +97,11 @@ SENTENCES = {
         "`X-Celery-Accounting-Fault`."
     ),
     "uninjectable": N_("Los errores de los efectos que el agente no puede hacer fallar: {lines}."),
+    "no_expiry": N_(
+        "Las claves que caducan durante una espera, los límites de tiempo, los cortes de conexión, y los errores de "
+        "las lecturas y de los procesos hijos. Necesitan celery_accounting 1.9 o posterior."
+    ),
+    "undecided_errors": N_("Lo que pasa si falla {effect} ({faults}): {why}."),
     "no_web_errors": N_(
         "Los errores del servidor web, que no registró ningún efecto. Necesita un `[[process]]` con su `start`, y "
         "celery_accounting 1.8 o posterior."

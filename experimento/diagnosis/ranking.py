@@ -267,7 +267,7 @@ def _rate_harm(harm: Harm) -> Severity:
         return Severity.UNDECIDED
     if not harm.trial.is_fault:
         return Severity.FAILS_WITHOUT_CRASH
-    if harm.is_error and harm.row and not harm.trigger.is_permanent:
+    if harm.is_error and harm.row and (harm.kind is HarmKind.HALF_DONE or not harm.trigger.is_permanent):
         return _rate_single_error(harm)
     if harm.cause is Diagnosis.BREAKS_LATER_REQUESTS:
         return Severity.BREAKS_LATER_REQUESTS

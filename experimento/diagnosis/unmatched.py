@@ -33,12 +33,14 @@ class SeenEffects:
     """Collects every effect that the application records from now on, also those that the file ignores."""
 
     def __init__(self, system: System) -> None:
-        self._tail = EffectTail(system.journals)
+        self._tail = EffectTail(system.journals, with_reads=True)
         self._effects: set[tuple[EffectKind, str]] = set()
 
     def read(self) -> _Effects:
         for entry in self._tail.read():
             for effect in entry.operation.effects:
+                if effect.is_read and not effect.target:  # a mail's connection
+                    continue
                 tables = [change.table for change in effect.changes or ()]
                 self._effects.update((effect.kind, target) for target in (effect.target, *tables, *effect.unread))
         return self._effects

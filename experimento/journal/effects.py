@@ -24,7 +24,8 @@ class EffectEntry(NamedTuple):
 class EffectTail:
     """A reader of new lines. A folder that is missing or unreadable has none."""
 
-    def __init__(self, folders: Iterable[Path], *, from_start: bool = False) -> None:
+    def __init__(self, folders: Iterable[Path], *, from_start: bool = False, with_reads: bool = False) -> None:
+        self._with_reads = with_reads
         self._folders = tuple(folders)
         self._offsets = {} if from_start else dict(self._measure_files())
         self.is_damaged = False  # a line could not be read, other than the last one of a killed process
@@ -46,7 +47,7 @@ class EffectTail:
                     del lines[0]  # it was being written when this reader began
                 for operation in filter(None, map(self._parse_line, filter(None, lines))):
                     entries.append(EffectEntry(path.parent, path.name.removesuffix(SUFFIX), operation))
-        return entries
+        return [entry for entry in entries if self._with_reads or not entry.operation.is_read]
 
     def _parse_line(self, line: bytes) -> Operation | None:
         try:

@@ -98,6 +98,7 @@ class Worker:
     can_pause: bool | None = None  # None: its celery_accounting has no pauses, and does not record `stopping`
     records_effects: bool = False
     injects_errors: bool = False  # false also for an agent before 1.8
+    expires_keys: bool = False  # since 1.9, which also fails reads and child processes, and expires time limits
     # Recorded from celery_accounting 1.6 on. The defaults predict no risk, so check `configuration` first.
     configuration: Configuration | None = None
     has_event_loop: bool | None = None

@@ -23,8 +23,8 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
         results.notes.append(Fact("request_failed"))
         return
     wanted = plan._replace(points=[point for point in plan.points if _is_wanted(point, request)])
-    results.planned = wanted.task_names
-    results.idle_tasks = {point.task for point in plan.points if point.process} - wanted.task_names
+    results.planned = frozenset(point.task for point in wanted.points if not point.is_supplementary)
+    results.idle_tasks = {point.task for point in plan.points if point.process} - results.planned
     web = follower.web
     if web in request.tasks and web not in wanted.task_names:
         message = _("«{name}» no tiene dos efectos entre los que provocar una caída.", name=web)

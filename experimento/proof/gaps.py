@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from functools import cache
 from typing import NamedTuple
 
@@ -11,7 +12,7 @@ from experimento.journal.deliveries import Delivery
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import NextEffect
-from experimento.proof.model.recording import WEB, Owner, is_cache, list_effects, select_outside_tasks
+from experimento.proof.model.recording import WEB, Owner, is_cache, is_ignored, list_effects, select_outside_tasks
 
 
 class _CompletedOperation(NamedTuple):
@@ -26,6 +27,7 @@ class GapFinder:
     """The places in one recorded request that every request has."""
 
     def __init__(self, usual: UsualRequest) -> None:
+        self._usual = usual
         self._baseline = usual.last
         self._reference = usual.reference
         self._is_stable = cache(usual.reference.is_stable)
@@ -47,24 +49,54 @@ class GapFinder:
         observation = self._baseline.observation
 
         def is_gap(operation: Operation, earlier: Sequence[Operation]) -> bool:
-            if is_cache(operation):
+            if _is_exempt(operation):
                 return False
             is_after_response = observation.operations.index(operation) >= observation.operations_before_response
-            return is_after_response or not all(map(is_cache, earlier))
+            return is_after_response or not all(map(_is_exempt, earlier))
 
         return self._list_gaps(WEB, self._baseline.web_operations, is_gap)
 
     def list_error_targets(self, run: Delivery | None) -> list[NextEffect]:
-        """Return the effects to fail in a run, or else in the web server. In a loop, the last turn fails."""
+        """Return the effects and reads to fail in a run, or else in the web server. In a loop, the last turn fails."""
 
         def is_target(operation: Operation, _earlier: Sequence[Operation]) -> bool:
             effect = operation.effects[0]
             is_retry = effect.kind is EffectKind.PUBLISH and effect.target == operation.name
-            return bool(effect.where) and not is_cache(operation) and not is_retry
+            return bool(effect.where) and not _is_exempt(operation) and not is_retry
 
-        records = _select_run_operations(self._baseline.observation, run) if run else self._baseline.web_operations
-        targets = self._list_gaps(run.name if run else WEB, records, is_target)
-        return list({(target.site, _name_command(target)): target for target in targets}.values())
+        owner = run.name if run else WEB
+        records = _select_run_operations(self._baseline.observation, run) if run else self._baseline.web_calls
+        gaps = self._list_gaps(owner, records, is_target)
+        last_gaps = {(gap.site, _name_command(gap)): gap for gap in gaps}
+        writes = {(gap.site, gap.occurrence): gap for gap in last_gaps.values()}
+        read_counts = self._count_usual_reads(owner, records)
+        targets = []
+        connection = None
+        for start, occurrence in _number_starts(records):
+            effect = start.effects[0]
+            if write := writes.get((effect.site, occurrence)):
+                if effect.kind is EffectKind.MAIL:
+                    write = replace(write, connection=connection)
+                    connection = None  # later mails use it too, and can only be cut
+                targets.append(write)
+            elif effect.kind is EffectKind.MAIL and effect.site in read_counts:
+                connection = (effect.site, occurrence)
+            elif occurrence == read_counts[effect.site]:
+                targets.append(self._describe_gap(_CompletedOperation(start, start, occurrence), earlier=()))
+        return targets
+
+    def _count_usual_reads(self, owner: Owner, records: Sequence[Operation]) -> Counter[str]:
+        """Count the reads of each site, as far as every baseline has them and the experiment file ignores none."""
+
+        def count_reads(calls: Sequence[Operation]) -> Counter[str]:
+            reads = [effect for effect in list_effects(calls) if effect.is_read and effect.where]
+            return Counter(read.site for read in reads if not is_ignored(read.kind, read.target, ignored))
+
+        ignored = self._usual.ignored_effects
+        counts = count_reads(records)
+        for baseline in self._usual.baselines:
+            counts &= count_reads(baseline.list_calls(owner))
+        return counts
 
     def _list_gaps(
         self, owner: Owner, records: Sequence[Operation], is_gap: Callable[[Operation, Sequence[Operation]], bool]
@@ -101,6 +133,8 @@ class GapFinder:
             follows_early_publication=any(commits_after_publication(record, earlier) for record in records),
             caller=self._reference.find_caller(effect),
             own_line=effect.own_line,
+            is_read=effect.is_read,
+            extra_faults=tuple(effect.extra_faults),
         )
 
     def has_recorded_up_to(self, observation: Observation, gap: NextEffect) -> bool:
@@ -130,24 +164,35 @@ def _list_tables(operation: Operation) -> set[str]:
 
 
 def _select_run_operations(observation: Observation, run: Delivery) -> list[Operation]:
-    """Return the operations of one attempt of a task."""
-    operations = [operation for operation in observation.operations if operation.task == run.task]
+    """Return the operations and the reads of one attempt of a task."""
+    operations = [operation for operation in observation.calls if operation.task == run.task]
     # No earlier attempt is missing here, since each has at least published its retry.
     run_ids = list(dict.fromkeys(operation.run for operation in operations))
     attempt_ids = run_ids[run.attempt - 1 : run.attempt]
     return [operation for operation in operations if operation.run in attempt_ids]
 
 
+def _number_starts(records: Sequence[Operation]) -> Iterator[tuple[Operation, int]]:
+    """Yield each start record with its position among those of its site, from 1."""
+    occurrences = Counter[str]()
+    for record in records:
+        if record.effects and not record.has_ended:
+            site = record.effects[0].site
+            occurrences[site] += 1
+            yield record, occurrences[site]
+
+
 def _pair_starts_with_ends(records: Sequence[Operation]) -> Iterator[_CompletedOperation]:
     """Pair the start of each operation with its end. One that changed nothing is counted, but not yielded."""
-    starts = [record for record in records if record.effects and not record.has_ended]
     ends = {(record.process, record.number): record for record in records if record.effects and record.has_ended}
-    occurrences = Counter[str]()
-    for start in starts:
-        site = start.effects[0].site
-        occurrences[site] += 1
+    for start, occurrence in _number_starts(records):
         if end := ends.get((start.process, start.number)):
-            yield _CompletedOperation(start, end, occurrences[site])
+            yield _CompletedOperation(start, end, occurrence)
+
+
+def _is_exempt(operation: Operation) -> bool:
+    """A cache needs no trial. A best-effort write does, since its `except` block may skip other work."""
+    return is_cache(operation) and not any(effect.is_best_effort for effect in operation.effects)
 
 
 def _list_first_and_last_indexes(sites: Sequence[str]) -> list[int]:

@@ -65,11 +65,15 @@ def plan_web_errors(process: str, targets: Sequence[NextEffect]) -> list[CrashPo
 
 def _plan_errors(place: CrashPoint, targets: Sequence[NextEffect]) -> Iterator[CrashPoint]:
     for target in targets:
-        yield replace(place, effect=target, fault=Fault.REFUSED)
+        faults = [Fault.REFUSED]
+        if target.connection:
+            faults.append(Fault.CUT)
         if target.kind.is_seen and target.kind is not EffectKind.FILE:
-            yield replace(place, effect=target, fault=Fault.ANSWER_LOST)
+            faults.append(Fault.ANSWER_LOST)
         if target.kind is EffectKind.HTTP:
-            yield replace(place, effect=target, fault=Fault.UNAVAILABLE)
+            faults.append(Fault.UNAVAILABLE)
+        for fault in dict.fromkeys((*faults, *target.extra_faults)):
+            yield replace(place, effect=target, fault=fault)
 
 
 def order_crashes(points: Sequence[CrashPoint]) -> list[CrashPoint]:

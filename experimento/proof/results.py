@@ -46,7 +46,7 @@ class ProofResults:
     has_errors: bool = False  # errors were asked for, and the agent can inject them
     task_names: Collection[str] = ()  # all the request's tasks
     planned: frozenset[str] = frozenset()  # the names of the tasks that can be crashed
-    idle_tasks: Collection[str] = ()  # with errors alone, those that have no effect to fail
+    idle_tasks: Collection[str] = ()  # with errors alone, those that have only supplementary ones, or none
 
     def add_note_once(self, note: Fact) -> None:
         if note not in self.notes:

@@ -109,6 +109,8 @@ class ProofSession:
         with PauseControl(self._system.journals, workers) as control:
             if workers and all(worker.records_effects for worker in workers):
                 plan = self._replan_with_effects(control)
+                if not all(worker.expires_keys for worker in workers):
+                    self._results.unexamined.append(Fact("no_expiry"))
             self._record_plan(plan)
             if self._results.points:
                 self._run_trials(control)

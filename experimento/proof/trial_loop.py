@@ -11,7 +11,7 @@ from experimento.causes.trials import Trial
 from experimento.output.terminal import GrowingLine, echo
 from experimento.proof.estimate import Forecast
 from experimento.proof.inject.crasher import CrashContext, Crasher, NotInjectable
-from experimento.proof.inject.injector import find_swept_errors
+from experimento.proof.inject.injector import find_swept_errors, has_background_process
 from experimento.proof.inject.kinds import load_crasher
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.points import CrashPoint
@@ -80,7 +80,7 @@ class TrialLoop:
             return
         self._sharing_by_row[len(results.rows)] = sharing
         results.rows.append(row)
-        self._report_row(row)
+        self._report_row(row, may_change=self._may_be_repeated(row, sharing))
         follow_up = crasher.plan_follow_up(results.trials[point])
         if follow_up and not row.breaks_later_requests:
             results.points.insert(results.points.index(point) + 1, follow_up)
@@ -108,8 +108,19 @@ class TrialLoop:
         self._results.trials[point] = evidence
         return judge_trial(evidence, self._follower.usual)
 
-    def _report_row(self, row: CrashRow) -> None:
-        self._progress_line.end(format_outcome(row))
+    def _may_be_repeated(self, row: CrashRow, sharing: tuple[bool, ...]) -> bool:
+        """Return whether the proof has learned during a trial, or may yet learn, that other tasks take work over."""
+        watcher = self._follower.watcher
+        if not (watcher and row.effects):
+            return False
+        may_find_sweeper = not watcher.has_sweeper and (
+            watcher.may_share_work or has_background_process(self._follower)
+        )
+        return may_find_sweeper or sharing != self._get_known_sharing()
+
+    def _report_row(self, row: CrashRow, *, may_change: bool = False) -> None:
+        outcome = format_outcome(row)
+        self._progress_line.end(_("{outcome} [provisional]", outcome=outcome) if may_change else outcome)
         self._on_row()
 
     def _settle_doubt(self, request: UncrashedRequest, context: CrashContext) -> None:

@@ -11,8 +11,15 @@ from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import from_documents
-from experimento.proof.model.points import CrashPoint, Deviation, Doubt, EffectDifference, NextEffect, RequestEffect
-from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorOutcome, ErrorResult
+from experimento.proof.model.points import (
+    DOUBTS,
+    CrashPoint,
+    Deviation,
+    EffectDifference,
+    NextEffect,
+    RequestEffect,
+)
+from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorOutcome, ErrorResult, ExpiredKey
 
 ABSENT = "—"
 _MAX_DIFFERENCES = 3  # the most differences that a progress line names
@@ -33,16 +40,6 @@ _DOUBTFUL_DEVIATIONS = {
     Deviation.ALTERED: N_("con otro contenido: {effect}"),
 }
 _DOUBTFUL_AFTER_ERROR = _DOUBTFUL_DEVIATIONS | {Deviation.UNEXPECTED: N_("solo tras el error: {effect}")}
-_DOUBTS = {
-    Doubt.DATABASE: N_("sus filas no se pueden leer con esta base de datos o conexión"),
-    Doubt.REFUSED: N_("la base de datos rechazó la lectura de sus filas; pruebe con GRANT SELECT"),
-    Doubt.SIZE: N_("demasiadas filas para leerlas"),
-    Doubt.OTHER_WRITERS: N_("el cambio puede venir de otra conexión"),
-    Doubt.STATEMENT: N_("las filas no muestran todo lo que hizo"),
-    Doubt.VALUE: N_("cambió un valor que puede ser una hora o una clave generada"),
-    Doubt.SHARED: N_("no se sabe para qué petición se hizo"),
-    Doubt.OVERWRITTEN: N_("una escritura posterior pudo usar el valor de la repetición"),
-}
 OUTCOME_TITLES = {
     CrashOutcome.LOST: N_("perdida"),
     CrashOutcome.FAILED: N_("fallida"),
@@ -57,7 +54,12 @@ _FAULTS = {
     Fault.REFUSED: N_("rechazo"),
     Fault.ANSWER_LOST: N_("respuesta perdida"),
     Fault.UNAVAILABLE: N_("estado 503"),
+    Fault.HANG_UP: N_("corte sin respuesta"),
+    Fault.TIME_LIMIT: N_("límite de tiempo"),
+    Fault.CUT: N_("corte antes del envío"),
+    Fault.TIMEOUT: N_("tiempo agotado"),
 }
+_REFUSALS = {EffectKind.FILE: N_("disco lleno"), EffectKind.PROCESS: N_("código de salida 1")}
 _ERROR_TITLES = {
     Diagnosis.RETRY_REPEATS: N_("efecto doble"),
     Diagnosis.ERROR_SWALLOWED: N_("error silenciado"),
@@ -90,7 +92,7 @@ def format_outcome(row: CrashRow, *, is_whole: bool = False) -> str:
 
 
 def _format_consequences(row: CrashRow, *, is_whole: bool) -> str:
-    text = ""
+    text = "".join(f" ({describe_expired_key(key)})" for key in row.expired_keys)
     if row.others:
         others = [f"{clean(name, 200)}: {_(OUTCOME_TITLES[outcome])}" for name, outcome in row.others.items()]
         text += f" ({'; '.join(others)})"
@@ -105,6 +107,16 @@ def _format_consequences(row: CrashRow, *, is_whole: bool) -> str:
     return text + ": " + "; ".join(shown)
 
 
+def describe_expired_key(key: ExpiredKey) -> str:
+    """Name a key that a later run did not find, with its expiry and the wait."""
+    return _(
+        "`{key}` caduca en {expiry}, y la siguiente ejecución llega tras {wait}",
+        key=clean(key.name, 120),
+        expiry=spoken(key.expiry),
+        wait=spoken(round(key.wait)),
+    )
+
+
 def name_error_outcome(row: CrashRow) -> str:
     """Name each harm of an injected error, accepted or not, in a word or two; or else its outcome."""
     causes = {finding.diagnosis for finding in from_documents((*row.diagnoses, *row.accepted))}
@@ -112,6 +124,8 @@ def name_error_outcome(row: CrashRow) -> str:
         return " + ".join(titles)
     if row.outcome is CrashOutcome.ONCE:
         return _("sin daño")
+    if row.is_unexamined:
+        return _("sin examinar")
     return _(OUTCOME_TITLES[row.outcome])
 
 
@@ -124,7 +138,7 @@ def describe_noted_error(row: CrashRow) -> str:
             return ngettext("se rinde tras {n} intento", "se rinde tras {n} intentos", attempts, n=count(attempts))
         case ErrorResult(ErrorOutcome.LOCKED):
             return _("el trabajo queda hecho, pero su bloqueo no se libera")
-        case ErrorResult(ErrorOutcome.RECORDED) if row.point.fault is Fault.ANSWER_LOST:
+        case ErrorResult(ErrorOutcome.RECORDED) if row.point.lets_effect_happen:
             return _("el código registra un fallo, aunque el efecto ocurrió")
         case ErrorResult(ErrorOutcome.RECORDED):
             return _("el código captura el error y registra el fallo")
@@ -132,7 +146,9 @@ def describe_noted_error(row: CrashRow) -> str:
 
 
 def _describe_visible_failure(row: CrashRow) -> str:
-    if not row.effects and row.point.fault is not Fault.ANSWER_LOST:
+    if not row.effects and row.point.is_supplementary and not row.point.lets_effect_happen:
+        return _("un solo error pierde este trabajo; nada lo reintenta")
+    if not row.effects and not row.point.lets_effect_happen:
         return _("informa de un fallo, pero al final no falta nada")
     if not row.effects:
         return _("informa de un fallo, aunque todos sus efectos ocurrieron")
@@ -150,6 +166,8 @@ def _format_error_details(error: ErrorResult, *, is_whole: bool) -> str:
         details.append(_("{n} intentos fallidos", n=count(error.attempts)))
     if error.failure:
         details.append(clean(error.failure if is_whole else error.exception_name, 120))
+    if error.time_limit:
+        details.append("soft_time_limit" if error.time_limit == "soft" else "time_limit")
     if error.failed_handler:
         details.append(_("el manejador falla en {where}", where=clean(error.failed_handler, 200)))
     if error.skipped_wait >= 1:
@@ -163,13 +181,13 @@ def describe_fault(point: CrashPoint) -> str:
     """Say how an effect was made to fail, and how often, such as "answer lost once"; "" for a crash."""
     if not (point.fault and point.effect):
         return ""
-    is_disk_full = point.fault is Fault.REFUSED and point.effect.kind is EffectKind.FILE
-    fault = _("disco lleno") if is_disk_full else _(_FAULTS[point.fault])
+    own_name = _REFUSALS.get(point.effect.kind) if point.fault is Fault.REFUSED else None
+    fault = _(own_name or _FAULTS[point.fault])
     return _("{fault} siempre", fault=fault) if point.is_permanent else _("{fault} una vez", fault=fault)
 
 
 def _list_outcome_phrases(row: CrashRow) -> Iterator[str]:
-    if row.error:
+    if row.error or row.is_unexamined:
         yield name_error_outcome(row)
     elif row.outcome is not CrashOutcome.HELD:  # a hold is named below, with its duration
         yield _(OUTCOME_TITLES[row.outcome])
@@ -210,7 +228,7 @@ def describe_difference(difference: EffectDifference, *, is_error: bool = False)
     """Return what happened to an effect, such as "mail sent twice"."""
     effect = describe_effect(difference.kind, difference.target)
     if difference.doubt:
-        reason = _(_DOUBTS[difference.doubt])
+        reason = _(DOUBTS[difference.doubt])
         effect = f"{effect} ({reason})"
     doubtful = _DOUBTFUL_AFTER_ERROR if is_error else _DOUBTFUL_DEVIATIONS
     if difference.deviation in doubtful:

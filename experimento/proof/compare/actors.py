@@ -54,7 +54,7 @@ class Actors:
         self._web_parties: dict[int, Party] = {}  # by the operation's position
         self.has_overlap = False  # the web server served another client at the same time, so its effects are mixed
         self.tasks = dict(self._own_tasks)  # the names, by id, of the own and the presumed tasks
-        if any(operation.is_marked for operation in observation.operations):
+        if observation.is_marked:
             self._follow_marks()
         else:
             self._tell_clients_apart()

@@ -264,7 +264,8 @@ class _Comparison:
             elif surplus <= tally.doubts:  # every extra change is uncertain
                 yield self._describe(Deviation.UNSEEN, site, tally.effect, tally.count, expected)
             elif tally.count > expected:
-                yield from self._judge_surplus(site, tally.effect, tally.count, expected)
+                applied = len(self._recording.list_applied_effects(site))
+                yield from self._judge_surplus(site, tally.effect, max(applied, expected + 1), expected)
             else:  # the count is not higher, but some items were added twice and others not at all
                 yield from self._judge_surplus(site, tally.effect, expected + surplus, expected)
 

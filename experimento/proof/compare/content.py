@@ -4,9 +4,10 @@
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from celery_accounting.effects.digests import MAX_WORDS, NULL, select_certain
+from celery_accounting.effects.parts import FAILURE
 from celery_accounting.effects.record import Effect
 
 _COMPARED_WORDS = MAX_WORDS * 3 // 4  # a few more words may push the last ones out of the record
@@ -63,6 +64,25 @@ def list_changed_fields(usual: Sequence[Sequence[Effect]], crashed: Sequence[Eff
         if is_newly_null or lacks_constant:
             changed.append(name)
     return changed
+
+
+def list_parts(effect: Effect) -> set[tuple[str, str]]:
+    """Return the place and the digest of each word that an effect stores or sends."""
+    return set(effect.parts.items()).union(*(row.parts.items() for row in effect.changes or ()))
+
+
+def mentions_new_failure(effect: Effect, usual: Iterable[Effect]) -> bool:
+    """Return whether an effect has a word such as `failed` or `error` where the usual ones do not."""
+    new_parts = list_parts(effect).difference(*map(list_parts, usual))
+    return any(place == FAILURE for place, _word in new_parts)
+
+
+def has_other_parts(effect: Effect, usual: Sequence[Effect]) -> bool:
+    """Return whether an effect mentions a failure, or has another word where the usual ones agree on one."""
+    usual_parts = list(map(list_parts, usual))
+    constant_places = {place for place, _word in set.intersection(*usual_parts)}
+    new_parts = list_parts(effect).difference(*usual_parts)
+    return any(place == FAILURE or place in constant_places for place, _word in new_parts)
 
 
 def _flatten(requests: Sequence[Sequence[Effect]]) -> list[Effect]:

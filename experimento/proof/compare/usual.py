@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
@@ -11,7 +11,7 @@ from experimento.proof.compare.comparison import Reference
 from experimento.proof.compare.patterns import Patterns
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import RequestEffect
-from experimento.proof.model.recording import WEB, OwnedEffect, Recording, list_effects, list_publications
+from experimento.proof.model.recording import WEB, OwnedEffect, Owner, Recording, list_effects, list_publications
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +25,18 @@ class Baseline:
     @property
     def web_operations(self) -> list[Operation]:
         return [self.observation.operations[position] for position in self._locate_web_operations()]
+
+    @property
+    def web_calls(self) -> list[Operation]:
+        """The web server's operations, with the reads of its views."""
+        reads = [read for read in self.observation.reads if self._is_from_web(read)]
+        return replace(self.observation, operations=self.web_operations, reads=reads).calls
+
+    def list_calls(self, owner: Owner) -> list[Operation]:
+        """Return the operations and the reads of the web server, or of the request's tasks with one name."""
+        if owner is WEB:
+            return self.web_calls
+        return [call for call in self.observation.calls if self.observation.own_tasks.get(call.task) == owner]
 
     @property
     def early_sites(self) -> list[str]:
@@ -178,11 +190,11 @@ class UsualRequest:
         )
 
     def list_hanging_calls(self) -> list[RequestEffect]:
-        """Return the calls without a timeout, in tasks without a time limit."""
+        """Return the calls without a timeout, in tasks without a soft time limit."""
         observation = self.last.observation
         tasks = observation.own_tasks
         calls = []
-        for operation in observation.operations:
+        for operation in observation.calls:
             if operation.task in tasks and not operation.has_ended:
                 calls += [OwnedEffect(operation.name, effect) for effect in operation.effects if effect.can_hang]
         return self.describe_effects(calls)

@@ -136,6 +136,7 @@ class Crasher(ABC):
             return None
         self._follower.uncrashed.note_crash(point)
         evidence = replace(collect_evidence(), seconds=time.monotonic() - tries.began, sent_at=probe.sent_at)
+        evidence = replace(evidence, expired_keys=self._control.read_expired_keys())
         is_rolled_back = point.effect is not None and point.effect.follows_early_publication
         may_be_chance = not is_rolled_back and self._follower.uncrashed.has_seen(self._list_failures(probe))
         if may_be_chance and tries.repeats < _MAX_REPEATS:
@@ -200,7 +201,11 @@ class Crasher(ABC):
         probe.read()
         if row.effects and not row.is_void and watcher.list_taken_over(probe):
             evidence = replace(
-                collect_again(), seconds=row.seconds, sent_at=row.sent_at, awaited_later_request=has_left_work
+                collect_again(),
+                seconds=row.seconds,
+                sent_at=row.sent_at,
+                awaited_later_request=has_left_work,
+                expired_keys=row.expired_keys,
             )
         if not failed:
             return evidence

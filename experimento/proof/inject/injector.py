@@ -80,7 +80,8 @@ class ErrorInjector(Crasher):
     def _collect_evidence(self, point: CrashPoint, probe: Probe, log: list[FaultEvent], failure: str) -> Evidence:
         """Return what a request has done so far about its error."""
         attempts = {(event.process, event.number) for event in log if event.kind is FaultEventKind.INJECTED}
-        probe.failed_runs = {record.run for record in probe.operations if (record.process, record.number) in attempts}
+        calls = (*probe.operations, *probe.reads)
+        probe.failed_runs = {record.run for record in calls if (record.process, record.number) in attempts}
         observation = self._watcher.observe(probe, with_relayed=self._watcher.expects_relay)
         return Evidence(Crash(point, has_begun=True), probe.id, observation=observation, fault_log=log, failure=failure)
 
@@ -112,8 +113,7 @@ def find_swept_errors(
     def has_acted() -> bool:
         return watcher.has_swept(observer) or (not watcher.expects_relay and watcher.has_relayed(observer))
 
-    services = {service.process.name for service in find_services(follower.system)}
-    has_background = read_beats(follower.system.journals) or services - {follower.web}
+    has_background = has_background_process(follower)
     due_at = unfinished[-1].sent_at + unfinished[-1].seconds + follower.system.tables.require.deadline
     if not observer.wait(has_acted, due_at - time.time() if has_background else 0.0, is_relay=True):
         return None
@@ -122,6 +122,12 @@ def find_swept_errors(
     watcher.has_standby_relay = True
     watcher.has_sweeper = not all(point.trial.hits_web for point in swept)
     return swept
+
+
+def has_background_process(follower: Follower) -> bool:
+    """Return whether the application has beat, or a service other than its web server."""
+    services = {service.process.name for service in find_services(follower.system)}
+    return bool(read_beats(follower.system.journals) or services - {follower.web})
 
 
 def _was_resumed(evidence: Evidence, observer: Probe) -> bool:

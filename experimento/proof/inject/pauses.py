@@ -22,6 +22,7 @@ from experimento.journal.containers import find_record_files
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import Worker
 from experimento.proof.model.points import CrashPoint, NextEffect
+from experimento.proof.model.row import ExpiredKey
 
 _RENEWAL = pause.LEASE_SECONDS / 10
 _READABLE = 0o644  # pause requests only name a task; only the application's user can enter the lease's folder
@@ -64,6 +65,7 @@ class PauseControl:
         self._is_over.set()
         self._renewer.join()
         self._remove(pause.LEASE)
+        self._remove(f"{faults.CLOCK}*")
         self._remove("pause-*")
 
     @property
@@ -73,6 +75,7 @@ class PauseControl:
 
     def mark_request(self) -> None:
         """Tell the agents that a request begins. They leave timestamps from now on out of the comparison."""
+        self._remove(f"{faults.CLOCK}*")
         for folder in self._folders:
             self._write(folder / pause.LEASE, f"{self._salt}\n{time.time():.0f}")
 
@@ -88,11 +91,13 @@ class PauseControl:
 
     def request_fault(self, task: str, point: CrashPoint, polling_tasks: list[str]) -> str:
         """Ask for a point's effect to fail, and return the token. Without an effect, retries are only hurried."""
+        place = (point.effect.site, point.effect.occurrence) if point.effect else ("", 1)
+        site, occurrence = point.refused_connection or place
         request = faults.FaultRequest(
             token=secrets.token_hex(8),
             task=task,
-            site=point.effect.site if point.effect else "",
-            occurrence=point.effect.occurrence if point.effect else 1,
+            site=site,
+            occurrence=occurrence,
             fault=point.fault or faults.Fault.REFUSED,
             is_permanent=point.is_permanent,
             polling_tasks=polling_tasks,
@@ -108,6 +113,20 @@ class PauseControl:
                 for line in files.read_text(pause.get_path(folder, faults.FAULT, "log")).splitlines():
                     events.append(faults.parse_event(line.encode()))
         return [event for event in events if event.token == token]
+
+    def write_clock(self, events: Sequence[faults.ClockEvent]) -> None:
+        """Tell the agents which keys the request has set so far, and which wait the suite is skipping."""
+        for folder in self._folders:
+            self._write(folder / faults.CLOCK, "\n".join(map(json.dumps, events)))
+
+    def read_expired_keys(self) -> list[ExpiredKey]:
+        """Return the keys that the agents have removed during this request, each name once."""
+        keys: dict[str, ExpiredKey] = {}
+        for folder in self._folders:
+            for event in faults.read_clock(folder):
+                if event.kind is faults.ClockEventKind.EXPIRED:
+                    keys.setdefault(event.name, ExpiredKey(event.name, event.expiry, event.wait))
+        return list(keys.values())
 
     def read_status(self, step: str) -> PauseStatus | None:
         """Return the status of a step's pause; None until a task has reached it."""

@@ -1,12 +1,14 @@
 """What the faults that end a whole worker have in common: the messages that it held must be delivered again."""
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from celery_accounting import pause
 from celery_accounting.event import Kind
+from celery_accounting.faults import ClockEvent, ClockEventKind
 from comun.brokers.address import BrokerAddress
 from comun.brokers.connection import connect, get_redis_channel, make_redis_client
 from comun.http.conditions import parse_json
@@ -45,7 +47,14 @@ class WorkerCrasher(TaskCrasher):
         receivers = {event.task: event.process for event in probe.events if event.kind == Kind.RECEIVED}
         orphans = {task for task, process in receivers.items() if process in dead}
         crashed_at = crash.time / SECOND + probe.clock_lead
-        return _restore_unacknowledged(self._system.broker, orphans, before=crashed_at)
+        return _restore_unacknowledged(self._system.broker, orphans, crashed_at, partial(self._skip_hold, crash, probe))
+
+    def _skip_hold(self, crash: Crash, probe: Probe, tasks: Sequence[str]) -> None:
+        """Let the request's keys expire for some tasks as they would during the visibility timeout."""
+        watcher = self._follower.watcher
+        if keys := watcher and watcher.list_expiring_keys(probe):
+            skip = ClockEvent(ClockEventKind.SKIPPED, wait=self._add_hold(crash).held, tasks=tasks)
+            self._control.write_clock([*keys, skip])
 
     def _will_rabbitmq_requeue(self, crash: Crash) -> bool:
         """Return whether RabbitMQ will requeue the crashed task. That takes a moment, so the queue may not show it."""
@@ -77,11 +86,13 @@ class WorkerCrasher(TaskCrasher):
         return replace(crash, held=min(timeouts, default=0.0), is_stranded=not is_restored)
 
 
-def _restore_unacknowledged(broker: BrokerAddress, tasks: Collection[str], before: float) -> list[str]:
+def _restore_unacknowledged(
+    broker: BrokerAddress, tasks: Collection[str], before: float, announce: Callable[[list[str]], None]
+) -> list[str]:
     """Requeue the unacknowledged Redis messages of these task ids, as the visibility timeout would.
 
-    A message counts only if a worker took it `before` that epoch time. Returns the requeued task ids.
-    Errors from `connect` propagate.
+    A message counts only if a worker took it `before` that epoch time. Returns the requeued task ids, which
+    `announce` gets before any worker does. Errors from `connect` propagate.
     """
     requeued = []
     with connect(broker) as connection:
@@ -95,6 +106,7 @@ def _restore_unacknowledged(broker: BrokerAddress, tasks: Collection[str], befor
                 message = parse_json(client.hget(messages_key, tag))[0]
                 task = message["headers"].get("id") or message["properties"]["correlation_id"]
             if task in tasks:
-                channel.qos.restore_by_tag(tag)
                 requeued.append(task)
+                announce(requeued)
+                channel.qos.restore_by_tag(tag)
     return requeued

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import cast
 
 from celery_accounting.effects.record import EffectKind
-from celery_accounting.faults import Fault, FaultEventKind
+from celery_accounting.faults import FaultEventKind
 from comun.i18n.language import _
 from experimento.causes import errors
 from experimento.causes.effects import ONE_TRANSACTION, UNIQUE_KEY
@@ -12,9 +12,9 @@ from experimento.causes.model import Advice, Fact
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.proof.judge.excuses import has_left_work
 from experimento.proof.judge.handling import may_undo
-from experimento.proof.judge.model import Analysis, Verdict
+from experimento.proof.judge.model import Analysis, Handling, Verdict
 from experimento.proof.model.harm import LOSSES_AFTER_ERROR, Harm, HarmKind, describe_differences
-from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference, NextEffect
+from experimento.proof.model.points import DOUBTS, CrashPoint, Deviation, EffectDifference, NextEffect
 
 
 def decide(analysis: Analysis) -> Verdict:
@@ -45,14 +45,14 @@ def may_be_stuck(analysis: Analysis) -> bool:
         return False
     if not analysis.own_missing or not (failure or handling.records):
         return False
-    if (failure or handling.has_claim) and not handling.is_marked_failed:
+    if (handling.has_claim or not handling.records) and not handling.is_marked_failed:
         return any(effect.kind.is_store for _owner, effect in handling.left)
     return bool(handling.locks)
 
 
 def _has_outrun_expiry(analysis: Analysis) -> bool:
-    """Return whether a hurried retry may have met a key that would have expired during its real delay."""
-    expiries = [effect.expiry for _owner, effect in analysis.handling.left if effect.expiry]
+    """Return whether a hurried retry may have met a key that would have expired. Agent 1.9 removes those."""
+    expiries = [effect.expiry for _owner, effect in analysis.handling.left if effect.expiry and not effect.key]
     is_outrun = any(expiry <= analysis.evidence.skipped_wait for expiry in expiries)
     has_failed_again = analysis.evidence.failed_attempts > 1  # so the key did not keep the retry from its work
     has_expiring_lock = any(effect.expiry for _owner, effect in analysis.handling.locks)
@@ -79,23 +79,27 @@ def _judge_seen_effects(analysis: Analysis) -> HarmKind:
     if not analysis.missing and any(lock.effect.kind is EffectKind.REDIS for lock in analysis.handling.locks):
         return HarmKind.LOCKED
     if analysis.evidence.failure:
-        return HarmKind.GAVE_UP if analysis.point.is_permanent else _judge_failure(analysis)
+        return _judge_failure(analysis)
     return _judge_false_success(analysis) if analysis.missing else HarmKind.NONE
 
 
 def _judge_failure(analysis: Analysis) -> HarmKind:
-    """Judge a visible failure after a single error."""
+    """Judge a visible failure. One that the code also records is judged as if it had not raised."""
     handling = analysis.handling
-    if not has_left_work(handling.left, analysis) or not analysis.own_missing:
-        return HarmKind.RECORDED if handling.records else HarmKind.FAILED_VISIBLY
-    return _judge_half_done(analysis)
+    if handling.records:
+        outcome = _judge_recorded_failure(analysis)
+    elif analysis.evidence.is_single_error and analysis.own_missing and has_left_work(handling.left, analysis):
+        outcome = _judge_half_done(analysis)
+    else:
+        outcome = HarmKind.FAILED_VISIBLY
+    return HarmKind.GAVE_UP if analysis.point.is_permanent and outcome is not HarmKind.HALF_DONE else outcome
 
 
 def _judge_false_success(analysis: Analysis) -> HarmKind:
     handling = analysis.handling
     has_retry_in_log = any(map(analysis.evidence.count_in_log, (FaultEventKind.PASSED, FaultEventKind.HURRIED)))
     was_retried = handling.has_started_over or has_retry_in_log
-    is_skipped = was_retried and bool(handling.left) and analysis.evidence.failed_attempts == 1
+    is_skipped = was_retried and bool(handling.left) and analysis.evidence.is_single_error
     if is_skipped and not handling.is_marked_failed:
         return HarmKind.SKIPPED
     if handling.records:
@@ -106,10 +110,25 @@ def _judge_false_success(analysis: Analysis) -> HarmKind:
 
 def _judge_recorded_failure(analysis: Analysis) -> HarmKind:
     """A record of failure is wrong if a call took effect and no write says so, as with a charge that timed out."""
-    ends_with_call = bool(analysis.handling.left) and analysis.handling.left[-1].effect.kind is EffectKind.HTTP
     lacks_write = any(effect.kind.is_store for effect in analysis.own_missing)
-    is_half_done = ends_with_call and lacks_write and not analysis.point.is_permanent
-    return _judge_half_done(analysis) if is_half_done else HarmKind.RECORDED
+    if lacks_write and not analysis.point.is_permanent and _has_unrecorded_call(analysis.handling):
+        return _judge_half_done(analysis)
+    return HarmKind.RECORDED
+
+
+def _has_unrecorded_call(handling: Handling) -> bool:
+    """Return whether no write follows some call. An upload is like a file, and "failed" replaces a sent "started"."""
+    report_targets = {record.target for record in handling.records}
+    uploads = {effect.target for _owner, effect in handling.left if effect.is_new}
+    for _owner, effect in reversed(handling.left):
+        is_upload = effect.target in uploads or (effect.target.startswith("PUT ") and not effect.values)
+        if effect.target in report_targets and not effect.changes:
+            continue
+        if effect.kind.is_store:
+            return False
+        if effect.kind is EffectKind.HTTP and not is_upload:
+            return True
+    return False
 
 
 def _judge_half_done(analysis: Analysis) -> HarmKind:
@@ -134,7 +153,7 @@ def _list_harms(analysis: Analysis, completion: HarmKind) -> Iterator[Harm]:
     failed = cast("NextEffect", point.effect)
     injected = Fact.of("error_injected", where=failed.where, kind=failed.kind.value, target=failed.target)
     for repeat in analysis.select(Deviation.REPEATED):
-        remedy = _advise_on_repeat(repeat, point)
+        remedy = errors.OUTLAST_WAIT if _has_expired_mark(repeat, analysis) else _advise_on_repeat(repeat, point)
         case = errors.RETRY_REPEATS.blame(injected, *describe_differences([repeat]), remedy=remedy)
         yield Harm.blame(HarmKind.REPEATED, point, case, [repeat])
     if diagnosis := LOSSES_AFTER_ERROR.get(completion):
@@ -146,9 +165,21 @@ def _list_harms(analysis: Analysis, completion: HarmKind) -> Iterator[Harm]:
 def _explain_doubt(analysis: Analysis) -> str:
     if _has_outrun_expiry(analysis):
         return _("el reintento adelantado encontró una clave de Redis que habría caducado durante su espera real")
+    if doubt := next((effect.doubt for effect in analysis.differences if effect.doubt), None):
+        return _(DOUBTS[doubt])
     if calls := analysis.handling.calls:
         return _("no se sabe si {where} completa o deshace el trabajo", where=calls[0].where or calls[0].target)
     return _("los efectos no muestran si el código resolvió el error")
+
+
+def _has_expired_mark(repeat: EffectDifference, analysis: Analysis) -> bool:
+    """Return whether the retry found a key expired that every request leaves behind, unlike a lock."""
+    if repeat.where == cast("NextEffect", analysis.point.effect).where and repeat.kind is not EffectKind.REDIS:
+        return False  # the error came before any mark
+    keys = [effect for _owner, effect in analysis.baselines[-1].effects if effect.kind is EffectKind.REDIS]
+    last_writes = {effect.target.partition(" ")[2]: effect for effect in keys}
+    marks = {name for name, effect in last_writes.items() if effect.expiry and not effect.is_best_effort}
+    return any(key.name in marks for key in analysis.evidence.expired_keys)
 
 
 def _advise_on_repeat(repeat: EffectDifference, point: CrashPoint) -> Advice:
@@ -158,7 +189,7 @@ def _advise_on_repeat(repeat: EffectDifference, point: CrashPoint) -> Advice:
         return errors.SKIP_SECOND_MESSAGE
     if repeat.kind is EffectKind.SQL:
         return UNIQUE_KEY
-    is_own_retry = point.fault is Fault.ANSWER_LOST and repeat.where == cast("NextEffect", point.effect).where
+    is_own_retry = point.fault and point.fault.loses_answer and repeat.where == cast("NextEffect", point.effect).where
     return errors.NARROW_RETRY if is_own_retry else errors.TASK_PER_EFFECT
 
 
@@ -167,6 +198,8 @@ def _advise_on_loss(outcome: HarmKind, analysis: Analysis) -> Advice:
     locks = analysis.handling.locks
     if outcome is HarmKind.SWALLOWED:
         return errors.SURFACE_ERROR
+    if analysis.evidence.failure and analysis.evidence.count_in_log(FaultEventKind.LIMIT_REACHED):
+        return errors.END_BEFORE_LIMIT
     if analysis.evidence.failed_handler:
         return errors.FIX_HANDLER
     if outcome is HarmKind.HALF_DONE:

@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import CURRENT_VALUE, Action, Effect, EffectKind, RowChange
-from celery_accounting.faults import Fault
 from comun.i18n.language import N_
 from experimento.proof.compare.changes import are_equal
+from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.judge.model import Analysis
 from experimento.proof.model.points import Deviation, EffectDifference
 from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Site, is_ignored, list_effects
@@ -89,7 +89,7 @@ class Session(Excuse):
 
 
 class Cache(Excuse):
-    """A task calls Django's `cache.set` twice, or never. A cache may lose any entry."""
+    """A task calls Django's `cache.set`, or `setex` under `except RedisError: pass`, twice or never."""
 
     code = "cache"
     title = N_("una caché")
@@ -132,6 +132,8 @@ class RecordedFailure(Excuse):
     @classmethod
     def is_record(cls, effect: Effect, *, is_lasting: bool) -> bool:
         """Return whether a handler's effect tells of the failure. A clean-up does not, nor does `error = NULL`."""
+        if effect.is_best_effort or mentions_new_failure(effect, usual=()):
+            return True
         if not effect.kind.is_store or effect.action is Action.REMOVE:
             return False
         writes = [write for write in list_column_writes(effect) if NULL not in write.value]
@@ -261,7 +263,7 @@ class AttemptCounter(Excuse):
         point = analysis.point
         failures = analysis.evidence.failed_attempts
         surplus = analysis.count_surplus()
-        if point.effect and point.fault is not Fault.ANSWER_LOST:  # those attempts had no effect
+        if point.effect and point.fault and not point.fault.loses_answer:  # those attempts had no effect
             surplus[Site(analysis.victim, point.effect.site)] += failures
         calls = {owned.site for owned in analysis.effects if owned.effect.kind in (EffectKind.HTTP, EffectKind.MAIL)}
         return max(failures, analysis.extra_runs[difference.task], *(surplus[site] for site in calls))
@@ -284,10 +286,32 @@ class StrayFile(Excuse):
     title = N_("un archivo suelto")
 
     def may_remain(self, owned: OwnedEffect, analysis: Analysis) -> bool:
+        if owned.effect.kind is EffectKind.HTTP:  # the parts of an upload that was never completed
+            return owned.effect.is_new
         if owned.owner is not WEB or owned.effect.kind is not EffectKind.FILE:
             return False
         first_write = next(effect for _owner, effect in analysis.effects if effect.item == owned.effect.item)
         return first_write.is_new
+
+
+class ChildProcess(Excuse):
+    """A task runs `ffmpeg` once, and a later call fails and is retried. What the child did is then not in question."""
+
+    code = "child_process"
+    title = N_("tras un error, un proceso hijo que no se repitió")
+
+    def covers(self, difference: EffectDifference, analysis: Analysis) -> bool:
+        if not analysis.point.fault or difference.kind is not EffectKind.PROCESS:
+            return False
+        started = analysis.list_effects_of(difference)
+        usual = replace(analysis, effects=analysis.baselines[-1].effects).list_effects_of(difference)
+        is_long_lived = not all(effect.extra_faults for effect in (*started, *usual))  # so its uses are not counted
+        if is_long_lived or len(started) > len(usual):
+            return False
+        is_complete = len(started) == len(usual) and not analysis.own_missing
+        has_failed_before = not started and bool(analysis.evidence.failure)
+        has_given_up = bool(analysis.evidence.failure) and not analysis.evidence.is_single_error
+        return is_complete or has_failed_before or has_given_up or bool(analysis.handling.records)
 
 
 class UnansweredRequest(Excuse):
@@ -341,6 +365,7 @@ EXCUSES: tuple[Excuse, ...] = (
     AttemptCounter(),
     ExpiringLock(),
     StrayFile(),
+    ChildProcess(),
     UnansweredRequest(),
     IdempotentCall(),
     SameData(),

@@ -7,19 +7,20 @@ handler that makes the same call again, from another line, does the usual work.
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
+from itertools import takewhile
 from typing import cast
 
 from celery_accounting.effects.digests import NULL, Likeness, compare_values
-from celery_accounting.effects.record import Action, Effect, EffectKind, Operation, RowChange
+from celery_accounting.effects.record import CALLBACK_RUN, Action, Effect, EffectKind, Operation, RowChange
 from celery_accounting.faults import FaultEvent, FaultEventKind
-from experimento.proof.compare.content import list_changed_fields
+from experimento.proof.compare.content import has_other_parts, list_changed_fields, list_parts, mentions_new_failure
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.row_history import RequestRows, Value
 from experimento.proof.judge.excuses import RecordedFailure, find_bookkeeping_rule, list_changes, list_column_writes
 from experimento.proof.judge.model import Analysis, Handling
 from experimento.proof.model.points import Deviation, EffectDifference, NextEffect
-from experimento.proof.model.recording import HANDLER, RELAY, WEB, OwnedEffect, Owner, Recording, Site
+from experimento.proof.model.recording import HANDLER, RELAY, WEB, OwnedEffect, Owner, Recording, Site, list_effects
 
 _Change = tuple[Site, str | None]  # a site and a column; None for a whole row, or for an effect without rows
 
@@ -29,15 +30,25 @@ def separate_handlers(analysis: Analysis, request: ObservedRequest) -> Analysis:
     return _HandlerFinder(analysis, request).analyze()
 
 
-def _list_effects_after_error(operations: Iterable[Operation], log: Iterable[FaultEvent]) -> Iterator[Effect]:
-    """Yield what each run began or did between a failed attempt and its next attempt at that line."""
+def _list_effects_after_error(calls: Iterable[Operation], log: Iterable[FaultEvent]) -> Iterator[Effect]:
+    """Yield what each run began or did between a failed attempt and its next attempt at that line.
+
+    If the last attempt failed, also yield what other tasks did after it.
+    """
     last_events = {(event.process, event.number): event.kind for event in log if event.number}
-    is_failing: dict[str, bool] = {}  # by run
-    for operation in operations:
+    is_failing = {CALLBACK_RUN: True}  # by run
+    last_attempt = None
+    by_other_tasks: list[Effect] = []
+    for operation in calls:
         if kind := last_events.get((operation.process, operation.number)):
             is_failing[operation.run] = kind is FaultEventKind.INJECTED
+            last_attempt = operation
+            by_other_tasks = []
         elif is_failing.get(operation.run):
             yield from operation.effects
+        elif last_attempt and is_failing[last_attempt.run] and operation.name not in ("", last_attempt.name):
+            by_other_tasks += operation.effects
+    yield from by_other_tasks
 
 
 class _HandlerFinder:
@@ -58,21 +69,24 @@ class _HandlerFinder:
             self._lasting |= _find_lasting(own_effects, self._analysis)
             for owned in own_effects:
                 self._effects[owned.site].append(owned.effect)
-        sites = list(self._effects)
-        position = sites.index(failed) if failed in sites else len(sites)
-        self._earlier_calls = {site.call for site in sites[:position]}
-        self._later_sites = sites[position + 1 :]
+        usual = list_effects(request.usual.last.list_calls(failed.owner))
+        calls = list(dict.fromkeys(effect.site for effect in usual))
+        position = calls.index(failed.call) if failed.call in calls else len(calls)
+        self._later_sites = [Site(failed.owner, call) for call in calls[position + 1 :]]
+        # `with lock:` comes back to its line to release the lock, which is no second attempt.
+        after_failed_line = takewhile(lambda effect: effect.site != failed.call, reversed(usual))
+        self._earlier_calls = set(calls[:position]) - {effect.site for effect in after_failed_line}
+        self._after_error = list(_list_effects_after_error(request.observation.calls, analysis.evidence.fault_log))
 
     def analyze(self) -> Analysis:
         recording = self._request.recording
-        after_error = _list_effects_after_error(self._request.observation.operations, self._analysis.evidence.fault_log)
-        suspects = set(map(_identify, after_error))
+        suspects = set(map(_identify, self._after_error))
         effects = [
             self._attribute(owned, is_after_error=_identify(owned.effect) in suspects) for owned in recording.effects
         ]
         effects = _set_aside_failed_attempts(effects, self._failed.owner)
         own_effects = [owned for owned in effects if owned.owner in (self._failed.owner, HANDLER)]
-        compared = [owned for owned in own_effects if owned.effect.action is not Action.CACHE]
+        compared = [owned for owned in own_effects if not _is_plain_cache(owned.effect)]
         handling = [owned for owned in compared if owned.owner is HANDLER and not self._is_retry(owned.effect)]
         lasting = _find_lasting(own_effects, self._analysis)
         lasting_sites = {site for site, _column in lasting}
@@ -104,19 +118,54 @@ class _HandlerFinder:
         )
         return replace(self._analysis, differences=differences, handling=result)
 
+    @cached_property
+    def _was_retried(self) -> bool:
+        """Whether the task ran again, or anything made the failed call again, from whichever line."""
+        evidence = self._analysis.evidence
+        has_other_attempt = not evidence.is_single_error or evidence.count_in_log(FaultEventKind.PASSED)
+        if has_other_attempt or self._analysis.extra_runs[evidence.point.task]:
+            return True
+        if self._failed in self._effects:
+            return any(self._is_equivalent(effect, self._failed) for effect in self._after_error if effect.item)
+        return any(effect.target == cast("NextEffect", evidence.point.effect).target for effect in self._after_error)
+
     def _attribute(self, owned: OwnedEffect, *, is_after_error: bool) -> OwnedEffect:
         """Move an effect to its usual line or to the handler, if an error led to it."""
         effect = owned.effect
         is_errback = owned.owner not in self._owners
-        if not (is_errback or (is_after_error and owned.owner == self._failed.owner)):
+        is_second_copy = owned.owner != self._failed.owner and owned.owner in self._analysis.extra_runs
+        if not is_errback and (is_second_copy or not is_after_error or owned.owner is RELAY):
             return owned
-        if owned.site in self._effects:
-            stores_failure = owned.site in self._later_sites and self._stores_other_value(effect, owned.site)
-            return OwnedEffect(HANDLER, effect) if stores_failure else owned
+        if self._list_usual(owned.site):
+            return OwnedEffect(HANDLER, effect) if self._reports_failure(owned) else owned
         for site in sorted(self._effects, key=lambda site: site != self._failed):
-            if self._is_equivalent(effect, site):
+            if self._is_equivalent(effect, site) and not self._is_further_message(effect, site):
                 return OwnedEffect(site.owner, effect._replace(stack=self._effects[site][0].stack))
-        return OwnedEffect(HANDLER, effect)
+        is_other_work = not is_errback and owned.owner != self._failed.owner and not list_parts(effect)
+        return owned if is_other_work else OwnedEffect(HANDLER, effect)
+
+    def _list_usual(self, site: Site) -> list[Effect]:
+        return [effect for baseline in self._analysis.baselines for effect in baseline.select_site(site)]
+
+    def _reports_failure(self, owned: OwnedEffect) -> bool:
+        """Return whether a usual line says something else after the error, as `save(state)` does in `finally`."""
+        effect = owned.effect
+        usual = self._list_usual(owned.site)
+        is_own = owned.owner == self._failed.owner
+        if is_own and owned.site not in self._later_sites:
+            return not self._was_retried and mentions_new_failure(effect, usual)
+        if not effect.kind.is_store or effect.action is Action.CACHE:
+            return mentions_new_failure(effect, usual)
+        return self._stores_other_value(effect, owned.site) if is_own else has_other_parts(effect, usual)
+
+    def _is_further_message(self, effect: Effect, site: Site) -> bool:
+        """Nothing is repeated unless something ran again. A status file's content is unknown, so it is one too."""
+        if self._was_retried:
+            return False
+        done = self._request.recording.select_site(site)
+        if effect.kind is EffectKind.FILE:
+            return True
+        return bool(done) and all(effect.item != earlier.item for earlier in done)
 
     def _is_equivalent(self, effect: Effect, site: Site) -> bool:
         """Return whether an effect from another line does what a site usually does."""
@@ -125,14 +174,15 @@ class _HandlerFinder:
             return False
         if not effect.kind.is_store:
             usual_words = set.intersection(*(set(message.content) for message in usual))
-            return usual_words.issubset(effect.content)
+            is_report = site != self._failed and mentions_new_failure(effect, usual)
+            return usual_words.issubset(effect.content) and not is_report
         writes_same_fields = effect.kind is not EffectKind.SQL or usual[0].values.keys() == effect.values.keys()
         return writes_same_fields and not self._stores_other_value(effect, site)
 
     def _stores_other_value(self, effect: Effect, site: Site) -> bool:
         """Return whether a write has a value in place of a constant, such as `failed` for `sent`. NULL says nothing."""
-        if not effect.kind.is_store:
-            return False
+        if has_other_parts(effect, self._effects[site]):
+            return True
         if not effect.changes:
             usual = [baseline.select_site(site) for baseline in self._analysis.baselines]
             return any(NULL not in effect.values[name] for name in list_changed_fields(usual, [effect]))
@@ -170,6 +220,11 @@ class _HandlerFinder:
         has_effects = any(other.owner == effect.target for other in recording.effects)
         was_idle = effect.target in self._owners and effect.target in recording.tasks and not has_effects
         return not (was_idle or self._is_retry(effect))
+
+
+def _is_plain_cache(effect: Effect) -> bool:
+    """A cache may hold the state that a client polls, so `failed` counts there too."""
+    return effect.action is Action.CACHE and not (effect.is_best_effort or mentions_new_failure(effect, usual=()))
 
 
 def _set_aside_failed_attempts(effects: Sequence[OwnedEffect], owner: Owner) -> list[OwnedEffect]:

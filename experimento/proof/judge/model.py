@@ -97,4 +97,5 @@ class Verdict:
     others: Mapping[str, HarmKind] = field(default_factory=dict)  # the independent tasks that it also hit, by name
     left: Sequence[OwnedEffect] = ()  # what stays of the work that an error left unfinished
     stray_files: Sequence[OwnedEffect] | None = None  # None unless it got no response and left nothing else
+    worst_case: "Verdict | None" = None  # without the rules of `doubts`, if one of them applies
     excused: Sequence[ExcusedEffect] = ()

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from celery_accounting.faults import MAX_ATTEMPTS
+from celery_accounting.faults import MAX_ATTEMPTS, FaultEventKind
 from comun.i18n.language import _
 from experimento.causes.effects import BREAKS_LATER_REQUESTS
 from experimento.causes.findings import Finding
@@ -12,6 +12,7 @@ from experimento.causes.model import Fact
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge import crash_policy, error_policy
+from experimento.proof.judge.doubts import add_doubts
 from experimento.proof.judge.excuses import excuse_differences, list_excused
 from experimento.proof.judge.handling import separate_handlers
 from experimento.proof.judge.model import Analysis, Verdict
@@ -45,10 +46,13 @@ def judge(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Ver
     else:
         analysis = analyze(evidence, policy, usual)
         verdict = replace(policy.decide(analysis), excused=list_excused(analysis))
+        doubted = add_doubts(analysis)
+        if verdict.harms and list(doubted.differences) != list(analysis.differences):
+            verdict = replace(policy.decide(doubted), excused=verdict.excused, worst_case=verdict)
     if not evidence.later_failure:
         return verdict
     case = BREAKS_LATER_REQUESTS.blame(Fact.of("later_failed", why=evidence.later_failure))
-    return replace(verdict, harms=[*verdict.harms, Harm.blame(HarmKind.FAILED, evidence.point, case)])
+    return replace(verdict, harms=[*verdict.harms, Harm.blame(HarmKind.FAILED, evidence.point, case)], worst_case=None)
 
 
 def analyze(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Analysis:
@@ -104,6 +108,8 @@ def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -
         needed_later_request=evidence.awaited_later_request and not verdict.effects,
         error=_describe_error(verdict, evidence, usual),
         excused=tuple(verdict.excused),
+        expired_keys=tuple(evidence.expired_keys),
+        worst_case=make_row(verdict.worst_case, evidence, usual) if verdict.worst_case else None,
     )
 
 
@@ -120,5 +126,13 @@ def _describe_error(verdict: Verdict, evidence: Evidence, usual: UsualRequest | 
     attempts = max(evidence.failed_attempts, MAX_ATTEMPTS) if evidence.is_endless else evidence.failed_attempts
     left = tuple(usual.describe_effects(verdict.left))
     return ErrorResult(
-        outcome, attempts, evidence.skipped_wait, evidence.failure, left, evidence.rerun_at, evidence.failed_handler
+        outcome,
+        attempts,
+        evidence.skipped_wait,
+        evidence.failure,
+        left,
+        evidence.rerun_at,
+        evidence.failed_handler,
+        exception=evidence.find_in_log(FaultEventKind.RAISED),
+        time_limit=evidence.find_in_log(FaultEventKind.LIMIT_REACHED),
     )

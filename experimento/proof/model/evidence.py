@@ -6,6 +6,7 @@ These fields are a stored format: a new one needs a default, and any other chang
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from heapq import merge
 from typing import Annotated, Self
 
 from pydantic import PlainSerializer, PlainValidator
@@ -13,7 +14,7 @@ from pydantic import PlainSerializer, PlainValidator
 from celery_accounting.effects import record
 from celery_accounting.effects.record import Operation
 from celery_accounting.event import Event, Kind
-from celery_accounting.faults import MAX_ATTEMPTS, MAX_HURRIED, FaultEvent, FaultEventKind
+from celery_accounting.faults import MAX_ATTEMPTS, MAX_HURRIED, Fault, FaultEvent, FaultEventKind
 from experimento.account.evidence import TaskState
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes.deploy import Deploy
@@ -23,6 +24,7 @@ from experimento.journal.workers import Worker
 from experimento.proof.model.harm import HarmKind
 from experimento.proof.model.points import BASELINE, CrashPoint
 from experimento.proof.model.recording import mask_ignored
+from experimento.proof.model.row import ExpiredKey
 
 # An operation is stored as its line in the agent's file.
 _StoredOperation = Annotated[
@@ -143,6 +145,17 @@ class Observation:
     excluded_names: frozenset[str] = frozenset()  # the tasks that the proof does not wait for, such as a reminder
     beats: frozenset[str] = frozenset()  # the ids of the beat processes
     includes_relayed: bool = False  # a new task that is named like one of the request's may be a relay's, for it
+    reads: Sequence[_StoredOperation] = ()  # the calls that changed nothing, and can fail
+
+    @property
+    def calls(self) -> list[Operation]:
+        """The operations and the reads, in order."""
+        return list(merge(self.operations, self.reads, key=lambda operation: operation.time))
+
+    @property
+    def is_marked(self) -> bool:
+        """Whether its web request was made to fail."""
+        return any(operation.is_marked for operation in (*self.operations, *self.reads))
 
     def follows_fault(self, position: int) -> bool:
         """Return whether the operation at a position came after the fault."""
@@ -176,6 +189,7 @@ class Evidence:
     tolerated_hold: float = 0.0  # seconds for which a message may be held without harm
     sent_at: float = 0.0  # in epoch seconds
     seconds: float = 0.0
+    expired_keys: Sequence[ExpiredKey] = ()
 
     # Only after an injected error.
     fault_log: Sequence[FaultEvent] = ()
@@ -205,6 +219,18 @@ class Evidence:
         return self.count_in_log(FaultEventKind.INJECTED)
 
     @property
+    def is_single_error(self) -> bool:
+        """Whether only one call failed. A library's instant retries are one error, if its server was down."""
+        attempts = [event for event in self.fault_log if event.kind is FaultEventKind.INJECTED]
+        errors = {event.detail or (event.process, event.number) for event in attempts}
+        is_outage = self.point.fault in (Fault.REFUSED, Fault.UNAVAILABLE)
+        return len(attempts) == 1 or (is_outage and len(errors) == 1)
+
+    def find_in_log(self, kind: FaultEventKind) -> str:
+        """Return the detail of the last event of a kind, or ""."""
+        return next((event.detail for event in reversed(self.fault_log) if event.kind is kind), "")
+
+    @property
     def skipped_wait(self) -> float:
         """The seconds by which its retries were brought forward."""
         return sum(event.seconds for event in self.fault_log)
@@ -218,4 +244,4 @@ class Evidence:
     @property
     def failed_handler(self) -> str:
         """The `file:line` at which the code that handled the error raised another, or ""."""
-        return next((event.detail for event in self.fault_log if event.kind is FaultEventKind.HANDLER_FAILED), "")
+        return self.find_in_log(FaultEventKind.HANDLER_FAILED)

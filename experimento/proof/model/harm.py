@@ -143,6 +143,11 @@ class Harm:
         return self.trial.spec.is_error
 
     @property
+    def is_supplementary(self) -> bool:
+        """As in `CrashPoint`. A permanent error is half done only as one outage, which release 1.5 did not judge."""
+        return self.trigger.is_supplementary or (self.trigger.is_permanent and self.kind is HarmKind.HALF_DONE)
+
+    @property
     def error(self) -> ErrorResult | None:
         return self.row.error if self.row else None
 

@@ -6,6 +6,7 @@ from enum import StrEnum
 
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.faults import Fault
+from comun.i18n.language import N_
 from experimento.causes.trials import Trial
 from experimento.proof.model.steps import CrashStep
 
@@ -25,7 +26,7 @@ class Deviation(StrEnum):
 
 
 class Doubt(StrEnum):
-    """Why the rows do not decide a repeated write. The first five are the agent's `Obstacle`."""
+    """Why an effect is undecided. The first five are the agent's `Obstacle`."""
 
     DATABASE = "database"
     REFUSED = "refused"
@@ -35,6 +36,22 @@ class Doubt(StrEnum):
     VALUE = "value"  # a value cannot be read, or may be a time or a generated key
     OVERWRITTEN = "overwritten"  # a later write replaced the repeat's value, and may have used it
     SHARED = "shared"  # a task worked for several requests, and nothing shows which part was this one's
+    SAME_PATCH = "same_patch"  # an identical PATCH may set a value again, or add something again
+    LEASE = "lease"  # a time in a row may have turned away a run that the proof did not let wait
+
+
+DOUBTS = {
+    Doubt.DATABASE: N_("sus filas no se pueden leer con esta base de datos o conexión"),
+    Doubt.REFUSED: N_("la base de datos rechazó la lectura de sus filas; pruebe con GRANT SELECT"),
+    Doubt.SIZE: N_("demasiadas filas para leerlas"),
+    Doubt.OTHER_WRITERS: N_("el cambio puede venir de otra conexión"),
+    Doubt.STATEMENT: N_("las filas no muestran todo lo que hizo"),
+    Doubt.VALUE: N_("cambió un valor que puede ser una hora o una clave generada"),
+    Doubt.SHARED: N_("no se sabe para qué petición se hizo"),
+    Doubt.OVERWRITTEN: N_("una escritura posterior pudo usar el valor de la repetición"),
+    Doubt.SAME_PATCH: N_("se envió otra vez el mismo PATCH, y solo el servicio sabe si eso cambia algo"),
+    Doubt.LEASE: N_("una fila tiene una reserva que pudo caducar durante la espera omitida"),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +90,9 @@ class NextEffect:
     caller: str = ""  # the calling line, if `where` is in a helper that has several callers
     own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
     follows_lock: bool = False  # so far, the run has only set keys in Redis
+    is_read: bool = False
+    extra_faults: tuple[Fault, ...] = ()  # as in `Effect`
+    connection: tuple[str, int] | None = None  # the site and the occurrence of the call that connects for this mail
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +121,25 @@ class CrashPoint:
     effect: NextEffect | None = None  # the effect to crash before, or to fail; set only at the step EFFECT
     fault: Fault | None = None  # how that effect fails; None for a crash
     is_permanent: bool = False  # it fails on every attempt
+
+    @property
+    def lets_effect_happen(self) -> bool:
+        """Whether the call that is made to fail still changes something."""
+        if not (self.fault and self.effect):
+            return False
+        return self.fault.loses_answer and self.effect.kind.is_seen and not self.effect.is_read
+
+    @property
+    def refused_connection(self) -> tuple[str, int] | None:
+        """The call that fails in the place of its mail, because the server is down."""
+        return self.effect.connection if self.effect and self.fault is Fault.REFUSED else None
+
+    @property
+    def is_supplementary(self) -> bool:
+        """Whether release 1.5 lacked this error. Only a new harm may then change an experiment file's exit code."""
+        if not (self.fault and self.effect):
+            return False
+        return self.effect.is_read or self.fault in self.effect.extra_faults or bool(self.refused_connection)
 
 
 BASELINE = CrashPoint("", CrashStep.NONE, Trial.BASELINE)

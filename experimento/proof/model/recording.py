@@ -102,7 +102,7 @@ def mask_ignored(operation: Operation, ignored: Collection[str]) -> Operation:
 def _mask_if_ignored(effect: Effect, ignored: Collection[str]) -> Effect:
     """Turn an ignored effect into a write to a cache, which is not compared but may still guard another effect."""
     if is_ignored(effect.kind, effect.target, ignored):
-        return effect._replace(action=Action.CACHE, values={})
+        return effect._replace(action=Action.CACHE, values={}, is_best_effort=False)
     if effect.changes is None:
         return effect
     # A trigger or a function may write to an ignored table.

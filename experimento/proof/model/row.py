@@ -56,10 +56,21 @@ class ErrorResult:
     left: tuple[RequestEffect, ...] = ()  # what stays of unfinished work: a lock, a state, a charge
     rerun_at: float = 0.0  # when the proof ran the task again to see if it was stuck, in epoch seconds; 0 if never
     failed_handler: str = ""  # the `file:line` at which the code that handled the error raised another
+    exception: str = ""  # the full name of the final exception's class
+    time_limit: str = ""  # the last limit that expired: `soft` or `hard`
 
     @property
     def exception_name(self) -> str:
         return self.failure.partition(": ")[0]
+
+
+@dataclass(frozen=True, slots=True)
+class ExpiredKey:
+    """A key in Redis that the agent removed, because it would not have outlasted a wait that the proof skipped."""
+
+    name: str
+    expiry: float
+    wait: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +110,8 @@ class CrashRow:
     needed_later_request: bool = False  # its work stayed undone until the task of the next request did it
     error: ErrorResult | None = None  # set if the point's `fault` was injected
     excused: tuple[ExcusedEffect, ...] = ()
+    expired_keys: tuple[ExpiredKey, ...] = ()
+    worst_case: "CrashRow | None" = None  # the row if its doubts are harm, which an `[[accept]]` table may cover
 
     @property
     def findings(self) -> list[Finding]:
@@ -117,10 +130,15 @@ class CrashRow:
         return is_gone and self.is_compared and self.point.step.has_begun and not has_other_harm
 
     @property
+    def is_unexamined(self) -> bool:
+        """Whether it has no result, and goes under "Not examined" without making the proof inconclusive."""
+        return self.outcome is CrashOutcome.UNKNOWN and self.point.is_supplementary
+
+    @property
     def is_undecided(self) -> bool:
         if self.outcome is CrashOutcome.RAN_TWICE:
             return not self.is_counted
-        return self.outcome is CrashOutcome.UNKNOWN
+        return self.outcome is CrashOutcome.UNKNOWN and not self.is_unexamined
 
 
 def merge_findings(findings: Sequence[Finding]) -> list[Finding]:

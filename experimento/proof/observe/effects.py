@@ -9,7 +9,9 @@ from typing import TypeVar
 
 from celery_accounting.effects.record import Operation
 from celery_accounting.event import Event, Kind
+from celery_accounting.faults import ClockEvent
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState, is_final, is_final_failure
+from experimento.journal.tasks import SECOND
 from experimento.journal.worker_records import read_beats
 from experimento.proof.compare.actors import Party
 from experimento.proof.compare.request import ObservedRequest
@@ -70,6 +72,15 @@ class EffectWatcher:
         """Return the names of a request's tasks whose work other tasks did, or may have done."""
         # A request without a response has no id, so even its own tasks can only be presumed.
         return self._learn_from(probe, with_relayed=not probe.id).share.taken_over
+
+    def list_expiring_keys(self, probe: Probe) -> list[ClockEvent]:
+        """Return the keys in Redis that a request has given an expiry so far."""
+        actors = self._select_request(probe, with_relayed=False).actors
+        keys = []
+        for position, operation in enumerate(probe.operations):
+            if operation.has_ended and actors.identify(position).party.is_request:
+                keys += [effect.describe_expiry(operation.time / SECOND) for effect in operation.effects if effect.key]
+        return keys
 
     def has_overlap(self, probe: Probe) -> bool:
         """Return whether the web server served another client during a request, so that their effects are mixed."""
@@ -168,8 +179,7 @@ class EffectWatcher:
     def _select_request(self, probe: Probe, *, with_relayed: bool) -> ObservedRequest:
         later_tasks = frozenset(event.task for event in probe.new_events) & self._later_tasks
         observation = replace(probe.observe(), later_tasks=later_tasks)
-        is_marked = any(operation.is_marked for operation in observation.operations)
-        if with_relayed and (self.expects_relay or not is_marked):
+        if with_relayed and (self.expects_relay or not observation.is_marked):
             observation = replace(observation, includes_relayed=True, beats=frozenset(self._list_beats()))
         return ObservedRequest(self.usual, observation)
 

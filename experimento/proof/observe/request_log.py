@@ -31,7 +31,7 @@ class RequestLog:
         self._system = sources.system
         self._earlier = frozenset(siblings.earlier)
         self._tail = JournalTail(self._system.journals, relist=REREAD_INTERVAL)
-        self._effects = EffectTail(self._system.journals)
+        self._effects = EffectTail(self._system.journals, with_reads=True)
         self._clocks = ClockAligner()
         self.entries: list[JournalEntry] = []  # every task's events, in the order in which they were read
         self._entries_before_response = 0
@@ -52,6 +52,7 @@ class RequestLog:
         self.late_tasks: Counter[str] = Counter()  # the root tasks, by name, published after the response
         self.has_journal = False  # the process that published the request's tasks keeps a journal
         self.operations: list[Operation] = []  # what all processes have recorded since its creation
+        self.reads: list[Operation] = []
         self.operations_before_response = 0
         self.operations_before_fault: int | None = None
         self.failed_runs: set[str] = set()  # the runs in which an error was injected
@@ -73,6 +74,7 @@ class RequestLog:
             tuple(self.operations),
             [_drop_values(event) for event in self.new_events],
             self.own_tasks,
+            reads=tuple(self.reads),
             has_id=bool(self.id),
             operations_before_response=self.operations_before_response,
             operations_before_fault=self.operations_before_fault,
@@ -170,7 +172,9 @@ class RequestLog:
         # Operations are read second, so that a task whose end has been read has all of them.
         app = self._system.tables.app
         ignored = {*ALWAYS_IGNORED, *(app.ignore_effects if app else ())}
-        self.operations += [mask_ignored(entry.operation, ignored) for entry in self._effects.read()]
+        for entry in self._effects.read():
+            records = self.reads if entry.operation.is_read else self.operations
+            records.append(mask_ignored(entry.operation, ignored))
         return bool(entries)
 
     def _select_events(self) -> None:

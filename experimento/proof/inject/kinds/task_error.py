@@ -28,6 +28,7 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
             self._check_alone(point, probe)
             token = self._request_fault(task, point)
             probe.mark_crash()
+            self._control.write_clock(self._watcher.list_expiring_keys(probe))
             self._control.release(pause.RESERVED)
             return self._follow_error(point, probe, task, token)
         finally:
@@ -64,7 +65,14 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
             hurried = [event for event in self._control.read_fault_log(token) if event.kind is FaultEventKind.HURRIED]
             return len(hurried) >= faults.MAX_HURRIED
 
-        if not probe.wait(lambda: probe.has_settled() or is_endless()):
+        def has_settled() -> bool:
+            """After a time limit, the worker may record the failure before it calls the task's handlers."""
+            if not probe.has_settled():
+                return False
+            kinds = [event.kind for event in self._control.read_fault_log(token)]
+            return kinds.count(FaultEventKind.LIMIT_REACHED) == kinds.count(FaultEventKind.LIMIT_ENFORCED)
+
+        if not probe.wait(lambda: has_settled() or is_endless()):
             return False
         if is_endless():
             probe.wait(probe.has_settled, CONFIRMATION)
