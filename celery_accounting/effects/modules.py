@@ -35,7 +35,7 @@ class Role(Enum):
 _MODULES = {
     Role.LOGGING: """
         logging loguru._handler loguru._file_sink logbook.handlers structlog._output
-        celery_accounting.effects.loaded_files""",
+        celery_accounting.effects.loaded_files celery_accounting.effects.faults.clock""",
     Role.PRIVATE: """
         celery_accounting celery.backends celery.result celery.events celery.beat celery.platforms celery.app.amqp
         celery.app.control django_celery_results.backends django_celery_beat.schedulers redbeat

@@ -1,8 +1,9 @@
 """The rules by which a missing or repeated effect is only undecided."""
 
+from collections.abc import Iterator
 from dataclasses import replace
 
-from celery_accounting.effects.record import EffectKind
+from celery_accounting.effects.record import Action, EffectKind
 from celery_accounting.faults import FaultEventKind
 from experimento.proof.judge.model import Analysis
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference
@@ -10,16 +11,29 @@ from experimento.proof.model.points import Deviation, Doubt, EffectDifference
 
 def add_doubts(analysis: Analysis) -> Analysis:
     """Turn into doubts the differences that the trial does not prove."""
-    has_outrun_lease = bool(analysis.own_missing) and _has_outrun_lease(analysis)
+    has_outrun_lease = _has_outrun_lease(analysis)
 
     def add_doubt(difference: EffectDifference) -> EffectDifference:
-        if difference.deviation is Deviation.MISSING and has_outrun_lease:
+        if difference.deviation is Deviation.MISSING and has_outrun_lease and analysis.own_missing:
             return replace(difference, deviation=Deviation.UNSEEN, doubt=Doubt.LEASE)
         if difference.deviation is Deviation.REPEATED and _is_same_patch(difference, analysis):
             return replace(difference, deviation=Deviation.UNSEEN, doubt=Doubt.SAME_PATCH)
         return difference
 
-    return replace(analysis, differences=list(map(add_doubt, analysis.differences)))
+    differences = list(map(add_doubt, analysis.differences))
+    if has_outrun_lease and not differences:
+        differences += _list_prevented_repeats(analysis)
+    return replace(analysis, differences=differences)
+
+
+def _list_prevented_repeats(analysis: Analysis) -> Iterator[EffectDifference]:
+    """Yield the mail or the call whose answer was lost. Only the lease may have kept the retry from repeating it."""
+    failed = analysis.point.effect
+    if not (failed and analysis.point.lets_effect_happen and failed.kind in (EffectKind.HTTP, EffectKind.MAIL)):
+        return
+    if any(effect.site == failed.site and effect.action is Action.ADD for _owner, effect in analysis.effects):
+        task = analysis.point.task
+        yield EffectDifference(Deviation.UNSEEN, task, failed.kind, failed.target, failed.where, doubt=Doubt.LEASE)
 
 
 def _is_same_patch(difference: EffectDifference, analysis: Analysis) -> bool:

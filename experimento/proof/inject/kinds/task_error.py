@@ -84,7 +84,9 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
 def _read_failure(point: CrashPoint, probe: Probe, task: str) -> str:
     """Return a task's final exception, or the state of failure that it stored before raising `Ignore`; else ""."""
     if failures := [event for event in probe.trace.failures if event.name == point.task]:
-        return mask(failures[-1].detail or failures[-1].kind)
+        # After a hard time limit, the pool process also reports the signal that ended it.
+        reasons = [event for event in failures if not event.detail.startswith("SystemExit")] or failures
+        return mask(reasons[-1].detail or reasons[-1].kind)
     is_ignored = any(event.task == task and event.detail == IGNORED for event in probe.trace.events(Kind.FINISHED))
     return "FAILURE" if is_ignored and has_stored_failure(probe, Crash(point, task=task)) else ""
 
