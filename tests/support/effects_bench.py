@@ -28,7 +28,7 @@ START = (accounted.ROOT / "celery_accounting" / "start_celery_accounting.pth").r
 
 
 class _HttpSink(BaseHTTPRequestHandler):
-    """Answers with the status that ends the path, and hangs up on `/reset`."""
+    """Answers with the status after `/status/`, and hangs up on `/reset`. It also takes S3's uploads."""
 
     protocol_version = "HTTP/1.1"
 
@@ -38,9 +38,14 @@ class _HttpSink(BaseHTTPRequestHandler):
         if self.path == "/reset":
             self.close_connection = True
             return
-        self.send_response(int(self.path[8:]) if self.path.startswith("/status/") else 200)
-        self.send_header("Content-Length", "0")
+        body = b"{}" if self.path.startswith("/json/") else b""
+        if self.command == "POST" and "?upload" in self.path:
+            body = f"<Result><UploadId>{uuid.uuid4().hex}</UploadId></Result>".encode()
+        self.send_response(int(self.path[8:11]) if self.path.startswith("/status/") else 200)
+        self.send_header("Content-Length", str(len(body)))
+        self.send_header("ETag", "1")
         self.end_headers()
+        self.wfile.write(body)
 
     do_GET = do_POST = do_PUT = do_PATCH = do_DELETE = _answer
 

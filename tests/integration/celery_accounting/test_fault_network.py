@@ -15,7 +15,7 @@ from tests.support.store_faults import cutting_proxy
 
 pytestmark = pytest.mark.extended
 SETUP = """
-import asyncio, http.client, json, os, pathlib, smtplib, socket, ssl, urllib.request
+import asyncio, http.client, json, os, pathlib, smtplib, socket, ssl, subprocess, urllib.request
 import httpx, requests, urllib3
 
 def attempt(call):
@@ -36,6 +36,14 @@ async def post_async(url, timeout, retries=0):
     async with httpx.AsyncClient(transport=httpx.AsyncHTTPTransport(verify=trust(), retries=retries)) as client:
         return (await client.post(url, content=b"x", timeout=timeout)).status_code
 
+def upload(url, timeout):
+    import boto3, botocore.config
+    options = {"retries": {"max_attempts": 0}, "request_checksum_calculation": "when_required"}
+    config = botocore.config.Config(read_timeout=timeout, **options)
+    keys = {"aws_access_key_id": "a", "aws_secret_access_key": "b"}
+    client = boto3.client("s3", "eu-west-1", endpoint_url=url, verify="broker.crt", config=config, **keys)
+    client.put_object(Bucket="bucket", Key="key", Body=b"x")
+
 def send_mail(port, timeout):
     with smtplib.SMTP("127.0.0.1", port, timeout=timeout) as client:
         client.sendmail("a@example.com", "b@example.com", "Subject: hello\\n\\ntext")
@@ -53,6 +61,7 @@ CLIENTS = {
     "requests": "requests.post(url, b'x', timeout=timeout, verify='broker.crt').status_code",
     "httpx": "httpx.post(url, content=b'x', timeout=timeout, verify=trust()).status_code",
     "httpx-async": "asyncio.run(post_async(url, timeout))",
+    "boto3": "upload(url, timeout)",
 }
 LONG = 600  # a timeout that no test could wait for
 REAL_TIMEOUT = 2
@@ -83,9 +92,10 @@ class Case:
         self._bench.mails.clear()
         return self._bench.finish(self._bench.send(self._module, **options))
 
-    def fail(self, fault, **options):
+    def fail(self, fault, *, at_read=False, **options):
         task = uuid.uuid4().hex
-        self._bench.request_fault(task, self.effects[0].site, fault, **options)
+        site = [record for record in self._bench.read() if record.is_read][-1].effects[0].site if at_read else ""
+        self._bench.request_fault(task, site or self.effects[0].site, fault, **options)
         return self.run(*self._arguments, task_id=task)
 
 
@@ -131,6 +141,10 @@ def test_a_lost_answer_looks_like_one_that_a_proxy_drops(bench, client, scheme, 
         case = Case(bench, CLIENTS[client], url, timeout and LONG)
         real_error, _effects = case.run(cut_url, timeout)
         assert case.fail("answer_lost") == (real_error, case.effects)
+        if not timeout:
+            patient = Case(bench, CLIENTS[client], url, LONG)
+            assert patient.fail("hang_up") == (real_error, patient.effects)
+
     assert (len(bench.calls), read_log(bench)) == (1, "injected")
 
 
@@ -194,7 +208,9 @@ def test_a_mail_fails_as_when_a_proxy_cuts_it(bench, send, timeout):
     case = Case(bench, f"{send}(url, timeout)", server[1], timeout and LONG)
     with cut_answer(server, b"data\r\n") as port:
         real_error, _effects = case.run(port, timeout)
-    assert case.fail("refused") == (real_error, [])
+    assert case.fail("cut") == case.fail("refused") == (real_error, [])
+    real_error, _effects = case.run(bench.constants["CLOSED"], timeout)
+    assert case.fail("refused", at_read=True) == (real_error, []) == (["builtins.ConnectionRefusedError"], [])
     assert bench.mails == []
 
     with cut_answer(server, b"\r\n.\r\n", is_silent=bool(timeout)) as port:
@@ -273,21 +289,49 @@ def test_both_records_say_whether_a_call_can_hang(bench, call, default_timeout, 
     body = f"socket.setdefaulttimeout({default_timeout})\n{call}\nsocket.setdefaulttimeout(None)"
     sent = bench.send(bench.write(body, SETUP))
     bench.finish(sent)
-    assert [record.effects[0].can_hang for record in bench.read() if record.task == sent.id] == [can_hang] * 2
+    records = [record for record in bench.read() if record.task == sent.id and not record.is_read]
+    assert [record.effects[0].can_hang for record in records] == [can_hang] * 2
 
 
-def test_a_read_that_can_hang_is_recorded_once_and_has_no_effect(bench):
-    sent = bench.send(bench.write("for _ in range(2): requests.get(URL)\nrequests.get(URL, timeout=60)", SETUP))
-    bench.finish(sent)
-    start, end = (record for record in bench.read() if record.task == sent.id)
-    assert [(effect.action, effect.can_hang) for effect in start.effects] == [("cache", True)]
-    assert end.effects == []
+@pytest.mark.parametrize("client", ["requests", "httpx"])
+def test_a_read_fails_like_a_real_one_and_has_no_effect(bench, client):
+    url = bench.constants["URL"]
+    case = Case(bench, f"{client}.get(url, timeout=60).status_code", url)
+    real_urls = {
+        "refused": f"http://127.0.0.1:{bench.constants['CLOSED']}",
+        "unavailable": f"{url}/status/503",
+        "hang_up": f"{url}/reset",
+    }
+
+    for fault, real_url in real_urls.items():
+        real_result, _effects = case.run(real_url)
+        assert case.fail(fault, at_read=True) == (real_result, [])
 
 
-def test_a_recorded_read_counts_as_an_occurrence_of_its_site(bench):
+@pytest.mark.parametrize(
+    ("call", "fault", "real_command"),
+    [
+        ("subprocess.run(url.split(), check=True).returncode", "refused", "false"),
+        ("subprocess.call(url, shell=True)", "refused", "false"),
+        ("os.system(url)", "refused", "false"),
+        ("len(subprocess.check_output(url.split(), timeout=timeout))", "timeout", "sleep 60"),
+        ("subprocess.call(url.split(), timeout=timeout)", "timeout", "sleep 60"),
+    ],
+)
+def test_a_child_fails_like_a_real_one_and_does_nothing(bench, call, fault, real_command):
+    case = Case(bench, call, "touch made", LONG)
+    (bench.folder / "made").unlink()
+    real_result, _effects = case.run(real_command, 0.05)
+
+    assert fault in case.effects[0].extra_faults
+    assert case.fail(fault) == (real_result, [])
+    assert not (bench.folder / "made").exists()
+
+
+def test_a_read_is_no_occurrence_of_a_write_on_its_line(bench):
     case = Case(bench, "[requests.request(method, url).status_code for method in ('GET', 'POST', 'POST')]")
     statuses, _effects = case.fail("unavailable", occurrence=2)
-    assert statuses == [200, 503, 200]
+    assert statuses == [200, 200, 503]
 
 
 def test_a_call_outside_tasks_is_not_said_to_hang(bench):

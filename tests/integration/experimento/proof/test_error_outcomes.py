@@ -20,7 +20,7 @@ from tests.support.effects_bench import open_bench
 pytestmark = pytest.mark.extended
 TASK = "execute"
 SETUP = """
-import smtplib, sqlite3, redis, requests
+import io, json, os, pathlib, smtplib, sqlite3, boto3, redis, requests
 from celery import current_task
 from contextlib import closing, suppress
 store = redis.Redis.from_url(REDIS, retry=None)
@@ -47,6 +47,25 @@ def post(path="charges"):
 def mail(subject="Thanks"):
     with smtplib.SMTP(*SMTP) as server:
         server.sendmail("shop@example.com", "ana@example.com", f"Subject: {subject}\\r\\n\\r\\n{get_id()}")
+
+def put(**options):
+    requests.put(f"{URL}/files/{get_id()}", **options).raise_for_status()
+
+def connect_aws(service):
+    return boto3.client(service, "eu-west-1", endpoint_url=URL, aws_access_key_id="a", aws_secret_access_key="b")
+
+def upload(**options):
+    file = io.BytesIO(b"%PDF" + os.urandom(99))
+    connect_aws("s3").upload_fileobj(file, "bucket", get_id(), Config=boto3.s3.transfer.TransferConfig(**options))
+
+def pay_with_stripe():
+    import stripe
+    stripe.HTTPClient.INITIAL_DELAY = 0
+    client = stripe.StripeClient("sk_test_1", base_addresses={"api": URL + "/json"}, max_network_retries=2)
+    client.v1.charges.create({"amount": 5})
+
+def announce(state):
+    store.publish("progress", f"{get_id()}:{state}")
 
 def lock(**options):
     return store.set(f"lock:{get_id()}", 1, nx=True, **options)
@@ -87,25 +106,27 @@ def run_order(bench, module, task):
     bench.database.execute("INSERT INTO orders (id) VALUES (?)", [task])
     answer = bench.send(module, task_id=task).get(timeout=60, interval=0.01)
     operations = [operation for operation in bench.read() if operation.task == task]
-    return Observation(operations, own_tasks={task: TASK}), answer.get("error", "")
+    reads = [operation for operation in operations if operation.is_read]
+    operations = [operation for operation in operations if not operation.is_read]
+    return Observation(operations, reads=reads, own_tasks={task: TASK}), answer.get("error", "")
 
 
-def inject_error(bench, code, error):
+def inject_error(bench, code, error, **options):
     """Run some code, whose lines `|` separates. `error` is like `retried 2 refused`: the second effect is refused."""
-    *options, position, fault = error.split()
+    *modes, position, fault = error.split()
     body = "def work():\n" + "".join(f"    {line}\n" for line in code.split(" | "))
-    module = bench.write(body + ("retry(work)" if options else "work()"), SETUP)
+    module = bench.write(body + ("retry(work)" if modes else "work()"), SETUP)
     baselines = [Baseline(run_order(bench, module, uuid.uuid4().hex)[0], frozenset()) for _baseline in range(2)]
     failed = baselines[0].recording.effects[int(position) - 1].effect
     task = uuid.uuid4().hex
-    bench.request_fault(task, failed.site, fault)
+    bench.request_fault(task, failed.site, fault, **options)
     observation, failure = run_order(bench, module, task)
 
     log = bench.read_fault_log()
     assert log[0].kind == "injected"
     observation = replace(observation, failed_runs={operation.run for operation in observation.operations})
     effect = NextEffect(failed.kind, failed.target, failed.where, failed.site)
-    point = CrashPoint(TASK, CrashStep.EFFECT, Trial.TASK_ERROR, effect=effect, fault=Fault(fault))
+    point = CrashPoint(TASK, CrashStep.EFFECT, Trial.TASK_ERROR, effect=effect, fault=Fault(fault), **options)
     evidence = Evidence(Crash(point, has_begun=True), observation=observation, fault_log=log, failure=failure)
     return analyze(evidence, ERROR_POLICY, UsualRequest(baselines, frozenset([TASK])))
 
@@ -114,6 +135,8 @@ PAY = "post() | become('paid')"
 PAY_OR_MARK = "try: post() | except OSError: return become('failed') | become('paid')"
 LOG_ATTEMPT = "log('pending') | try: post() | except OSError: sql('UPDATE history SET text = 0 WHERE ref = :id'); raise"
 READ_AND_ADD = "key = 'tries:' + get_id() | store.set(key, int(store.get(key) or 0) + {}) | post()"
+SAVE_STATE = "state = 'bounced' | with suppress(OSError): mail(); state = 'sent' | "
+CACHE = "try: store.setex(get_id(), 60, {}) | except redis.RedisError: pass"
 LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
 
 
@@ -154,6 +177,35 @@ LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
         ("lock() | try: post() | except OSError: return unlock() | unlock()", "2 refused", "swallowed"),
         ("try: post() | except OSError: store.incr('errors')", "1 refused", "swallowed"),
         ("try: post() | except OSError: store.rpush('failed', get_id())", "1 refused", "recorded"),
+        # A failure may be recorded in any form.
+        (SAVE_STATE + "become(json.dumps({'id': get_id(), 'state': state}))", "1 refused", "recorded"),
+        (SAVE_STATE + "become(json.dumps({'id': get_id(), 'state': 'sent'}))", "1 refused", "swallowed"),
+        (SAVE_STATE + "log(f'mail {get_id()}: {state}')", "1 refused", "recorded"),
+        (SAVE_STATE + "store.set(get_id(), json.dumps([get_id(), state]))", "1 refused", "recorded"),
+        ("try: mail() | except OSError: return put(json={'state': 'failed'}) | put(json={})", "1 refused", "recorded"),
+        (
+            "save = pathlib.Path(get_id()).write_text | try: mail() | except OSError: return save('no') | save('ok')",
+            "1 refused",
+            "recorded",
+        ),
+        # Nothing ran again.
+        ("announce('started') | try: post() | except OSError: announce('aborted'); raise", "2 refused", "recorded"),
+        ("try: announce('started'); post() | except Exception: announce('failed'); raise", "1 answer_lost", "recorded"),
+        ("log('busy') | with store.lock(get_id()), suppress(OSError): post()", "3 refused", "swallowed"),
+        # One object is overwritten, unless its body has values.
+        ("put(data=b'%PDF-1.4 ' + os.urandom(9).hex().encode())", "retried 1 answer_lost", "recovered"),
+        ("put(json={'balance': int.from_bytes(os.urandom(3))})", "retried 1 answer_lost", "repeated"),
+        ("put(data=b'%d' % int.from_bytes(os.urandom(3)))", "retried 1 answer_lost", "repeated"),
+        ("upload() | post()", "retried 2 refused", "recovered"),
+        ("upload(multipart_threshold=1) | post()", "retried 4 refused", "recovered"),
+        ("connect_aws('secretsmanager').get_secret_value(SecretId='a') | post()", "retried 1 refused", "recovered"),
+        ("connect_aws('sqs').send_message(QueueUrl=URL, MessageBody='a') | post()", "retried 2 refused", "repeated"),
+        ("pay_with_stripe()", "1 answer_lost", "recovered"),
+        # A best-effort key is a cache, unless it guards an effect.
+        ("store.get(get_id()) | " + CACHE.format(1.17) + " | post()", "1 refused", "recovered"),
+        (CACHE.format(1.17) + " | post()", "2 refused", "failed"),
+        ("if store.get(get_id()): return | post() | " + CACHE.format(1.17), "2 refused", "swallowed"),
+        ("if store.get(get_id()): return | " + CACHE.format(1) + " | post()", "1 refused", "swallowed"),
         # Only a counter of attempts may grow with them.
         ("update('attempts = attempts + 1') | post()", "retried 2 refused", "recovered"),
         ("update('points = points + 1') | post()", "retried 2 refused", "repeated"),
@@ -215,3 +267,27 @@ def test_a_recorded_failure_calls_for_another_run_if_the_work_began_with_a_claim
 def test_a_repeat_does_not_hide_the_work_that_the_retry_skipped(bench):
     analysis = inject_error(bench, "mail() | if not lock(): return | post() | unlock()", "retried 3 refused")
     assert [harm.cause.value for harm in ERROR_POLICY.decide(analysis).harms] == ["retry_repeats", "retry_skips"]
+
+
+@pytest.mark.parametrize("work", ["open(get_id(), 'w').close()", "mail()", "post()", "upload()", "log('paid')"])
+def test_marking_a_job_as_failed_has_one_result_with_or_without_raise(bench, work):
+    code = f"try: |  become('busy') |  {work} |  become('done') | except Exception: become('failed')"
+
+    for ending in ("", "; raise"):
+        analysis = inject_error(bench, code + ending, "3 refused")
+        assert ERROR_POLICY.decide(analysis).kind.error_outcome == ("half_done" if work == "post()" else "recorded")
+        assert not may_be_stuck(analysis)
+
+
+@pytest.mark.parametrize(("error", "outcome"), [("2 refused", "half_done"), ("retried 2 refused", "gave_up")])
+def test_the_retries_of_a_library_are_one_error_and_those_of_the_application_are_not(bench, error, outcome):
+    analysis = inject_error(bench, "become('busy') | pay_with_stripe()", error, is_permanent=True)
+
+    assert ERROR_POLICY.decide(analysis).kind.error_outcome == outcome
+
+
+def test_the_calls_that_share_a_key_count_once(bench):
+    analysis = inject_error(bench, "pay_with_stripe()", "retried 1 answer_lost", is_permanent=True)
+
+    assert analysis.evidence.failed_attempts == 6
+    assert [difference.count for difference in analysis.differences] == [2]

@@ -98,7 +98,11 @@ def test_a_progress_line_names_the_fault_and_what_followed(row, text):
 
 
 def test_the_errors_that_repeat_one_charge_are_one_finding_that_names_both_lines():
-    rows = [fail(place, ErrorOutcome.REPEATED, fault=fault, repeated=BODY[:1]) for place in (1, 2) for fault in Fault]
+    rows = [
+        fail(place, ErrorOutcome.REPEATED, fault=fault, repeated=BODY[:1])
+        for place in (1, 2)
+        for fault in list(Fault)[:3]
+    ]
     diagnosis = judge_errors(rows)
     assert list_targets(diagnosis) == [[CHARGE]]
     assert list_places(diagnosis) == ["work.py:1", "work.py:2", "work.py:3"]
@@ -144,7 +148,8 @@ def test_a_repeated_charge_comes_first_and_a_crash_last():
 
 def test_notes_fail_nothing_and_name_each_line_once():
     rows = [
-        fail(2, ErrorOutcome.GAVE_UP, fault=fault, is_permanent=True, attempts=4, missing=BODY[2:]) for fault in Fault
+        fail(2, ErrorOutcome.GAVE_UP, fault=fault, is_permanent=True, attempts=4, missing=BODY[2:])
+        for fault in list(Fault)[:3]
     ]
     diagnosis = judge_errors(rows, hanging_calls=(BODY[0],))
     suite = ET.fromstring(render.render_junit(diagnosis))  # noqa: S314

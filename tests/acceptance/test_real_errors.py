@@ -1,0 +1,195 @@
+"""Whole proofs of the tasks of `jobs_app`, checked against their rows, their keys and the sinks."""
+
+import json
+import os
+import shlex
+import sqlite3
+import sys
+from contextlib import closing
+
+import pytest
+import redis
+
+from comun.i18n.language import use_language
+from experimento.exits import Exit
+from tests.support import forks
+from tests.support.crashed import crashed_app
+from tests.support.effects_bench import open_bench
+from tests.support.waiting import wait_until
+
+MODULE = "tests.support.jobs_app"
+EXPERIMENT = """
+name = "jobs"
+[app]
+broker = "{broker}"
+journals = "journal"
+[put]
+task = "{task}"
+args = ["{{id}}"]
+[require]
+deadline = "5s"
+[[process]]
+name = "worker"
+pid_file = "worker.pid"
+start = {start}
+"""
+slow = pytest.mark.slow
+
+
+class Jobs:
+    """The running application, and the result of its latest proof."""
+
+    def __init__(self, app, sinks):
+        self.app = app
+        self.sinks = sinks
+        self._start = (
+            "echo $$ > worker.pid; export CELERY_LOADER=celery_accounting.loader:Loader CELERY_ACCOUNTING_PAUSES=1 "
+            f"API={sinks.constants['URL']} SMTP={sinks.constants['SMTP'][1]}; exec {shlex.quote(sys.executable)} "
+            f"-m celery -A {MODULE} worker -c 2 --without-mingle --without-gossip >>log 2>&1"
+        )
+        app.start_redis("--appendonly", "yes", "--appendfsync", "always")
+        app.run(self._start)
+        wait_until(app.list_workers, 60, step=0.1)
+
+    def prove(self, task, option="--errors"):
+        self._task = f"{MODULE}.{task}"
+        text = EXPERIMENT.format(broker=self.app.broker, task=self._task, start=json.dumps(self._start))
+        (self.app.folder / "experiment.toml").write_text(text)
+        code = self._diagnose(option)
+        with use_language("en"):
+            self.app.check_replay()
+        return code
+
+    def accept(self, **keys):
+        """Add a table to the file, and return the exit code of the stored proof."""
+        lines = [
+            f"{key} = {json.dumps(value)}" for key, value in (keys | {"task": self._task, "reason": "rare"}).items()
+        ]
+        with (self.app.folder / "experiment.toml").open("a") as file:
+            print("[[accept]]", *lines, sep="\n", file=file)
+        return self._diagnose("--replay", str(max(self.app.folder.glob("runs/*/evidence.json"), key=os.path.getmtime)))
+
+    def find_row(self, kind, fault, *, is_permanent=False):
+        points = {
+            (row.point.effect.kind, row.point.fault, row.point.is_permanent): row for row in self.report.error_rows
+        }
+        return points[kind, fault, is_permanent]
+
+    def read_state(self, row):
+        with closing(sqlite3.connect(self.app.folder / "app.db")) as database:
+            return database.execute("SELECT state FROM jobs WHERE id = ?", [row.request]).fetchone()[0]
+
+    def count_messages(self, row):
+        return sum(row.request in path for _method, path in self.sinks.calls) + self.sinks.mails.count(row.request)
+
+    def _diagnose(self, *options):
+        argv = self.app.make_command("--lang", "en", "diagnose", *options)
+        done = forks.run(argv, cwd=self.app.folder, env=self.app.environment, timeout=600)
+        print(done.stdout, done.stderr)  # noqa: T201 - shown if the test fails
+        self.text = " ".join(done.stdout.split())
+        self.report = self.app.read_report()
+        return done.returncode
+
+
+@pytest.fixture(scope="module")
+def jobs(tmp_path_factory):
+    with crashed_app(tmp_path_factory.mktemp("jobs")) as app, open_bench(tmp_path_factory.mktemp("sinks")) as sinks:
+        yield Jobs(app, sinks)
+
+
+def test_a_retry_of_connection_errors_bills_twice_after_a_hang_up(jobs):
+    assert jobs.prove("bill") == Exit.NOT_MET
+
+    for row in jobs.report.error_rows:
+        assert (row.error.outcome == "repeated") == (jobs.count_messages(row) > 1) == (row.point.fault == "hang_up")
+
+
+@pytest.mark.parametrize("task", [pytest.param("bill_as_advised", marks=slow), "mail_as_advised"])
+def test_the_advised_retry_repeats_nothing_after_a_timeout_or_a_hang_up(jobs, task):
+    assert jobs.prove(task) == Exit.MET
+
+    assert {row.point.fault for row in jobs.report.error_rows} >= {"answer_lost", "hang_up"}
+    assert max(map(jobs.count_messages, jobs.report.error_rows)) == 1
+    if task == "mail_as_advised":
+        assert jobs.count_messages(jobs.find_row("mail", "refused")) == 1
+
+
+def test_the_first_note_names_the_error_that_is_not_retried(jobs):
+    assert jobs.prove("hook") == Exit.MET
+
+    assert "not `requests.exceptions.ConnectionError`" in jobs.text.split("Note ·")[1]
+
+
+def test_a_failing_read_leaves_a_job_busy_and_a_released_table_covers_that(jobs):
+    assert jobs.prove("fetch") == Exit.NOT_MET
+
+    row = jobs.find_row("http", "refused")
+    assert row.error.outcome == "half_done"
+    assert jobs.accept(outcome="lost", effects=["sql jobs"], errors=["sql jobs"]) == Exit.MET
+
+
+@slow
+def test_a_failing_child_whose_job_is_marked_failed_is_a_note(jobs):
+    assert jobs.prove("encode") == Exit.MET
+
+    for fault, exception in [("refused", "CalledProcessError"), ("timeout", "TimeoutExpired")]:
+        row = jobs.find_row("process", fault)
+        assert (row.error.outcome, row.error.exception_name, jobs.read_state(row)) == ("recorded", exception, "failed")
+
+
+def test_a_new_kind_of_trial_that_stays_undecided_is_only_listed(jobs):
+    assert jobs.prove("run_unchecked") == Exit.MET
+
+    assert "child process true" in jobs.text.partition("Not examined")[2]
+
+
+@pytest.mark.parametrize(
+    ("task", "limit", "outcome"),
+    [
+        ("hard", "hard", "half_done"),
+        pytest.param("soft", "soft", "recorded", marks=slow),
+        ("hard_and_marked", "hard", "recorded"),
+    ],
+)
+def test_the_first_time_limit_expires_in_a_call_that_can_outlast_it(jobs, task, limit, outcome):
+    assert jobs.prove(task) == (Exit.MET if outcome == "recorded" else Exit.NOT_MET)
+
+    row = jobs.find_row("http", "time_limit")
+    assert (row.error.time_limit, row.error.outcome) == (limit, outcome)
+    assert (jobs.read_state(row) == "failed") == (outcome == "recorded")
+    assert bool(jobs.report.hanging_calls) == (limit == "hard")
+
+
+@slow
+def test_the_hard_limit_follows_a_soft_one_that_does_not_end_the_task(jobs):
+    jobs.prove("insist")
+
+    assert jobs.find_row("http", "time_limit").error.outcome == "recovered"
+    assert jobs.find_row("http", "time_limit", is_permanent=True).error.time_limit == "hard"
+
+
+@pytest.mark.parametrize(("option", "wait"), [("--errors", "3 min"), pytest.param("--prove", "10 min", marks=slow)])
+def test_a_mark_expires_during_the_wait_that_the_proof_skips(jobs, option, wait):
+    assert jobs.prove("credit", option) == Exit.NOT_MET
+
+    with redis.Redis.from_url(jobs.app.broker) as store:
+        doubled = [row for row in jobs.report.crashes if int(store.get(f"credits:{row.request}") or 0) > 1]
+    assert doubled == [row for row in jobs.report.crashes if row.outcome == "effect_twice"]
+    assert any(row.expired_keys for row in doubled)
+    assert {effect.target for row in doubled for effect in row.effects} == {"INCRBY credits:*"}
+    assert f"`credited:*` expires after 1 min, and the next run comes after {wait}." in jobs.text
+
+
+@pytest.mark.parametrize(("task", "outcome"), [("lease", "lost"), pytest.param("patch", "effect_twice", marks=slow)])
+def test_an_undecided_harm_stays_accepted(jobs, task, outcome):
+    assert jobs.prove(task) == Exit.INCONCLUSIVE
+
+    assert jobs.accept(outcome=outcome, effects=["http"], errors=["http"]) == Exit.MET
+
+
+def test_a_later_task_may_record_the_failure_and_a_broker_outage_is_one_error(jobs):
+    jobs.prove("delegate")
+
+    row = jobs.find_row("http", "refused")
+    assert (row.error.outcome, json.loads(jobs.read_state(row))["state"]) == ("recorded", "bounced")
+    assert jobs.find_row("publish", "refused", is_permanent=True).error.outcome == "half_done"
