@@ -105,6 +105,8 @@ class _HandlerFinder:
             if RecordedFailure.is_record(owned.effect, is_lasting=owned.site in lasting_sites)
         ]
         records = [record for record in records if not self._is_metric(record)]
+        if any(effect.kind.is_store for _owner, effect in left):
+            records = [record for record in records if not self._is_alert(record)]
         usual_states = _list_updated_columns(effect for effects in self._effects.values() for effect in effects)
         result = Handling(
             left,
@@ -208,6 +210,14 @@ class _HandlerFinder:
             effect.kind is EffectKind.REDIS and effect.target.startswith("INCR") and "*" not in effect.target
         )
         return is_shared_counter and not any(may_undo(effect, usual[0]) for usual in self._effects.values())
+
+    def _is_alert(self, effect: Effect) -> bool:
+        """Return whether a record leaves the stored data unexplained, as a mail or a cached error page does."""
+        if effect.kind.is_store and (effect.action is not Action.CACHE or effect.is_best_effort):
+            return False
+        replaces_status = any(usual[0].target == effect.target for usual in self._effects.values())
+        is_vague = effect.kind is EffectKind.MAIL or self._failed.owner is WEB  # a view's cache keys look alike
+        return is_vague or not replaces_status
 
     def _is_retry(self, effect: Effect) -> bool:
         return effect.kind is EffectKind.PUBLISH and effect.target == self._failed.owner

@@ -188,6 +188,8 @@ LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
             "1 refused",
             "recorded",
         ),
+        ("try: post() | except OSError: mail('It failed')", "1 refused", "recorded"),
+        ("become('busy') | try: post() | except OSError: mail('It failed'); raise", "2 refused", "half_done"),
         # Nothing ran again.
         ("announce('started') | try: post() | except OSError: announce('aborted'); raise", "2 refused", "recorded"),
         ("try: announce('started'); post() | except Exception: announce('failed'); raise", "1 answer_lost", "recorded"),
