@@ -28,7 +28,7 @@ from celery_accounting.effects.injection import (
     read_fault,
 )
 from celery_accounting.effects.origin import Origin, find_origin
-from celery_accounting.effects.record import SUFFIX, Action, Effect, EffectKind, Operation, compose
+from celery_accounting.effects.record import RUN_BOUNDARY, SUFFIX, Action, Effect, EffectKind, Operation, compose
 from celery_accounting.effects.runs import OUTSIDE_TASKS, RUNS, Run, current_run
 from celery_accounting.effects.trail import Trail
 from celery_accounting.process_name import PROCESS_NAME
@@ -216,6 +216,11 @@ class Recorder:
         number = next(self._numbers)
         self.write(number, run, [effect], has_ended=False)
         self.write(number, run, [effect], has_ended=True)
+
+    def note_boundary(self, run: Run, *, has_ended: bool) -> None:
+        """Record the start or the end of a run. The journal has its end before the application's receivers have run."""
+        if self.read_version() >= 3:
+            self.write(RUN_BOUNDARY, run, [], has_ended=has_ended)
 
     def add_blind_spot(self, key: object, effect: Effect, is_open: Callable[[], bool] = lambda: True) -> None:
         """Record an unseen effect in the running tasks, and in every later run while `is_open()` holds."""

@@ -33,7 +33,7 @@ class SeenEffects:
     """Collects every effect that the application records from now on, also those that the file ignores."""
 
     def __init__(self, system: System) -> None:
-        self._tail = EffectTail(system.journals, with_reads=True)
+        self._tail = EffectTail(system.journals, is_whole=True)
         self._effects: set[tuple[EffectKind, str]] = set()
 
     def read(self) -> _Effects:

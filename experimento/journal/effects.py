@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from celery_accounting.effects.record import SUFFIX, Operation, parse
+from celery_accounting.effects.record import RUN_BOUNDARY, SUFFIX, Operation, parse
 from comun import files
 from experimento.journal.containers import find_record_files
 
@@ -24,8 +24,9 @@ class EffectEntry(NamedTuple):
 class EffectTail:
     """A reader of new lines. A folder that is missing or unreadable has none."""
 
-    def __init__(self, folders: Iterable[Path], *, from_start: bool = False, with_reads: bool = False) -> None:
-        self._with_reads = with_reads
+    def __init__(self, folders: Iterable[Path], *, from_start: bool = False, is_whole: bool = False) -> None:
+        """With `is_whole`, it also returns the reads and the boundaries of runs."""
+        self._is_whole = is_whole
         self._folders = tuple(folders)
         self._offsets = {} if from_start else dict(self._measure_files())
         self.is_damaged = False  # a line could not be read, other than the last one of a killed process
@@ -47,7 +48,7 @@ class EffectTail:
                     del lines[0]  # it was being written when this reader began
                 for operation in filter(None, map(self._parse_line, filter(None, lines))):
                     entries.append(EffectEntry(path.parent, path.name.removesuffix(SUFFIX), operation))
-        return [entry for entry in entries if self._with_reads or not entry.operation.is_read]
+        return [entry for entry in entries if self._is_whole or _may_change(entry.operation)]
 
     def _parse_line(self, line: bytes) -> Operation | None:
         try:
@@ -71,3 +72,7 @@ class EffectTail:
         for path in find_record_files(self._folders, SUFFIX):
             with suppress(OSError):
                 yield path, path.stat().st_size
+
+
+def _may_change(operation: Operation) -> bool:
+    return operation.number != RUN_BOUNDARY and not operation.is_read

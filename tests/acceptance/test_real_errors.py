@@ -193,3 +193,14 @@ def test_a_later_task_may_record_the_failure_and_a_broker_outage_is_one_error(jo
     row = jobs.find_row("http", "refused")
     assert (row.error.outcome, json.loads(jobs.read_state(row))["state"]) == ("recorded", "bounced")
     assert jobs.find_row("publish", "refused", is_permanent=True).error.outcome == "half_done"
+
+
+def test_a_late_receiver_records_a_failure_which_does_not_undo_an_early_publication(tmp_path, jobs):
+    with crashed_app(tmp_path) as app:  # its risk would stay in the shared journals
+        own = Jobs(app, jobs.sinks)
+        own.prove("announce")
+
+        row = own.find_row("sql", "refused")
+        assert (row.error.outcome, own.read_state(row), own.count_messages(row)) == ("half_done", "failed", 1)
+        row = own.find_row("publish", "refused", is_permanent=True)
+        assert "recorded_failure" in {effect.rule for effect in row.excused}

@@ -126,4 +126,4 @@ def run_ci_job(page: Page, checkout: Path) -> None:
             for process in running_for(checkout):
                 process.kill()
     assert job.returncode == Exit.MET, (checkout / "job.txt").read_text()
-    assert (checkout / "availability.md").read_text().count("3 accepted outcomes") == 1
+    assert (checkout / "availability.md").read_text().count("4 accepted outcomes") == 1

@@ -173,7 +173,8 @@ class Bench:
 
     def read(self):
         paths = self.journal.glob(f"*{record.SUFFIX}")
-        return [record.parse(line) for path in paths for line in path.read_bytes().split(b"\n")[:-1]]
+        records = [record.parse(line) for path in paths for line in path.read_bytes().split(b"\n")[:-1]]
+        return [operation for operation in records if operation.number != record.RUN_BOUNDARY]
 
     def read_effects(self, task):
         return [effect for one in self.read() if one.task == task and one.has_ended for effect in one.effects]

@@ -10,7 +10,7 @@ from contextlib import closing
 
 import redis
 import requests
-from celery import Celery, Task
+from celery import Celery, Task, signals
 from celery.exceptions import SoftTimeLimitExceeded
 from celery.worker.request import Request
 
@@ -150,3 +150,21 @@ def delegate(job):
 @app.task
 def note(job, state):
     become(job, json.dumps({"job": job, "state": state}))
+
+
+@app.task
+def announce(job):
+    with closing(sqlite3.connect("app.db", timeout=30)) as database, database:
+        database.execute("INSERT INTO jobs (id, state) VALUES (?, 'done')", [job])
+        hook.delay(job)
+
+
+def record_failure_slowly(sender, args, **_others):
+    if sender.name == announce.name:
+        time.sleep(0.5)
+        become(args[0], "failed")
+
+
+@signals.worker_process_init.connect
+def connect_after_the_agent(**_others):
+    signals.task_failure.connect(record_failure_slowly)

@@ -83,6 +83,7 @@ def _start_run(task: Any, task_id: str) -> None:
     RUNS.is_worker = True
     RUNS.running[run] = None
     current_run.set(run)
+    RECORDER.note_boundary(run, has_ended=False)
     clock.find_overdue_keys(run, str(task.request.parent_id or ""))
     sessions.forget_sessions()
     RECORDER.note_blind_spots(run)
@@ -115,6 +116,7 @@ def _end_run(task: Any) -> None:
     clock.note_skipped_wait(run)
     RUNS.running.pop(run, None)
     current_run.set(None)
+    RECORDER.note_boundary(run, has_ended=True)
 
 
 def _record_pending_effects(run: Run) -> None:

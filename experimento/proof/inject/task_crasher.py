@@ -249,6 +249,9 @@ class TaskCrasher(TaskHolder):
         paused_task = None if has_finished else crash.task
         timeout = self._follower.request_seconds + CONFIRMATION  # short, since a parent may wait for this task
         probe.wait(lambda: _have_others_ended(probe, worker, paused_task), timeout)
+        probe.wait(
+            lambda: not probe.has_open_run(probe.trace.tasks.keys() - {crash.task} - probe.list_open_tasks()), timeout
+        )
         probe.wait(are_acknowledged, _ACK_TIMEOUT)
 
     def _restart_dead_workers(self, instances: Sequence[Instance]) -> None:

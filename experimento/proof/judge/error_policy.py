@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import cast
 
-from celery_accounting.effects.record import EffectKind
+from celery_accounting.effects.record import Effect, EffectKind
 from celery_accounting.faults import FaultEventKind
 from comun.i18n.language import _
 from experimento.causes import errors
@@ -46,7 +46,7 @@ def may_be_stuck(analysis: Analysis) -> bool:
     if not analysis.own_missing or not (failure or handling.records):
         return False
     if (handling.has_claim or not handling.records) and not handling.is_marked_failed:
-        return any(effect.kind.is_store for _owner, effect in handling.left)
+        return any(_is_stored(effect) for _owner, effect in handling.left)
     return bool(handling.locks)
 
 
@@ -111,9 +111,28 @@ def _judge_false_success(analysis: Analysis) -> HarmKind:
 def _judge_recorded_failure(analysis: Analysis) -> HarmKind:
     """A record of failure is wrong if a call took effect and no write says so, as with a charge that timed out."""
     lacks_write = any(effect.kind.is_store for effect in analysis.own_missing)
+    if analysis.evidence.is_single_error and _has_announced_lost_write(analysis):
+        return HarmKind.HALF_DONE
     if lacks_write and not analysis.point.is_permanent and _has_unrecorded_call(analysis.handling):
         return _judge_half_done(analysis)
     return HarmKind.RECORDED
+
+
+def _has_announced_lost_write(analysis: Analysis) -> bool:
+    """Return whether a task was published inside a transaction that was then rolled back, and did its work anyway."""
+    lost_tables = {effect.target for effect in analysis.own_missing if effect.kind is EffectKind.SQL}
+    left_sites = {effect.site for _owner, effect in analysis.handling.left}
+    pending: set[str] = set()
+    for operation in analysis.evidence.observation.operations if analysis.evidence.observation else ():
+        sites = {effect.site for effect in operation.effects if operation.has_ended}
+        pending -= sites
+        if operation.uncommitted and operation.uncommitted.target in lost_tables and sites & left_sites:
+            pending.add(operation.uncommitted.site)
+    return bool(pending)
+
+
+def _is_stored(effect: Effect) -> bool:
+    return effect.kind.is_store and not effect.target.startswith(("PUBLISH ", "SPUBLISH "))
 
 
 def _has_unrecorded_call(handling: Handling) -> bool:
@@ -124,7 +143,7 @@ def _has_unrecorded_call(handling: Handling) -> bool:
         is_upload = effect.target in uploads or (effect.target.startswith("PUT ") and not effect.values)
         if effect.target in report_targets and not effect.changes:
             continue
-        if effect.kind.is_store:
+        if _is_stored(effect):
             return False
         if effect.kind is EffectKind.HTTP and not is_upload:
             return True
@@ -132,7 +151,7 @@ def _has_unrecorded_call(handling: Handling) -> bool:
 
 
 def _judge_half_done(analysis: Analysis) -> HarmKind:
-    handling = [*analysis.handling.calls, *analysis.handling.records]
+    handling = [*analysis.handling.calls, *filter(_is_stored, analysis.handling.records)]
     may_be_undone = any(may_undo(call, effect) for call in handling for _owner, effect in analysis.handling.left)
     has_unseen_handler = any(not call.kind.is_seen for call in handling)
     return HarmKind.UNDECIDED if may_be_undone or has_unseen_handler else HarmKind.HALF_DONE
@@ -210,7 +229,7 @@ def _advise_on_loss(outcome: HarmKind, analysis: Analysis) -> Advice:
 
 
 def _advise_on_half_done(failed: NextEffect, analysis: Analysis) -> Advice:
-    if failed.follows_early_publication:
+    if failed.follows_early_publication or _has_announced_lost_write(analysis):
         return PUBLISH_ON_COMMIT
     if not analysis.point.trial.hits_web:
         has_sent_nothing = all(effect.kind.is_store for _owner, effect in analysis.handling.left)

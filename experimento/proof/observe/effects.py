@@ -24,7 +24,7 @@ from experimento.proof.model.recording import (
     list_publications,
     select_outside_tasks,
 )
-from experimento.proof.observe.probe import Probe
+from experimento.proof.observe.probe import CONFIRMATION, Probe
 from experimento.system.reading import System
 
 _QUIET = 0.3  # seconds without an event after which no further task is expected
@@ -209,7 +209,8 @@ class _UnlinkedTasks:
         self._changed_at = 0.0
 
     def have_ended(self) -> bool:
-        return not self.list_open() and time.monotonic() - self._changed_at > _QUIET
+        quiet = CONFIRMATION if self._probe.has_open_run(self._list_ids()) else _QUIET
+        return not self.list_open() and time.monotonic() - self._changed_at > quiet
 
     def list_open(self) -> list[Delivery]:
         """Return each task's latest delivery if it has not ended. Also note the time if there are new events."""

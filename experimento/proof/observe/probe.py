@@ -184,7 +184,9 @@ class Probe(RequestLog):
             return False
         open_tasks = self.list_open_tasks(crash)
         if not open_tasks:
-            return True
+            # A process in a container may have been killed unnoticed, so do not wait for its run until the deadline.
+            is_overdue = self.silence > self._system.tables.require.deadline / 2
+            return is_overdue or not self.has_open_run(self.trace.tasks, crash)
         return all(map(self._may_be_deduplicated, open_tasks)) and self.silence > CONFIRMATION
 
     def _are_all_received(self, crash: Crash, due: DueDeliveries) -> bool:

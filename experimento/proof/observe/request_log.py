@@ -4,7 +4,7 @@ import time
 from collections import Counter
 from collections.abc import Collection, Sequence
 
-from celery_accounting.effects.record import Operation
+from celery_accounting.effects.record import RUN_BOUNDARY, Operation
 from celery_accounting.event import CHORD_UNLOCK, Event, Kind
 from comun.inputs.id_spelling import canonical
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
@@ -31,7 +31,7 @@ class RequestLog:
         self._system = sources.system
         self._earlier = frozenset(siblings.earlier)
         self._tail = JournalTail(self._system.journals, relist=REREAD_INTERVAL)
-        self._effects = EffectTail(self._system.journals, with_reads=True)
+        self._effects = EffectTail(self._system.journals, is_whole=True)
         self._clocks = ClockAligner()
         self.entries: list[JournalEntry] = []  # every task's events, in the order in which they were read
         self._entries_before_response = 0
@@ -52,6 +52,7 @@ class RequestLog:
         self.late_tasks: Counter[str] = Counter()  # the root tasks, by name, published after the response
         self.has_journal = False  # the process that published the request's tasks keeps a journal
         self.operations: list[Operation] = []  # what all processes have recorded since its creation
+        self._run_boundaries: dict[str, Operation] = {}  # the latest of each run
         self.reads: list[Operation] = []
         self.operations_before_response = 0
         self.operations_before_fault: int | None = None
@@ -158,6 +159,12 @@ class RequestLog:
                 tasks.add(delivery.task)
         return tasks
 
+    def has_open_run(self, tasks: Collection[str], crash: Crash = NO_CRASH) -> bool:
+        """Return whether one of some tasks is still running. Its signal receivers may follow its end in the journal."""
+        starts = [start for start in self._run_boundaries.values() if not start.has_ended and start.task in tasks]
+        processes = {start.process for start in starts if start.time > crash.time}
+        return bool(processes) and not processes <= self.list_dead_processes()
+
     def read(self) -> None:
         """Read the journals' new lines, and update what is known about the request."""
         has_new_events = self._read_new_records()
@@ -172,9 +179,12 @@ class RequestLog:
         # Operations are read second, so that a task whose end has been read has all of them.
         app = self._system.tables.app
         ignored = {*ALWAYS_IGNORED, *(app.ignore_effects if app else ())}
-        for entry in self._effects.read():
-            records = self.reads if entry.operation.is_read else self.operations
-            records.append(mask_ignored(entry.operation, ignored))
+        for _folder, _host, operation in self._effects.read():
+            if operation.number == RUN_BOUNDARY:
+                self._run_boundaries[operation.run] = operation
+            else:
+                records = self.reads if operation.is_read else self.operations
+                records.append(mask_ignored(operation, ignored))
         return bool(entries)
 
     def _select_events(self) -> None:
