@@ -11,7 +11,6 @@ from celery_accounting.effects.record import Obstacle, RowChange
 from celery_accounting.effects.sql.rows.description import RowDescriber
 from celery_accounting.effects.sql.rows.reach import Reach
 from celery_accounting.effects.sql.rows.reader import (
-    KEYS_PER_QUERY,
     Catalog,
     Difference,
     Query,
@@ -142,6 +141,8 @@ class Observation:
     def _take_snapshot(self, name: TableName, reach: Reach) -> _Snapshot:
         """Read the part of a table that reactions may write, or else the whole table."""
         reader = self._reader
+        if reader.locks_reads:
+            raise UnreadableError(Obstacle.DATABASE)
         table = self._memory.load_table(reader, name)
         if table.name not in reach.changed and table.name != self._direct_name:
             with suppress(UnreadableError):
@@ -215,9 +216,7 @@ class Observation:
         if sources is None:
             after = reader.read_table(table)
         else:
-            keys = list(before)
-            batches = [keys[start : start + KEYS_PER_QUERY] for start in range(0, len(keys), KEYS_PER_QUERY)]
-            after = reader.read_rows(table, [*sources, *(reader.select_keys(table, batch) for batch in batches)])
+            after = reader.read_rows(table, [*sources, *reader.select_again(table, before)])
         return [Difference(key, before.get(key), after.get(key)) for key in before | after]
 
     def _select_direct(self, snapshot: _Snapshot, row_count: int) -> list[Difference]:

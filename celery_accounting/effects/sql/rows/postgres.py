@@ -3,6 +3,11 @@
 The reads run in a read-only savepoint or transaction that is rolled back. That releases their
 locks, and keeps a refused read from aborting the application's transaction.
 
+The predicate locks of a SERIALIZABLE transaction outlive the savepoint, and can abort its commit or
+another's. There, only two reads are made. One repeats the condition of an update or a delete, whose
+locks the statement takes anyway. The other fetches the new versions of those rows by their address,
+which locks nothing because the transaction wrote them.
+
 Two things show which differences are the connection's own. Its statistics count what it wrote to
 each table, and a row's `xmin` names the transaction that wrote it.
 """
@@ -10,6 +15,7 @@ each table, and a row's `xmin` names the transaction that wrote it.
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from decimal import Decimal
@@ -37,7 +43,7 @@ from celery_accounting.effects.sql.statements import RANDOM_FUNCTIONS
 _IDLE = 0  # libpq's PQTRANS_IDLE
 _IN_TRANSACTION = 2  # libpq's PQTRANS_INTRANS
 _FIRST_USER_OID = 16_384
-_XMIN = 1  # its index in a `Row`, which has the values as JSON, `xmin` and `ctid`
+_XMIN = 1  # its index in a `Row`, which has the values as JSON, `xmin`, `ctid` and its partition's name
 _EVENT_BITS = {"insert": 4, "delete": 8 | 32, "update": 16}  # of `pg_trigger.tgtype`; 32 is TRUNCATE
 _FOREIGN_KEY_RULES = {"c": "CASCADE", "n": "SET NULL", "d": "SET DEFAULT"}
 _UNOBSERVABLE_SOURCE = "NOTIFY"  # stands for code whose work the second read cannot show
@@ -85,6 +91,9 @@ _HAS_MARK = "SELECT pg_stat_get_xact_numscans('pg_tablespace'::regclass) > 0"
 # `xmin` has only the low 32 bits of a transaction's id. Of the rows that are in progress, only its own are visible.
 _OWN_TRANSACTIONS = """SELECT id::text FROM unnest(ARRAY[{ids}]::bigint[]) AS id
     WHERE txid_status((txid_current_if_assigned() >> 32 << 32) + id) = 'in progress'"""
+_LATEST_ADDRESSES = "SELECT currtid2({table}, address)::text FROM unnest({addresses}) AS address"
+# The planner would rather scan a small table, which locks all of it.
+_FETCH_BY_ADDRESS = "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_tidscan', 'on', true)"
 
 
 class _Counts(NamedTuple):
@@ -103,7 +112,6 @@ class PostgresReader(Reader):
         self._connection = connection
         self._driver = getattr(connection, "driver_connection", connection)
         self._undo: Sequence[str] = ()  # the statements that end the reads in progress
-        self._is_serializable = False
         self._is_counting = False
         self._earlier_counts: Mapping[str, _Counts] = {}
         self._counts: Mapping[str, _Counts] | None = None  # of the tables that the statement wrote
@@ -149,7 +157,7 @@ class PostgresReader(Reader):
 
     def load_table(self, name: TableName) -> Table:
         reference = self.quote(name.schema, name.name)
-        literal = "'" + reference.replace("'", "''") + "'::regclass"
+        literal = f"{_quote_text(reference)}::regclass"
         columns = self.fetch(_COLUMNS.format(table=literal))
         keys = group_index_columns(self.fetch(_UNIQUE_KEYS.format(table=literal)))
         names = [column for column, _is_serial in columns]
@@ -205,10 +213,19 @@ class PostgresReader(Reader):
             return written
         raise UnreadableError(Obstacle.OTHER_WRITERS)
 
-    def read_table(self, table: Table) -> Rows:
-        if self._is_serializable:  # the read could make the application's commit fail
-            raise UnreadableError(Obstacle.DATABASE)
-        return super().read_table(table)
+    def select_again(self, table: Table, rows: Rows) -> list[Query]:
+        if not self.locks_reads:
+            return super().select_again(table, rows)
+        addresses_by_partition = defaultdict(list)
+        for _values, _xmin, address, partition in rows.values():
+            addresses_by_partition[partition].append(address)
+        self.fetch(_FETCH_BY_ADDRESS)
+        sources = []
+        for partition, addresses in addresses_by_partition.items():
+            query = _LATEST_ADDRESSES.format(table=_quote_text(partition), addresses=_quote_addresses(addresses))
+            latest = _quote_addresses(self.fetch_names(query))
+            sources.append(Query(f"ONLY {partition} WHERE ctid = ANY({latest})"))
+        return sources
 
     def decode(self, table: Table, row: Row) -> Mapping[str, object]:
         return super().decode(table, tuple(json.loads(row[0], parse_float=Decimal).values()))
@@ -223,7 +240,7 @@ class PostgresReader(Reader):
         # Everything is text, so that neither the driver nor the application's own types convert it.
         literals = [f"quote_literal({self.quote(column)})" for column in table.key]
         columns = ", ".join(map(self.quote, table.columns))
-        return [*literals, f"row_to_json(ROW({columns}))::text", "xmin::text", "ctid::text"]
+        return [*literals, f"row_to_json(ROW({columns}))::text", "xmin::text", "ctid::text", "tableoid::regclass::text"]
 
     def _get_content(self, row: Row) -> Row:
         return row[:_XMIN]
@@ -257,7 +274,7 @@ class PostgresReader(Reader):
             (session,) = self.fetch(_PREPARE_SESSION)
         finally:
             self._undo = undo  # not earlier, or `_run` would begin again after an error, for ever
-        self.database, self.utc_offset, visibility, self._is_serializable, *_settings = session
+        self.database, self.utc_offset, visibility, self.locks_reads, *_settings = session
         self.catalog_key = (self.database, visibility)
 
     def _roll_back(self) -> None:
@@ -294,6 +311,14 @@ class PostgresReader(Reader):
 
     def _read_counts(self) -> dict[str, _Counts]:
         return {table: _Counts(*counts) for table, *counts in self.fetch(_COUNTS)}
+
+
+def _quote_text(text: str) -> str:
+    return "'" + text.replace("'", "''") + "'"
+
+
+def _quote_addresses(addresses: Sequence[str]) -> str:
+    return f"ARRAY[{', '.join(map(_quote_text, addresses))}]::tid[]"
 
 
 def _choose_source(name: str, language: str, source: str, *, may_write: bool) -> str:

@@ -105,6 +105,7 @@ class Reader(ABC):
     utc_offset = 0  # the seconds by which the database's clock is ahead of UTC
     statement_count = 1  # how many statements the driver sends for the write
     reads_past = False  # `read_before` is called after the statement, and still sees the earlier rows
+    locks_reads = False  # reading more than the statement does could abort a commit. Known like `database`
 
     @abstractmethod
     def read_before(self) -> AbstractContextManager[None]:
@@ -194,6 +195,12 @@ class Reader(ABC):
         if highest is None:
             return Query(table.reference)
         return Query(f"{table.reference} WHERE {serial} > {int(highest)}")
+
+    def select_again(self, table: Table, rows: Rows) -> list[Query]:
+        """Return the sources of the present state of rows that were read before the statement."""
+        keys = list(rows)
+        batches = [keys[start : start + KEYS_PER_QUERY] for start in range(0, len(keys), KEYS_PER_QUERY)]
+        return [self.select_keys(table, batch) for batch in batches]
 
     def select_keys(self, table: Table, keys: Sequence[Key]) -> Query:
         """Return the source of the rows with these keys."""

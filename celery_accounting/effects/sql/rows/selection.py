@@ -18,6 +18,8 @@ def select_direct_rows(
     """Return the sources of the rows that a write may change or add; None if only the whole table would do."""
     if not table.key or not parameter_sets:
         return None
+    if reader.locks_reads and (statement.inserts or _has_join(statement)):
+        return None  # an insert searches for nothing, and the query for a join may get another plan
     if statement.inserts:
         return _select_inserted_rows(reader, table, statement, parameter_sets)
     changes_key = any(column.lower() in statement.assignments for column in table.key)
@@ -47,12 +49,16 @@ def select_linked_rows(
     return sources
 
 
+def _has_join(statement: Statement) -> bool:
+    return get_word(statement.condition, 0) in ("from", "using")
+
+
 def _select_matching_rows(statement: Statement, parameters: Any) -> Query:
     """Return the source of the rows that the condition of an update or a delete matches."""
     renderer = _Renderer(parameters)
     relation = renderer.render(statement.relation)
     condition = statement.condition[: find_word(statement.condition, "order")]
-    if get_word(condition, 0) in ("from", "using"):  # it joins other tables
+    if _has_join(statement):
         return renderer.make_query(f"{relation} WHERE EXISTS (SELECT 1 FROM {renderer.render(condition[1:])})")
     return renderer.make_query(f"{relation} {renderer.render(condition)}")
 
