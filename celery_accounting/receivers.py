@@ -25,6 +25,7 @@ from celery.exceptions import Ignore, MaxRetriesExceededError, Reject
 from celery_accounting import settings
 from celery_accounting.beat_record import BeatRecord
 from celery_accounting.canvas import chord_bodies, successors
+from celery_accounting.delays import record_delay
 from celery_accounting.delivery import consumed, describe
 from celery_accounting.event import BROADCAST, ETA, IGNORED, REDELIVERED, REPLACED, REQUEUED, Kind
 from celery_accounting.identity import HEADER, belongs_to, carried_by, current
@@ -144,6 +145,8 @@ class Receivers:
         _publishing.set(
             (os.getpid(), _read_columns(headers, message["id"], message["task"]), _find_destination(kwargs))
         )
+        if message.get("eta") and not _is_awaited(message, kwargs["body"]):
+            record_delay(self.journal.folder, message["id"], message["eta"])
 
     @_never_raises
     def _after_publish(self, kwargs: _SignalArgs) -> None:
@@ -171,6 +174,8 @@ class Receivers:
         request = kwargs["request"]
         queue = _strip_delay(request.delivery_info["routing_key"])
         self._update_record()  # first, so that a reconnection precedes the receipts that follow it
+        if request.eta and not (request.parent_id or request.chord or request.request_dict.get("retries")):
+            record_delay(self.journal.folder, request.id, request.eta)  # its publisher may keep no journal
         self._write_message(Kind.RECEIVED, request.message.headers, request.id, request.type, queue)
         if request.delivery_info.get("redelivered"):
             watch_redelivery(request, self._on_stored_result)
@@ -364,6 +369,17 @@ RECEIVERS = Receivers()
 def _get_task_columns(task: Any, request: Any) -> _Columns:
     request_id = carried_by(request.headers) or carried_by(vars(request))  # Celery 5.2 makes a header an attribute
     return request.id, request_id, request.parent_id or "", request.root_id or "", task.name
+
+
+def _is_awaited(message: Mapping[str, Any], body: Any) -> bool:
+    """Return whether a message continues work that has begun: a retry, a replacement or a member of a chord.
+
+    A task that publishes its own name again retries too.
+    """
+    running_id, *_others, running_name = _running.get()[0]
+    canvas = body if body is message else body[2]  # protocol 1
+    is_same_task = message["id"] == running_id or message["task"] == running_name
+    return is_same_task or bool(message.get("retries") or canvas.get("chord"))
 
 
 def _name_arguments(task: Any) -> list[tuple[str, object]]:

@@ -51,6 +51,7 @@ class AccountQuery:
     queues: Collection[str] = ()  # read even if no journal names them
     results: ResultBackends | None = None
     inspect_containers: Callable[[], Sequence[Container]] = tuple  # those that the journals' processes may be in
+    omitted_tasks: Collection[str] = ()  # the ids of the tasks without which their requests are judged
 
     @property
     def broker(self) -> BrokerAddress:
@@ -165,6 +166,7 @@ def take_account(
 
     def join_sources(snapshot: BrokerSnapshot) -> Account:
         def judge_tasks(tasks: Mapping[str, Task], answers: Answers) -> Account:
+            tasks = _omit_tasks(tasks, asked.omitted_tasks)
             held, copies = set_aside_copies(snapshot, tasks, workers)
             account = build_account(
                 tasks, held, gaps, lives=is_process_alive, effects=answers.effects, accepted=answers.accepted,
@@ -189,6 +191,18 @@ def take_account(
     is_doubted = any(doubt.only is None for doubt in snapshot.doubts)
     doubt = None if is_doubted else _find_broker_doubt(account, asked, queues)
     return join_sources(replace(snapshot, doubts=(*snapshot.doubts, doubt))) if doubt else account
+
+
+def _omit_tasks(tasks: Mapping[str, Task], ids: Collection[str]) -> Mapping[str, Task]:
+    """Return the tasks without some, which their parents then no longer expect."""
+    if not ids:
+        return tasks
+    kept = {task_id: task for task_id, task in tasks.items() if task_id not in ids}
+    for omitted in (tasks[task_id] for task_id in ids if task_id in tasks):
+        if parent := kept.get(omitted.parent):
+            successors = tuple(successor for successor in parent.successors if successor.name != omitted.name)
+            kept[omitted.parent] = replace(parent, successors=successors)
+    return kept
 
 
 def _query_witnesses(

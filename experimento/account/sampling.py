@@ -136,7 +136,7 @@ def _find_unfoldable_classes(account: Account, members: Mapping[int, list[str]],
     for key, ids in members.items():
         ending = account.endings.get(find_request(ids[0], tasks))
         is_plain = ending in (None, Ending(Outcome.DONE, task=ids[0]))
-        if not is_plain or any(tasks[task_id].queue in leaking for task_id in ids):
+        if not is_plain or any(tasks[task_id].queue in leaking for task_id in ids if task_id in tasks):
             yield key
 
 

@@ -74,6 +74,10 @@ SENTENCES = {
         "visibilidad. Ponga `visibility_timeout` en {option}, o en 1,5 veces su mayor demora si es más."
     ),
     "computed_delays": N_("La mayor demora de los reintentos de {tasks}, que se calcula al ejecutarse."),
+    "postponed_tasks": N_(
+        "Las tareas programadas para después de `[require] deadline`: {tasks}. "
+        "Tampoco qué pasa si se programan dos veces."
+    ),
     "ignored_tasks": N_("Las caídas de las tareas de `[app] ignore`: {tasks}."),
     "ignored_effects": N_("Los efectos de `[app] ignore_effects`: {effects}."),
     "task_code": N_("Lo que hacen las tareas: sus errores, y si son idempotentes."),

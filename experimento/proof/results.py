@@ -52,6 +52,11 @@ class ProofResults:
         if note not in self.notes:
             self.notes.append(note)
 
+    def note_postponed_tasks(self, names: Collection[str]) -> None:
+        """List the tasks that were not waited for as unexamined. Unlike a note, that still allows exit code 0."""
+        self.task_names = set(self.task_names).difference(names)
+        self.unexamined += _make_task_notes("postponed_tasks", names)
+
     def list_notes(self) -> list[Fact]:
         """Return the notes, followed by notes on the request's tasks that were not crashed."""
         if not (self.rows and self.points):  # without a table, another note says why

@@ -84,6 +84,7 @@ class ProofSession:
         finally:
             trailing_tasks = self._follower.trailing.list_tasks() - self._follower.handler_tasks
             self._results.task_names = self._follower.task_names | trailing_tasks
+            self._results.note_postponed_tasks(self._follower.postponed.names)
             note_trailing_effects(self._follower, self._results)
             self._restore_processes()
 

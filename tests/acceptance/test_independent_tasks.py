@@ -138,7 +138,8 @@ def test_tasks_that_cannot_be_crashed_are_listed_and_prevent_exit_code_zero(app)
     tables = '[require]\ndeadline = "4s"\n[[hop]]\ntask = "shop.invoice"\noptional = true\n'
     open_shop(app, ["reminder", "once"], SOUND, tables=tables + '[[hop]]\ntask = "shop.idle"\n')
     done, report = app.prove()
-    assert list_uncrashed(report) == ["`shop.invoice`, `shop.once`, `shop.reminder`"], done.stdout + done.stderr
+    assert list_uncrashed(report) == ["`shop.invoice`, `shop.once`"], done.stdout + done.stderr
+    assert "`[require] deadline`: `shop.reminder`" in " ".join(done.stdout.split())
     assert {row.point.task for row in report.crashes} == {"", "shop.idle"}
     assert done.returncode == Exit.NOT_MET  # the reminder outlasts the visibility timeout, which only it shows
     assert Diagnosis.ETA_BEYOND_TIMEOUT in {risk.diagnosis for risk in report.risks if not risk.is_tradeoff}

@@ -20,11 +20,18 @@ from experimento.proof.model.recording import RELAY, WEB, Owner, Recording, Site
 class Reference:
     """What the baselines did. With two or more, a site may have a range of counts, and a field a constant value."""
 
-    def __init__(self, recordings: Sequence[Recording], ignored_tasks: Collection[str] = (), web: str = "") -> None:
+    def __init__(
+        self,
+        recordings: Sequence[Recording],
+        ignored_tasks: Collection[str] = (),
+        web: str = "",
+        postponed_tasks: Collection[str] = (),
+    ) -> None:
         """`web` is the name of the web server's `[[process]]`."""
         self._web = web
         self.recordings = recordings
         self.ignored_tasks = ignored_tasks
+        self.postponed_tasks = postponed_tasks
         self.counter = ChangeCounter(recordings)
         self._tallies = [self.counter.tally(recording) for recording in recordings]
         # An example of each site's effects.
@@ -316,8 +323,10 @@ class _Comparison:
     def _judge_surplus(self, site: Site, effect: Effect, count: int, expected: int) -> Iterator[EffectDifference]:
         """Yield the difference for an effect that happened too often.
 
-        An extra publication yields nothing if its task is ignored, or ran with its own effects recorded.
+        An extra publication yields nothing if its task is ignored or postponed, or ran with its own effects recorded.
         """
+        if effect.kind is EffectKind.PUBLISH and effect.target in self._reference.postponed_tasks:
+            return
         if effect.kind is not EffectKind.PUBLISH:
             deviation = Deviation.UNSEEN if effect.action is Action.UNSURE else Deviation.REPEATED
             yield self._describe(deviation, site, effect, count, expected)

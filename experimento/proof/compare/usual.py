@@ -106,6 +106,7 @@ class UsualRequest:
     web: str = ""  # the name of the web server's `[[process]]`
     ignored_tasks: Sequence[str] = ()
     ignored_effects: Sequence[str] = ()
+    postponed_tasks: frozenset[str] = frozenset()  # the names of those that are due after the deadline
 
     @property
     def last(self) -> Baseline:
@@ -114,7 +115,7 @@ class UsualRequest:
     @cached_property
     def reference(self) -> Reference:
         recordings = [self.drop_unrecorded_tasks(baseline.recording) for baseline in self.baselines]
-        return Reference(recordings, self.ignored_tasks, self.web)
+        return Reference(recordings, self.ignored_tasks, self.web, self.postponed_tasks)
 
     @cached_property
     def patterns(self) -> Patterns:

@@ -148,6 +148,7 @@ class EffectWatcher:
             ends = [event for event in probe.new_events if is_final(event) or event.kind == Kind.RETRIED]
             unended = Counter(effect.target for effect in publications)
             unended -= Counter(event.name for event in ends if event.task in actors.tasks)
+            unended -= Counter(event.name for event in probe.postponed_events if event.kind == Kind.RECEIVED)
             return unended.keys().isdisjoint(self.usual.recorded_tasks)
 
         probe.wait(_reuse_until_news(probe, have_all_ended))

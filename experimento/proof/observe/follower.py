@@ -22,6 +22,7 @@ from experimento.proof.model.points import BASELINE, CrashPoint
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.observe.baselines import BaselineSearch, RecordedRequest
 from experimento.proof.observe.effects import EffectWatcher, suggests_relay
+from experimento.proof.observe.postponed import PostponedTasks
 from experimento.proof.observe.probe import CONFIRMATION, Probe, WaitListener
 from experimento.proof.observe.request_state import wait_for_state
 from experimento.proof.observe.sending import LockedOut, Missed, RateLimited, Refused, Unreachable
@@ -65,7 +66,9 @@ class Follower:
         self._siblings = Siblings(excluded=set(self._journals.ignore), earlier=set())
         self._worker_table_names: set[str] = set()  # the `[[process]]` tables that ran a task of the request
         self._task_names = {hop.task for hop in system.tables.hop}
-        observer = Probe(self._sources, self._journals, Siblings(excluded=set(), earlier=set()), on_wait)
+        self.postponed = PostponedTasks(system)
+        no_siblings = Siblings(excluded=set(), earlier=set())
+        observer = Probe(self._sources, self._journals, no_siblings, PostponedTasks(system), on_wait)
         self.trailing = TrailingWork(system, observer, self._siblings, self._journals.ignore)
         self._expects_late_effects = False  # the web server may have effects after its response
         self._lateness = 0.0  # extra seconds to wait for those late effects
@@ -102,7 +105,7 @@ class Follower:
     @contextmanager
     def make_probe(self) -> Iterator[Probe]:
         """Yield the probe for one request. Afterwards, keep its tasks and effects apart from the next request's."""
-        probe = Probe(self._sources, self._journals, self._siblings, self._on_wait)
+        probe = Probe(self._sources, self._journals, self._siblings, self.postponed, self._on_wait)
         self._on_request()
         try:
             yield probe
@@ -288,9 +291,15 @@ class Follower:
 
         while True:
             row, probe = self.run_request(follow)
-            if row:
+            if row and not self._needs_postponed_tasks(row, probe):
                 return self._record_uncrashed(row, probe), probe
             time.sleep(_RETRY_INTERVAL)
+
+    def _needs_postponed_tasks(self, row: CrashRow, probe: Probe) -> bool:
+        """Return whether the first request says nothing without its postponed tasks, which are awaited from now on."""
+        if self.uncrashed.has_success or row.outcome is not CrashOutcome.UNKNOWN:
+            return False
+        return self.postponed.wait_longer(probe.postponed_tasks)
 
     def _record_uncrashed(self, row: CrashRow, probe: Probe) -> UncrashedRequest:
         """Keep a request without a crash, with the effects that it lacks."""
@@ -332,6 +341,7 @@ class Follower:
             web=self.web,
             ignored_tasks=app.ignore if app else (),
             ignored_effects=app.ignore_effects if app else (),
+            postponed_tasks=frozenset(self.postponed.names),
         )
         self.watcher = EffectWatcher(self.system, usual, requests[-1].probe)
         self._expects_late_effects = any(baseline.late_sites for baseline in usual.baselines)
@@ -351,7 +361,7 @@ class Follower:
         # Late effects are as far apart as the requests.
         timeout = last_sent_at - baselines[0].probe.sent_at + _RETRY_INTERVAL
         delays: dict[str, float] = {}
-        with closing(Probe(self._sources, self._journals, self._siblings, self._on_wait)) as idle:
+        with closing(Probe(self._sources, self._journals, self._siblings, self.postponed, self._on_wait)) as idle:
             while sites and (recurring := _wait_for_sites(idle, sites, timeout)):
                 delay = time.time() - last_sent_at
                 delays |= dict.fromkeys(recurring, delay)
@@ -410,7 +420,12 @@ def _wait_for_sites(probe: Probe, sites: set[str], seconds: float) -> set[str]:
 def _judge_baseline(probe: Probe) -> CrashRow:
     """Wait for the end of a request that was sent without a crash, and return its row."""
     began = time.monotonic() - probe.seconds  # leaves out the wait for further siblings
-    row = judge_trial(Evidence(NO_CRASH, probe.id, wait_for_state(probe)), usual=None)
+    state = wait_for_state(probe)
+    row = judge_trial(Evidence(NO_CRASH, probe.id, state), usual=None)
+    lacks_result = not probe.events or (state.effects == 0 and not probe.trace.failures)
+    if lacks_result and probe.postponed_tasks:
+        why = _("su resultado puede depender de una tarea programada para después de [require] deadline")
+        return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=why, sent_at=probe.sent_at)
     if probe.reply and not probe.events:  # a form's error may come with the status of a success
         try:
             probe.reply.check_words()

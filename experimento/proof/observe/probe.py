@@ -13,6 +13,7 @@ from experimento.journal.deliveries import DeliveryState
 from experimento.journal.reader import Journals
 from experimento.journal.trace import Trace
 from experimento.proof.model.evidence import NO_CRASH, Crash
+from experimento.proof.observe.postponed import PostponedTasks
 from experimento.proof.observe.request_log import RequestLog
 from experimento.proof.observe.sending import Reply
 from experimento.proof.observe.siblings import Siblings
@@ -41,9 +42,14 @@ class Probe(RequestLog):
     """One request. It follows the journals from its creation, so create it before anything can pause."""
 
     def __init__(
-        self, sources: ApplicationEvidence, journals: Journals, siblings: Siblings, on_wait: WaitListener
+        self,
+        sources: ApplicationEvidence,
+        journals: Journals,
+        siblings: Siblings,
+        postponed: PostponedTasks,
+        on_wait: WaitListener,
     ) -> None:
-        super().__init__(sources, siblings)
+        super().__init__(sources, siblings, postponed)
         self.journals = journals
         self._on_wait = on_wait
         self._has_announced_wait = False
@@ -73,7 +79,7 @@ class Probe(RequestLog):
         return Reply.fetch(self._system.with_headers(headers) if headers else self._system)
 
     def discover_siblings(self) -> None:
-        """Wait for siblings that are not expected yet, and exclude those that do not end, such as a reminder."""
+        """Wait for siblings that are not expected yet, and exclude those that do not end."""
         if self._system.tables.put.task:  # such a request is one message
             return
         self._discovery_end = sys.maxsize
@@ -94,7 +100,7 @@ class Probe(RequestLog):
             return are_all_late or bool(self.late_tasks)
 
         self.follow(_LATE_SIBLING)
-        if self._siblings.awaits_relay or not self.events:
+        if self._siblings.awaits_relay or not (self.events or self.postponed_tasks):
             self._siblings.awaits_relay = True
             if self.wait(has_late_task, deadline, is_relay=True):
                 self.follow(_LATE_SIBLING)
@@ -198,7 +204,8 @@ class Probe(RequestLog):
         if outstanding:
             return False
         # An unidentified message may be any client's, so every receipt counts.
-        receipts = [entry.event for entry in self.entries if entry.event.kind == Kind.RECEIVED]
+        events = [*(entry.event for entry in self.entries), *self.postponed_events]
+        receipts = [event for event in events if event.kind == Kind.RECEIVED]
         recent_receipts = [receipt for receipt in receipts if int(receipt.time) > crash.time]
         return len(recent_receipts) >= due.unidentified + published.total()
 

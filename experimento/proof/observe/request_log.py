@@ -16,6 +16,7 @@ from experimento.proof.judge.excuses import ALWAYS_IGNORED
 from experimento.proof.model.evidence import NO_CRASH, Crash, Observation
 from experimento.proof.model.recording import mask_ignored
 from experimento.proof.observe.clocks import ClockAligner
+from experimento.proof.observe.postponed import PostponedTasks
 from experimento.proof.observe.siblings import Siblings, has_publisher_journal
 from experimento.system.application import ApplicationEvidence
 
@@ -25,15 +26,17 @@ REREAD_INTERVAL = 0.25  # seconds between two accounts, or two queries of `known
 class RequestLog:
     """What has been recorded since its creation. It never waits."""
 
-    def __init__(self, sources: ApplicationEvidence, siblings: Siblings) -> None:
+    def __init__(self, sources: ApplicationEvidence, siblings: Siblings, postponed: PostponedTasks) -> None:
         self.sources = sources
         self._siblings = siblings
+        self._postponed = postponed
+        self.postponed_events: list[Event] = []  # those of the tasks that are not waited for; `entries` lacks them
         self._system = sources.system
         self._earlier = frozenset(siblings.earlier)
         self._tail = JournalTail(self._system.journals, relist=REREAD_INTERVAL)
         self._effects = EffectTail(self._system.journals, is_whole=True)
         self._clocks = ClockAligner()
-        self.entries: list[JournalEntry] = []  # every task's events, in the order in which they were read
+        self.entries: list[JournalEntry] = []  # the other tasks' events, in the order in which they were read
         self._entries_before_response = 0
         self._discovery_end = 0  # an index into `entries`; from there on, only expected tasks count as siblings
         self.journal_id = ""  # the request's id as the journals spell it
@@ -87,6 +90,17 @@ class RequestLog:
     def close(self) -> None:
         """Keep the next requests from taking this one's tasks as theirs."""
         self._siblings.earlier.update(entry.event.task for entry in self.entries)
+        self._postponed.names.update(self.postponed_tasks.values())
+        self._siblings.earlier.update(event.task for event in self.postponed_events)
+
+    @property
+    def postponed_tasks(self) -> dict[str, str]:
+        """The names, by id, of the tasks that its view or its tasks scheduled for after the deadline."""
+        if not (self.postponed_events and (self.id or self.was_crashed)):
+            return {}
+        parents = {"", *self.trace.tasks}
+        events = [event for event in self.postponed_events if event.task not in self._earlier]
+        return {event.task: event.name for event in events if event.parent in parents}
 
     @property
     def seconds(self) -> float:
@@ -175,14 +189,17 @@ class RequestLog:
     def _read_new_records(self) -> bool:
         """Store the new events and operations, and return whether there were events."""
         entries = self._clocks.align(self._tail.read())
-        self.entries += entries
+        self._postponed.learn([entry.event for entry in entries], follows_fault=self.was_crashed)
+        postponed = self._postponed.delays
+        self.postponed_events += [entry.event for entry in entries if entry.event.task in postponed]
+        self.entries += [entry for entry in entries if entry.event.task not in postponed]
         # Operations are read second, so that a task whose end has been read has all of them.
         app = self._system.tables.app
         ignored = {*ALWAYS_IGNORED, *(app.ignore_effects if app else ())}
         for _folder, _host, operation in self._effects.read():
             if operation.number == RUN_BOUNDARY:
                 self._run_boundaries[operation.run] = operation
-            else:
+            elif operation.task not in postponed:  # an earlier request's may fall due during this one
                 records = self.reads if operation.is_read else self.operations
                 records.append(mask_ignored(operation, ignored))
         return bool(entries)

@@ -102,7 +102,9 @@ def _build_query(probe: Probe, request_id: str, crash: Crash) -> AccountQuery:
     aliases = dict.fromkeys(sibling_tasks, request_id)
     sources = replace(probe.sources, aliases=aliases, has_baseline=crash.point != BASELINE)
     _journals, query = sources.question([request_id], 0.0)
-    return query
+    postponed = probe.postponed_tasks
+    parts = [part._replace(optional=True) if part.task in postponed.values() else part for part in query.parts]
+    return replace(query, parts=parts, omitted_tasks=postponed)
 
 
 def _account_branches(probe: Probe, query: AccountQuery) -> list[Branch]:

@@ -8,7 +8,7 @@ from contextlib import ExitStack, suppress
 import pytest
 import requests
 
-from celery_accounting import faults, pause
+from celery_accounting import delays, faults, pause
 from celery_accounting.faults import MAX_HURRIED
 from tests.support import accounted
 from tests.support.effects_bench import open_bench
@@ -130,6 +130,9 @@ def test_reminders_and_the_retries_of_other_tasks_keep_their_delay(bench, task):
     send(bench, "remind", task_id=task).get(60)
     wait_until(lambda: count_events(bench, other, "received") == 2, 60)
     assert (list_kinds(bench), len(bench.calls)) == ([], 1)
+    (path,) = bench.journal.glob(f"*{delays.SUFFIX}")
+    (reminder,) = {event.task for event in accounted.events(bench.journal) if event.parent == task}
+    assert delays.read_delays(path).keys() & {reminder, other} == {reminder}  # a proof waits for any retry
 
 
 def test_a_task_that_polls_is_hurried_only_after_an_injected_error(bench, task):

@@ -1,0 +1,47 @@
+"""Recognise the tasks that are scheduled for so much later that a proof does not wait for them, such as a reminder."""
+
+from collections.abc import Collection, Sequence
+
+from celery_accounting import delays
+from celery_accounting.event import Event, Kind
+from experimento.journal.containers import find_record_files
+from experimento.system.reading import System
+
+
+class PostponedTasks:
+    """The tasks of a whole proof that are due after `[require] deadline`. The agent never lists a retry."""
+
+    def __init__(self, system: System) -> None:
+        self._journals = system.journals
+        self._deadline = system.tables.require.deadline
+        self._longest = max(self._deadline, system.tables.app.longest if system.tables.app else 0.0)
+        self.delays: dict[str, float] = {}  # seconds, by task id
+        self.names: set[str] = set()  # of those that the proof's own requests scheduled
+
+    def learn(self, events: Sequence[Event], *, follows_fault: bool) -> None:
+        """Add the postponed tasks among some new events.
+
+        A handler may schedule `charge_again` in two minutes, which is a retry by another name. So a task that only a
+        fault brings about is waited for up to `[app] longest`.
+        """
+        messages = [event for event in events if event.kind in (Kind.PUBLISHED, Kind.RECEIVED)]
+        recorded = self._read_delays() if messages else {}
+        for event in messages:
+            limit = self._longest if follows_fault and event.name not in self.names else self._deadline
+            if recorded.get(event.task, 0.0) > limit:
+                self.delays[event.task] = recorded[event.task]
+
+    def wait_longer(self, tasks: Collection[str]) -> bool:
+        """From now on wait up to `[app] longest`, if that is enough for one of these tasks. Return whether it is."""
+        if not any(self._deadline < self.delays[task] <= self._longest for task in tasks):
+            return False
+        self._deadline = self._longest
+        self.names.clear()
+        return True
+
+    def _read_delays(self) -> dict[str, float]:
+        recorded: dict[str, float] = {}
+        for path in find_record_files(self._journals, delays.SUFFIX):
+            if path.is_file():  # a FIFO would block
+                recorded |= delays.read_delays(path)
+        return recorded
