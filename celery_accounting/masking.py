@@ -1,4 +1,4 @@
-"""Keep credentials out of the journals and the worker settings.
+"""Keep credentials and personal data out of the journals and the worker settings.
 
 The suite cannot do this when it reads them, because only the worker knows its own environment and a task's arguments.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import re
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
 from urllib.parse import unquote
@@ -27,7 +27,7 @@ from celery_accounting.secret_patterns import (
     replace_spans,
 )
 
-__all__ = ["MASK", "list_argument_secrets", "list_secrets", "mask_message", "without_secrets"]
+__all__ = ["MASK", "list_argument_secrets", "list_secrets", "mask_message", "mask_values", "without_secrets"]
 
 _MAX_ARGUMENTS = 2_000  # values searched for credentials, those nearest the top first
 _MAX_ARGUMENT_LENGTH = 4_096  # characters; a longer value cannot be quoted whole in the recorded text
@@ -40,6 +40,22 @@ _USERINFO = re.compile(r"(?<=://)[^/\s]*(?=@)")
 _QUERY_VALUE = re.compile(r"""[?&][\w.\[\]%-]{1,64}=([^&\s'"<>]+)""")  # any parameter may be a key, whatever its name
 _PATH = re.compile(r"""(?:https?://[^/\s]*|(?<=url: ))/[^\s?'"]*""")  # urllib3 names only the path, after `url: `
 _TOKEN_IN_PATH = re.compile(r"(?<=/)(?=[^/]*\d)(?=[^/]*[A-Za-z])[\w:%~=+-]{16,}(?=/|$)")
+# A path with its fragment. It may hold a quote, as in `o'brien`. boto3 writes `Failed to upload FILE to BUCKET/KEY`.
+_URL_PATH = re.compile(
+    r"""(?P<origin>\b(?:https?|wss?|s3|gs)://[^/\s'"]*|\burl(?:: |=)['"]?|Failed to upload .{1,400}? to [\w.-]+)"""
+    r"""(?P<path>/(?:[^\s?'"]|'(?=[\w%]))*)(?<![.,:;)>])"""
+)
+_ROUTE_PART = re.compile(r"v?\d{0,6}|[a-z]{1,20}(?:[_-][a-z]{1,20}){0,3}")  # `v2`, `17` or `payment_intents`
+# The part after one of these is always masked, as in `/users/ana`.
+BEFORE_A_VALUE = re.compile(r"(?i)u|home|(?:user|username|account|customer|member|profile|token|secret|key|session)s?")
+_MAIL_ADDRESS = re.compile(r"\w[\w.%+-]{0,63}(?:@|%(?:25)?40)(?:[\w-]{1,63}\.){1,8}[^\W\d_]{2,24}")
+# The text and the `repr` of CalledProcessError and TimeoutExpired. One that was cut short reaches to the end.
+_COMMAND = re.compile(
+    r"(?P<start>Command \\?'(?![\w.-]+\\?' )|CalledProcessError\(-?\d+, |TimeoutExpired\()"
+    r"(?P<command>.*(?=' (?:returned non-zero exit status|died with|timed out after) [\d<u])|.*)",
+    re.DOTALL,
+)
+_PROGRAM = re.compile(r"""[\[(]?(?:\w*Path\(|b(?='))?\\?['"]?(?:[\w./-]*/)?([\w.+-]+)(?=[\s'"\\]|\Z)""")
 
 
 def list_secrets(environ: Mapping[str, str]) -> list[str]:
@@ -116,6 +132,29 @@ def mask_message(text: str, secrets: Iterable[str]) -> str:
         *(match.span(1) for match in _QUERY_VALUE.finditer(text)),
     ]
     return _PATH.sub(lambda path: _TOKEN_IN_PATH.sub(MASK, path[0]), replace_spans(text, spans))
+
+
+def _mask_path(path: str) -> str:
+    """Keep only the parts of a path that look like a route or a short number."""
+    parts = path.split("/")
+    masked_parts = []
+    for previous, part in zip(["", *parts], parts):
+        is_value = not _ROUTE_PART.fullmatch(part) or BEFORE_A_VALUE.fullmatch(previous)
+        masked_parts.append(MASK if part and is_value else part)
+    return "/".join(masked_parts)
+
+
+def mask_values(text: str, mask_path: Callable[[str], str] = _mask_path) -> str:
+    """Return an exception's message without mail addresses, a command's arguments, and the values in a URL's path."""
+    text = _COMMAND.sub(_mask_arguments, text)
+    text = _URL_PATH.sub(lambda url: url["origin"] + mask_path(url["path"]), text)
+    return _MAIL_ADDRESS.sub(MASK, text)
+
+
+def _mask_arguments(error: re.Match[str]) -> str:
+    """Return `Command 'convert ***` for `Command '['/usr/bin/convert', 'ana.png']`."""
+    program = _PROGRAM.match(error["command"])
+    return f"{error['start']}{program[1]} {MASK}" if program else error["start"] + MASK
 
 
 def without_secrets(urls: object) -> str:

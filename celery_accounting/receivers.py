@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
@@ -30,7 +30,7 @@ from celery_accounting.delivery import consumed, describe
 from celery_accounting.event import BROADCAST, ETA, IGNORED, REDELIVERED, REPLACED, REQUEUED, Kind
 from celery_accounting.identity import HEADER, belongs_to, carried_by, current
 from celery_accounting.journal import Journal
-from celery_accounting.masking import list_argument_secrets, mask_message
+from celery_accounting.masking import list_argument_secrets, mask_message, mask_values
 from celery_accounting.publisher_record import PublisherRecord
 from celery_accounting.stored_results import watch_lost_processes, watch_redelivery
 from celery_accounting.worker_record import WorkerRecord
@@ -359,7 +359,14 @@ class Receivers:
         except Exception:  # noqa: BLE001 - a custom __str__ may raise anything
             text = ""
         secrets = [*self._secrets, *list_argument_secrets(_name_arguments(task) if task else ())]
-        return f"{kind}: {mask_message(text[:_SCANNED_LENGTH], secrets)}"[:LONGEST_TEXT] if text else kind
+        text = mask_message(text[:_SCANNED_LENGTH], secrets)
+        if settings.records_effects():  # an injected error must not show what its effect's target hides
+            from celery_accounting.effects.targets import generalise_failed_path  # noqa: PLC0415 - only in a proof
+
+            text = mask_values(text, partial(generalise_failed_path, exc, task))
+        else:
+            text = mask_values(text)
+        return f"{kind}: {text}"[:LONGEST_TEXT] if text else kind
 
 
 RECEIVERS = Receivers()

@@ -18,6 +18,8 @@ from hashlib import blake2b
 from pathlib import Path
 from types import ModuleType
 
+from celery_accounting.effects.modules import classify_module, get_package, is_application
+from celery_accounting.masking import BEFORE_A_VALUE
 from celery_accounting.pause import NAMED_EFFECTS
 from celery_accounting.secret_patterns import find_anchor, find_secrets, find_tokens, replace_spans
 from celery_accounting.settings import list_own_secrets
@@ -36,8 +38,6 @@ _PLAIN_WORDS = re.compile(
 _API_PREFIX = re.compile(r"v\d{1,2}|api")
 _PREFIXED_ID = re.compile(r"(?P<word>[a-z]{1,20})(?P<separator>[_.-])[^@]+")  # `order-17`, but no mail address
 _EXTENSION = re.compile(r"\.(?:[a-z]{1,4}|mp[34]|jsonl|sqlite3?)$")
-# The part after one of these is always masked, as in `/users/ana`.
-_BEFORE_A_VALUE = re.compile(r"(?i)u|home|(?:user|username|account|customer|member|profile|token|secret|key|session)s?")
 _COMMON_WORDS = frozenset(("tmp", "var", "data", "media", "static", "uploads", "cache"))
 _COMMON_EXTENSIONS = frozenset(
     """avi avif avro bak bin bmp cfg conf css csv dat db doc docx done dump eml epub flac gif gz heic htm html ico ics
@@ -79,6 +79,20 @@ def name_file(path: str, files: tuple[str, ...], folder: Path) -> str:
     if target != fuller_target and _is_named(f"file {fuller_target}", folder):
         return fuller_target
     return target
+
+
+def generalise_failed_path(error: BaseException, task: object, path: str) -> str:
+    """Mask a URL's path in an error's text as in a target. The calling code is the application's in the traceback."""
+    task_package = get_package(type(task).__module__)
+    task_module = sys.modules.get(type(task).__module__)
+    files = {getattr(task_module, "__file__", None) or ""}  # Celery's copy of an error has no traceback
+    traceback = error.__traceback__
+    while traceback:
+        module = classify_module(traceback.tb_frame.f_globals)
+        if is_application(module, task_package):
+            files.add(module.file)
+        traceback = traceback.tb_next
+    return _generalise(path, tuple(files))
 
 
 def hash_effect_name(name: str) -> str:
@@ -187,7 +201,7 @@ def _generalise(text: str, files: tuple[str, ...], route: str = "") -> str:
     previous_part = ""
     for index in range(0, len(pieces), 2):
         part = pieces[index]
-        if part and _BEFORE_A_VALUE.fullmatch(previous_part):
+        if part and BEFORE_A_VALUE.fullmatch(previous_part):
             pieces[index] = "*"
         elif part:
             pieces[index] = _generalise_part(part, files, route)

@@ -1,5 +1,6 @@
 """The text of a task's exception reaches the journal without the application's credentials."""
 
+import subprocess
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
@@ -100,3 +101,39 @@ def test_the_content_of_an_argument_decides_what_is_secret(argument, secrets):
 def test_other_text_is_kept():
     text = "order 17 at https://shop.example/api/v2/orders/17 needs size=3"
     assert record(ValueError(text)) == f"ValueError: {text}"
+
+
+@pytest.mark.parametrize("is_listening", [True, False])
+@pytest.mark.parametrize(
+    "path",
+    ["o'canary@example.org", "canary%40example.org/tags", "users/canary", "Ana Canary", "canary.pdf", "+34600111222"],
+)
+def test_the_values_in_a_path_are_masked(origin, is_listening, path):
+    url = f"{origin if is_listening else 'http://127.0.0.1:1'}/v1/lists/{path}"
+    with pytest.raises(requests.RequestException) as caught:
+        requests.get(url, timeout=9).raise_for_status()
+    for text in (record(caught.value), record(ValueError(repr(caught.value)))):
+        assert "/v1/lists/" in text
+        assert "canary" not in text.lower()
+        assert "600111222" not in text
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ["/usr/bin/convert", "canary"],
+        ("convert", "' timed out after canary"),
+        "convert 'it' \ncanary",
+        ["convert", *["canary"] * 1_000],  # its end is not scanned
+    ],
+)
+def test_a_failed_command_keeps_only_its_program(command):
+    for error in (subprocess.CalledProcessError(-9, command), subprocess.TimeoutExpired(command, 5)):
+        for text in (record(error), record(ValueError(f"failed: {error!r}"))):
+            assert "convert ***" in text
+            assert "canary" not in text
+
+
+def test_a_failed_command_keeps_its_exit_status():
+    error = subprocess.CalledProcessError(3, "NAME=canary convert")
+    assert record(error) == "CalledProcessError: Command '***' returned non-zero exit status 3."
