@@ -60,6 +60,10 @@ def read_loader() -> str:
     return os.environ.get("CELERY_LOADER", "")
 
 
+def read_environment() -> dict[str, str]:
+    return dict(os.environ)
+
+
 def list_own_secrets() -> list[str]:
     """Return the credentials in this process's environment."""
     return list_secrets(os.environ)

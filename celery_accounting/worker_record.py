@@ -12,6 +12,8 @@ from pathlib import Path
 from time import monotonic, time
 from typing import Any
 
+from celery_accounting.launch import describe_launch
+
 SUFFIX = ".worker.json"
 VERSION = 1
 KEPT = 256  # records per host; a running worker rewrites its own if it is removed
@@ -30,6 +32,7 @@ class WorkerRecord:
         self._suffix = suffix
         self._path = folder / f"{host}.{process}{suffix}"
         self._content = {"version": VERSION, "host": host, "process": process, "started": time(), **settings}
+        self._content.update(describe_launch())
         self._pid = os.getpid()
         self._connections: int | None = None
         self._checked_at = float("-inf")

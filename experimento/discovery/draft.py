@@ -18,10 +18,11 @@ from comun.text import clean
 from experimento.discovery import addresses, applications, broker_process, toml_text, web_process
 from experimento.discovery.vault import Vault
 from experimento.journal.trace import Trace
-from experimento.journal.worker_records import read_beats
-from experimento.journal.workers import Worker
+from experimento.journal.worker_records import read_beats, read_launches
+from experimento.journal.workers import Launch, Worker
 from experimento.processes import describe, machine
 from experimento.processes.machine import LocalProcess, make_relative
+from experimento.processes.titles import recover_process
 from experimento.runs.latency import END_TO_END, GET
 from experimento.system.credentials import holds_secret
 from experimento.system.schema import derive_hop_name
@@ -84,12 +85,15 @@ class Draft:
         )
         self.add_hops(trace, whole)
         self._add_witness(trace, workers, local)
+        launches = {
+            pid: launch for launch in read_launches(paths) if (pid := machine.find_pid(launch.host, launch.process))
+        }
         if whole.receivers or all(worker.is_alive is False for worker in workers):
-            self._add_processes(workers, local, whole)
+            self._add_processes(workers, local, whole, launches)
         if whole.receivers:
             members = [*workers, *(other for group in kin.values() for other in group)]
             self._add_broker_process(members, whole, paths, is_given=bool(broker))
-            self._add_services(members, whole, paths)
+            self._add_services(members, whole, paths, launches)
         else:
             self.missing(_("Ningún trabajador recibió la tarea, así que no se sabe qué procesos son de esta aplicación "
                            "y no se escribe ningún [[process]]."))  # fmt: skip
@@ -213,7 +217,9 @@ class Draft:
         ]
         self.lines += ["# [[witness]]", '# sql = "SELECT task_id FROM jobs WHERE done"', '# database = "sqlite:///…"']
 
-    def _add_processes(self, workers: Sequence[Worker], local: Mapping[str, LocalProcess], trace: Trace) -> None:
+    def _add_processes(
+        self, workers: Sequence[Worker], local: Mapping[str, LocalProcess], trace: Trace, launches: Mapping[int, Launch]
+    ) -> None:
         added_tables: list[dict[str, str]] = []
         for worker in workers:
             node = clean(worker.node or worker.host, 80)
@@ -224,7 +230,7 @@ class Draft:
             if worker.key not in local:
                 continue
             keys, remark, is_complete, is_guess = describe.describe_worker(
-                local[worker.key], self.folder, self.vault, self.ours, self.server
+                local[worker.key], self.folder, self.vault, self.ours, self.server, launch=launches.get(worker.pid)
             )
             if any(
                 keys.get("command", 0) == other.get("command") and keys.get("cwd") == other.get("cwd")
@@ -237,7 +243,7 @@ class Draft:
             if is_guess:
                 self.missing(_("Trabajador {node}: PID {pid}. setproctitle ha borrado su entorno, así que «start» usa "
                                "las variables del servidor o de esta terminal: revíselas.",
-                               node=node, pid=worker.pid))  # fmt: skip
+                               node=node, pid=worker.pid) + f" {remark}")  # fmt: skip
                 self.lines += table
             elif is_complete:
                 self.found(_("Trabajador {node}: PID {pid}. {how}", node=node, pid=worker.pid,
@@ -278,7 +284,9 @@ class Draft:
             self.found(_("Proceso del broker: PID {pid}. {how}", pid=pid, how=remark))
             self.lines += toml_text.format_table("[[process]]", keys, {"": remark})
 
-    def _add_services(self, workers: Sequence[Worker], trace: Trace, journals: Sequence[Path]) -> None:
+    def _add_services(
+        self, workers: Sequence[Worker], trace: Trace, journals: Sequence[Path], launches: Mapping[int, Launch]
+    ) -> None:
         """Add the web server, and the relay that published for it."""
         others = {(worker.host, worker.process) for worker in workers}
         others |= {(beat.host, beat.process) for beat in read_beats(journals)}
@@ -289,7 +297,7 @@ class Draft:
         if web:
             doubt = "" if is_sure else _("no consta que sea el servidor de esta aplicación")
             remark = _("«diagnose --prove» lo mata entre cada dos efectos de una petición, y lo reinicia.")
-            self._add_service("web", _("Servidor web"), web, remark, doubt)
+            self._add_service("web", _("Servidor web"), web, remark, doubt, launches=launches)
         else:
             how = _("No se encontró el proceso del servidor web, así que «diagnose --prove» no lo examinará. Añada un "
                     "[[process]] llamado «web», con «start»; si está en un contenedor, también con «stop», «kill» y "
@@ -301,18 +309,24 @@ class Draft:
             self.has_relay = True
             doubt = "" if web and is_sure else _("no consta que publique para el servidor de esta aplicación")
             remark = _("Publicó la tarea en lugar del servidor, como con un outbox. «diagnose --prove» lo reinicia.")
-            self._add_service("relay", _("Proceso que publica"), relay, remark, doubt)
+            self._add_service("relay", _("Proceso que publica"), relay, remark, doubt, launches=launches)
 
-    def _add_service(self, name: str, title: str, process: LocalProcess, remark: str, doubt: str) -> None:
-        plan = describe.describe_process(
-            process, self.folder, self.vault, self.ours, locator=None, has_title=web_process.has_title(process)
-        )
+    def _add_service(
+        self, name: str, title: str, process: LocalProcess, remark: str, doubt: str, *, launches: Mapping[int, Launch]
+    ) -> None:
+        if web_process.has_title(process):
+            recovered = recover_process(process, web_process.find_launch(process, launches), [self.ours])
+            plan = describe.describe_titled_process(process, recovered, self.folder, self.vault, self.ours)
+        else:
+            plan = describe.describe_process(process, self.folder, self.vault, self.ours, locator=None)
+        if plan.is_guess:
+            remark += " " + _("setproctitle ha borrado su entorno: revise las variables de «start».")
         if why := doubt or ("" if plan.is_complete else plan.remark):
             remark += " " + _("Su [[process]] queda comentado: {why}. Revise «start» y quite los comentarios.", why=why)
         else:
             remark = f"{remark} {plan.remark}".strip()
         table = toml_text.format_table("[[process]]", {"name": name, **plan.keys}, {"": remark})
-        (self.missing if why else self.found)(f"{title}: PID {process.pid}. {remark}")
+        (self.missing if why or plan.is_guess else self.found)(f"{title}: PID {process.pid}. {remark}")
         self.lines += _comment_out(table) if why else table
 
     def _add_load(self, trace: Trace, workers: Sequence[Worker]) -> None:

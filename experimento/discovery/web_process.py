@@ -1,13 +1,14 @@
 """Find the application's web server on this machine, and the relay of its outbox if it has one."""
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 import psutil
 
+from experimento.journal.workers import Launch
 from experimento.processes.machine import DENIED, LocalProcess
 from experimento.supervision.protection import list_own_pids
 
@@ -47,6 +48,11 @@ def has_title(process: LocalProcess) -> bool:
     return bool(process.words) and not _INTERPRETER.match(Path(process.words[0]).name)
 
 
+def find_launch(top: LocalProcess, launches: Mapping[int, Launch]) -> Launch | None:
+    """Return the launch that a server has recorded, or one of its workers. `launches` is by PID."""
+    return next((launch for pid, launch in launches.items() if _find_top(pid) == top.pid), None)
+
+
 def _keeps_journal(process: LocalProcess, journals: Collection[Path]) -> bool:
     has_loader = "celery_accounting" in (process.environment or {}).get("CELERY_LOADER", "")
     return has_loader and any(folder.is_relative_to(own) for folder in process.journals() for own in journals)
@@ -71,6 +77,8 @@ def _is_master(parent: psutil.Process, child: psutil.Process) -> bool:
         if parent.exe() != child.exe():
             return False
         if parent.cmdline() == child.cmdline() or _SPAWNED.search(" ".join(child.cmdline())):
+            return True
+        if " ".join(child.cmdline()).startswith(" ".join(parent.cmdline()).strip() + " worker-"):  # granian's titles
             return True
         is_reloader = any(name in child.environ() and name not in parent.environ() for name in _RELOADED)
         return is_reloader or bool(_list_addresses(parent.pid) & _list_addresses(child.pid))

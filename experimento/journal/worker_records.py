@@ -15,7 +15,7 @@ from comun.formats import check_version
 from comun.inputs.text_reader import UnreadableText, read_text
 from comun.process_start import read_start_time
 from experimento.journal.containers import ENDED, Container, find_record_files, name_mark
-from experimento.journal.workers import Beat, Publisher, Worker
+from experimento.journal.workers import Beat, Launch, Publisher, Worker
 
 if TYPE_CHECKING:
     from pydantic import TypeAdapter
@@ -83,6 +83,16 @@ def read_publishers(folders: Iterable[Path]) -> list[Publisher]:
                 is_alive = liveness.check(publisher.host, publisher.process)
                 publishers[publisher.key] = replace(publisher, is_alive=False if publisher.stopped else is_alive)
     return sorted(publishers.values(), key=lambda publisher: publisher.started)
+
+
+def read_launches(folders: Sequence[Path]) -> list[Launch]:
+    """Return how the workers and publishers that use `setproctitle` were started. That is recorded from 1.9 on."""
+    launches = []
+    for suffix in (SUFFIX, publisher_record.SUFFIX):
+        for path in find_record_files(folders, suffix):
+            with suppress(*_DAMAGE):
+                launches.append(_get_validator(Launch).validate_python(_load(path)))
+    return launches
 
 
 def is_running(process: str) -> bool | None:

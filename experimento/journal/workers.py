@@ -311,3 +311,13 @@ def collect_versions(workers: Iterable[Worker]) -> dict[str, str]:
         for name, number in worker.versions.items():
             numbers.setdefault(name, set()).add(number)
     return {name: " / ".join(sorted(values)) for name, values in numbers.items()}
+
+
+@dataclass(frozen=True, slots=True)
+class Launch:
+    """How a process that uses `setproctitle` was started. A word or a value that may be a secret is `***`."""
+
+    host: str
+    process: str
+    command: tuple[str, ...]
+    variables: Mapping[str, str]

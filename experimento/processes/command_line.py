@@ -11,6 +11,7 @@ from typing import Protocol
 
 import psutil
 
+from celery_accounting.launch import is_plain_setting
 from celery_accounting.settings import PAUSES_VARIABLE
 from comun.inputs.variables import escape_literal
 from comun.secrets import is_secret
@@ -31,8 +32,6 @@ _APPLICATION = re.compile(
     r"|SECRET_KEY|.*_(?:SETTINGS|CONFIG_PATH)"
 )
 _OVERRIDING = re.compile(r"CELERY_\w+|PYTHONPATH|PYTHONHOME")  # ours would change a worker that lacks them
-_HARMLESS_NAME = re.compile(r"CELERY_(?:LOADER|ACCOUNTING_\w+)|\w*PATH|\w*_(?:MODULE|APP|DIR|HOST)|LANG|LC_\w+|TZ")
-_HARMLESS_VALUE = re.compile(r"(?i:true|false|[\d.]{0,5}|(?:rediss?|amqps?|sqlite|db\+sqlite|rpc)://[\w./:-]*)")
 
 
 class SecretStore(Protocol):
@@ -120,31 +119,23 @@ def _list_env_arguments(environment: Mapping[str, str], vault: SecretStore, ours
         if _OVERRIDING.fullmatch(name):
             yield f"-u {name}"
     for name, value in sorted(environment.items()):
-        if _SESSION.fullmatch(name) or not re.fullmatch(r"\w+", name, re.ASCII):
+        if not is_needed_variable(name):
             continue
         if ours.get(name) == value and not _APPLICATION.fullmatch(name):
             continue
-        if _is_harmless(name, value):
+        if is_plain_setting(name, value) and not holds_secret(value):
             yield f"{name}={_quote(value)}"
         else:
             yield f"{name}={vault.variable(name, value)}"
 
 
-def _is_harmless(name: str, value: str) -> bool:
-    """Return whether a variable is plainly not a secret, so that its value can stay in the file."""
-    if not value:
-        return True
-    if is_secret(name) or holds_secret(value):
-        return False
-    return bool(_HARMLESS_NAME.fullmatch(name) or _HARMLESS_VALUE.fullmatch(value) or _is_path(value))
+def is_needed_variable(name: str) -> bool:
+    """Return whether a `start` command repeats a variable. It leaves out those of the terminal."""
+    return bool(re.fullmatch(r"\w+", name, re.ASCII)) and not _SESSION.fullmatch(name)
 
 
 def _quote(word: str) -> str:
     return escape_literal(shlex.quote(word))
-
-
-def _is_path(value: str) -> bool:
-    return value.startswith("/") and os.path.exists(value)  # noqa: PTH110 - Path.exists raises for a long name
 
 
 def _build_redirection(process: LocalProcess, speller: PathSpeller) -> str:

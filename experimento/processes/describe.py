@@ -10,12 +10,15 @@ from typing import NamedTuple
 
 import psutil
 
+from celery_accounting.masking import MASK
 from comun.i18n.language import _
+from comun.text import clean
+from experimento.journal.workers import Launch
 from experimento.processes.ancestors import find_supervisor, find_wrapper
 from experimento.processes.command_line import SecretStore, build_pattern, build_start_command
 from experimento.processes.machine import DENIED, LocalProcess, make_relative
 from experimento.processes.paths import escape_pattern
-from experimento.processes.titles import ProcessTitle, parse_title, rebuild_command
+from experimento.processes.titles import ProcessTitle, RecoveredProcess, parse_title, recover_process
 
 
 class ProcessTable(NamedTuple):
@@ -28,32 +31,59 @@ class ProcessTable(NamedTuple):
 
 
 def describe_worker(
-    worker: LocalProcess, folder: Path, vault: SecretStore, ours: Mapping[str, str], server: Sequence[LocalProcess] = ()
+    worker: LocalProcess,
+    folder: Path,
+    vault: SecretStore,
+    ours: Mapping[str, str],
+    server: Sequence[LocalProcess] = (),
+    *,
+    launch: Launch | None = None,
 ) -> ProcessTable:
     """Describe a worker for the experiment file in `folder`. `ours` is the suite's environment."""
-    locator = _build_locator(worker, folder)
-    title = parse_title(worker.words)
-    if title is None:
-        return describe_process(worker, folder, vault, ours, locator=locator, is_worker=True)
+    if parse_title(worker.words) is None:
+        return describe_process(worker, folder, vault, ours, locator=None, is_worker=True)
     environments = [process.environment or {} for process in server]
-    worker = _reconstruct_worker(worker, title, [*environments, ours])
-    table = describe_process(worker, folder, vault, ours, locator=locator, is_worker=True, is_guess=True)
-    starts_worker_directly = "exec env" in table.keys.get("start", "") and "wrapper" not in table.keys
-    return table._replace(is_guess=starts_worker_directly)
+    recovered = recover_process(worker, launch, [*environments, ours])
+    return describe_titled_process(worker, recovered, folder, vault, ours, is_worker=True)
 
 
-def _reconstruct_worker(
-    worker: LocalProcess, title: ProcessTitle, environments: Sequence[Mapping[str, str]]
-) -> LocalProcess:
-    """Guess the command and the environment that a worker's title has overwritten, if that is possible."""
-    # Only an environment that enables the journal is known to be the application's.
-    candidates = [environment for environment in environments if "CELERY_LOADER" in environment]
-    if not candidates:
-        return worker
-    words = rebuild_command(worker.pid, title)
-    if not words:
-        return worker
-    return replace(worker, words=words, environment=dict(candidates[0]))
+def describe_titled_process(
+    process: LocalProcess,
+    recovered: RecoveredProcess | None,
+    folder: Path,
+    vault: SecretStore,
+    ours: Mapping[str, str],
+    *,
+    is_worker: bool = False,
+) -> ProcessTable:
+    """Describe a process that is found by its title, and started with what was recovered of it."""
+    locator = _build_locator(process, folder)
+    if recovered is None:
+        return describe_process(process, folder, vault, ours, locator=locator, is_worker=is_worker, has_title=True)
+    # A restart cannot copy this environment. So write `SHOP_KEY` for `-A shop`, even if this terminal has it too.
+    command_names = {re.split("[.:_]", word.rpartition("=")[2])[0].upper() for word in recovered.process.words}
+    own_variables = {name for name in recovered.process.environment or () if name.partition("_")[0] in command_names}
+    ours = {name: value for name, value in ours.items() if name not in own_variables}
+    table = describe_process(
+        recovered.process, folder, vault, ours, locator=locator, is_worker=is_worker, is_guess=True
+    )
+    is_started_directly = "exec env" in table.keys.get("start", "") and "wrapper" not in table.keys
+    if not is_started_directly:
+        return table
+    unknown = list(recovered.unknown_variables)
+    if MASK in recovered.process.words:
+        unknown.append(_("el argumento «***»"))
+    if not recovered.can_start:
+        why = _("setproctitle ha borrado el valor de {names}", names=clean(", ".join(unknown)))
+        return table._replace(remark=why, is_complete=False)
+    if unknown:
+        remark = _(
+            "A «start» le faltan estas variables: {names}. Si la aplicación no las carga por sí misma, expórtelas y "
+            "repita «init».",
+            names=clean(", ".join(unknown)),
+        )
+        return table._replace(remark=remark, is_guess=True)
+    return table._replace(is_guess=True)
 
 
 def describe_process(

@@ -1,14 +1,19 @@
-"""Read the title with which `setproctitle` replaces a Celery worker's command line."""
+"""Recover the command line and the environment that `setproctitle` has replaced with a title."""
 
 import re
-from collections.abc import Iterable
+from collections import ChainMap
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
 import psutil
 
-from experimento.processes.machine import DENIED
+from celery_accounting.masking import MASK
+from experimento.journal.workers import Launch
+from experimento.processes.command_line import is_needed_variable
+from experimento.processes.machine import DENIED, LocalProcess
 
 # celery.apps.worker.Worker.set_process_status: `[celeryd: NODE:MainProcess] -active- (ARGUMENTS)`
 _TITLE = re.compile(r"(\[celeryd: [^\]]*\])(?: \S+ \((.*)\)$)?")
@@ -28,6 +33,41 @@ def parse_title(words: Iterable[str]) -> ProcessTitle | None:
         return None
     name, arguments = match.groups(default="")
     return ProcessTitle(name, tuple(arguments.split()))
+
+
+class RecoveredProcess(NamedTuple):
+    """A process with the words and the environment that it was started with, as far as they are known."""
+
+    process: LocalProcess
+    unknown_variables: Sequence[str] = ()  # it has them, but their values were found nowhere
+    can_start: bool = True
+
+
+def recover_process(
+    process: LocalProcess, launch: Launch | None, environments: Sequence[Mapping[str, str]]
+) -> RecoveredProcess | None:
+    """Undo a title with the agent's record, or else by guessing. Return None if the command stays unknown.
+
+    The values that the agent has masked come from the first of the `environments` that has them.
+    """
+    # Only an environment that enables the journal is known to be the application's.
+    similar = next((environment for environment in environments if "CELERY_LOADER" in environment), None)
+    words = launch.command if launch else ()
+    title = parse_title(process.words)
+    if title and (not words or MASK in words):  # a worker's title shows even its secret arguments
+        words = rebuild_command(process.pid, title) or words
+    if not words:
+        return None
+    if launch is None:
+        return RecoveredProcess(replace(process, words=words, environment=dict(similar))) if similar else None
+
+    known = ChainMap(*map(dict, [process.environment or {}, *environments]))
+    variables = {name: known.get(name, MASK) if value == MASK else value for name, value in launch.variables.items()}
+    unknown = sorted(name for name, value in variables.items() if value == MASK and is_needed_variable(name))
+    environment = {name: value for name, value in variables.items() if value != MASK}
+    # What an environment of the application lacks, the process has probably read from its own `.env` file.
+    can_start = MASK not in words and (similar is not None or not unknown)
+    return RecoveredProcess(replace(process, words=words, environment=environment), unknown, can_start)
 
 
 def rebuild_command(pid: int, title: ProcessTitle) -> tuple[str, ...]:

@@ -2,12 +2,12 @@
 
 import re
 
+from celery_accounting.launch import OPAQUE
 from comun.secrets import is_secret
 
 JWT = re.compile(r"eyJ[\w-]{6,}\.[\w-]{6,}\.[\w-]*")
 _LOGIN_IN_URL = re.compile(r"://[^/\s]*@")
 _NAMED = re.compile(r"""([\w-]{1,64})\\?["']?\s*[=:>]""")  # `password=…`, `"token": …`, `<secret>…`
-_OPAQUE = re.compile(r"(?=.*\d)(?=.*[a-z])(?=.*[A-Z])[\w+/=-]{24,}|[a-z]{2,4}[_-](?:live|test)?[_-]?\w{24,}")
 
 
 def holds_secret(text: str) -> bool:
@@ -15,6 +15,6 @@ def holds_secret(text: str) -> bool:
     return bool(
         JWT.search(text)
         or _LOGIN_IN_URL.search(text)
-        or (len(text) < 4_096 and _OPAQUE.fullmatch(text) and not text.startswith("/"))
+        or (len(text) < 4_096 and OPAQUE.fullmatch(text) and not text.startswith("/"))
         or any(map(is_secret, _NAMED.findall(text)))
     )

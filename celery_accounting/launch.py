@@ -1,0 +1,79 @@
+"""Describe how this process was started, since `setproctitle` erases what the system knows about that."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from celery_accounting import settings
+from celery_accounting.masking import MASK, mask_message
+from celery_accounting.secret_patterns import is_secret
+
+OPAQUE = re.compile(r"(?=.*\d)(?=.*[a-z])(?=.*[A-Z])[\w+/=-]{24,}|[a-z]{2,4}[_-](?:live|test)?[_-]?\w{24,}")
+_HARMLESS_NAME = re.compile(r"CELERY_(?:LOADER|ACCOUNTING_\w+)|\w*PATH|\w*_(?:MODULE|APP|DIR|HOST)|LANG|LC_\w+|TZ")
+_HARMLESS_VALUE = re.compile(r"(?i:true|false|[\d.]{0,5}|(?:rediss?|amqps?|sqlite|db\+sqlite|rpc)://[\w./:-]*)")
+_FROM_OPTIONS = ("CELERY_BROKER_URL", "CELERY_RESULT_BACKEND")
+# Variables that a worker or a server sets for its own children. A new one must not start with them.
+_SET_AT_RUN_TIME = re.compile(
+    r"_MP_\w+|CELERY_LOG_(?:LEVEL|FILE|REDIRECT\w*)|celery_dummy_proxy|FORKED_BY_MULTIPROCESSING|SERVER_SOFTWARE"
+    r"|RUN_MAIN|WERKZEUG_(?:RUN_MAIN|SERVER_FD)|GUNICORN_(?:FD|PID)"
+)
+
+
+def describe_launch() -> dict[str, Any]:
+    """Return the `command` and the `variables` for this process's record, or nothing without `setproctitle`.
+
+    A word that may hold a secret is `***`. So is every value that is not plainly harmless.
+    """
+    if "setproctitle" not in sys.modules:
+        return {}
+    # A test database's password is often the project's name, which the records show anyway.
+    secrets = [secret for secret in settings.list_own_secrets() if secret not in sys.modules]
+    variables = {}
+    for name, value in settings.read_environment().items():
+        # The `celery` command copies `--broker` and `--result-backend` to these variables.
+        is_option = name in _FROM_OPTIONS and any(word.endswith(value) for word in sys.argv)
+        if not is_option and not _SET_AT_RUN_TIME.fullmatch(name):
+            is_harmless = is_plain_setting(name, value) and not _may_hold_secret(value, secrets)
+            variables[name] = value if is_harmless else MASK
+    return {"command": [sys.executable, *_mask_arguments(_list_arguments(), secrets)], "variables": variables}
+
+
+def is_plain_setting(name: str, value: str) -> bool:
+    """Return whether a variable is of a kind that is no secret, such as a flag, a module or a path."""
+    if not value:
+        return True
+    if is_secret(name) or "PASS" in name.upper():
+        return False
+    is_path = value.startswith("/") and os.path.exists(value)  # noqa: PTH110 - Path.exists raises for a long name
+    return bool(is_path or _HARMLESS_NAME.fullmatch(name) or _HARMLESS_VALUE.fullmatch(value))
+
+
+def _list_arguments() -> list[str]:
+    """Return the interpreter's arguments. A child of `multiprocessing` returns those of its parent."""
+    original: list[str] = getattr(sys, "orig_argv", [])  # since Python 3.10
+    if original and not any("from multiprocessing." in word for word in original):
+        return original[1:]
+    if spec := getattr(sys.modules.get("__main__"), "__spec__", None):
+        return ["-m", spec.name.removesuffix(".__main__"), *sys.argv[1:]]
+    script, *arguments = sys.argv or [""]
+    folder, name = os.path.split(script)
+    if name == "__main__.py" and (package := os.path.basename(folder)) in sys.modules:  # noqa: PTH119
+        return ["-m", package, *arguments]  # a spawned child does not import its parent's `__main__`
+    return [MASK if script in ("", "-", "-c") else script, *arguments]
+
+
+def _mask_arguments(words: Sequence[str], secrets: Sequence[str]) -> Iterator[str]:
+    for previous, word in zip(["", *words], words):
+        follows_secret_option = previous.startswith("-") and "=" not in previous and is_secret(previous)
+        *names, value = word.split("=")  # as in `--env=DB_PASS=…`
+        is_assignment = any(is_secret(name) or "PASS" in name for name in names) or _may_hold_secret(value, secrets)
+        yield MASK if follows_secret_option or is_assignment or _may_hold_secret(word, secrets) else word
+
+
+def _may_hold_secret(text: str, secrets: Sequence[str]) -> bool:
+    is_opaque = not text.startswith(("/", "--")) and OPAQUE.fullmatch(text)
+    return bool(is_opaque) or mask_message(text, secrets) != text
