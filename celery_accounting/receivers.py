@@ -379,14 +379,10 @@ def _get_task_columns(task: Any, request: Any) -> _Columns:
 
 
 def _is_awaited(message: Mapping[str, Any], body: Any) -> bool:
-    """Return whether a message continues work that has begun: a retry, a replacement or a member of a chord.
-
-    A task that publishes its own name again retries too.
-    """
-    running_id, *_others, running_name = _running.get()[0]
+    """Return whether a message continues work that has begun: a retry, a replacement or a member of a chord."""
+    running_id = _running.get()[0][0]
     canvas = body if body is message else body[2]  # protocol 1
-    is_same_task = message["id"] == running_id or message["task"] == running_name
-    return is_same_task or bool(message.get("retries") or canvas.get("chord"))
+    return message["id"] == running_id or bool(message.get("retries") or canvas.get("chord"))
 
 
 def _name_arguments(task: Any) -> list[tuple[str, object]]:

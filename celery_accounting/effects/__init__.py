@@ -6,8 +6,8 @@ with `patching`, and describes each call as an `Intent`. `recorder` writes it in
 the application's values out of the file. During a proof, `sql.rows` reads what each SQL write changes.
 
 For `diagnose --errors`, `injection` decides which operation fails, and its watcher makes it fail.
-In `faults`, `lineage` and `marking` keep that to the proof's own request. `limits` expires a time limit, `clock`
-expires the keys of a skipped wait, and `handlers` examines `except` blocks.
+In `faults`, `lineage` and `marking` keep that to the proof's own request. `clock` expires the keys of a skipped wait,
+and `handlers` examines `except` blocks. `runtime.limits` expires a time limit.
 
 Glossary:
 

@@ -54,8 +54,8 @@ _WATCHERS = _CONTEXT_WATCHERS | _UNSEEN_WATCHERS | _EFFECT_WATCHERS
 # These serve `diagnose --errors`. They come after a module's other watcher, so their wrappers are the outer ones.
 _FAULT_WATCHERS: dict[str, tuple[str, ...]] = {
     "celery.app.base": ("faults.lineage.watch_application",),
-    "celery.app.trace": ("faults.lineage.watch_tracer", "faults.limits.watch_tracer"),
-    "celery.concurrency.base": ("faults.limits.watch_pool",),
+    "celery.app.trace": ("faults.lineage.watch_tracer", "runtime.limits.watch_tracer"),
+    "celery.concurrency.base": ("runtime.limits.watch_pool",),
     "httpcore": ("faults.http_faults.watch_httpcore",),
     **dict.fromkeys(marking.WSGI_CLASSES, ("faults.marking.watch_wsgi",)),
     **dict.fromkeys(marking.ASGI_CLASSES, ("faults.marking.watch_asgi",)),

@@ -204,3 +204,12 @@ def test_a_late_receiver_records_a_failure_which_does_not_undo_an_early_publicat
         assert (row.error.outcome, own.read_state(row), own.count_messages(row)) == ("half_done", "failed", 1)
         row = own.find_row("publish", "refused", is_permanent=True)
         assert "recorded_failure" in {effect.rule for effect in row.excused}
+
+
+@slow
+def test_a_task_that_schedules_its_next_run_is_neither_awaited_nor_hurried(jobs):
+    jobs.prove("remind_daily")
+
+    assert "postponed_tasks" in {fact.code for fact in jobs.report.unexamined}
+    assert {row.error.outcome for row in jobs.report.error_rows} == {"swallowed", "recovered"}
+    assert max(map(jobs.count_messages, jobs.report.error_rows)) == 1

@@ -6,7 +6,7 @@ import smtplib
 import sqlite3
 import subprocess
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 
 import redis
 import requests
@@ -150,6 +150,13 @@ def delegate(job):
 @app.task
 def note(job, state):
     become(job, json.dumps({"job": job, "state": state}))
+
+
+@app.task
+def remind_daily(job):
+    with suppress(OSError):
+        call("POST", job)
+    remind_daily.apply_async([job], countdown=100)
 
 
 @app.task

@@ -12,11 +12,11 @@ from importlib import import_module
 from types import SimpleNamespace
 from typing import Any
 
-from celery_accounting.effects.faults.limits import ends_in_timeout, request_limit, wait_for_limit
 from celery_accounting.effects.injection import Injection
 from celery_accounting.effects.patching import wrap
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import current_injection
+from celery_accounting.effects.runtime.limits import ends_in_timeout, request_limit, wait_for_limit
 from celery_accounting.effects.runtime.sockets import INSTANT, DeadSocket, make_refusal, refuse_connections
 from celery_accounting.faults import Fault
 

@@ -108,6 +108,9 @@ def _hurry_retry(
     call = signature(send_task).bind(*args, **kwargs)
     if call.arguments.get("name") != run.name:
         return None
+    is_usual_successor = run.name in active.request.polling_tasks and call.arguments.get("task_id") != run.task
+    if is_usual_successor and not sys.exc_info()[1]:  # such as tomorrow's run
+        return None
     delay = _compute_delay(call.arguments.get("countdown"), call.arguments.get("eta"))
     if delay is None or not active.claim_slot(_HURRIED, MAX_HURRIED):
         return None

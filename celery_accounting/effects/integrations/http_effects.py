@@ -9,7 +9,6 @@ from typing import Any
 from urllib.parse import unquote_plus
 
 from celery_accounting.effects.digests import make_unknown
-from celery_accounting.effects.faults.limits import describe_wait
 from celery_accounting.effects.parts import describe_parts
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import (
@@ -20,6 +19,7 @@ from celery_accounting.effects.recorder import (
     mark_unsure,
     was_never_sent,
 )
+from celery_accounting.effects.runtime.limits import describe_wait
 from celery_accounting.effects.targets import name_request
 
 READ_METHODS = frozenset(("GET", "HEAD", "OPTIONS", "TRACE", "CONNECT", "PROPFIND", "REPORT", "SEARCH", "QUERY"))

@@ -9,11 +9,11 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
-from celery_accounting.effects.faults.limits import describe_wait, ends_in_timeout, wait_for_limit
 from celery_accounting.effects.parts import describe_parts
 from celery_accounting.effects.patching import ignore_call, watch_before, watch_call, wrap
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Intent, current_injection, mark_unsure
+from celery_accounting.effects.runtime.limits import describe_wait, ends_in_timeout, wait_for_limit
 from celery_accounting.effects.runtime.sockets import DeadSocket, refuse_connections
 from celery_accounting.effects.targets import mask
 from celery_accounting.faults import Fault

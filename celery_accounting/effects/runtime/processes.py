@@ -14,7 +14,6 @@ from inspect import signature
 from traceback import walk_stack
 from typing import Any, NoReturn
 
-from celery_accounting.effects.faults.limits import find_limit, wait_for_limit
 from celery_accounting.effects.injection import Injection
 from celery_accounting.effects.modules import get_module_name
 from celery_accounting.effects.origin import find_calling_frame
@@ -30,6 +29,7 @@ from celery_accounting.effects.recorder import (
     locate_call,
     make_unseen,
 )
+from celery_accounting.effects.runtime.limits import find_limit, wait_for_limit
 from celery_accounting.effects.targets import generalise_program
 from celery_accounting.faults import Fault
 

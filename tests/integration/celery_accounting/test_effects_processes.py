@@ -199,7 +199,7 @@ def test_a_task_pauses_before_the_requested_occurrence_and_goes_on_when_released
     sent = bench.client.send_task("execute", [module], task_id="chosen")
     status = wait_for_pause(bench)
     assert (status["task"], status["is_paused"], "".join(bench.mails)) == ("chosen", True, "abcab")
-    assert [one.has_ended for one in bench.read() if one.task == "chosen"] == [False, True] * 2
+    assert [one.has_ended for one in bench.read() if one.task == "chosen" and not one.is_read] == [False, True] * 2
     pause.get_path(bench.journal, pause.EFFECT, "claim").unlink()
     assert (len(bench.finish(sent)[1]), "".join(bench.mails)) == (3, "abcabc")
 

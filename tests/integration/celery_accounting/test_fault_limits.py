@@ -43,9 +43,11 @@ def bench(request, tmp_path_factory):
 def read_ending(bench, sent):
     """Return what the task's code caught, and what its client gets."""
     result = sent.get(timeout=60, interval=0.01, propagate=False)
+    state = sent.state
+    sent.backend = None  # the failure's traceback keeps it alive, and it would unsubscribe after Redis is gone
     caught = bench.folder / f"{sent.id}.txt"
     wait_until(caught.read_text, 30)
-    return caught.read_text(), sent.state, type(result).__name__
+    return caught.read_text(), state, type(result).__name__
 
 
 @pytest.mark.parametrize(

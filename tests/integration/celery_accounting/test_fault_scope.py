@@ -150,7 +150,7 @@ def test_only_a_handler_that_fails_by_accident_is_located(bench, task, way, stat
     start(bench, "handle", way, task_id=task)
     wait_until(lambda: count_events(bench, task, "failed"), 60)
     source = (accounted.ROOT / "tests/support/retrying_app.py").read_text().splitlines()
-    lines = [int(event.detail.rpartition(":")[2]) for event in bench.read_fault_log() if event.detail]
+    lines = [int(event.detail.rpartition(":")[2]) for event in bench.read_fault_log() if event.kind == "handler_failed"]
     assert [source[line - 1].partition("#")[0].strip() for line in lines] == statements
 
 
@@ -158,7 +158,7 @@ def test_a_usual_effect_inside_an_except_block_is_no_failed_handler(bench, task)
     bench.request_fault(task, record_effect(bench, "fall_back").site)
     start(bench, "fall_back", task_id=task)
     wait_until(lambda: count_events(bench, task, "failed"), 60)
-    assert list_kinds(bench) == ["injected"]
+    assert list_kinds(bench) == ["injected", "raised"]
 
 
 def test_an_endless_retry_is_hurried_only_so_often(bench, task):
@@ -200,8 +200,11 @@ def test_a_held_message_is_published_again_on_request(bench, task, options):
         ("bounded", {}, ("prefork", "gevent")),
     ],
 )
-def test_only_an_enforced_time_limit_ends_a_hang(bench, name, options, enforcing_pools):
-    assert record_effect(bench, name, **options).can_hang is (bench.pool not in enforcing_pools)
+def test_an_enforced_limit_can_expire_and_only_a_soft_one_ends_a_hang(bench, name, options, enforcing_pools):
+    effect = record_effect(bench, name, **options)
+    is_enforced = bench.pool in enforcing_pools
+    assert ("time_limit" in effect.extra_faults) is is_enforced
+    assert effect.can_hang is not (is_enforced and "soft_time_limit" in options)
 
 
 def test_the_workers_own_time_limit_ends_a_hang(tmp_path):
