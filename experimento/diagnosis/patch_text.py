@@ -116,7 +116,7 @@ SENTENCES = {
     ),
     "no_rows": N_(
         "Las filas que deja cada escritura: se han supuesto a partir del SQL. Para leerlas hace falta "
-        "celery_accounting 1.8 o posterior."
+        "celery_accounting 1.8 o posterior, y un aislamiento menor que `SERIALIZABLE`."
     ),
     "no_web": N_(
         "Las caídas del servidor web, que no está en el archivo. Añada un `[[process]]` llamado `web`, con su `start`."

@@ -7,8 +7,10 @@ from decimal import Decimal
 from typing import Any
 
 from celery_accounting.effects.digests import Digests, make_unknown
+from celery_accounting.effects.parts import describe_parts
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import Caller
+from celery_accounting.effects.sql.rows.selection import GivenRow
 from celery_accounting.effects.sql.statements import Statement, is_repeatable
 from celery_accounting.effects.sql.tokens import Tokens, has_word, read_value, simplify_expression
 
@@ -23,6 +25,16 @@ def describe_write(statement: Statement, parameter_sets: Sequence[Any], caller: 
     columns = {digests.identify_column(target, column): () for column in statement.assignments}
     item = _identify_rows(statement, parameter_sets, digests)
     return caller.make_effect(EffectKind.SQL, target, action, item, columns)
+
+
+def describe_given_row(effect: Effect, row: GivenRow, digests: Digests) -> Effect:
+    """Give an upsert its key and its values, so that it is compared like a `SET` in Redis."""
+    values = {}
+    for column, value in row.values.items():
+        if value_digests := digests.describe(value, column):
+            values[digests.identify_column(effect.target, column)] = value_digests
+    item = digests.identify(effect.target, *row.key)
+    return effect._replace(item=item, values=values, parts=describe_parts(digests, row.values))
 
 
 def _choose_action(statement: Statement, parameter_sets: Sequence[Any]) -> Action:

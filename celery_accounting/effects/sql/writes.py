@@ -19,9 +19,10 @@ from celery_accounting.effects.recorder import (
 )
 from celery_accounting.effects.runs import OUTSIDE_TASKS, current_run
 from celery_accounting.effects.sql import statements
-from celery_accounting.effects.sql.effects import describe_write
+from celery_accounting.effects.sql.effects import describe_given_row, describe_write
 from celery_accounting.effects.sql.rows.observation import Observation, RequestMemory
 from celery_accounting.effects.sql.rows.reader import Reader, UnreadableError
+from celery_accounting.effects.sql.rows.selection import GivenRow
 from celery_accounting.effects.sql.statements import PLAIN_READ, Statement, Verb
 from celery_accounting.pause import ROWS_PREFIX
 
@@ -39,6 +40,7 @@ class Write:
         self._changes: Sequence[RowChange] = ()
         self._unread = {statement.name or "*": Obstacle.STATEMENT}  # until its rows have been observed
         self._may_write = True
+        self._given_row: GivenRow | None = None
         if not is_many:
             self._parameter_sets.append(parameters)
         elif _may_be_stream(parameters):
@@ -76,7 +78,9 @@ class Write:
         if is_only_a_read or (rows == 0 and not self._changes):
             return []
         effect = describe_write(statement, self._parameter_sets, self._caller)._replace(rows=max(rows, 1))
-        if _are_rows_wanted(self._caller):
+        if self._given_row:
+            effect = describe_given_row(effect, self._given_row, self._caller.digests)
+        elif _are_rows_wanted(self._caller):
             effect = effect._replace(changes=self._changes, unread=self._unread)
         elif self._caller.digests and effect.action is Action.SET:  # an older suite would take it for harmless
             return mark_unsure([effect])
@@ -96,6 +100,7 @@ class Write:
         self._changes = observation.finish(count_rows(), self._caller.digests)
         self._unread = observation.unread
         self._may_write = observation.may_write
+        self._given_row = observation.given_row
 
     def _try_reading(self, read: Callable[..., Any], *args: Any) -> Any:
         """Return the result of a step of the observation. If it fails, keep the reason and return None."""

@@ -147,7 +147,7 @@ class UsualRequest:
 
     @property
     def has_guessed_sql(self) -> bool:
-        """Whether an agent that is too old to read rows recorded some of the request's SQL."""
+        """Whether some of the request's SQL is known only from its statements."""
         effects = [effect for _owner, effect in self.last.recording.effects if effect.kind is EffectKind.SQL]
         return any(effect.changes is None and effect.item for effect in effects)
 

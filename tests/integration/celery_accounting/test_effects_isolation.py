@@ -101,3 +101,14 @@ def test_mysql_is_observed_in_full(bench):
     with mariadb() as server:
         effects = create_tables(bench, server.create_database())("overlap", INSERT, UPDATE)
     assert list_changed_columns(effects) == [["id", "code", "n"], ["n"]] * 2
+
+
+def test_a_plain_upsert_is_described_by_its_statement_unless_its_key_is_null(call):
+    upsert = "INSERT INTO item (code, n) VALUES ({}, {}) ON CONFLICT (code) DO UPDATE SET n = excluded.n"
+    texts = [upsert.format(*values) for values in [("1{}", 5), ("1{}", 5), ("1{}", 6), ("NULL", 5)]]
+
+    first, same, other, keyless = call("overlap", *texts)[:4]
+
+    assert first.item == same.item == other.item
+    assert first.values == same.values != other.values
+    assert (first.unread, keyless.unread) == ({}, {"item": Obstacle.DATABASE})

@@ -20,7 +20,13 @@ from celery_accounting.effects.sql.rows.reader import (
     TableName,
     UnreadableError,
 )
-from celery_accounting.effects.sql.rows.selection import GivenValues, select_direct_rows, select_linked_rows
+from celery_accounting.effects.sql.rows.selection import (
+    GivenRow,
+    GivenValues,
+    read_given_row,
+    select_direct_rows,
+    select_linked_rows,
+)
 from celery_accounting.effects.sql.statements import Statement
 from celery_accounting.effects.sql.tokens import get_word
 
@@ -70,6 +76,12 @@ class Observation:
         self._direct: _Snapshot | None = None
         self._snapshots: list[_Snapshot] = []  # they may also show what other connections do
         self._has_reactions = False
+        self._given_row: GivenRow | None = None
+
+    @property
+    def given_row(self) -> GivenRow | None:
+        """The row of an upsert that must not be read, if the statement alone says all that it does."""
+        return None if self._has_reactions else self._given_row
 
     def begin(self) -> None:
         """Raises UnreadableError if nothing can be observed."""
@@ -132,6 +144,8 @@ class Observation:
             table = self._memory.load_table(self._reader, name)
             sources = select_direct_rows(self._reader, table, self._statement, self._parameter_sets)
             if sources is None:
+                if self._reader.locks_reads:
+                    self._given_row = read_given_row(table, self._statement, self._parameter_sets)
                 return None
             rows = self._reader.read_rows(table, sources)
         except UnreadableError:  # perhaps the condition works only inside its statement

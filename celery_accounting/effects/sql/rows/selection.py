@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from celery_accounting.effects.digests import normalise
 from celery_accounting.effects.sql.rows.reach import Link
@@ -111,6 +111,35 @@ def _name_values(table: Table, statement: Statement) -> list[dict[str, Tokens]]:
 
 def _has_key(row: Mapping[str, Tokens], key: Sequence[str]) -> bool:
     return all(column.lower() in row and is_repeatable(row[column.lower()]) for column in key)
+
+
+class GivenRow(NamedTuple):
+    """The row that an upsert leaves, as far as its statement decides that."""
+
+    key: Sequence[object]
+    values: Mapping[str, object]  # those that it overwrites, by column
+
+
+def read_given_row(table: Table, statement: Statement, parameter_sets: Sequence[Any]) -> GivenRow | None:
+    """Return the row of an upsert; None if it has several, a NULL in its key, or a value that the database computes."""
+    rows = _name_values(table, statement)
+    if not statement.overwrites or len(rows) != 1 or len(parameter_sets) != 1:
+        return None
+
+    def read_values(expressions: Mapping[str, Tokens]) -> dict[str, object]:
+        terms = {column: simplify_expression(expression) for column, expression in expressions.items()}
+        plain = {column: tokens[0] for column, tokens in terms.items() if len(tokens) == 1 and tokens[0].is_value}
+        return {column: read_value(token, parameter_sets[0]) for column, token in plain.items()}
+
+    inserted = read_values(rows[0])
+    values = read_values(statement.assignments)
+    for column, expression in statement.assignments.items():
+        if column in inserted and [token.text for token in expression] == ["excluded", ".", column]:
+            values[column] = inserted[column]
+    keys = [[inserted.get(column.lower()) for column in key] for key in table.unique_keys]
+    keys = [key for key in keys if None not in key]
+    is_plain = values.keys() == statement.assignments.keys() and values.items() <= inserted.items()
+    return GivenRow(keys[0], values) if len(keys) == 1 and is_plain else None
 
 
 class GivenValues:
