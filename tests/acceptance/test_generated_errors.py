@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
+from typing import NamedTuple
 
 import pytest
 import requests
@@ -14,13 +15,21 @@ import requests
 from tests.support import forks
 from tests.support.seeds import read_seeds
 from tests.support.shops.deployment import running_shop
-from tests.support.shops.errors import HandlingShop, Score, Verdict
-from tests.support.shops.handlers import make_error_plan
+from tests.support.shops.error_plan import make_error_plan
+from tests.support.shops.errors import RIGHT, HandlingShop, Score, ScoredRow
+from tests.support.shops.oracle import Verdict, list_wrong_trials
 from tests.support.shops.recordings import save_recording
+from tests.support.shops.tracers import Tracer
 
 # SQLAlchemy claims, mails and writes to Redis in one transaction, under a narrow `autoretry_for`. Only its relay
 # publishes, so no error makes two copies of the task race.
 SAMPLE = 27
+WITH_LOCK = 156  # a POST under redis-py's lock, whose commands the tracers wrap
+
+
+class ScoredShop(NamedTuple):
+    rows: list[ScoredRow]
+    wrong_trials: list[str]
 
 
 def format_counts(scores):
@@ -35,31 +44,35 @@ def score_shop(folder, seed):
         rows = shop.score_errors()
         save_recording(f"errors-{seed}", shop, [row.verdict for row in rows])
     (folder / "scores.log").write_text("\n".join(map(str, rows)))
-    mismatches = [str(row) for row in rows if row.score not in (Score.SAFE, Score.FOUND, Score.OPEN)]
+    wrong_trials = list(list_wrong_trials([row.row.point for row in rows], shop.source))
+    mismatches = [str(row) for row in rows if row.score not in RIGHT] + wrong_trials
     counts = format_counts(Counter(row.score for row in rows))
     database = "PostgreSQL" if shop.plan.is_postgres else "SQLite"
-    lines = [f"seed {seed} ({database}), {time.monotonic() - started:.0f} s, in {folder}: {counts}", *mismatches]
+    title = f"seed {seed} ({database}, tracer: {shop.plan.tracer}), {time.monotonic() - started:.0f} s"
+    lines = [f"{title}, in {folder}: {counts}", *mismatches]
     for path, code in shop.source.modules.items():
         if any(path in mismatch for mismatch in mismatches):
             lines += [path, *(f"{number:3} {line}" for number, line in enumerate(code.splitlines(), 1) if line)]
     print(*lines, sep="\n  ", flush=True)  # noqa: T201
-    return rows
+    return ScoredShop(rows, wrong_trials)
 
 
-def check_scores(rows):
+def check_scores(*shops):
+    rows = [row for shop in shops for row in shop.rows]
     scores = Counter(row.score for row in rows)
     print(f"{len(rows)} rows; {format_counts(scores)}")  # noqa: T201
 
+    assert [trial for shop in shops for trial in shop.wrong_trials] == []
     assert scores[Score.MISSED] == 0
-    assert 20 * scores[Score.FALSE] <= scores[Score.FOUND] + scores[Score.MISNAMED] + scores[Score.FALSE]
+    assert 30 * scores[Score.FALSE] <= scores[Score.FOUND] + scores[Score.MISNAMED] + scores[Score.FALSE]
     assert 10 * scores[Score.UNDECIDED] <= len(rows)
 
 
 def test_the_errors_of_a_generated_application_are_judged_as_its_sinks_show(tmp_path):
-    rows = score_shop(tmp_path, SAMPLE)
+    shop = score_shop(tmp_path, SAMPLE)
 
-    check_scores(rows)
-    assert {row.verdict for row in rows} >= {Verdict.REPEATED, Verdict.HALF_DONE, Verdict.NOTE}
+    check_scores(shop)
+    assert {row.verdict for row in shop.rows} >= {Verdict.REPEATED, Verdict.HALF_DONE, Verdict.NOTE}
 
 
 @pytest.mark.slow
@@ -81,4 +94,28 @@ def test_behind_a_relay_the_tasks_of_another_client_never_fail(tmp_path):
 @pytest.mark.timeout(0)  # each proof has its own
 def test_a_range_of_generated_applications_has_no_harm_called_safe_and_few_false_or_undecided_rows(tmp_path):
     seeds = read_seeds("0-19")
-    check_scores([row for seed in seeds for row in score_shop(tmp_path / str(seed), seed)])
+    check_scores(*(score_shop(tmp_path / str(seed), seed) for seed in seeds))
+
+
+def list_results(shop):
+    """Leave out a broker's lost answer, after which two copies of a task race."""
+    results = []
+    for scored in shop.rows:
+        row, point = scored.row, scored.row.point
+        if (point.effect.kind, point.fault) != ("publish", "answer_lost"):
+            trial = f"{point.effect.kind} {point.effect.where} {point.fault} {point.is_permanent}"
+            results.append(f"{trial}: {row.outcome} {row.error and row.error.outcome}, in truth {scored.verdict}")
+    return sorted(results)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(0)
+@pytest.mark.parametrize("seed", read_seeds(str(WITH_LOCK)))
+def test_a_tracer_changes_no_verdict(tmp_path, monkeypatch, seed):
+    results = {}
+    for tracer in Tracer:
+        monkeypatch.setenv("TRACER", tracer)
+        results[tracer] = list_results(score_shop(tmp_path / tracer, seed))
+
+    assert results[Tracer.SENTRY] == results[Tracer.NONE]
+    assert results[Tracer.OTEL] == results[Tracer.NONE]

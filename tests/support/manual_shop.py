@@ -12,7 +12,7 @@ from contextlib import ExitStack, closing, contextmanager
 
 from comun.installation import ROOT
 from tests.support.crashed import CrashedApp
-from tests.support.shops.deployment import Sinks
+from tests.support.shops.sinks import Sinks
 from tests.support.waiting import free_port, wait_until
 
 _FILES = {

@@ -5,22 +5,19 @@ import shlex
 import socket
 import sqlite3
 import sys
-import threading
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
-from email import message_from_bytes
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import psycopg
 import redis
-from aiosmtpd.controller import Controller
 
 from tests.support.crashed import CrashedApp
 from tests.support.postgres import postgres
 from tests.support.shops.plan import Plan
+from tests.support.shops.sinks import Sinks
 from tests.support.shops.source import ORDER, Source, list_schema
 from tests.support.waiting import free_port, wait_until
 
@@ -40,44 +37,6 @@ class Truth:
     effects: Counter[tuple[str, int]] = field(default_factory=Counter)  # by label and item
     runs: dict[str, set[tuple[str, str]]] = field(default_factory=lambda: defaultdict(set))  # (name, id) by event
     states: dict[str, str] = field(default_factory=dict)  # in which each task's last run ended, if the log says
-
-
-class Sinks:
-    """A mail server, and an HTTP API that honours `Idempotency-Key`. Each mark is a request, a label and an item."""
-
-    def __init__(self, stack: ExitStack) -> None:
-        self.marks: list[list[str]] = []
-        self.smtp_port, self.api_port = free_port(), free_port()
-        mail = Controller(self, "127.0.0.1", self.smtp_port, server_hostname="sink", ready_timeout=60)
-        mail.start()
-        stack.callback(mail.stop)
-        api = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", self.api_port), self._make_handler()))
-        threading.Thread(target=api.serve_forever, args=(0.05,), daemon=True).start()
-        stack.callback(api.shutdown)
-
-    async def handle_DATA(self, _server, _session, envelope) -> str:
-        self.marks.append(message_from_bytes(envelope.content)["Subject"].split())
-        return "250 OK"
-
-    def _make_handler(self) -> type[BaseHTTPRequestHandler]:
-        marks, first_calls = self.marks, {}
-
-        class Api(BaseHTTPRequestHandler):
-            def do_POST(self):
-                self.rfile.read(int(self.headers.get("Content-Length", 0)))
-                key = self.path if self.command == "PUT" else self.headers.get("Idempotency-Key")
-                if not key or first_calls.setdefault(key, self) is self:
-                    marks.append(self.path.split("/")[2:])
-                self.send_response(204)
-                self.end_headers()
-
-            def do_PUT(self):
-                self.do_POST()
-
-            def log_message(self, *_arguments):
-                """Keep the test's output clean."""
-
-        return Api
 
 
 class Shop(CrashedApp):
@@ -117,6 +76,7 @@ class Shop(CrashedApp):
         for name in ("shop", "out"):
             (self.folder / name).mkdir()
         ports = {"api_port": self._sinks.api_port, "smtp_port": self._sinks.smtp_port}
+        ports["collector_port"] = self._sinks.collector_port
         files = self.source.render(database=self._database, broker=self.broker, store=self._store, **ports)
         for path, text in (files | {"ledger.txt": "", "history.log": ""}).items():
             (self.folder / path).write_text(text)
@@ -177,7 +137,7 @@ class Shop(CrashedApp):
             for key in store.keys():  # noqa: SIM118 - a command
                 label, ref, item = key.split(":")
                 read = store.exists if label.endswith("_lock") else readers.get(store.type(key), store.get)
-                yield ref, label, item, int(read(key))
+                yield ref, label, item, int(read(key) or 0)  # it may have expired meanwhile
 
 
 @contextmanager

@@ -1,42 +1,30 @@
-"""Inject errors into a generated application, and judge each by what the application really did.
+"""Inject errors into a generated application, and score each row of the report against the oracle.
 
 The verdicts use the report only to learn which request had which fault, and when the proof ran its task again.
 """
 
+import json
 import re
 import threading
-from collections import Counter
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from enum import StrEnum
 
+import redis
 from celery import Celery
 
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from tests.support import forks
 from tests.support.shops.deployment import Shop, Truth
-from tests.support.shops.handlers import FAILURE, HandlingSource, State
+from tests.support.shops.handlers import FAILURE
 from tests.support.shops.judge import HARMFUL, find_truth
+from tests.support.shops.oracle import DOUBTFUL, HARMS, OPEN, Aftermath, Oracle, Verdict
+from tests.support.shops.patterns import FINISHED, LEASE, STARTED, PatternSource
+from tests.support.shops.tracers import Tracer
 from tests.support.waiting import wait_until
 
 _ENDS = ("SUCCESS", "FAILURE", "IGNORED", "REJECTED", "RETRY")
-
-
-class Verdict(StrEnum):
-    """The rows of the table in docs/errors.md, and two cases that it leaves open."""
-
-    COMPLETE = "complete"
-    REPEATED = "repeated"
-    SWALLOWED = "swallowed"
-    STUCK = "stuck"
-    HALF_DONE = "half done"
-    NOTE = "note"
-    ONLY_LOCKED = "open: all the work is done, and its lock stays"
-    RECORDED_PART = "open: it recorded the failure, and succeeded with a part of its effects"
-
-
-HARMS = (Verdict.REPEATED, Verdict.SWALLOWED, Verdict.STUCK, Verdict.HALF_DONE)
-OPEN = (Verdict.ONLY_LOCKED, Verdict.RECORDED_PART)
 
 
 class Score(StrEnum):
@@ -46,33 +34,13 @@ class Score(StrEnum):
     FOUND = "true finding"
     MISNAMED = "true finding of another harm"
     OPEN = "either answer fits"
+    DOUBTED = "rightly undecided"
     UNDECIDED = "undecided"
     FALSE = "false finding"
     MISSED = "harm called safe"
 
 
-class Aftermath:
-    """What a request has left at one instant, seen from the task or the view that had the error."""
-
-    def __init__(self, truth: Truth, owner: str, source: HandlingSource) -> None:
-        effects = truth.effects.copy()
-        name = owner.removeprefix("shop.")
-        state = effects[f"{name}_state", 0]
-        for task in source.plan.tasks:
-            effects[f"{task}_state", 0] = int(effects[f"{task}_state", 0] == State.DONE)
-        present = {label for label, _item in +effects} | {task for task, _id in truth.runs["started"]}
-        # A claim only keeps a second run out, so it is no part of the work.
-        claims = {block.label for block in source.plan.blocks if block.guard.comes_first}
-        work = Counter({key: times for key, times in source.expected.items() if key[0] not in claims})
-
-        self.ending = truth.states.get(owner, "SUCCESS")
-        self.missing = {label for label, _item in work - effects}
-        self.repeated = {label for label, item in effects - work if (label, item) in work}
-        self.done = (present & source.labels[owner]) - claims
-        self.is_recorded = FAILURE in present or state == State.FAILED
-        self.is_locked = f"{name}_lock" in present
-        unfinished = {block.label for block in source.plan.blocks for step in block.steps if step.label in self.missing}
-        self.is_claimed = state == State.PROCESSING or bool(present & claims & unfinished & source.labels[owner])
+RIGHT = (Score.SAFE, Score.FOUND, Score.OPEN, Score.DOUBTED)
 
 
 @dataclass
@@ -97,7 +65,7 @@ class ScoredRow:
     @property
     def score(self) -> Score:
         if self.row.is_undecided:
-            return Score.UNDECIDED
+            return Score.DOUBTED if self.verdict in DOUBTFUL else Score.UNDECIDED
         return self._score_finding() if self.row.outcome in HARMFUL else self._score_safe_row()
 
     def _score_finding(self) -> Score:
@@ -106,6 +74,8 @@ class ScoredRow:
             return Score.OPEN
         if self.verdict not in HARMS:
             return Score.FALSE
+        if self.verdict is Verdict.DOUBTFUL_HARM:
+            return Score.FOUND
         return Score.FOUND if is_repeat == (self.verdict is Verdict.REPEATED) else Score.MISNAMED
 
     def _score_safe_row(self) -> Score:
@@ -114,13 +84,20 @@ class ScoredRow:
             return Score.MISSED
         if self.verdict in OPEN:
             return Score.OPEN
-        return Score.MISSED if self.verdict in HARMS else Score.SAFE
+        return Score.MISSED if self.verdict in (*HARMS, Verdict.UNDECIDABLE) else Score.SAFE
 
 
 class HandlingShop(Shop):
     """A shop whose ended tasks start again only after a snapshot of the truth, which their second run would change."""
 
-    source_class = HandlingSource
+    source_class = PatternSource
+
+    def start(self) -> None:
+        super().start()
+        self._progress: list[dict[str, str]] = []
+        self._progress_lock = threading.Lock()  # snapshots read the subscription from another thread
+        self._subscription = redis.Redis.from_url(self._store).pubsub()
+        self._subscription.subscribe("progress")
 
     def score_errors(self) -> list[ScoredRow]:
         """Run `diagnose --errors`, and return its rows."""
@@ -138,10 +115,31 @@ class HandlingShop(Shop):
                 assert rows, done.stdout + done.stderr
                 truths = self.read_truths()
                 self.check_replay()
+                assert bool(self._sinks.exports) == (self.plan.tracer is not Tracer.NONE)
                 return [self._score_row(row, truths) for row in rows]
             finally:
                 stop.set()
                 watcher.result()
+
+    def _read_database(self) -> Iterator[tuple]:
+        yield from super()._read_database()
+        if not self.plan.design:
+            return
+        labels = {None: [], STARTED: [STARTED], FINISHED: [STARTED, FINISHED], "failed": [FAILURE]}
+        query = "SELECT ref, coalesce(status, details ->> 'state'), leased_until FROM orders"
+        with self._connect() as database:
+            for ref, status, leased_until in database.execute(query).fetchall():
+                yield from ((ref, label, 0, 1) for label in labels[status])
+                yield ref, LEASE, 0, int(leased_until is not None)
+
+    def _read_store(self) -> Iterator[tuple]:
+        yield from super()._read_store()
+        with self._progress_lock:
+            while message := self._subscription.get_message():
+                if message["type"] == "message":
+                    self._progress.append(json.loads(message["data"]))
+        for progress in self._progress:
+            yield progress["ref"], FAILURE if progress["state"] == "failed" else progress["state"], 0, 1
 
     def _take_snapshots(self, stop: threading.Event) -> None:
         while not stop.wait(0.02):
@@ -156,22 +154,8 @@ class HandlingShop(Shop):
             truths = self._snapshots[later[0]] if later else truths
         truth = find_truth(row, truths)
         aftermath = Aftermath(truth, row.point.task, self.source)
-        verdict = self._judge(row, truth, aftermath)
+        verdict = Oracle(row.point, aftermath, self.source, lambda: self._run_again(row, truth)).judge()
         return ScoredRow(row, aftermath, verdict)
-
-    def _judge(self, row: CrashRow, truth: Truth, aftermath: Aftermath) -> Verdict:
-        if aftermath.repeated:
-            return Verdict.REPEATED
-        if not aftermath.missing:
-            return Verdict.ONLY_LOCKED if aftermath.is_locked else Verdict.COMPLETE
-        is_silent = aftermath.ending in ("SUCCESS", "IGNORED")
-        if is_silent and not aftermath.is_recorded:
-            return Verdict.SWALLOWED
-        if (aftermath.is_locked or aftermath.is_claimed) and self._run_again(row, truth).missing:
-            return Verdict.STUCK
-        if aftermath.done and not row.point.is_permanent:
-            return Verdict.RECORDED_PART if is_silent else Verdict.HALF_DONE
-        return Verdict.NOTE
 
     def _run_again(self, row: CrashRow, truth: Truth) -> Aftermath:
         """Run the task once more, whether or not the proof did, and return what the request has then."""
@@ -182,7 +166,8 @@ class HandlingShop(Shop):
         def has_ended() -> bool:
             runs = find_truth(row, self.read_truths()).runs
             ended = set().union(*(runs[state] for state in _ENDS))
-            return (row.point.task, task_id) in ended and runs["started"] | runs["published"] <= ended
+            new_runs = (runs["started"] | runs["published"]) - truth.runs["started"]  # a killed run never ends
+            return (row.point.task, task_id) in ended and new_runs <= ended
 
         wait_until(has_ended, 60, step=0.05)
         return Aftermath(find_truth(row, self.read_truths()), row.point.task, self.source)

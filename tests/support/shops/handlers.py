@@ -3,12 +3,12 @@
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
-from dataclasses import replace
 from enum import Enum, IntEnum, auto
-from itertools import count
 
-from tests.support.shops.plan import EFFECTS, Block, Guard, Handover, Plan, Step, choose, make_plan
-from tests.support.shops.source import ORDER, Source
+from tests.support.shops.error_plan import ErrorPlan
+from tests.support.shops.plan import Handover, Step, choose
+from tests.support.shops.source import ORDER, Site, Source
+from tests.support.shops.tracers import render_tracing
 
 VIEW = "web"  # the view's name in the log and in the report
 FAILURE = "failure"  # the label of a row that records an error
@@ -72,12 +72,16 @@ _LOG_VIEW_FAILURE = {
     "web.exception_handler(Exception)(lambda *_arguments: log_view_failure() or Response(status_code=500))",
 }
 _HELPERS = f"""
+import json
 import time
+from datetime import timedelta
 from pathlib import Path
 
 import requests
-from celery.exceptions import Ignore, Retry
+from celery.exceptions import Ignore, Retry, SoftTimeLimitExceeded
 from kombu.exceptions import OperationalError as BrokerError
+
+import shop.tracing
 
 
 def make_session(**options):
@@ -103,37 +107,16 @@ def log_end(sender, task_id, args, state, **_others):
 
 
 @signals.task_prerun.connect
-def wait_for_snapshot(sender, args, **_others):
+def wait_for_snapshot(sender, task_id, args, **_others):
     history = Path("history.log").read_text()
-    if any(f"{{args[0]}} {{state}} {{sender.name}}" in history for state in ("SUCCESS", "FAILURE", "IGNORED")):
+    ends = ["SUCCESS", "FAILURE", "IGNORED"] + ["RUNNING"] * bool(sender.time_limit)  # a killed run logs no end
+    if any(f"{{args[0]}} {{state}} {{sender.name}}" in history for state in ends):
         now = time.time()
         log.info("%s waiting", now)
         while not Path(f"snapshots/{{now}}").exists():
             time.sleep(0.005)
+    log.info("%s RUNNING %s %s", args[0], sender.name, task_id)
 """
-
-
-def make_error_plan(seed: int) -> Plan:
-    """Return the seed's application with fewer effects, since each of them fails in up to six ways."""
-    plan = make_plan(seed)
-    chance = random.Random(f"effects {seed}")
-    labels = (f"f{number}" for number in count())
-    weights = {name: spec.weight * (0.5 if spec.kind == "sql" else 1) for name, spec in EFFECTS.items()}
-    weights |= {"touch": 0, "post_with_task_key": 1.5, "post_with_new_key": 2}
-
-    def make_block() -> Block:
-        guard = choose(chance, dict.fromkeys(Guard, 1) | {Guard.NONE: 12, Guard.FLAG_AFTER: 3, Guard.LOCK: 0})
-        names = [choose(chance, weights) for _ in range(chance.randint(1, 4 - len(plan.tasks)))]
-        steps = tuple(Step(name, next(labels), chance.randrange(60)) for name in names)
-        is_loop = all(step.spec.has_items for step in steps) and chance.random() < 0.15
-        return Block(guard, next(labels), steps, is_loop)
-
-    if plan.handover is Handover.IN_TRANSACTION:  # its request may fail without any error
-        plan = replace(plan, handover=Handover.AFTER_COMMIT, has_atomic_requests=False)
-    if chance.random() < 0.3:
-        name = chance.choice(["mail", "post", "post_with_key", "redis_incr", "append"])
-        plan = replace(plan, after_order=(Step(name, next(labels), chance.randrange(60)),))
-    return replace(plan, tasks={name: (make_block(),) for name in plan.tasks})
 
 
 class HandlingSource(Source):
@@ -141,7 +124,7 @@ class HandlingSource(Source):
 
     line_tables = ("lines", "failures")
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: ErrorPlan) -> None:
         self._chance = random.Random(f"handlers {plan.seed}")
         self.labels: dict[str, set[str]] = {}  # of the effects of each task, and of the view
         super().__init__(plan)
@@ -151,6 +134,10 @@ class HandlingSource(Source):
         files["shop/base.py"] += _HELPERS
         files["shop/models.py"] += _MODELS[self.plan.library]
         files["shop/views.py"] += _LOG_VIEW_FAILURE[self.plan.framework]
+        files["shop/tracing.py"] = render_tracing(self.plan.tracer, self.plan.seed, addresses["collector_port"])
+        if self.plan.framework == "django":  # or the first request would wait for the import of a tracer or an SDK
+            files["shop/settings.py"] += 'WSGI_APPLICATION = "shop.views.web"\n'
+            files["shop/views.py"] += "\nfrom django.core.wsgi import get_wsgi_application as load\nweb = load()"
         return files
 
     def _write_view(self) -> None:
@@ -164,7 +151,7 @@ class HandlingSource(Source):
             for name, successor in zip(names, [*names[1:], ""], strict=True):
                 first_site = len(self.sites)
                 self._write_task(name, successor)
-                self.labels[f"shop.{name}"] = {site.label for site in self.sites[first_site:]} | {f"{name}_state"}
+                self.labels[f"shop.{name}"] = {site.label for site in self.sites[first_site:]}
 
     def _write_task(self, name: str, successor: str) -> None:
         chance = self._chance
@@ -183,14 +170,18 @@ class HandlingSource(Source):
                     self._write_state(name, State.FAILED)
                 else:
                     self._write_failure()
+        with self._define_task(name, options), self._handle(_TASK_HANDLERS, kind), exclusion(name):
+            self._write_block(block)
+            if successor:
+                self._write_publication(successor)
+
+    @contextmanager
+    def _define_task(self, name: str, options: str) -> Iterator[None]:
         head = f'\n\n@app.task(name="shop.{name}", bind=True{options})\ndef {name}(self, ref):'
         with self._indent(head), self._connect():
             if name == "fulfil" and self.plan.handover is Handover.ONLY_PUBLISH:
                 self._write_effect("ensure_order", ORDER, "sql")
-            with self._handle(_TASK_HANDLERS, kind), exclusion(name):
-                self._write_block(block)
-                if successor:
-                    self._write_publication(successor)
+            yield
 
     @contextmanager
     def _hold_lock(self, task: str) -> Iterator[None]:
@@ -217,6 +208,7 @@ class HandlingSource(Source):
                 self._write_state(task, after_error)
                 self._emit("raise")
         self._write_state(task, State.DONE)
+        self.sites.append(Site(f"{task}_state", "sql"))
 
     def _write_state(self, task: str, state: State) -> None:
         is_claim = state is State.PROCESSING
@@ -262,6 +254,7 @@ class HandlingSource(Source):
             yield
         elif handler is Handler.TENACITY:
             options = f"stop=tenacity.stop_after_attempt(3), retry=tenacity.retry_if_exception_type({errors})"
+            options += ', before_sleep=lambda _state: log.info("%s attempted - -", ref)'
             with self._indent(f"@tenacity.retry({options}, reraise=True)\ndef attempt():"):
                 if kind == "sql":
                     self._reset_connection()
@@ -289,7 +282,9 @@ class HandlingSource(Source):
         self._emit(endings.get(handler, 'logging.warning("Going on after %r", error)'))
 
     def _spell(self, name: str, label: str = "", variant: int = 0) -> str:
-        code = super()._spell(name, label, variant)
+        return self._vary_call(super()._spell(name, label, variant))
+
+    def _vary_call(self, code: str) -> str:
         if code.startswith("requests."):  # by default, urllib3 does not repeat a POST that it has sent
             client = self._chance.choice(["requests", "make_session()", "make_session(allowed_methods=None)"])
             code = client + code.removeprefix("requests")

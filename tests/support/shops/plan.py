@@ -47,6 +47,14 @@ EFFECTS = {
     "socket": Spec("connection", False, 0),
     "driver": Spec("driver", False, 0),
     "post_with_task_key": Spec("http", True, 0),  # survives a retry, but not a second publication
+    # `patterns.py` has the code of the rest.
+    "get": Spec("http", True, 0),
+    "aws_read": Spec("http", True, 0),  # a POST that names itself in `X-Amz-Target`
+    "upload": Spec("http", True, 0),  # a PUT of fresh bytes to one key
+    "multipart": Spec("http", True, 0),
+    "put_balance": Spec("http", False, 0),  # reads a balance, and puts a higher one
+    "patch": Spec("http", True, 0),
+    "stripe": Spec("http", False, 0),  # the client retries with one key
 }
 UNSEEN = ("child", "socket", "driver")
 

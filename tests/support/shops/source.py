@@ -432,6 +432,10 @@ class Source:
         fixed |= {"settings": _DJANGO_SETTINGS} if is_django else {}
         return {f"shop/{name}.py": Template(text).substitute(values) for name, text in fixed.items()} | self.modules
 
+    def list_extra_columns(self) -> list[str]:
+        """Return the definitions of the columns of `orders` that no model has."""
+        return []
+
     def _write_tasks(self) -> None:
         names = list(self.plan.tasks)
         with self._module("tasks"):
@@ -599,6 +603,7 @@ def list_schema(source: Source) -> list[str]:
     is_postgres = source.plan.is_postgres
     entry = f"id {'serial' if is_postgres else 'integer'} PRIMARY KEY, ref text, label text, item integer, note text"
     columns = "".join(f", {label} integer DEFAULT 0" for label in source.columns)
+    columns += "".join(f", {definition}" for definition in source.list_extra_columns())
     audit = "INSERT INTO audit VALUES (NEW.ref, NEW.label, NEW.n - OLD.n);"
     function = f"CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN {audit} RETURN NEW; END'"
     action = "EXECUTE FUNCTION audit()" if is_postgres else f"BEGIN {audit} END"

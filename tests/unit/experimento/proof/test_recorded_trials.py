@@ -11,8 +11,9 @@ from experimento.diagnosis.model import choose_exit_code
 from experimento.diagnosis.replay import replay_proof
 from experimento.proof.judge.verdict import judge_trial
 from experimento.system.reading import read_system
-from tests.support.shops.errors import Score, ScoredRow, Verdict
+from tests.support.shops.errors import RIGHT, ScoredRow
 from tests.support.shops.judge import JudgedRow, list_faults
+from tests.support.shops.oracle import Verdict
 from tests.support.shops.plan import make_plan
 from tests.support.shops.recordings import list_recordings, load_recording, load_truth
 from tests.support.shops.source import Source
@@ -40,7 +41,7 @@ def test_every_recorded_crash_is_judged_as_its_sinks_show(tmp_path):
 def test_every_recorded_error_is_judged_as_its_sinks_show(tmp_path, name):
     recording = load_recording(name, tmp_path)
     for row, truth in zip(replay(recording).error_rows, recording.truth, strict=True):
-        assert ScoredRow(row, None, Verdict(truth)).score in (Score.SAFE, Score.FOUND, Score.OPEN), (truth, row)
+        assert ScoredRow(row, None, Verdict(truth)).score in RIGHT, (truth, row)
 
 
 def add_other_client(observation, chance):
