@@ -12,8 +12,8 @@ from tests.support.shops.patterns import LEASE, MARK
 
 _WRITES = ("sql", "redis", "file")
 _FAULTS = {  # that every call of a kind can meet
-    "http": {"refused", "unavailable", "hang_up"},
-    "mail": {"refused", "cut"},
+    "http": {"refused", "unavailable", "answer_lost"},
+    "mail": {"refused", "cut", "answer_lost"},
     "process": {"refused"},
 }
 
@@ -31,12 +31,13 @@ class Verdict(StrEnum):
     RECORDED_PART = "open: it recorded the failure, and succeeded with a part of its effects"
     UNDECIDABLE = "undecidable: a retry relied on something that would have expired"
     DOUBTFUL_HARM = "a harm that depends on a lease, a PATCH or a child"
+    DOUBTFUL_OPEN = "an open case that depends on a lease, a PATCH or a child"
     DOUBTFUL_SAFE = "no harm, which depends on a lease, a PATCH or a child"
 
 
 HARMS = (Verdict.REPEATED, Verdict.SWALLOWED, Verdict.STUCK, Verdict.HALF_DONE, Verdict.DOUBTFUL_HARM)
-OPEN = (Verdict.ONLY_LOCKED, Verdict.RECORDED_PART)
-DOUBTFUL = (Verdict.UNDECIDABLE, Verdict.DOUBTFUL_HARM, Verdict.DOUBTFUL_SAFE)
+OPEN = (Verdict.ONLY_LOCKED, Verdict.RECORDED_PART, Verdict.DOUBTFUL_OPEN)
+DOUBTFUL = (Verdict.UNDECIDABLE, Verdict.DOUBTFUL_HARM, Verdict.DOUBTFUL_OPEN, Verdict.DOUBTFUL_SAFE)
 
 
 def _list_labels(source: HandlingSource, *names: str) -> set[str]:
@@ -94,9 +95,11 @@ class Oracle:
         depends_on_child = bool(children) and (
             children in (aftermath.repeated, aftermath.missing) or (children == aftermath.done and aftermath.missing)
         )
-        if verdict not in OPEN and (depends_on_child or aftermath.is_leased or aftermath.is_patched_again):
-            return Verdict.DOUBTFUL_HARM if verdict in HARMS else Verdict.DOUBTFUL_SAFE
-        return verdict
+        if not (depends_on_child or aftermath.is_leased or aftermath.is_patched_again):
+            return verdict
+        if verdict in OPEN:
+            return Verdict.DOUBTFUL_OPEN
+        return Verdict.DOUBTFUL_HARM if verdict in HARMS else Verdict.DOUBTFUL_SAFE
 
     def _judge_effects(self) -> Verdict:
         aftermath = self._aftermath
@@ -153,6 +156,8 @@ def list_wrong_trials(points: Sequence[CrashPoint], source: HandlingSource) -> I
     [call] = (site for site in source.sites if site.label == design.call.label)
     tried = {point.fault for point in points if point.effect and point.effect.where in call.places}
     is_possible = dict.fromkeys(_FAULTS[kind], True) | {"time_limit": source.plan.can_outlast_limit}
+    if kind == "http" and design.has_timeout:  # without one, the lost answer is the hang-up
+        is_possible["hang_up"] = True
     if kind == "process" and not (design.has_timeout and source.plan.can_outlast_limit):  # the limit comes first
         is_possible["timeout"] = design.has_timeout
     for fault, is_expected in is_possible.items():
