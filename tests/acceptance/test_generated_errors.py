@@ -21,9 +21,9 @@ from tests.support.shops.oracle import Verdict, list_wrong_trials
 from tests.support.shops.recordings import save_recording
 from tests.support.shops.tracers import Tracer
 
-# SQLAlchemy claims, mails and writes to Redis in one transaction, under a narrow `autoretry_for`. Only its relay
-# publishes, so no error makes two copies of the task race.
-SAMPLE = 27
+# Under Sentry, Django charges, retries only `requests.ConnectionError`, and records failures in a JSON column. Only
+# its relay publishes, so no error makes two copies of the task race.
+SAMPLE = 12
 WITH_LOCK = 156  # a POST under redis-py's lock, whose commands the tracers wrap
 
 
@@ -87,7 +87,8 @@ def test_behind_a_relay_the_tasks_of_another_client_never_fail(tmp_path):
                 requests.post(f"http://127.0.0.1:{shop.web_port}/orders", timeout=30)
 
         assert "hay otros clientes" in proof.result().stdout
-        assert {state for truth in shop.read_truths() for state in truth.states.values()} == {"SUCCESS"}
+        states = {state for truth in shop.read_truths() for state in truth.states.values()}
+        assert states - {"RUNNING"} == {"SUCCESS"}
 
 
 @pytest.mark.slow

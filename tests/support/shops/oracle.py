@@ -156,10 +156,11 @@ def list_wrong_trials(points: Sequence[CrashPoint], source: HandlingSource) -> I
     [call] = (site for site in source.sites if site.label == design.call.label)
     tried = {point.fault for point in points if point.effect and point.effect.where in call.places}
     is_possible = dict.fromkeys(_FAULTS[kind], True) | {"time_limit": source.plan.can_outlast_limit}
-    if kind == "http" and design.has_timeout:  # without one, the lost answer is the hang-up
+    can_time_out = design.has_timeout and not source.plan.can_outlast_limit
+    if kind == "process":
+        is_possible["timeout"] = can_time_out
+    elif can_time_out:  # otherwise, the lost answer is the hang-up
         is_possible["hang_up"] = True
-    if kind == "process" and not (design.has_timeout and source.plan.can_outlast_limit):  # the limit comes first
-        is_possible["timeout"] = design.has_timeout
     for fault, is_expected in is_possible.items():
         if is_expected != (fault in tried):
             yield f"{fault} {'was not tried' if is_expected else 'cannot happen'} at {min(call.places)}"
