@@ -60,7 +60,7 @@ class RabbitMQ:
             self._control("eval", f"application:set_env(rabbit, {text.replace(' =', ',')}).")
 
     def _control(self, *words: str) -> None:
-        argv = [SERVER.with_name("rabbitmqctl"), "-n", self.environment["RABBITMQ_NODENAME"], *words]
+        argv = [str(SERVER.with_name("rabbitmqctl")), "-n", self.environment["RABBITMQ_NODENAME"], *words]
         subprocess.run(argv, env=self.environment, check=True, capture_output=True)
 
     def freeze(self) -> None:
