@@ -80,6 +80,7 @@ class Time(NamedTuple):
     distance: float  # seconds from now
     is_present: bool
     is_certain: bool
+    lead: float = 0.0  # the seconds until it, in the zone that makes it soonest; 0 if it is past in all
 
     def spell_exactly(self) -> str:
         return NOW if self.is_present and self.is_certain else self.absolute
@@ -115,7 +116,9 @@ def find_times(text: str, began: int | None, name: str = "", utc_offset: int = 0
         meaning = Meaning.TIME if is_iso else _judge_number(match[0], label, name, is_present=is_present)
         if meaning is not Meaning.AMOUNT:
             absolute = f"\0{moments[0]:.6f}" if is_iso else match[0]
-            times.append(Time(match.start(), end, absolute, moments[0] - now, is_present, meaning is Meaning.TIME))
+            lead = min((moment - now for moment in moments if moment > now), default=0.0)
+            is_certain = meaning is Meaning.TIME
+            times.append(Time(match.start(), end, absolute, moments[0] - now, is_present, is_certain, lead))
     return times
 
 

@@ -111,10 +111,14 @@ def _judge_false_success(analysis: Analysis) -> HarmKind:
 def _judge_recorded_failure(analysis: Analysis) -> HarmKind:
     """A record of failure is wrong if a call took effect and no write says so, as with a charge that timed out."""
     lacks_write = any(effect.kind.is_store for effect in analysis.own_missing)
-    if analysis.evidence.is_single_error and _has_announced_lost_write(analysis):
+    if not analysis.evidence.is_single_error:
+        return HarmKind.RECORDED
+    if _has_announced_lost_write(analysis):
         return HarmKind.HALF_DONE
-    if lacks_write and not analysis.point.is_permanent and _has_unrecorded_call(analysis.handling):
-        return _judge_half_done(analysis)
+    if lacks_write and _has_unrecorded_call(analysis.handling):
+        outcome = _judge_half_done(analysis)
+        if outcome is HarmKind.HALF_DONE or not analysis.point.is_permanent:
+            return outcome
     return HarmKind.RECORDED
 
 

@@ -82,8 +82,8 @@ class RowDescriber:
             if not (may_be_time and _may_be_lease(column, self._statement.tokens)):
                 continue
             for time in self._digests.find_times(values[column], column, self._reader.utc_offset):
-                if time.is_present or time.distance > 0:
-                    leases[column] = 0 if time.is_present else round(time.distance)
+                if time.is_present or time.lead:
+                    leases[column] = 0 if time.is_present else round(time.lead)
         return change._replace(parts=describe_parts(self._digests, values), leases=leases)
 
 
