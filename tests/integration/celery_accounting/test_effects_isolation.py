@@ -112,3 +112,34 @@ def test_a_plain_upsert_is_described_by_its_statement_unless_its_key_is_null(cal
     assert first.item == same.item == other.item
     assert first.values == same.values != other.values
     assert (first.unread, keyless.unread) == ({}, {"item": Obstacle.DATABASE})
+
+
+LIST_LOCKS = """
+with engine.connect() as connection:
+    connection.exec_driver_sql({text!r})
+    query = "SELECT relation::text, page, tuple FROM pg_locks WHERE mode = 'SIReadLock' AND pid = pg_backend_pid()"
+    return sorted(map(str, connection.exec_driver_sql(query)))
+"""
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "DELETE FROM item WHERE n = 0",
+        "DELETE FROM item WHERE code = 1",
+        "DELETE FROM item WHERE code = 9",
+        "UPDATE item SET n = 1 WHERE id IN (1, 2)",
+        "INSERT INTO item (n) SELECT n FROM item WHERE code = 1",
+        "INSERT INTO item (n) VALUES (1), (2) RETURNING id",
+    ],
+)
+def test_a_statement_holds_the_same_predicate_locks_as_outside_a_proof(bench, cluster, text):
+    url = cluster.create_database().replace("postgresql", "postgresql+psycopg")
+    create_tables(bench, url)
+    module = bench.write(LIST_LOCKS.format(text=text), SETUP.format(url=url))
+    salt = bench.lease.read_text()
+    bench.lease.write_text("")
+    usual_locks, _effects = bench.finish(bench.send(module))
+    bench.lease.write_text(salt)
+
+    assert bench.finish(bench.send(module))[0] == usual_locks

@@ -64,7 +64,7 @@ class ScoredRow:
 
     @property
     def score(self) -> Score:
-        if self.row.is_undecided:
+        if self.row.outcome is CrashOutcome.UNKNOWN:
             return Score.DOUBTED if self.verdict in DOUBTFUL else Score.UNDECIDED
         return self._score_finding() if self.row.outcome in HARMFUL else self._score_safe_row()
 
