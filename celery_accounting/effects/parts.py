@@ -16,6 +16,7 @@ from celery_accounting.effects.digests import Digests, shorten_to_word
 from celery_accounting.effects.stamps import MAX_PARSED
 
 FAILURE = "failure"  # the name of the part that stands for all the places with a word such as `error`
+BLANK = "blank"  # with a column's name, the part of an empty text or a zero
 
 _MAX_NODES = 128  # of a document, those nearest its top first
 _MAX_TEXT = 512  # characters of one string
@@ -34,7 +35,8 @@ def describe_parts(digests: Digests, values: Mapping[str, object]) -> dict[str, 
     failures: set[str] = set()
     for path, leaf in _list_leaves(values):
         text = str(leaf)[:_MAX_TEXT]
-        is_flag = isinstance(leaf, bool) or (isinstance(leaf, int) and _STATE_NAME.search(path))
+        is_boolean = isinstance(leaf, bool) or (leaf in (0, 1) and path in values)  # SQLite stores a number
+        is_flag = is_boolean or (isinstance(leaf, int) and _STATE_NAME.search(path))
         for position, word in enumerate(_SEPARATORS.split(text)[:_MAX_WORDS]):
             if is_flag or (word.replace("_", "").isalpha() and word.lower() not in _MISSING):
                 parts[shorten_to_word(digests.identify(path, position))] = shorten_to_word(digests.identify(word))

@@ -236,7 +236,7 @@ def list_unexamined_errors(rows: Sequence[CrashRow]) -> Iterator[Fact]:
 
 
 def describe_hanging_call() -> str:
-    return _("una llamada puede colgarse: póngale un `timeout`, o un `soft_time_limit` a su tarea")
+    return _("una llamada puede colgarse: póngale un `timeout`, o un `soft_time_limit` a su tarea si usa prefork")
 
 
 def _shorten(lines: list[str]) -> list[str]:

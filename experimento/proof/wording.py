@@ -15,6 +15,7 @@ from experimento.proof.model.points import (
     DOUBTS,
     CrashPoint,
     Deviation,
+    Doubt,
     EffectDifference,
     NextEffect,
     RequestEffect,
@@ -232,7 +233,8 @@ def describe_difference(difference: EffectDifference, *, is_error: bool = False)
         effect = f"{effect} ({reason})"
     doubtful = _DOUBTFUL_AFTER_ERROR if is_error else _DOUBTFUL_DEVIATIONS
     if difference.deviation in doubtful:
-        return _(doubtful[difference.deviation], effect=effect)
+        was_seen = difference.doubt in (Doubt.SAME_PATCH, Doubt.LEASE)
+        return effect if was_seen else _(doubtful[difference.deviation], effect=effect)
     if not difference.count:
         return _("falta {effect}", effect=effect)
     if not difference.expected:

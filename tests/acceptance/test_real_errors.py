@@ -213,3 +213,9 @@ def test_a_task_that_schedules_its_next_run_is_neither_awaited_nor_hurried(jobs)
     assert "postponed_tasks" in {fact.code for fact in jobs.report.unexamined}
     assert {row.error.outcome for row in jobs.report.error_rows} == {"swallowed", "recovered"}
     assert max(map(jobs.count_messages, jobs.report.error_rows)) == 1
+
+
+def test_a_task_that_waits_for_its_lock_to_expire_is_not_stuck(jobs):
+    assert jobs.prove("wait_for_lock") == Exit.MET
+
+    assert [jobs.count_messages(row) for row in jobs.report.error_rows if row.error.rerun_at] == [1]

@@ -124,6 +124,16 @@ def credit(job):
     call("GET", job)
 
 
+@app.task(bind=True)
+def wait_for_lock(task, job):
+    if not store.set(f"lock:{job}", 1, nx=True, ex=60):
+        raise task.retry()
+    try:
+        call("PUT", job, json={})
+    finally:
+        store.delete(f"lock:{job}")
+
+
 @app.task(**RETRY)
 def lease(job):
     now = time.time()

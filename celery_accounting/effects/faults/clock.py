@@ -18,11 +18,16 @@ from celery_accounting.faults import CLOCK_LOG, ClockEvent, ClockEventKind, read
 _TOLERANCE = 2.0  # seconds by which a key's expiry may differ from the recorded one
 
 
-def note_skipped_wait(run: Run) -> None:
-    """Record the keys of a run that is ending, if its retry was brought forward."""
+def note_run_end(run: Run) -> None:
+    """Record the keys of a run of the proof's request, and the wait that its retry skips."""
+    active = RECORDER.read_fault()
+    if not (active and active.covers(run.task)):
+        return
+    for event in run.expiring_keys:
+        append_event(RECORDER.folder / CLOCK_LOG, event)
     if run.skipped_wait:
-        for event in (*run.expiring_keys, ClockEvent(ClockEventKind.SKIPPED, wait=run.skipped_wait, tasks=[run.task])):
-            append_event(RECORDER.folder / CLOCK_LOG, event)
+        skip = ClockEvent(ClockEventKind.SKIPPED, wait=run.skipped_wait, tasks=[run.task])
+        append_event(RECORDER.folder / CLOCK_LOG, skip)
 
 
 def find_overdue_keys(run: Run, parent_id: str) -> None:

@@ -113,7 +113,7 @@ def _end_run(task: Any) -> None:
     if task.request.is_eager or not run:
         return
     _record_pending_effects(run)
-    clock.note_skipped_wait(run)
+    clock.note_run_end(run)
     RUNS.running.pop(run, None)
     current_run.set(None)
     RECORDER.note_boundary(run, has_ended=True)

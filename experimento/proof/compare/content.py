@@ -68,7 +68,8 @@ def list_changed_fields(usual: Sequence[Sequence[Effect]], crashed: Sequence[Eff
 
 def list_parts(effect: Effect) -> set[tuple[str, str]]:
     """Return the place and the digest of each word that an effect stores or sends."""
-    return set(effect.parts.items()).union(*(row.parts.items() for row in effect.changes or ()))
+    parts = set(effect.parts.items()).union(*(row.parts.items() for row in effect.changes or ()))
+    return {(place, word) for place, word in parts if word}
 
 
 def mentions_new_failure(effect: Effect, usual: Iterable[Effect]) -> bool:

@@ -99,7 +99,9 @@ def _judge_false_success(analysis: Analysis) -> HarmKind:
     handling = analysis.handling
     has_retry_in_log = any(map(analysis.evidence.count_in_log, (FaultEventKind.PASSED, FaultEventKind.HURRIED)))
     was_retried = handling.has_started_over or has_retry_in_log
-    is_skipped = was_retried and bool(handling.left) and analysis.evidence.is_single_error
+    has_cached_mark = any(owner == analysis.victim and effect.expiry for owner, effect in analysis.effects)
+    has_mark = bool(handling.left) or (has_cached_mark and not (handling.records or handling.calls))
+    is_skipped = was_retried and has_mark and analysis.evidence.is_single_error
     if is_skipped and not handling.is_marked_failed:
         return HarmKind.SKIPPED
     if handling.records:

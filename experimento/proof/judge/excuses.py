@@ -132,9 +132,9 @@ class RecordedFailure(Excuse):
     @classmethod
     def is_record(cls, effect: Effect, *, is_lasting: bool) -> bool:
         """Return whether a handler's effect tells of the failure. A clean-up does not, nor does `error = NULL`."""
-        if effect.is_best_effort or mentions_new_failure(effect, usual=()):
-            return True
-        if not effect.kind.is_store or effect.action is Action.REMOVE:
+        if not effect.kind.is_store or effect.action is Action.CACHE:
+            return effect.is_best_effort or mentions_new_failure(effect, usual=())
+        if effect.action is Action.REMOVE:
             return False
         writes = [write for write in list_column_writes(effect) if NULL not in write.value]
         return is_lasting or any(cls._NAME.search(write.column) or AttemptCounter.is_counter(write) for write in writes)

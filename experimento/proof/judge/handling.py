@@ -12,6 +12,7 @@ from itertools import takewhile
 from typing import cast
 
 from celery_accounting.effects.digests import NULL, Likeness, compare_values
+from celery_accounting.effects.parts import BLANK
 from celery_accounting.effects.record import CALLBACK_RUN, Action, Effect, EffectKind, Operation, RowChange
 from celery_accounting.faults import FaultEvent, FaultEventKind
 from experimento.proof.compare.content import has_other_parts, list_changed_fields, list_parts, mentions_new_failure
@@ -104,7 +105,9 @@ class _HandlerFinder:
             for owned in handling
             if RecordedFailure.is_record(owned.effect, is_lasting=owned.site in lasting_sites)
         ]
-        records = [record for record in records if not self._is_metric(record)]
+        records = [
+            record for record in records if not (self._is_metric(record) or _is_overwritten(record, own_effects))
+        ]
         if any(effect.kind.is_store for _owner, effect in left):
             records = [record for record in records if not self._is_alert(record)]
         usual_states = _list_updated_columns(effect for effects in self._effects.values() for effect in effects)
@@ -232,6 +235,14 @@ class _HandlerFinder:
         return not (was_idle or self._is_retry(effect))
 
 
+def _is_overwritten(record: Effect, effects: Sequence[OwnedEffect]) -> bool:
+    """Return whether the usual work went on, and set the same key or file last. `_find_lasting` follows rows."""
+    if record.changes is not None or record.action not in (Action.SET, Action.CACHE):
+        return False
+    writers = [owner for owner, effect in effects if effect.item == record.item]
+    return writers[-1] is not HANDLER
+
+
 def _is_plain_cache(effect: Effect) -> bool:
     """A cache may hold the state that a client polls, so `failed` counts there too."""
     return effect.action is Action.CACHE and not (effect.is_best_effort or mentions_new_failure(effect, usual=()))
@@ -288,7 +299,8 @@ def _replaces_constant(row: RowChange, usual_rows: Sequence[RowChange]) -> bool:
         first, *others = (_read_column(usual, column) for usual in namesakes)
         is_constant = all(compare_values(first, other) is Likeness.EQUAL for other in others)
         value = _read_column(row, column)
-        if is_constant and NULL not in value and compare_values(first, value) is Likeness.DIFFERENT:
+        is_fallback = NULL in value or f"{BLANK} {column}" in row.parts  # `receipt = ''` or `total = 0`
+        if is_constant and not is_fallback and compare_values(first, value) is Likeness.DIFFERENT:
             return True
     return False
 

@@ -8,7 +8,7 @@ from decimal import Decimal
 from typing import Any
 
 from celery_accounting.effects.digests import Digests, normalise
-from celery_accounting.effects.parts import describe_parts
+from celery_accounting.effects.parts import BLANK, describe_parts
 from celery_accounting.effects.record import OWN_VALUE, QUERIED, RowChange
 from celery_accounting.effects.sql.rows.reader import Difference, Reader, Table
 from celery_accounting.effects.sql.statements import Statement
@@ -72,7 +72,8 @@ class RowDescriber:
                     references=table.references,
                     unit_steps=_find_unit_steps(before, changed),
                 )
-                yield self._add_details(change, changed) if position < _MAX_DETAILED_ROWS else change
+                written = changed | {name: after[name] for name in assignments if after.get(name) in ("", 0)}
+                yield self._add_details(change, written) if position < _MAX_DETAILED_ROWS else change
 
     def _add_details(self, change: RowChange, values: Mapping[str, object]) -> RowChange:
         """Add the parts of a row's new values, and its leases."""
@@ -84,7 +85,8 @@ class RowDescriber:
             for time in self._digests.find_times(values[column], column, self._reader.utc_offset):
                 if time.is_present or time.lead:
                     leases[column] = 0 if time.is_present else round(time.lead)
-        return change._replace(parts=describe_parts(self._digests, values), leases=leases)
+        blanks = {f"{BLANK} {column}": "" for column, value in values.items() if value in ("", 0)}
+        return change._replace(parts=describe_parts(self._digests, values) | blanks, leases=leases)
 
 
 def _may_be_lease(column: str, tokens: Tokens) -> bool:

@@ -190,6 +190,17 @@ LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
         ),
         ("try: post() | except OSError: mail('It failed')", "1 refused", "recorded"),
         ("become('busy') | try: post() | except OSError: mail('It failed'); raise", "2 refused", "half_done"),
+        (SAVE_STATE + "update('receipt = :is_sent', is_sent=state == 'sent')", "1 refused", "recorded"),
+        # A record that is overwritten is none, and neither is a fallback.
+        ("try: post() | except OSError: become('failed') | become('paid')", "1 refused", "swallowed"),
+        ("try: post() | except OSError: become('failed'); raise | finally: become('paid')", "1 refused", "half_done"),
+        (
+            "try: post() | except OSError: store.set(get_id(), 'failed') | store.set(get_id(), 'ok')",
+            "1 refused",
+            "swallowed",
+        ),
+        (SAVE_STATE + "update('state = 1, receipt = :n', n='yes' * (state == 'sent'))", "1 refused", "swallowed"),
+        (SAVE_STATE + "update('state = 1, points = :n', n=500 * (state == 'sent'))", "1 refused", "swallowed"),
         # Nothing ran again.
         ("announce('started') | try: post() | except OSError: announce('aborted'); raise", "2 refused", "recorded"),
         ("try: announce('started'); post() | except Exception: announce('failed'); raise", "1 answer_lost", "recorded"),
