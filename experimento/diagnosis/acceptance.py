@@ -234,8 +234,13 @@ def _choose_accepted_worst_cases(report: DiagnosisReport) -> DiagnosisReport:
     coverage = Coverage(replace(report, crashes=tuple(row.worst_case or row for row in report.crashes)))
 
     def choose_row(row: CrashRow) -> CrashRow:
-        worst = row.worst_case
-        return worst if worst and all(map(coverage.find_cover, list_row_harms(worst, report.request_effects))) else row
+        if not row.worst_case:
+            return row
+        if harms := list_row_harms(row.worst_case, report.request_effects):
+            is_covered = all(map(coverage.find_cover, harms))
+        else:  # only a lease is in doubt, and the file accepts what it does after other errors
+            is_covered = any(table.errors and table.task == row.point.task for table in report.acceptances)
+        return row.worst_case if is_covered else row
 
     return replace(report, crashes=tuple(map(choose_row, report.crashes)))
 

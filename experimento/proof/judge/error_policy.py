@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import cast
 
+from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import Effect, EffectKind
 from celery_accounting.faults import FaultEventKind
 from comun.i18n.language import _
@@ -10,7 +11,7 @@ from experimento.causes import errors
 from experimento.causes.effects import ONE_TRANSACTION, UNIQUE_KEY
 from experimento.causes.model import Advice, Fact
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
-from experimento.proof.judge.excuses import has_left_work
+from experimento.proof.judge.excuses import has_left_work, list_column_writes
 from experimento.proof.judge.handling import may_undo
 from experimento.proof.judge.model import Analysis, Handling, Verdict
 from experimento.proof.model.harm import LOSSES_AFTER_ERROR, Harm, HarmKind, describe_differences
@@ -43,7 +44,7 @@ def may_be_stuck(analysis: Analysis) -> bool:
     failure = analysis.evidence.failure
     if analysis.point.trial.hits_web or analysis.evidence.is_endless:
         return False
-    if not analysis.own_missing or not (failure or handling.records):
+    if not analysis.own_missing or not (failure or handling.records) or _lacks_only_lease_release(analysis):
         return False
     if (handling.has_claim or not handling.records) and not handling.is_marked_failed:
         return any(_is_stored(effect) for _owner, effect in handling.left)
@@ -71,6 +72,8 @@ def _judge_completion(analysis: Analysis) -> HarmKind:
 
 
 def _judge_seen_effects(analysis: Analysis) -> HarmKind:
+    if _lacks_only_lease_release(analysis):
+        return HarmKind.LOCKED
     if analysis.rerun and analysis.rerun.own_missing and may_be_stuck(analysis):
         return HarmKind.STUCK
     if analysis.evidence.is_endless:
@@ -81,6 +84,19 @@ def _judge_seen_effects(analysis: Analysis) -> HarmKind:
     if analysis.evidence.failure:
         return _judge_failure(analysis)
     return _judge_false_success(analysis) if analysis.missing else HarmKind.NONE
+
+
+def _lacks_only_lease_release(analysis: Analysis) -> bool:
+    """Return whether all the work is done but for `SET locked_until = NULL`, perhaps with `locked_by = NULL`."""
+    rows = [row for _owner, effect in analysis.effects for row in effect.changes or ()]
+    leases = {f"{row.table}.{column}" for row in rows for column in row.leases}
+
+    def is_release(missing: EffectDifference) -> bool:
+        writes = [write for effect in analysis.list_usual_effects_of(missing) for write in list_column_writes(effect)]
+        values = {write.name: write.value for write in writes if write.value}  # without timestamps
+        return not leases.isdisjoint(values) and all(NULL in value for value in values.values())
+
+    return bool(analysis.missing) and all(map(is_release, analysis.missing))
 
 
 def _judge_failure(analysis: Analysis) -> HarmKind:

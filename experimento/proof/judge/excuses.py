@@ -304,7 +304,7 @@ class ChildProcess(Excuse):
         if not analysis.point.fault or difference.kind is not EffectKind.PROCESS:
             return False
         started = analysis.list_effects_of(difference)
-        usual = replace(analysis, effects=analysis.baselines[-1].effects).list_effects_of(difference)
+        usual = analysis.list_usual_effects_of(difference)
         is_long_lived = not all(effect.extra_faults for effect in (*started, *usual))  # so its uses are not counted
         if is_long_lived or len(started) > len(usual):
             return False

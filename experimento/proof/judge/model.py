@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from celery_accounting.effects.record import Effect
 from experimento.proof.model.evidence import Evidence
@@ -76,6 +76,10 @@ class Analysis:
             effects = [effect for effect in effects if difference.caller in effect.stack]
         # A difference in a trigger's table has another target than its statement.
         return [effect for effect in effects if effect.target == difference.target] or effects
+
+    def list_usual_effects_of(self, difference: EffectDifference) -> list[Effect]:
+        """Return the same effects of the last baseline."""
+        return replace(self, effects=self.baselines[-1].effects).list_effects_of(difference) if self.baselines else []
 
     def count_surplus(self) -> Counter[Site]:
         """Count how many more effects each site had than in any baseline."""

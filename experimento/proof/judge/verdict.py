@@ -47,7 +47,8 @@ def judge(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Ver
         analysis = analyze(evidence, policy, usual)
         verdict = replace(policy.decide(analysis), excused=list_excused(analysis))
         doubted = add_doubts(analysis)
-        if (verdict.harms or not analysis.differences) and doubted.differences != list(analysis.differences):
+        seems_complete = not analysis.differences or verdict.kind is HarmKind.LOCKED
+        if (verdict.harms or seems_complete) and doubted.differences != list(analysis.differences):
             verdict = replace(policy.decide(doubted), excused=verdict.excused, worst_case=verdict)
     if not evidence.later_failure:
         return verdict

@@ -36,7 +36,7 @@ class ErrorOutcome(StrEnum):
     FAILED = "failed"  # a single error made it fail visibly, with all its effects or none
     GAVE_UP = "gave_up"  # it retried a permanent error, and then failed visibly
     ENDLESS = "endless"  # it was still retrying when the fault reached its limit
-    LOCKED = "locked"  # the work is done, and a lock in Redis was never released
+    LOCKED = "locked"  # the work is done, and a lock or a lease was never released
     UNDECIDED = "undecided"
 
 

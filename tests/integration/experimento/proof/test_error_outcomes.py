@@ -20,7 +20,7 @@ from tests.support.effects_bench import open_bench
 pytestmark = pytest.mark.extended
 TASK = "execute"
 SETUP = """
-import io, json, os, pathlib, smtplib, sqlite3, boto3, redis, requests
+import io, json, os, pathlib, smtplib, sqlite3, time, boto3, redis, requests
 from celery import current_task
 from contextlib import closing, suppress
 store = redis.Redis.from_url(REDIS, retry=None)
@@ -82,7 +82,8 @@ def retry(work):
                 raise
 """
 SCHEMA = """
-CREATE TABLE orders (id PRIMARY KEY, state DEFAULT 'new', receipt, points DEFAULT 0, attempts DEFAULT 0, failed_at);
+CREATE TABLE orders (id PRIMARY KEY, state DEFAULT 'new', receipt, points DEFAULT 0, attempts DEFAULT 0, failed_at,
+    locked_until);
 CREATE TABLE history (id INTEGER PRIMARY KEY, ref, text);
 CREATE TABLE intentos (id INTEGER PRIMARY KEY, ref);
 CREATE TABLE quiz_attempt (id INTEGER PRIMARY KEY, score, tries_left);
@@ -137,6 +138,7 @@ LOG_ATTEMPT = "log('pending') | try: post() | except OSError: sql('UPDATE histor
 READ_AND_ADD = "key = 'tries:' + get_id() | store.set(key, int(store.get(key) or 0) + {}) | post()"
 SAVE_STATE = "state = 'bounced' | with suppress(OSError): mail(); state = 'sent' | "
 CACHE = "try: store.setex(get_id(), 60, {}) | except redis.RedisError: pass"
+LEASE = "update('locked_until = :time', time=time.time() + 60) | post() | "
 LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
 
 
@@ -244,6 +246,8 @@ LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
         ("post() | try: become('paid') | except Exception: mail('Alert'); raise", "2 refused", "half_done"),
         ("try: post() | except OSError: mail('Alert'); raise | mail()", "retried 1 refused", "recovered"),
         # Locks.
+        (LEASE + "update('locked_until = NULL')", "3 refused", "locked"),
+        (LEASE + "update('locked_until = NULL, state = 1')", "3 refused", "half_done"),
         ("if not lock(): return | post() | unlock()", "retried 2 refused", "skipped"),
         ("lock(ex=60) | try: post() | finally: unlock()", "2 refused", "failed"),
         ("lock(ex=60) | try: post() | finally: unlock()", "1 answer_lost", "failed"),
