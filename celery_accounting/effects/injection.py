@@ -88,7 +88,7 @@ class FaultTally:
 
     def identify_error(self, call: object) -> str:
         """Return the id of a call's failure. A library's own retries share it, unless they outlast a short outage."""
-        if call is not self._call or time.time() - self._failed_at > _OUTAGE:
+        if call != self._call or time.time() - self._failed_at > _OUTAGE:
             self._call = call
             self._failed_at = time.time()
         return repr(self._failed_at)
@@ -125,15 +125,22 @@ class Injection:
         self._tally.failures += 1
         if self._tally.failures >= MAX_ATTEMPTS:
             self._active.add_marker(_EXHAUSTED)
-        is_http = self.site.startswith(EffectKind.HTTP)  # each of its client's retries is another operation
-        call = find_library_call(self.run) if is_http else self
-        self._log(FaultEventKind.INJECTED, self._tally.identify_error(call))
+        self._log(FaultEventKind.INJECTED, self._tally.identify_error(self._identify_call()))
         return self.fault
 
     def close(self) -> None:
         """Report the fault as unsupported if the watcher never asked for it."""
         if not self.was_consulted and self._active.is_in_force():
             self._log(FaultEventKind.UNSUPPORTED)
+
+    def _identify_call(self) -> object:
+        """Each retry of an HTTP client is another operation, so tag the frame that the application called.
+
+        Keeping that frame instead would keep the application's files and connections open.
+        """
+        if not self.site.startswith(EffectKind.HTTP):
+            return self._number
+        return find_library_call(self.run).f_locals.setdefault("_celery_accounting_call", self._number)
 
     def _claim_attempt(self) -> bool:
         if not self._active.request.is_permanent:

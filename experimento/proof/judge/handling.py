@@ -140,7 +140,9 @@ class _HandlerFinder:
         is_errback = owned.owner not in self._owners
         is_second_copy = owned.owner != self._failed.owner and owned.owner in self._analysis.extra_runs
         if not is_errback and (is_second_copy or not is_after_error or owned.owner is RELAY):
-            return owned
+            is_new_message = is_second_copy and effect.kind is EffectKind.REDIS and not self._list_usual(owned.site)
+            says_failed = is_new_message and effect.action is Action.ADD and mentions_new_failure(effect, usual=())
+            return OwnedEffect(HANDLER, effect) if says_failed else owned
         if self._list_usual(owned.site):
             return OwnedEffect(HANDLER, effect) if self._reports_failure(owned) else owned
         for site in sorted(self._effects, key=lambda site: site != self._failed):
