@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import cast
 
 from celery_accounting.effects.digests import NULL
-from celery_accounting.effects.record import Effect, EffectKind
+from celery_accounting.effects.record import EffectKind
 from celery_accounting.faults import FaultEventKind
 from comun.i18n.language import _
 from experimento.causes import errors
@@ -12,7 +12,7 @@ from experimento.causes.effects import ONE_TRANSACTION, UNIQUE_KEY
 from experimento.causes.model import Advice, Fact
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.proof.judge.excuses import has_left_work, list_column_writes
-from experimento.proof.judge.handling import may_undo
+from experimento.proof.judge.handling import is_stored, may_undo
 from experimento.proof.judge.model import Analysis, Handling, Verdict
 from experimento.proof.model.harm import LOSSES_AFTER_ERROR, Harm, HarmKind, describe_differences
 from experimento.proof.model.points import DOUBTS, CrashPoint, Deviation, EffectDifference, NextEffect
@@ -47,7 +47,7 @@ def may_be_stuck(analysis: Analysis) -> bool:
     if not analysis.own_missing or not (failure or handling.records) or _lacks_only_lease_release(analysis):
         return False
     if (handling.has_claim or not handling.records) and not handling.is_marked_failed:
-        return any(_is_stored(effect) for _owner, effect in handling.left)
+        return any(is_stored(effect) for _owner, effect in handling.left)
     return bool(handling.locks)
 
 
@@ -153,10 +153,6 @@ def _has_announced_lost_write(analysis: Analysis) -> bool:
     return bool(pending)
 
 
-def _is_stored(effect: Effect) -> bool:
-    return effect.kind.is_store and not effect.target.startswith(("PUBLISH ", "SPUBLISH "))
-
-
 def _has_unrecorded_call(handling: Handling) -> bool:
     """Return whether no write follows some call. An upload is like a file, and "failed" replaces a sent "started"."""
     report_targets = {record.target for record in handling.records}
@@ -165,7 +161,7 @@ def _has_unrecorded_call(handling: Handling) -> bool:
         is_upload = effect.target in uploads or (effect.target.startswith("PUT ") and not effect.values)
         if effect.target in report_targets and not effect.changes:
             continue
-        if _is_stored(effect):
+        if is_stored(effect):
             return False
         if effect.kind is EffectKind.HTTP and not is_upload:
             return True
@@ -173,7 +169,7 @@ def _has_unrecorded_call(handling: Handling) -> bool:
 
 
 def _judge_half_done(analysis: Analysis) -> HarmKind:
-    handling = [*analysis.handling.calls, *filter(_is_stored, analysis.handling.records)]
+    handling = [*analysis.handling.calls, *analysis.handling.records]
     may_be_undone = any(may_undo(call, effect) for call in handling for _owner, effect in analysis.handling.left)
     has_unseen_handler = any(not call.kind.is_seen for call in handling)
     return HarmKind.UNDECIDED if may_be_undone or has_unseen_handler else HarmKind.HALF_DONE

@@ -325,9 +325,16 @@ def _doubt_if_refunded(difference: EffectDifference, handling: Iterable[OwnedEff
     return difference
 
 
+def is_stored(effect: Effect) -> bool:
+    """Return whether an effect leaves data. A message on a channel of Redis does not."""
+    return effect.kind.is_store and not effect.target.startswith(("PUBLISH ", "SPUBLISH "))
+
+
 def may_undo(call: Effect, done: Effect | EffectDifference) -> bool:
     """Return whether a handler's call goes to the same HTTP service or Redis key as an effect, as a refund would."""
     if call.kind is not done.kind or call.kind not in (EffectKind.HTTP, EffectKind.REDIS):
+        return False
+    if call.kind is EffectKind.REDIS and not is_stored(call):
         return False
     places = {effect.target.partition(" ")[2].partition("/")[0] for effect in (call, done)}
     return len(places) == 1
