@@ -21,7 +21,7 @@ _TOLERANCE = 2.0  # seconds by which a key's expiry may differ from the recorded
 def note_run_end(run: Run) -> None:
     """Record the keys of a run of the proof's request, and the wait that its retry skips."""
     active = RECORDER.read_fault()
-    if not (active and active.covers(run.task)):
+    if not (active and active.covers(run.task)) or RECORDER.read_version() < 3:  # an older suite keeps no clock
         return
     for event in run.expiring_keys:
         append_event(RECORDER.folder / CLOCK_LOG, event)
