@@ -35,6 +35,7 @@ class TrialLoop:
         self._results = results
         self._progress_line = line
         self._on_row = on_row
+        self._has_background = has_background_process(context.follower)
         self._sharing_by_row: dict[int, tuple[bool, ...]] = {}  # what was known about shared work, by a row's position
 
     def run(self, forecast: Forecast) -> None:
@@ -113,9 +114,7 @@ class TrialLoop:
         watcher = self._follower.watcher
         if not (watcher and row.effects):
             return False
-        may_find_sweeper = not watcher.has_sweeper and (
-            watcher.may_share_work or has_background_process(self._follower)
-        )
+        may_find_sweeper = not watcher.has_sweeper and (watcher.may_share_work or self._has_background)
         return may_find_sweeper or sharing != self._get_known_sharing()
 
     def _report_row(self, row: CrashRow, *, may_change: bool = False) -> None:

@@ -147,7 +147,7 @@ def describe_noted_error(row: CrashRow) -> str:
 
 
 def _describe_visible_failure(row: CrashRow) -> str:
-    if not row.effects and row.point.is_supplementary and not row.point.lets_effect_happen:
+    if not row.effects and row.point.effect and row.point.effect.kind is EffectKind.PROCESS:  # its work is unseen
         return _("un solo error pierde este trabajo; nada lo reintenta")
     if not row.effects and not row.point.lets_effect_happen:
         return _("informa de un fallo, pero al final no falta nada")

@@ -125,6 +125,7 @@ def test_a_failing_read_leaves_a_job_busy_and_a_released_table_covers_that(jobs)
 
     row = jobs.find_row("http", "refused")
     assert row.error.outcome == "half_done"
+    assert "The task ends with `requests.exceptions.ConnectionError`" in jobs.text
     assert jobs.accept(outcome="lost", effects=["sql jobs"], errors=["sql jobs"]) == Exit.MET
 
 

@@ -184,6 +184,8 @@ class _HandlerFinder:
             is_report = site != self._failed and mentions_new_failure(effect, usual)
             return usual_words.issubset(effect.content) and not is_report
         writes_same_fields = effect.kind is not EffectKind.SQL or usual[0].values.keys() == effect.values.keys()
+        if changed_columns := {write.name for write in list_column_writes(effect)}:  # `error = NULL` may change nothing
+            writes_same_fields |= changed_columns == {write.name for write in list_column_writes(usual[0])}
         return writes_same_fields and not self._stores_other_value(effect, site)
 
     def _stores_other_value(self, effect: Effect, site: Site) -> bool:

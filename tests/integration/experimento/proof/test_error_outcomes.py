@@ -203,6 +203,7 @@ LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
         ),
         (SAVE_STATE + "update('state = 1, receipt = :n', n='yes' * (state == 'sent'))", "1 refused", "swallowed"),
         (SAVE_STATE + "update('state = 1, points = :n', n=500 * (state == 'sent'))", "1 refused", "swallowed"),
+        ("try: post(); become(1) | except OSError: update('state = 1, receipt = NULL')", "1 refused", "swallowed"),
         # Nothing ran again.
         ("announce('started') | try: post() | except OSError: announce('aborted'); raise", "2 refused", "recorded"),
         ("try: announce('started'); post() | except Exception: announce('failed'); raise", "1 answer_lost", "recorded"),
