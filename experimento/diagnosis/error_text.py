@@ -10,7 +10,6 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
-from experimento.causes.errors import RETRY_SAFELY
 from experimento.causes.model import Fact
 from experimento.diagnosis.crash_table import LONGEST_CELL, choose_tone, describe_outcome, link_causes, list_accepted
 from experimento.diagnosis.model import DiagnosisReport
@@ -148,7 +147,7 @@ def describe_error_consequences(harms: Sequence[Harm]) -> list[str]:
         sentences.append(
             _("El manejador del error lanza `{error}` en {where}.", error=exception, where=clean(where, 200))
         )
-    unretried = [harm.error.exception for harm in harms if harm.error and harm.remedy.value == RETRY_SAFELY.code]
+    unretried = [harm.error.exception for harm in harms if harm.error and harm.cause is Diagnosis.ERROR_HALF_DONE]
     if names := [f"`{clean(name, 120)}`" for name in dict.fromkeys(unretried) if name]:
         sentences.append(_("La tarea termina con {errors}.", errors=", ".join(names)))
     if any(harm.is_published_twice for harm in harms):
