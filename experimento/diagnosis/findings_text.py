@@ -15,7 +15,7 @@ from experimento.causes.trials import Trial
 from experimento.diagnosis.acceptance_text import build_offer
 from experimento.diagnosis.error_text import describe_error_consequences, list_error_lines, list_error_notes
 from experimento.diagnosis.model import DiagnosisReport, RiskState
-from experimento.diagnosis.ranking import RankedFinding, Severity, list_leftovers, rank_effect
+from experimento.diagnosis.ranking import Priority, RankedFinding, list_leftovers, rank_effect
 from experimento.diagnosis.risk_text import STATES, explain_risk, format_task_names, is_patched, label_texts, quote
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.output.document import (
@@ -101,7 +101,7 @@ class _FindingWriter:
         children += label_texts(
             (_("Remedio"), text) for text in self._list_remedy_texts(number, finding, is_brief=is_brief)
         )
-        if is_brief and self._report.crashes and finding.severity is Severity.PREDICTED:
+        if is_brief and self._report.crashes and finding.priority is Priority.PREDICTED:
             # No crash showed the harm, so the remedy may cost more than it saves, as accepting pickle does.
             children += label_texts((_("Precio"), remedy.price) for remedy in self._list_remedies(finding))
         return Item(self._make_title(number, finding), children, _choose_tone(finding))

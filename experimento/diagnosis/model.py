@@ -13,6 +13,7 @@ from experimento.diagnosis.source import SourceExcerpt
 from experimento.exits import Exit
 from experimento.proof.model.points import RequestEffect
 from experimento.proof.model.row import CrashRow
+from experimento.proof.model.severity import UNRATED, Rating
 from experimento.proof.under_load import Proof, summarize_crashes
 
 VERSION = 1
@@ -31,6 +32,7 @@ class Risk:
     fact: Fact  # the setting that implies it; its cause has the sentence of each code
     tasks: tuple[str, ...] = ()  # empty if it concerns no task in particular
     is_tradeoff: bool = False  # every choice of this setting has a cost; it counts only if a fault demonstrates it
+    rating: Rating = UNRATED  # apart from the harms that demonstrate it
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +86,8 @@ class DiagnosisReport:
     hanging_calls: tuple[RequestEffect, ...] = ()  # the calls with no timeout, in tasks with no time limit
     replay_of: str = ""  # after `--replay`, the folder of the proof, relative to this diagnosis's
     proved_at: float = 0.0  # and the time of that proof
+    is_high_only: bool = False  # made with `--severity high`
+    omitted_trials: int = 0  # those that it left out, because they can give no high finding
 
     @property
     def with_crashes(self) -> bool:

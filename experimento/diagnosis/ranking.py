@@ -24,7 +24,7 @@ _PAYMENT = re.compile(r"charge|pay(?!load)|card|billing|refund|transfer|pago|cob
 _UNACKNOWLEDGED = (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD)  # one change of the settings removes both
 
 
-class Severity(IntEnum):
+class Priority(IntEnum):
     """What a finding takes and what it costs, the worst first."""
 
     FAILS_WITHOUT_CRASH = auto()  # requests of the proof went wrong by themselves
@@ -51,11 +51,11 @@ class RankedFinding:
     lock: RequestEffect | None = None  # the key in Redis that stops a second run
 
     @property
-    def severity(self) -> Severity:
-        severities = [_rate_harm(harm) for harm in self.harms]
+    def priority(self) -> Priority:
+        priorities = [_rate_harm(harm) for harm in self.harms]
         if any(verdict.diagnosis.cause.is_observed and verdict.counts for verdict in self.verdicts):
-            severities.append(Severity.NEEDS_NO_CRASH)
-        return min(severities, default=Severity.PREDICTED)
+            priorities.append(Priority.NEEDS_NO_CRASH)
+        return min(priorities, default=Priority.PREDICTED)
 
     @property
     def state(self) -> RiskState:
@@ -262,32 +262,32 @@ def _find_lock(harm: Harm, report: DiagnosisReport) -> RequestEffect | None:
     return first if first and first.kind is EffectKind.REDIS else None
 
 
-def _rate_harm(harm: Harm) -> Severity:
+def _rate_harm(harm: Harm) -> Priority:
     if harm.kind is HarmKind.UNDECIDED:
-        return Severity.UNDECIDED
+        return Priority.UNDECIDED
     if not harm.trial.is_fault:
-        return Severity.FAILS_WITHOUT_CRASH
+        return Priority.FAILS_WITHOUT_CRASH
     if harm.is_error and harm.row and (harm.kind is HarmKind.HALF_DONE or not harm.trigger.is_permanent):
         return _rate_single_error(harm)
     if harm.cause is Diagnosis.BREAKS_LATER_REQUESTS:
-        return Severity.BREAKS_LATER_REQUESTS
+        return Priority.BREAKS_LATER_REQUESTS
     if harm.is_loss:
-        return Severity.ONLY_IN_RECORDS if harm.row and harm.row.is_only_in_records else Severity.LOSES_WORK
-    return Severity.REPEATS_WORK if harm.is_repeat else Severity.DELAYS_WORK
+        return Priority.ONLY_IN_RECORDS if harm.row and harm.row.is_only_in_records else Priority.LOSES_WORK
+    return Priority.REPEATS_WORK if harm.is_repeat else Priority.DELAYS_WORK
 
 
-def _rate_single_error(harm: Harm) -> Severity:
+def _rate_single_error(harm: Harm) -> Priority:
     if not harm.is_repeat:
-        return Severity.ERROR_LOSES_WORK
-    return Severity.ERROR_REPEATS_CHARGE if any(map(_is_payment, harm.effects)) else Severity.ERROR_REPEATS_WORK
+        return Priority.ERROR_LOSES_WORK
+    return Priority.ERROR_REPEATS_CHARGE if any(map(_is_payment, harm.effects)) else Priority.ERROR_REPEATS_WORK
 
 
 def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:
-    """Within a severity, put first what an ordinary deploy causes, and last what the client gets an error for."""
+    """Within a priority, put first what an ordinary deploy causes, and last what the client gets an error for."""
     needs_kill = all(harm.trial is not Trial.DEPLOY for harm in finding.harms)
     is_client_told = all(harm.trial.hits_web and not harm.is_published_twice for harm in finding.harms)
     is_plain_bug = any(harm.failed_handler for harm in finding.harms)
     cost = min(map(rank_effect, finding.effects), default=0)
     if is_client_told:  # the later the crash, the less is missing, and the more stays behind half done
         cost = len(finding.effects)
-    return finding.severity, needs_kill, is_client_told, not is_plain_bug, cost, -len(finding.harms)
+    return finding.priority, needs_kill, is_client_told, not is_plain_bug, cost, -len(finding.harms)

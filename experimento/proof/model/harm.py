@@ -14,6 +14,7 @@ from experimento.causes.model import Case, Fact
 from experimento.causes.trials import Trial
 from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference, NextEffect, RequestEffect
 from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorOutcome, ErrorResult
+from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating, Severity
 
 _MAX_FACTS = 5  # the most effects that one finding names
 _DROPPED = (  # Celery gave up the task with its process. It records that as a failure if the worker survives
@@ -95,6 +96,7 @@ class Harm:
     finding: Finding  # its cause and its remedy, with the facts that show them
     task: str  # for a repeat, the task that has the effect; for a loss, the crashed task or an independent one
     effects: tuple[EffectDifference, ...] = ()  # those that are missing, repeated or doubtful
+    rating: Rating = UNRATED
     # A report adds these two when it reads the harm. A fault under load has neither.
     row: CrashRow | None = None
     gap: NextEffect | RequestEffect | None = None  # the effect that a crash came just before, or the one that failed
@@ -118,13 +120,25 @@ class Harm:
     def from_document(cls, document: Mapping[str, Any], row: CrashRow) -> Self:
         (finding,) = from_documents([document])
         effects = tuple(row.effects[position] for position in document["effects"])
-        return cls(HarmKind.of(finding), row.point, finding, str(document["harmed_task"]), effects)
+        rating = Rating(Occasion(document["takes"]), Damage(document["leaves"])) if "takes" in document else UNRATED
+        return cls(HarmKind.of(finding), row.point, finding, str(document["harmed_task"]), effects, rating)
 
     def to_document(self, row_effects: Sequence[EffectDifference]) -> dict[str, Any]:
         """Return the harm as a row stores it. It names its effects by their positions among the row's."""
         own_effects = set(self.effects)
         positions = [position for position, effect in enumerate(row_effects) if effect in own_effects]
-        return {**to_document(self.finding), "harmed_task": self.task, "effects": positions}
+        return {
+            **to_document(self.finding),
+            "harmed_task": self.task,
+            "effects": positions,
+            "severity": self.severity.value,
+            "takes": self.rating.occasion.value,
+            "leaves": self.rating.damage.value,
+        }
+
+    @property
+    def severity(self) -> Severity:
+        return self.rating.severity
 
     @property
     def cause(self) -> Diagnosis:

@@ -8,6 +8,7 @@ from typing import Any
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.findings import Finding, from_documents
 from experimento.proof.model.points import CrashPoint, EffectDifference, RequestEffect
+from experimento.proof.model.severity import UNRATED, Rating
 
 
 class CrashOutcome(StrEnum):
@@ -112,6 +113,7 @@ class CrashRow:
     excused: tuple[ExcusedEffect, ...] = ()
     expired_keys: tuple[ExpiredKey, ...] = ()
     worst_case: "CrashRow | None" = None  # the row if its doubts are harm, which an `[[accept]]` table may cover
+    doubt_rating: Rating = UNRATED  # of the worst that it may hide, if it is undecided
 
     @property
     def findings(self) -> list[Finding]:

@@ -11,7 +11,7 @@ from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis import history, render
 from experimento.diagnosis.model import choose_exit_code
-from experimento.diagnosis.ranking import Severity, list_places, rank_findings
+from experimento.diagnosis.ranking import Priority, list_places, rank_findings
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.diagnosis.unmatched import check_effect_names, check_task_names
 from experimento.exits import Exit
@@ -98,8 +98,8 @@ def test_requests_that_failed_by_themselves_are_counted_in_the_first_finding():
     failure = harm("failed", cause=Diagnosis.PUBLISHED_BEFORE_COMMIT) | {"count": 4}
     baseline = CrashRow(BASELINE, CrashOutcome.FAILED, diagnoses=(failure,), uncrashed_requests=9)
     diagnosis = judged([loss(MAIL), baseline], risks=(EARLY, OPEN))
-    severities = [finding.severity for finding in rank_findings(diagnosis)]
-    assert severities == [Severity.FAILS_WITHOUT_CRASH, Severity.LOSES_WORK]
+    severities = [finding.priority for finding in rank_findings(diagnosis)]
+    assert severities == [Priority.FAILS_WITHOUT_CRASH, Priority.LOSES_WORK]
     assert "Sin ninguna caída, de 9 peticiones: 4 fallidas." in text_of(diagnosis)
 
 
