@@ -1,37 +1,31 @@
 """`python -m experimento diagnose`: list the risks of a Celery application's settings, and demonstrate them."""
 
-import os
 import time
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime
 from math import inf
 from pathlib import Path
 
 import click
 
-from comun import files
-from comun.config.settings import Settings
 from comun.i18n.language import N_, _
-from comun.text import clean
 from experimento.causes.model import Deployment, Fact
 from experimento.cli import localized
+from experimento.cli.diagnosis_output import make_diagnosis_folder, print_diagnosis, run_replay, save_diagnosis
 from experimento.cli.init_output import make_reporter
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.load import select_typed_options
 from experimento.cli.options.quantities import Rate, Seconds
 from experimento.cli.vary_offer import offer_to_vary
-from experimento.diagnosis import history, render, stored_proof
+from experimento.diagnosis import history, stored_proof
 from experimento.diagnosis.assembly import add_usual_effects, apply_experiment_file, note_ignored_effects
 from experimento.diagnosis.inspection import inspect_deployment, read_current_workers
 from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_code
 from experimento.diagnosis.ranking import list_places
-from experimento.diagnosis.replay import NeedsNewTrials, find_proof, replay_proof
 from experimento.diagnosis.risk_text import format_proof, format_task_names
 from experimento.diagnosis.source import read_excerpts
-from experimento.diagnosis.stored_proof import StoredProof, hash_trial_keys, read_proof, write_proof
+from experimento.diagnosis.stored_proof import StoredProof, hash_trial_keys, write_proof
 from experimento.diagnosis.unmatched import SeenEffects
 from experimento.discovery.repetition import warn_of_fixed_addresses
 from experimento.exits import Exit
@@ -39,13 +33,11 @@ from experimento.faults.catalogue import FAULTS, NOTHING, SandboxKind
 from experimento.faults.runner import make_unsupported_error
 from experimento.faults.sandbox import find_missing_prerequisite
 from experimento.journal.workers import Worker
-from experimento.output.terminal import echo, make_screen, shorten_path
+from experimento.output.terminal import echo
 from experimento.proof import under_load
 from experimento.proof.results import ProofRequest, ProofResults
 from experimento.proof.runner import list_named_effects, recover, run_proof
-from experimento.runs import records
-from experimento.system.reading import System, read_system
-from experimento.system.suite import make_variable_lookup
+from experimento.system.reading import System
 
 
 @localized.command(
@@ -125,7 +117,7 @@ def command(
             raise click.UsageError(
                 _("--replay no ejecuta nada: no admite --prove, --errors, --task, --rate ni --duration.")
             )
-        return _replay(described, replay, before, out)
+        return run_replay(described, replay, before, out)
     if described is None or described.is_suite:
         raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init --curl» lo escribe."))
     if not prove:
@@ -139,11 +131,11 @@ def command(
     with_errors = bool(prove and app and app.errors) if errors is None else errors
     report, deployment = _inspect(described, workers, with_crashes=prove, with_errors=with_errors)
     earlier = history.read_report(before) if before else history.find_earlier_report(out, report)
-    folder = _make_folder(out)
+    folder = make_diagnosis_folder(out)
     if not report.is_proved:
         report = _add_sources(described, report)
-        _save(report, earlier, folder)
-        _print(report, earlier, folder)
+        save_diagnosis(report, earlier, folder)
+        print_diagnosis(report, earlier, folder)
         return choose_command_exit_code(report)
     if why := find_missing_prerequisite(SandboxKind.PLAIN):
         raise make_unsupported_error(FAULTS[NOTHING], why)
@@ -166,7 +158,7 @@ def command(
     )
     report = _prove(described, request, report, deployment, earlier=earlier, folder=folder)
     echo()
-    _print(report, earlier, folder)
+    print_diagnosis(report, earlier, folder)
     return choose_command_exit_code(report)
 
 
@@ -210,7 +202,9 @@ def _prove(
 
     request = request._replace(
         on_request=inspect_again,
-        on_row=lambda: _save(add_results(Fact("interrupted")), earlier, folder),  # in case this process is killed
+        on_row=lambda: save_diagnosis(
+            add_results(Fact("interrupted")), earlier, folder
+        ),  # in case this process is killed
     )
     initial_processes = set(under_load.list_restarted_processes(system))
     initially_running = under_load.list_running_processes(system)
@@ -219,7 +213,7 @@ def _prove(
     except KeyboardInterrupt:  # the fault is already undone; the finished ones are worth keeping
         results.notes.append(Fact("interrupted"))
     report = add_results()
-    _save(report, earlier, folder)
+    save_diagnosis(report, earlier, folder)
     stored = StoredProof(
         stored_proof.VERSION,
         report.time,
@@ -239,32 +233,6 @@ def _prove(
         initially_running - under_load.list_running_processes(system),
     )
     return report
-
-
-def _replay(system: System | None, source: Path, before: Path | None, out: Path) -> Exit:
-    """Judge a stored proof again, into a folder of its own. Without a `system`, read the file that it was made with."""
-    try:
-        source, original = find_proof(source)
-        system = system or read_system(Path(original.file), make_variable_lookup(Settings.load()))
-        report = replay_proof(original, read_proof(source, original), system)
-    except NeedsNewTrials as exc:
-        echo(clean(str(exc), 1_000))
-        echo(_("Hacen falta ensayos nuevos: repita «diagnose» con --prove o --errors. No se ejecutó ningún código."))
-        return Exit.INCONCLUSIVE
-    earlier = history.read_report(before) if before else None
-    folder = _make_folder(out)
-    link = source.resolve().as_posix()
-    with suppress(ValueError):  # it is on another drive
-        link = Path(os.path.relpath(link, folder)).as_posix()
-    proofs = [replace(proof, report=proof.report and f"{link}/{proof.report}") for proof in report.proofs]
-    report = replace(report, time=time.time(), replay_of=link, proofs=tuple(proofs))
-    _save(report, earlier, folder)
-    _print(report, earlier, folder)
-    return choose_command_exit_code(report)
-
-
-def _make_folder(out: Path) -> Path:
-    return records.make_folder(out.resolve(), _("diagnostico"), datetime.now().astimezone(), is_run=False)
 
 
 def _refuse_proof_options(ctx: click.Context, *, with_errors: bool) -> None:
@@ -312,14 +280,3 @@ def _report_processes(restarted: Iterable[tuple[str, int]], dead: Iterable[str])
         )
     for name in sorted(dead):
         echo(_("«{name}» ya no está en marcha: revise su registro y arránquelo de nuevo.", name=name))
-
-
-def _save(report: DiagnosisReport, earlier: DiagnosisReport | None, folder: Path) -> None:
-    history.write_report(folder, report)
-    files.replace(folder / history.PAGE, render.render_page(report, earlier))
-    files.replace(folder / history.JUNIT, render.render_junit(report))
-
-
-def _print(report: DiagnosisReport, earlier: DiagnosisReport | None, folder: Path) -> None:
-    render.print_text(make_screen(), report, earlier)
-    echo(_("Informe: {path}", path=shorten_path(folder / history.PAGE)))

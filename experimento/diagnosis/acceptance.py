@@ -16,7 +16,7 @@ from experimento.account.outcomes import Outcome
 from experimento.causes.findings import to_document
 from experimento.causes.model import UNDECIDED, Fact
 from experimento.diagnosis.harms import list_accepted_harms, list_harms, list_load_harms, list_row_harms
-from experimento.diagnosis.model import Acceptance, DiagnosisReport, choose_risk
+from experimento.diagnosis.model import Acceptance, DiagnosisReport, RiskVerdict, choose_risk
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference, name_effect
 from experimento.proof.model.row import CrashOutcome, CrashRow
@@ -88,7 +88,15 @@ class Coverage:
             return tables[0].outcome
         return harm.finding.outcome if harm.is_in_code else ""
 
-    def make_offer(self, harms: Sequence[Harm]) -> Offer:
+    def make_offers(self, harms: Sequence[Harm], verdicts: Sequence[RiskVerdict]) -> list[Offer]:
+        """Return the narrowest tables that together accept a finding."""
+        groups = defaultdict(list)
+        for harm in harms:
+            if (outcome := self.choose_offered_outcome(harm)) and not verdicts[0].diagnosis.cause.is_observed:
+                groups[harm.task, outcome, harm.is_error].append(harm)
+        return [self._make_offer(group) for group in groups.values()]
+
+    def _make_offer(self, harms: Sequence[Harm]) -> Offer:
         """Return the narrowest table that covers some harms, which have one task and one offered outcome."""
         first = harms[0]
         gaps = self._choose_gaps(harms)

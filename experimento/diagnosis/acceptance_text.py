@@ -1,6 +1,6 @@
 """Put into words what the experiment file accepts, and write the tables that would accept more."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
@@ -18,9 +18,11 @@ def describe_acceptances(report: DiagnosisReport) -> list[str]:
     return [" ".join(_describe_table(report, table)) for table in report.acceptances]
 
 
-def build_offer(number: int, offer: Offer) -> Document:
-    """Return the table that accepts the finding with this number, after an instruction."""
-    return [Paragraph([quote(_introduce(number, offer))]), Code(_write_table(offer), "toml")]
+def build_offers(number: int, offers: Sequence[Offer]) -> Document:
+    """Return the tables that accept the finding with this number, after an instruction; nothing if it has none."""
+    if not offers:
+        return []
+    return [Paragraph([quote(_introduce(number, offers[0]))]), Code("\n\n".join(map(_write_table, offers)), "toml")]
 
 
 def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]:

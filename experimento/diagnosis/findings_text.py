@@ -12,7 +12,7 @@ from comun.text import clean
 from experimento.causes.catalogue import Remedy, respell_settings
 from experimento.causes.findings import format_count, format_fact
 from experimento.causes.trials import Trial
-from experimento.diagnosis.acceptance_text import build_offer
+from experimento.diagnosis.acceptance_text import build_offers
 from experimento.diagnosis.error_text import describe_error_consequences, list_error_lines, list_error_notes
 from experimento.diagnosis.model import DiagnosisReport, RiskState
 from experimento.diagnosis.ranking import Priority, RankedFinding, list_leftovers, rank_effect
@@ -78,7 +78,7 @@ class _FindingWriter:
             *listings[:2],
             Paragraph(label_texts(remedies)),
             Details(_("Código de cada efecto"), [*listings[2:], *other_listings]),
-            Details(_("Aceptar solo este resultado"), build_offer(number, finding.offer) if finding.offer else []),
+            Details(_("Aceptar solo este resultado"), build_offers(number, finding.offers)),
         ]
         return Section(self._make_title(number, finding), blocks, _choose_tone(finding))
 
@@ -109,8 +109,9 @@ class _FindingWriter:
     def _make_title(self, number: int, finding: RankedFinding) -> Text:
         causes = "; ".join(dict.fromkeys(verdict.title for verdict in finding.verdicts))
         title: list[Text] = [Styled(_(STATES[finding.state]), bold=True), " · ", causes]
-        if finding.offer and finding.harms[0].trial is not Trial.WEB_KILL:  # that cause's title names the web server
-            title.append(quote(f": `{clean(finding.offer.task, 200)}`"))
+        is_in_code = bool(finding.harms) and finding.harms[0].is_in_code and not finding.verdicts[0].risk
+        if is_in_code and finding.harms[0].trial is not Trial.WEB_KILL:  # that cause's title names the web server
+            title.append(quote(f": `{clean(finding.harms[0].task, 200)}`"))
         risk = finding.verdicts[0].risk
         if self._report.is_proved and risk and risk.tasks and not (finding.harms or self._is_patched(finding)):
             title.append(quote(f": {format_task_names(risk.tasks)}"))

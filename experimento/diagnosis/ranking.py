@@ -47,7 +47,7 @@ class RankedFinding:
 
     verdicts: Sequence[RiskVerdict]  # usually one
     harms: Sequence[Harm] = ()  # none if only the settings or the records show it
-    offer: Offer | None = None  # the table that accepts it
+    offers: Sequence[Offer] = ()  # the tables that accept it
     lock: RequestEffect | None = None  # the key in Redis that stops a second run
 
     @property
@@ -129,7 +129,7 @@ def rank_findings(report: DiagnosisReport) -> list[RankedFinding]:
     findings = [_merge_pieces(group, coverage, report) for group in _connect(pieces)]
     for verdict in verdicts:
         if not verdict.findings and not any(piece.verdict is verdict for piece in pieces):
-            findings.append(RankedFinding([verdict]))
+            findings.append(RankedFinding([verdict], offers=coverage.make_offers((), [verdict])))
     return sorted(findings, key=_make_sort_key)
 
 
@@ -249,9 +249,7 @@ def _merge_pieces(pieces: Sequence[_Piece], coverage: Coverage, report: Diagnosi
     distinct_verdicts = {id(piece.verdict): piece.verdict for piece in pieces}
     verdicts = sorted(distinct_verdicts.values(), key=lambda verdict: list(Diagnosis).index(verdict.diagnosis))
     harms = [piece.harm for piece in pieces]
-    is_offered = bool(coverage.choose_offered_outcome(harms[0])) and not verdicts[0].diagnosis.cause.is_observed
-    offer = coverage.make_offer(harms) if is_offered else None
-    return RankedFinding(verdicts, harms, offer, _find_lock(harms[0], report))
+    return RankedFinding(verdicts, harms, coverage.make_offers(harms, verdicts), _find_lock(harms[0], report))
 
 
 def _find_lock(harm: Harm, report: DiagnosisReport) -> RequestEffect | None:

@@ -13,7 +13,7 @@ from comun.text import clean
 from experimento.causes.catalogue import respell_settings
 from experimento.causes.findings import Finding, format_count, format_evidence, format_versions
 from experimento.diagnosis import crash_table, error_text, history, unmatched
-from experimento.diagnosis.acceptance_text import build_offer, describe_acceptances
+from experimento.diagnosis.acceptance_text import build_offers, describe_acceptances
 from experimento.diagnosis.before_after import build_comparison, format_time, make_table
 from experimento.diagnosis.excuse_text import build_excuses
 from experimento.diagnosis.findings_text import build_findings
@@ -264,8 +264,7 @@ def _build_acceptances(report: DiagnosisReport, findings: Sequence[RankedFinding
     tables = describe_acceptances(report)
     offers: list[Block] = []
     for number, finding in enumerate(findings, start=1):
-        if finding.offer:
-            offers += build_offer(number, finding.offer)
+        offers += build_offers(number, finding.offers)
     title = _("Resultados aceptados") if tables else _("Aceptar un resultado")
     return Section(title, [Bullets([*map(quote, tables)]), OnPage([], offers)])
 

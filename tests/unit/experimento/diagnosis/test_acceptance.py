@@ -228,4 +228,4 @@ def test_an_accepted_mail_does_not_cover_a_second_line_that_mails_twice(effects,
     table = Acceptance("work", "effect_twice", "Better twice", effects)
     judged = apply_acceptances(replace(report(), risks=(), is_proved=True, crashes=rows, acceptances=(table,)))
     assert choose_exit_code(judged) == code
-    assert [finding.offer.effects for finding in rank_findings(judged)] == [("mail",) * (2 - len(effects))] * code
+    assert [finding.offers[0].effects for finding in rank_findings(judged)] == [("mail",) * (2 - len(effects))] * code
