@@ -135,13 +135,17 @@ RETRY_REPEATS = Cause(
 )
 ERROR_SWALLOWED = Cause("error_swallowed", N_("un error se silencia"), _RETRYING, [SURFACE_ERROR], Trial.TASK_ERROR)
 RETRY_SKIPS = Cause(
-    "retry_skips", N_("el reintento omite el trabajo pendiente"), _RETRYING, [MARK_LAST, NAME_OWNER], Trial.TASK_ERROR
+    "retry_skips",
+    N_("el reintento omite el trabajo pendiente"),
+    _RETRYING,
+    [MARK_LAST, NAME_OWNER, ONE_TRANSACTION],
+    Trial.TASK_ERROR,
 )
 STUCK_AFTER_ERROR = Cause(
     "stuck_after_error",
     N_("un error deja el trabajo atascado"),
     "userguide/tasks.html#handlers",
-    [RELEASE_ON_FAILURE, FIX_HANDLER, NAME_OWNER, MARK_LAST, END_BEFORE_LIMIT],
+    [RELEASE_ON_FAILURE, FIX_HANDLER, NAME_OWNER, MARK_LAST, END_BEFORE_LIMIT, ONE_TRANSACTION],
     Trial.TASK_ERROR,
 )
 ERROR_HALF_DONE = Cause(

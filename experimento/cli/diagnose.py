@@ -35,6 +35,7 @@ from experimento.faults.sandbox import find_missing_prerequisite
 from experimento.journal.workers import Worker
 from experimento.output.terminal import echo
 from experimento.proof import under_load
+from experimento.proof.model.severity import Severity
 from experimento.proof.results import ProofRequest, ProofResults
 from experimento.proof.runner import list_named_effects, recover, run_proof
 from experimento.system.reading import System
@@ -63,6 +64,11 @@ from experimento.system.reading import System
     "--errors/--no-errors",
     default=None,
     help=N_("Hace fallar cada efecto de una petición. Con --prove, por omisión decide «errors» en [app]."),
+)
+@localized.option(
+    "--severity",
+    type=click.Choice([severity.value for severity in Severity], case_sensitive=False),
+    help=N_("Con high, solo prueba lo que puede dar un hallazgo grave, errores incluidos, y solo esos dan código 1."),
 )
 @localized.option(
     "--task",
@@ -111,13 +117,15 @@ def command(
     before: Path | None,
     out: Path,
     replay: Path | None = None,
+    severity: str | None = None,
 ) -> Exit:
+    is_high_only = severity == Severity.HIGH
     if replay:
         if select_typed_options(ctx, ("prove", "errors", "tasks", "rate", "seconds")):
             raise click.UsageError(
                 _("--replay no ejecuta nada: no admite --prove, --errors, --task, --rate ni --duration.")
             )
-        return run_replay(described, replay, before, out)
+        return run_replay(described, replay, before, out, severity=severity)
     if described is None or described.is_suite:
         raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init --curl» lo escribe."))
     if not prove:
@@ -127,9 +135,9 @@ def command(
         described = offer_to_vary(described) or described
         warn_of_fixed_addresses(described, make_reporter())
     workers = read_current_workers(described)
-    app = described.tables.app
-    with_errors = bool(prove and app and app.errors) if errors is None else errors
+    with_errors = (prove and _has_errors_by_default(described, is_high_only=is_high_only)) if errors is None else errors
     report, deployment = _inspect(described, workers, with_crashes=prove, with_errors=with_errors)
+    report = replace(report, is_high_only=is_high_only)
     earlier = history.read_report(before) if before else history.find_earlier_report(out, report)
     folder = make_diagnosis_folder(out)
     if not report.is_proved:
@@ -155,6 +163,7 @@ def command(
         tasks,
         with_crashes=prove,
         with_errors=with_errors,
+        is_high_only=is_high_only,
     )
     report = _prove(described, request, report, deployment, earlier=earlier, folder=folder)
     echo()
@@ -195,17 +204,18 @@ def _prove(
             proofs=tuple(results.proofs),
             notes=notes,
             unexamined=(*results.unexamined, *own),
+            is_high_only=request.is_high_only,
+            omitted_trials=results.omitted_trials,
         )
-        proved = add_usual_effects(proved, results.usual, has_errors=results.has_errors)
+        proved = add_usual_effects(proved, results.usual, deployment.expected, has_errors=results.has_errors)
         unaccepted_places = list_places(replace(proved, acceptances=()))  # a replay may have fewer tables
         return _add_sources(system, apply_experiment_file(proved, system, seen_effects.read()), unaccepted_places)
 
-    request = request._replace(
-        on_request=inspect_again,
-        on_row=lambda: save_diagnosis(
-            add_results(Fact("interrupted")), earlier, folder
-        ),  # in case this process is killed
-    )
+    def save_progress() -> None:
+        """Keep the rows so far, in case this process is killed."""
+        save_diagnosis(add_results(Fact("interrupted")), earlier, folder)
+
+    request = request._replace(on_request=inspect_again, on_row=save_progress)
     initial_processes = set(under_load.list_restarted_processes(system))
     initially_running = under_load.list_running_processes(system)
     try:
@@ -233,6 +243,12 @@ def _prove(
         initially_running - under_load.list_running_processes(system),
     )
     return report
+
+
+def _has_errors_by_default(system: System, *, is_high_only: bool) -> bool:
+    """Most high findings come from errors, so `--severity high` tries them unless the file says otherwise."""
+    app = system.tables.app
+    return app.errors if app and "errors" in app.model_fields_set else is_high_only
 
 
 def _refuse_proof_options(ctx: click.Context, *, with_errors: bool) -> None:

@@ -13,19 +13,23 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.diagnosis import history, render
 from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_code
-from experimento.diagnosis.replay import NeedsNewTrials, find_proof, replay_proof
+from experimento.diagnosis.replay import NeedsNewTrials, choose_severity, find_proof, replay_proof
 from experimento.diagnosis.stored_proof import read_proof
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen, shorten_path
+from experimento.proof.model.severity import Severity
 from experimento.runs import records
 from experimento.system.reading import System, read_system
 from experimento.system.suite import make_variable_lookup
 
 
-def run_replay(system: System | None, source: Path, before: Path | None, out: Path) -> Exit:
+def run_replay(
+    system: System | None, source: Path, before: Path | None, out: Path, *, severity: str | None = None
+) -> Exit:
     """Judge a stored proof again, into a folder of its own. Without a `system`, read the file that it was made with."""
     try:
         source, original = find_proof(source)
+        original = choose_severity(original, Severity(severity)) if severity else original
         system = system or read_system(Path(original.file), make_variable_lookup(Settings.load()))
         report = replay_proof(original, read_proof(source, original), system)
     except NeedsNewTrials as exc:

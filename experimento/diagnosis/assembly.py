@@ -4,23 +4,30 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from celery_accounting.effects.record import EffectKind
-from experimento.causes.model import Fact
+from experimento.causes.model import Expected, Fact
 from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.error_text import list_unexamined_errors
 from experimento.diagnosis.model import DiagnosisReport
+from experimento.diagnosis.risk_rating import rate_risk
 from experimento.diagnosis.risk_text import format_task_names
 from experimento.diagnosis.unmatched import check_effect_names
 from experimento.proof.compare.usual import UsualRequest
 from experimento.system.reading import System
 
 
-def add_usual_effects(report: DiagnosisReport, usual: UsualRequest | None, *, has_errors: bool) -> DiagnosisReport:
-    """Give a report the effects of the request without a fault."""
+def add_usual_effects(
+    report: DiagnosisReport, usual: UsualRequest | None, expected: Expected, *, has_errors: bool
+) -> DiagnosisReport:
+    """Give a report the effects of the request without a fault, and rate its risks by that request's times."""
     if usual is None:
         return report
-    hanging_calls = tuple(usual.list_hanging_calls()) if has_errors else ()
     return replace(
-        report, effects=usual.effect_count, request_effects=tuple(usual.list_effects()), hanging_calls=hanging_calls
+        report,
+        risks=tuple(replace(risk, rating=rate_risk(risk, expected, usual)) for risk in report.risks),
+        effects=usual.effect_count,
+        request_effects=tuple(usual.list_effects()),
+        bookkeeping=tuple(usual.bookkeeping),
+        hanging_calls=tuple(usual.list_hanging_calls()) if has_errors else (),
     )
 
 
@@ -28,7 +35,8 @@ def apply_experiment_file(
     report: DiagnosisReport, system: System, seen_effects: Collection[tuple[EffectKind, str]]
 ) -> DiagnosisReport:
     """Set aside the harm that the file accepts, and name the file's entries that match nothing."""
-    report = apply_acceptances(report)
+    rows = [replace(row, needs_result=report.is_high_only) for row in report.crashes]
+    report = apply_acceptances(replace(report, crashes=tuple(rows)))
     unexamined = [fact for fact in report.unexamined if fact.code != "undecided_errors"]  # a replay has the old ones
     report = replace(report, unexamined=(*unexamined, *list_unexamined_errors(report.error_rows)))
     return replace(report, unmatched=(*report.unmatched, *check_effect_names(system, report, seen_effects)))

@@ -1,7 +1,7 @@
 """The result of `diagnose`, as stored in `diagnosis.json`, and the verdict on each risk. Durations are in seconds."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 
 from experimento.causes.catalogue import Diagnosis, Remedy
@@ -12,8 +12,8 @@ from experimento.diagnosis.patch import Patch
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.exits import Exit
 from experimento.proof.model.points import RequestEffect
-from experimento.proof.model.row import CrashRow
-from experimento.proof.model.severity import UNRATED, Rating
+from experimento.proof.model.row import CrashOutcome, CrashRow
+from experimento.proof.model.severity import UNRATED, Rating, Severity
 from experimento.proof.under_load import Proof, summarize_crashes
 
 VERSION = 1
@@ -88,6 +88,7 @@ class DiagnosisReport:
     proved_at: float = 0.0  # and the time of that proof
     is_high_only: bool = False  # made with `--severity high`
     omitted_trials: int = 0  # those that it left out, because they can give no high finding
+    bookkeeping: tuple[str, ...] = ()  # the entries of `ignore_effects` for the effects that look like it
 
     @property
     def with_crashes(self) -> bool:
@@ -104,7 +105,7 @@ class DiagnosisReport:
 
     def has_tried_all(self, table: Acceptance) -> bool:
         """Return whether the proof made every fault that a table could cover."""
-        if self.is_partial:
+        if self.is_partial or self.omitted_trials:
             return False
         if not table.errors:
             return len(self.crash_rows) > 1
@@ -174,6 +175,8 @@ def judge_risks(report: DiagnosisReport) -> list[RiskVerdict]:
         matches = [pair for pair in unmatched if choose_risk(pair[1], report.risks) is risk]
         unmatched = [pair for pair in unmatched if pair not in matches]
         state = judge_untriggered_cause(report, risk.diagnosis) if report.with_crashes else RiskState.PREDICTED
+        if report.omitted_trials and state in (RiskState.UNTRIED, RiskState.NOT_SEEN):
+            state = RiskState.PREDICTED
         state = RiskState.OBSERVED if risk.diagnosis.cause.is_observed else state
         verdicts.append(RiskVerdict(risk.diagnosis, RiskState.DEMONSTRATED if matches else state, risk, matches))
     verdicts += _judge_unpredicted(unmatched)
@@ -185,8 +188,23 @@ def select_reported_verdicts(report: DiagnosisReport) -> list[RiskVerdict]:
     return [verdict for verdict in judge_risks(report) if verdict.counts or not verdict.risk]
 
 
+def drop_tolerated(report: DiagnosisReport) -> DiagnosisReport:
+    """Return what decides the exit code. With `--severity high`, no low risk, harm or doubt does."""
+    if not report.is_high_only:
+        return report
+    risks = [risk for risk in report.risks if risk.rating.severity is Severity.HIGH]
+    return replace(report, risks=tuple(risks), crashes=tuple(map(_drop_low_results, report.crashes)))
+
+
+def _drop_low_results(row: CrashRow) -> CrashRow:
+    if row.is_undecided and row.doubt_rating.severity is Severity.LOW:
+        row = replace(row, outcome=CrashOutcome.NOTED)
+    return replace(row, diagnoses=tuple(harm for harm in row.diagnoses if harm.get("severity") != Severity.LOW))
+
+
 def choose_exit_code(report: DiagnosisReport) -> Exit:
     """Return NOT_MET while a risk remains. MET after `--prove` also needs every fault to have been decided."""
+    report = drop_tolerated(report)
     verdicts = judge_risks(report)
     if any(verdict.counts for verdict in verdicts):
         return Exit.NOT_MET

@@ -27,6 +27,7 @@ from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.points import BASELINE, NextEffect, name_effect
 from experimento.proof.model.recording import is_ignored
 from experimento.proof.model.row import CrashRow
+from experimento.proof.model.severity import Severity
 from experimento.proof.runner import list_named_effects
 from experimento.system.reading import System
 
@@ -59,12 +60,13 @@ def find_proof(path: Path) -> tuple[Path, DiagnosisReport]:
         raise ConfigurationError(message)
     report = history.read_report(folder)
     if report.replay_of:
+        is_high_only = report.is_high_only
         folder = (folder / report.replay_of).resolve()
         if not folder.exists():
             raise ConfigurationError(
                 _("{path} viene de la prueba {folder}, que ya no está ahí.", path=path, folder=folder)
             )
-        report = history.read_report(folder)
+        report = replace(history.read_report(folder), is_high_only=is_high_only)
     if not report.is_proved:
         raise NeedsNewTrials(_("{folder} solo examinó los ajustes, y no guarda ninguna prueba.", folder=folder))
     if not (folder / EVIDENCE).exists():
@@ -72,6 +74,13 @@ def find_proof(path: Path) -> tuple[Path, DiagnosisReport]:
             _("{folder} no tiene evidence.json: es anterior a la versión 1.6, o su prueba no terminó.", folder=folder)
         )
     return folder, report
+
+
+def choose_severity(report: DiagnosisReport, lowest: Severity) -> DiagnosisReport:
+    """Return a stored proof with another `--severity`. Raises NeedsNewTrials if it lacks the trials for that."""
+    if lowest is Severity.LOW and report.omitted_trials:
+        raise NeedsNewTrials(_("La prueba se hizo con --severity high, y omitió los demás ensayos."))
+    return replace(report, is_high_only=lowest is Severity.HIGH)
 
 
 def replay_proof(report: DiagnosisReport, proof: StoredProof, system: System) -> DiagnosisReport:
@@ -102,7 +111,9 @@ def replay_proof(report: DiagnosisReport, proof: StoredProof, system: System) ->
         proved_at=report.time,
     )
     return apply_experiment_file(
-        add_usual_effects(replayed, usual, has_errors=proof.has_errors), system, proof.seen_effects
+        add_usual_effects(replayed, usual, proof.deployment.expected, has_errors=proof.has_errors),
+        system,
+        proof.seen_effects,
     )
 
 

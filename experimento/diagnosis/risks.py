@@ -7,6 +7,7 @@ from dataclasses import replace
 from experimento.causes.catalogue import Diagnosis, Remedy, choose_remedy
 from experimento.causes.model import Deployment, Expected, Prediction
 from experimento.diagnosis.model import Risk
+from experimento.diagnosis.risk_rating import rate_risk
 from experimento.journal.workers import Publisher, Worker
 
 _TASK_SETTINGS = {
@@ -56,7 +57,8 @@ def list_risks(deployment: Deployment) -> list[Risk]:
         replace(risk, tasks=tuple(sorted(tasks[key], key=lambda name: (name not in expected.tasks, name))))
         for key, risk in risks.items()
     ]
-    return sorted(merged, key=lambda risk: risk.is_tradeoff)
+    rated = [replace(risk, rating=rate_risk(risk, expected)) for risk in merged]
+    return sorted(rated, key=lambda risk: risk.is_tradeoff)
 
 
 def collect_settings(

@@ -11,6 +11,7 @@ from comun.text import clean
 from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from experimento.processes.services import find_services
+from experimento.proof.judge.occasion import can_be_high
 from experimento.proof.model.points import CrashPoint, name_effect
 from experimento.proof.observe.follower import CrashPlan, Follower
 from experimento.proof.results import ProofRequest, ProofResults
@@ -23,7 +24,8 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
         results.notes.append(Fact("request_failed"))
         return
     wanted = plan._replace(points=[point for point in plan.points if _is_wanted(point, request)])
-    results.planned = frozenset(point.task for point in wanted.points if not point.is_supplementary)
+    omitted = {point for point in wanted.points if request.is_high_only and not can_be_high(point, follower.usual)}
+    results.planned = frozenset(point.task for point in set(wanted.points) - omitted if not point.is_supplementary)
     results.idle_tasks = {point.task for point in plan.points if point.process} - results.planned
     web = follower.web
     if web in request.tasks and web not in wanted.task_names:
@@ -31,7 +33,9 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
         if not request.with_crashes:
             message = _("«{name}» no tiene ningún efecto que hacer fallar.", name=web)
         raise click.BadParameter(message, param_hint="--task")
-    results.points = [point for point in select_points(plan.points, request.tasks) if _is_wanted(point, request)]
+    selected = [point for point in select_points(plan.points, request.tasks) if _is_wanted(point, request)]
+    results.points = [point for point in selected if point not in omitted]
+    results.omitted_trials = len(selected) - len(results.points)
     results.task_names = follower.task_names
 
     usual = follower.usual

@@ -9,10 +9,12 @@ from typing import NamedTuple
 from celery_accounting.effects.record import EffectKind, Operation
 from celery_accounting.event import Kind
 from experimento.journal.deliveries import Delivery
+from experimento.journal.tasks import SECOND
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import NextEffect
 from experimento.proof.model.recording import WEB, Owner, is_cache, is_ignored, list_effects, select_outside_tasks
+from experimento.proof.model.steps import CrashStep
 
 
 class _CompletedOperation(NamedTuple):
@@ -144,6 +146,26 @@ class GapFinder:
         stable_sites = [site for site in usual_sites if self._is_stable(WEB, site)]
         recorded_sites = {effect.site for effect in list_effects(select_outside_tasks(observation.operations))}
         return recorded_sites.issuperset(stable_sites[: gap.number - 1])
+
+
+def measure_stretches(observation: Observation, run: Delivery) -> dict[CrashStep | tuple[str, int], float]:
+    """Return the seconds of a run that each crash stands for, by its step or by its effect's site and occurrence.
+
+    A crash during a slow call may come before or after its effect, so the call belongs to both its stretches.
+    """
+    if not (run.start and run.end):
+        return {}
+    completed = list(_pair_starts_with_ends(_select_run_operations(observation, run)))
+    sites = [operation.start.effects[0].site for operation in completed]
+    stretches: dict[CrashStep | tuple[str, int], float] = {}
+    began = int(run.start.time)
+    for index in _list_first_and_last_indexes(sites):
+        operation = completed[index]
+        place = (sites[index], operation.occurrence) if index else CrashStep.STARTED
+        stretches[place] = (operation.end.time - began) / SECOND
+        began = operation.start.time
+    stretches[CrashStep.FINISHED if completed else CrashStep.STARTED] = (int(run.end.time) - began) / SECOND
+    return stretches
 
 
 def commits_after_publication(operation: Operation, earlier: Iterable[Operation]) -> bool:

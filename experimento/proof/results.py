@@ -29,6 +29,7 @@ class ProofRequest(NamedTuple):
     on_row: Callable[[], object] = lambda: None  # called when a row has been added to the results
     with_crashes: bool = True
     with_errors: bool = False
+    is_high_only: bool = False  # only the faults that can give a finding of high severity
 
 
 @dataclass
@@ -47,6 +48,7 @@ class ProofResults:
     task_names: Collection[str] = ()  # all the request's tasks
     planned: frozenset[str] = frozenset()  # the names of the tasks that can be crashed
     idle_tasks: Collection[str] = ()  # with errors alone, those that have only supplementary ones, or none
+    omitted_trials: int = 0  # those that `is_high_only` left out
 
     def add_note_once(self, note: Fact) -> None:
         if note not in self.notes:

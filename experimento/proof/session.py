@@ -21,6 +21,7 @@ from experimento.proof.observe.sending import LockedOut
 from experimento.proof.planning import order_crashes
 from experimento.proof.results import ProofRequest, ProofResults
 from experimento.proof.trial_loop import TrialLoop
+from experimento.proof.wording import suggest_ignoring
 
 
 class ProofSession:
@@ -160,6 +161,8 @@ class ProofSession:
             self._update_baseline()
             self._request.on_row()
 
+        if (usual := self._follower.usual) and usual.bookkeeping:
+            echo(suggest_ignoring(usual.bookkeeping))
         points = order_crashes(self._results.points)
         context = CrashContext(self._follower, self._restarter, control, points, self._request.tolerated_hold)
         loop = TrialLoop(context, self._results, self._progress_line, report_row)

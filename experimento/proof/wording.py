@@ -1,6 +1,7 @@
 """A crash or an injected error, and its outcome, in words, for the proof's progress and for its reports."""
 
-from collections.abc import Iterator
+import json
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from celery_accounting.effects.record import EffectKind
@@ -267,6 +268,14 @@ def describe_effect(kind: EffectKind, target: str) -> str:
     if kind not in _EFFECTS:  # a new kind needs no text of its own
         return f"{kind} {clean(target, 120)}"
     return _(_EFFECTS[kind], target=clean(target, 120))
+
+
+def suggest_ignoring(entries: Sequence[str]) -> str:
+    """Offer the line of `[app]` that would leave some likely bookkeeping out of the proof."""
+    return _(
+        "Estos efectos parecen registros auxiliares. Si no importan, añádalos a `[app]`: `ignore_effects = {entries}`",
+        entries=json.dumps([clean(entry, 200) for entry in entries], ensure_ascii=False),
+    )
 
 
 class PointCells(NamedTuple):

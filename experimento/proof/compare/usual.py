@@ -7,10 +7,11 @@ from functools import cached_property
 
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
 from experimento.proof.compare.actors import WebProfile
+from experimento.proof.compare.bookkeeping import find_bookkeeping
 from experimento.proof.compare.comparison import Reference
 from experimento.proof.compare.patterns import Patterns
 from experimento.proof.model.evidence import Observation
-from experimento.proof.model.points import RequestEffect
+from experimento.proof.model.points import RequestEffect, name_effect
 from experimento.proof.model.recording import WEB, OwnedEffect, Owner, Recording, list_effects, list_publications
 
 
@@ -139,6 +140,14 @@ class UsualRequest:
         early_counts = [Counter(baseline.early_sites) for baseline in self.baselines]
         early_sites = [site for site in early_counts[-1] if all(early[site] == counts[site] for early in early_counts)]
         return WebProfile(counts, early_sites)
+
+    @cached_property
+    def bookkeeping(self) -> list[str]:
+        """The entries of `ignore_effects` for the effects that look like bookkeeping."""
+        return find_bookkeeping(self.last.recording.effects)
+
+    def is_bookkeeping(self, kind: EffectKind, target: str) -> bool:
+        return name_effect(kind, target) in self.bookkeeping
 
     @property
     def effect_count(self) -> int:

@@ -232,18 +232,35 @@ def _advise_on_repeat(repeat: EffectDifference, point: CrashPoint) -> Advice:
 
 def _advise_on_loss(outcome: HarmKind, analysis: Analysis) -> Advice:
     failed = cast("NextEffect", analysis.point.effect)
-    locks = analysis.handling.locks
     if outcome is HarmKind.SWALLOWED:
         return errors.SURFACE_ERROR
     if analysis.evidence.failure and analysis.evidence.count_in_log(FaultEventKind.LIMIT_REACHED):
         return errors.END_BEFORE_LIMIT
     if analysis.evidence.failed_handler:
         return errors.FIX_HANDLER
+    if _has_split_transaction(failed, analysis):
+        return ONE_TRANSACTION
     if outcome is HarmKind.HALF_DONE:
         return _advise_on_half_done(failed, analysis)
+    return _advise_on_claim(outcome, failed, analysis)
+
+
+def _advise_on_claim(outcome: HarmKind, failed: NextEffect, analysis: Analysis) -> Advice:
+    locks = analysis.handling.locks
     if any(lock.effect.site == failed.site for lock in locks):
         return errors.NAME_OWNER
     return errors.RELEASE_ON_FAILURE if outcome is HarmKind.STUCK and locks else errors.MARK_LAST
+
+
+def _has_split_transaction(failed: NextEffect, analysis: Analysis) -> bool:
+    """Return whether a task stopped between two commits, and has no call, lock or file that a rollback would miss."""
+    usual_kinds = {effect.kind for owner, effect in analysis.baselines[-1].effects if owner == analysis.victim}
+    left_kinds = {effect.kind for _owner, effect in analysis.handling.left}
+    reads = analysis.evidence.observation.reads if analysis.evidence.observation else ()
+    if any(read.name == analysis.victim for read in reads) or usual_kinds - {EffectKind.SQL, EffectKind.PUBLISH}:
+        return False
+    lacks_write = any(effect.kind is EffectKind.SQL for effect in analysis.own_missing[:1])
+    return lacks_write and left_kinds == {failed.kind} == {EffectKind.SQL} and not failed.follows_early_publication
 
 
 def _advise_on_half_done(failed: NextEffect, analysis: Analysis) -> Advice:

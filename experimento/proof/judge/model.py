@@ -10,6 +10,7 @@ from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference
 from experimento.proof.model.recording import WEB, OwnedEffect, Owner, Recording, Site
 from experimento.proof.model.row import ExcusedEffect
+from experimento.proof.model.severity import UNRATED, Rating
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,3 +104,4 @@ class Verdict:
     stray_files: Sequence[OwnedEffect] | None = None  # None unless it got no response and left nothing else
     worst_case: "Verdict | None" = None  # without the rules of `doubts`, if one of them applies
     excused: Sequence[ExcusedEffect] = ()
+    doubt_rating: Rating = UNRATED  # as in `CrashRow`

@@ -16,10 +16,12 @@ from experimento.proof.judge.doubts import add_doubts
 from experimento.proof.judge.excuses import excuse_differences, list_excused
 from experimento.proof.judge.handling import separate_handlers
 from experimento.proof.judge.model import Analysis, Verdict
+from experimento.proof.judge.rating import rate_verdict
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
 from experimento.proof.model.points import EffectDifference
 from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorResult, choose_worst
+from experimento.proof.model.severity import Occasion, Rating
 
 
 class Policy(NamedTuple):
@@ -42,6 +44,7 @@ def judge(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Ver
     """Return the harms of a trial. `usual` is None if the workers record no effects."""
     was_observed = evidence.state or (evidence.observation and usual)
     if not (was_observed and evidence.has_ended):
+        analysis = Analysis(evidence)
         verdict = Verdict(HarmKind.UNDECIDED, why=evidence.why or _("alguna de sus tareas no terminó"))
     else:
         analysis = analyze(evidence, policy, usual)
@@ -50,10 +53,11 @@ def judge(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Ver
         seems_complete = not analysis.differences or verdict.kind is HarmKind.LOCKED
         if (verdict.harms or seems_complete) and doubted.differences != list(analysis.differences):
             verdict = replace(policy.decide(doubted), excused=verdict.excused, worst_case=verdict)
-    if not evidence.later_failure:
-        return verdict
-    case = BREAKS_LATER_REQUESTS.blame(Fact.of("later_failed", why=evidence.later_failure))
-    return replace(verdict, harms=[*verdict.harms, Harm.blame(HarmKind.FAILED, evidence.point, case)], worst_case=None)
+    if evidence.later_failure:
+        case = BREAKS_LATER_REQUESTS.blame(Fact.of("later_failed", why=evidence.later_failure))
+        harms = [*verdict.harms, Harm.blame(HarmKind.FAILED, evidence.point, case)]
+        verdict = replace(verdict, harms=harms, worst_case=None)
+    return rate_verdict(verdict, analysis, usual)
 
 
 def analyze(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Analysis:
@@ -111,12 +115,14 @@ def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -
         excused=tuple(verdict.excused),
         expired_keys=tuple(evidence.expired_keys),
         worst_case=make_row(verdict.worst_case, evidence, usual) if verdict.worst_case else None,
+        doubt_rating=verdict.doubt_rating,
     )
 
 
 def add_baseline_harms(row: CrashRow, findings: Iterable[Finding], missing: Sequence[EffectDifference]) -> CrashRow:
     """Give the one row of all the requests without a fault their merged findings and missing effects."""
     harms = share_missing_effects([Harm.from_finding(finding, row.point) for finding in findings], missing)
+    harms = [replace(harm, rating=Rating(Occasion.NO_FAULT)) for harm in harms]
     return replace(row, diagnoses=tuple(harm.to_document(missing) for harm in harms), effects=tuple(missing))
 
 

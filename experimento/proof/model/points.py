@@ -1,5 +1,6 @@
 """The points at which a fault is injected, and the effects as a report names them."""
 
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
@@ -9,6 +10,8 @@ from celery_accounting.faults import Fault
 from comun.i18n.language import N_
 from experimento.causes.trials import Trial
 from experimento.proof.model.steps import CrashStep
+
+_PAYMENT = re.compile(r"charge|pay(?!load)|(?<![a-z])card|billing|refund|transfer|pago|cobro", re.IGNORECASE)
 
 
 class Deviation(StrEnum):
@@ -148,6 +151,11 @@ BASELINE = CrashPoint("", CrashStep.NONE, Trial.BASELINE)
 def name_effect(kind: str, target: str) -> str:
     """Return an effect as the experiment file lists it. A mail server's address differs between environments."""
     return str(kind) if kind == EffectKind.MAIL else f"{kind} {target}".strip()
+
+
+def is_payment(kind: EffectKind, target: str) -> bool:
+    """Return whether an effect is a call that is named like a payment."""
+    return kind is EffectKind.HTTP and bool(_PAYMENT.search(target))
 
 
 def list_lines(effect: EffectDifference | NextEffect | RequestEffect) -> list[str]:

@@ -114,6 +114,7 @@ class CrashRow:
     expired_keys: tuple[ExpiredKey, ...] = ()
     worst_case: "CrashRow | None" = None  # the row if its doubts are harm, which an `[[accept]]` table may cover
     doubt_rating: Rating = UNRATED  # of the worst that it may hide, if it is undecided
+    needs_result: bool = False  # with `--severity high`, a supplementary error has to be decided too
 
     @property
     def findings(self) -> list[Finding]:
@@ -134,7 +135,7 @@ class CrashRow:
     @property
     def is_unexamined(self) -> bool:
         """Whether it has no result, and goes under "Not examined" without making the proof inconclusive."""
-        return self.outcome is CrashOutcome.UNKNOWN and self.point.is_supplementary
+        return self.outcome is CrashOutcome.UNKNOWN and self.point.is_supplementary and not self.needs_result
 
     @property
     def is_undecided(self) -> bool:

@@ -1,0 +1,154 @@
+"""Say how ordinary a fault is. Only the requests without a fault decide that, so it is known before the trial."""
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from celery_accounting.effects.record import Action, Effect, EffectKind
+from celery_accounting.event import ETA
+from celery_accounting.faults import Fault
+from experimento.causes.trials import Trial
+from experimento.journal.deliveries import Deliveries, Delivery
+from experimento.journal.tasks import SECOND
+from experimento.proof.compare.usual import Baseline, UsualRequest
+from experimento.proof.gaps import measure_stretches
+from experimento.proof.judge.handling import is_stored
+from experimento.proof.model.points import CrashPoint, NextEffect, is_payment
+from experimento.proof.model.recording import WEB, OwnedEffect, list_effects
+from experimento.proof.model.severity import Occasion, Severity
+
+_LONG = 0.5  # seconds; a shorter run has no long stretch
+_LONG_SHARE = 0.2  # of a long run. Unlike a duration, a share stays the same on a busy machine
+_OWN_SERVICES = (EffectKind.SQL, EffectKind.REDIS, EffectKind.PUBLISH, EffectKind.FILE)
+
+
+class Payment(NamedTuple):
+    """A call that is named like a payment, and the first write after it."""
+
+    call: OwnedEffect
+    record: OwnedEffect | None
+
+
+def can_be_high(point: CrashPoint, usual: UsualRequest | None) -> bool:
+    """Return whether a fault can give a finding of high severity."""
+    return find_occasion(point, usual).severity is Severity.HIGH or is_near_payment(point, usual)
+
+
+def find_occasion(point: CrashPoint, usual: UsualRequest | None) -> Occasion:
+    """Return what it takes for a fault to happen. `usual` is None if the workers record no effects."""
+    if not point.trial.is_fault:
+        return Occasion.NO_FAULT
+    if point.trial is Trial.DEPLOY:
+        return Occasion.DEPLOY
+    if usual is None:
+        return Occasion.UNKNOWN
+    if point.fault and point.effect:
+        return _find_error_occasion(point, point.effect, usual)
+    return _find_kill_occasion(point, usual)
+
+
+def _find_kill_occasion(point: CrashPoint, usual: UsualRequest) -> Occasion:
+    if point.trial is Trial.BROKER_KILL:
+        return find_broker_occasion(usual)
+    if point.trial.hits_web:  # work after the response has no worker, so any restart of the server loses it
+        is_late = all(point.effect and point.effect.site in baseline.late_sites for baseline in usual.baselines)
+        return Occasion.UNKNOWN if is_late else Occasion.BRIEF_CRASH
+    is_long = all(_is_in_long_stretch(point, baseline) for baseline in usual.baselines)
+    return Occasion.LONG_CRASH if is_long else Occasion.BRIEF_CRASH
+
+
+def find_broker_occasion(usual: UsualRequest) -> Occasion:
+    """A task with a countdown depends on the broker for long. Any other leaves its queue at once."""
+    has_countdown = usual.postponed_tasks or any(ETA in run.start.detail for run in _list_runs(usual.last) if run.start)
+    return Occasion.LONG_CRASH if has_countdown else Occasion.BROKER_CRASH
+
+
+def find_task_occasion(task: str, usual: UsualRequest) -> Occasion:
+    """Return what it takes for a worker to die anywhere in a task."""
+    if task not in usual.runs:
+        return Occasion.UNKNOWN
+    is_long = all(_list_long_runs(task, baseline) for baseline in usual.baselines)
+    return Occasion.LONG_CRASH if is_long else Occasion.BRIEF_CRASH
+
+
+def list_payments(usual: UsualRequest) -> Iterator[Payment]:
+    """Yield a request's payments. The paying code's own next write records one, or else that of a later task."""
+    effects = [owned for owned in usual.reference.recordings[-1].effects if _is_work(owned.effect, usual)]
+    for position, call in enumerate(effects):
+        if is_payment(call.effect.kind, call.effect.target):
+            writes = [later for later in effects[position:] if is_stored(later.effect)]
+            writes = [write for write in writes if write.effect.action is not Action.REMOVE]  # such as a lock's release
+            own_writes = [write for write in writes if write.owner == call.owner]
+            yield Payment(call, next(iter(own_writes or writes), None))
+
+
+def is_near_payment(point: CrashPoint, usual: UsualRequest | None) -> bool:
+    """Return whether a fault hits the code that pays or records a payment, or may publish that code twice."""
+    if usual is None:
+        return False
+    victim = WEB if point.trial.hits_web else point.task
+    effects = usual.reference.recordings[-1].effects
+    for call, record in list_payments(usual):
+        if victim == call.owner or (record and victim == record.owner):
+            return True
+        owners = {call.owner, (record or call).owner}
+        for owner, effect in reversed(effects):
+            if effect.kind is EffectKind.PUBLISH and effect.target in owners:
+                owners.add(owner)
+        if victim in owners and (point.fault or (point.step.has_begun and victim is not WEB)):
+            return True
+    return False
+
+
+def _find_error_occasion(point: CrashPoint, failed: NextEffect, usual: UsualRequest) -> Occasion:
+    if point.fault is Fault.TIME_LIMIT:
+        return Occasion.TIME_LIMIT
+    if failed.kind not in _OWN_SERVICES:
+        return Occasion.OUTSIDE_CALL
+    if point.lets_effect_happen:
+        return Occasion.OWN_ANSWER
+    calls = list_effects(usual.last.list_calls(WEB if point.trial.hits_web else point.task))
+    position = next((position for position, call in enumerate(calls) if call.site == failed.site), None)
+    if position is None:
+        return Occasion.UNKNOWN
+    return Occasion.OUTAGE if _is_like_outage(calls[position], calls[:position], usual) else Occasion.MIDWAY
+
+
+def _is_like_outage(failed: Effect, earlier: Sequence[Effect], usual: UsualRequest) -> bool:
+    """Return whether a server that was down from the start would have let the code do the same work.
+
+    A task reads its order, sends a mail and marks it. Without its database, it would have stopped before the mail.
+    """
+    has_used_server = any(effect.kind is failed.kind and not _may_fail_unnoticed(effect) for effect in earlier)
+    has_worked = any(_is_work(effect, usual) for effect in earlier)
+    return not has_used_server and not (has_worked and failed.follows_query)
+
+
+def _may_fail_unnoticed(effect: Effect) -> bool:
+    return effect.is_in_receiver or effect.action is Action.CACHE
+
+
+def _is_work(effect: Effect, usual: UsualRequest) -> bool:
+    return not (effect.is_read or effect.action is Action.CACHE or usual.is_bookkeeping(effect.kind, effect.target))
+
+
+def _is_in_long_stretch(point: CrashPoint, baseline: Baseline) -> bool:
+    place = (point.effect.site, point.effect.occurrence) if point.effect else point.step
+    for run in _list_long_runs(point.task, baseline):
+        stretches = measure_stretches(baseline.observation, run)
+        threshold = min(_LONG, _LONG_SHARE * _measure_run(run), max(stretches.values()))
+        if stretches.get(place, 0.0) >= threshold:
+            return True
+    return False
+
+
+def _list_long_runs(task: str, baseline: Baseline) -> list[Delivery]:
+    return [run for run in _list_runs(baseline) if run.name == task and _measure_run(run) >= _LONG]
+
+
+def _list_runs(baseline: Baseline) -> Deliveries:
+    events = [event for event in baseline.observation.events if event.task in baseline.observation.own_tasks]
+    return Deliveries(sorted(events, key=lambda event: int(event.time)))
+
+
+def _measure_run(run: Delivery) -> float:
+    return (int(run.end.time) - int(run.start.time)) / SECOND if run.start and run.end else 0.0

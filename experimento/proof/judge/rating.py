@@ -1,0 +1,103 @@
+"""Give each harm of a trial its severity, from what the fault takes and what the harm leaves."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from celery_accounting.effects.record import Action, Effect, EffectKind
+from experimento.causes.catalogue import Diagnosis
+from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
+from experimento.proof.compare.usual import UsualRequest
+from experimento.proof.judge.excuses import list_column_writes
+from experimento.proof.judge.model import Analysis, Verdict
+from experimento.proof.judge.occasion import find_occasion, is_near_payment, list_payments
+from experimento.proof.model.harm import Harm, HarmKind
+from experimento.proof.model.points import Deviation, EffectDifference, is_payment
+from experimento.proof.model.severity import Damage, Rating
+
+
+def rate_verdict(verdict: Verdict, analysis: Analysis, usual: UsualRequest | None) -> Verdict:
+    """Return a verdict with the rating of each harm, and of whatever it leaves undecided."""
+    occasion = find_occasion(analysis.point, usual)
+    harms = [replace(harm, rating=Rating(occasion, _find_damage(harm, analysis, usual))) for harm in verdict.harms]
+    doubt_rating = Rating(occasion, _find_possible_damage(verdict.effects, analysis, usual))
+    worst_case = verdict.worst_case and rate_verdict(verdict.worst_case, analysis, usual)
+    return replace(verdict, harms=harms, doubt_rating=doubt_rating, worst_case=worst_case)
+
+
+def _find_damage(harm: Harm, analysis: Analysis, usual: UsualRequest | None) -> Damage:
+    if harm.remedy.value == PUBLISH_ON_COMMIT.code:
+        return Damage.EARLY_PUBLICATION
+    if harm.kind is HarmKind.DELAYED:
+        return Damage.LOSS if analysis.evidence.crash.is_stranded else Damage.DELAY
+    if harm.cause is Diagnosis.BREAKS_LATER_REQUESTS:
+        return Damage.UNKNOWN
+    if harm.effects or not harm.is_loss:
+        possible = _find_possible_damage(harm.effects, analysis, usual)
+        if possible is not Damage.UNKNOWN:
+            return possible
+    if harm.is_loss:
+        return _find_damage_of_loss(harm, analysis, usual) if usual else Damage.LOSS
+    return Damage.REPEAT if harm.is_repeat else Damage.UNKNOWN
+
+
+def _find_possible_damage(
+    effects: Sequence[EffectDifference], analysis: Analysis, usual: UsualRequest | None
+) -> Damage:
+    """Return what some differing effects say by themselves. Without any, a nearby payment may be among them."""
+    if not (usual and effects):
+        return Damage.PAYMENT if is_near_payment(analysis.point, usual) else Damage.UNKNOWN
+    if _harms_payment(effects, analysis, usual):
+        return Damage.PAYMENT
+    if all(usual.is_bookkeeping(effect.kind, effect.target) for effect in effects):
+        return Damage.BOOKKEEPING
+    return Damage.UNKNOWN
+
+
+def _harms_payment(effects: Sequence[EffectDifference], analysis: Analysis, usual: UsualRequest) -> bool:
+    """Return whether a payment may have been repeated, or was made without the write that records it."""
+    if any(is_payment(effect.kind, effect.target) and effect.deviation is not Deviation.MISSING for effect in effects):
+        return True
+    made_calls = {effect.target for _owner, effect in analysis.effects}
+    records = [record for call, record in list_payments(usual) if record and call.effect.target in made_calls]
+    if not records:
+        return False
+    absent = [effect for effect in effects if effect.deviation in (Deviation.MISSING, Deviation.UNSEEN)]
+    return any(record.effect in analysis.list_usual_effects_of(effect) for record in records for effect in absent)
+
+
+def _find_damage_of_loss(harm: Harm, analysis: Analysis, usual: UsualRequest) -> Damage:
+    evidence = analysis.evidence
+    if harm.trial.hits_web and (evidence.failure or evidence.is_unanswered):
+        return Damage.SEEN
+    if harm.kind is HarmKind.HALF_DONE:  # work that is stuck or skipped stays undone even if someone retries it
+        if analysis.handling.records:
+            return Damage.RECORDED
+        if all(usual.is_bookkeeping(effect.kind, effect.target) for _owner, effect in analysis.handling.left):
+            return Damage.BOOKKEEPING
+    work = [effect for effect in harm.effects if not usual.is_bookkeeping(effect.kind, effect.target)]
+    if work and all(_is_replaced(effect, analysis) for effect in work):
+        return Damage.REPLACED
+    is_complete = harm.trigger.step.has_begun and not analysis.differences
+    is_awaited = evidence.state is not None and (evidence.state.has_backend or evidence.state.effects == 0)
+    return Damage.BOOKKEEPING if is_complete and not is_awaited else Damage.LOSS
+
+
+def _is_replaced(missing: EffectDifference, analysis: Analysis) -> bool:
+    """`state = 'started'` was never stored, but `state = 'done'` was. Nothing replaces `total = total + 5`."""
+    absent = analysis.list_usual_effects_of(missing)
+    if not (absent and missing.kind.is_store):
+        return False
+    usual = [effect for _owner, effect in analysis.baselines[-1].effects]
+    done_sites = {effect.site for _owner, effect in analysis.effects}
+    later = [effect for effect in usual[usual.index(absent[-1]) + 1 :] if effect.site in done_sites]
+    overwritten = set().union(*map(_list_assigned_places, later))
+    return all(places and places <= overwritten for places in map(_list_assigned_places, absent))
+
+
+def _list_assigned_places(effect: Effect) -> set[tuple[str, str]]:
+    """Return each row and column, or each key and field, that a write overwrites. Timestamps do not count."""
+    if effect.action is not Action.SET:
+        return set()
+    if effect.kind is not EffectKind.SQL:
+        return {(effect.item, field) for field in effect.values}
+    return {(write.row.row, write.column) for write in list_column_writes(effect) if write.row and write.value}
