@@ -42,7 +42,12 @@ class Origin(NamedTuple):
 
     def locate(self, effect: Effect) -> Effect:
         """Return an effect with the lines of this call."""
-        return effect._replace(stack=self.stack, own_line=self.own_line, is_indirect=self.is_indirect)
+        return effect._replace(
+            stack=self.stack,
+            own_line=self.own_line,
+            is_indirect=self.is_indirect,
+            is_in_receiver=self.trail.is_in_receiver,
+        )
 
 
 NO_ORIGIN = Origin()

@@ -9,7 +9,7 @@ import _signal  # type: ignore[import-not-found]
 import _socket
 import os
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from itertools import count
@@ -28,6 +28,7 @@ from celery_accounting.effects.injection import (
     read_fault,
 )
 from celery_accounting.effects.origin import Origin, find_origin
+from celery_accounting.effects.queries import has_queried
 from celery_accounting.effects.record import RUN_BOUNDARY, SUFFIX, Action, Effect, EffectKind, Operation, compose
 from celery_accounting.effects.runs import OUTSIDE_TASKS, RUNS, Run, current_run
 from celery_accounting.effects.trail import Trail
@@ -66,6 +67,7 @@ class Caller(NamedTuple):
 
     origin: Origin
     digests: Digests
+    follows_query: bool = False  # see `Effect.follows_query`
 
     def make_effect(
         self,
@@ -79,7 +81,9 @@ class Caller(NamedTuple):
         cache_method = self.origin.cache_method
         if cache_method and cache_method not in _COMPARED_CACHE_METHODS and kind.is_seen:
             action = Action.CACHE
-        return self.origin.locate(Effect(kind, target, (), action, item, values or {}))
+        return self.origin.locate(
+            Effect(kind, target, (), action, item, values or {}, follows_query=self.follows_query)
+        )
 
 
 class OpenOperation:
@@ -157,12 +161,15 @@ class Recorder:
     def process(self) -> str:
         return str(self.journal.process) if self.journal else PROCESS_NAME.get()
 
-    def find_caller(self) -> Caller | None:
-        """Return the calling code, or None if its calls do not count as effects, as with logging."""
+    def find_caller(self, store: Hashable = None) -> Caller | None:
+        """Return the calling code, or None if its calls do not count as effects, as with logging.
+
+        `store` is the database or the Redis server that it is calling.
+        """
         origin = locate_call()
         if origin.is_private or origin.is_background:
             return None
-        return Caller(origin, self.read_digests())
+        return Caller(origin, self.read_digests(), has_queried(store))
 
     def read_digests(self) -> Digests:
         """Return the digests of the proof in progress. The lease is read again only if it changed."""

@@ -26,6 +26,7 @@ _MAX_END_LINES = 64  # kept at each end of a trail, which a coroutine that start
 _THREAD_TRAIL = "_celery_accounting_trail"  # an attribute of a thread
 _ANY_ARGUMENTS = CO_VARARGS | CO_VARKEYWORDS
 _WRAPPED_NAMES = frozenset(("f", "fn", "fun", "func", "function", "view", "view_func", "wrapped"))
+_SIGNAL_SENDER = ("celery/utils/dispatch/signal.py", "send")
 
 # The functions that call a view, by their file and name.
 _VIEW_CALLERS = {
@@ -89,6 +90,7 @@ class Trail(NamedTuple):
     lines: tuple[Line, ...] = ()
     reaches_handler: bool = False  # it ends at a task's function or at a view
     is_detached: bool = False  # it crosses the start of a coroutine or a thread, which may outlive its request
+    is_in_receiver: bool = False  # it crosses the sending of one of Celery's signals
 
     def choose_stack(self) -> tuple[str, ...]:
         """Return the application's lines, or else an installed package's, or else the framework's."""
@@ -148,6 +150,7 @@ def read_trail(innermost: FrameType, run: Run, scheduled: dict[FrameType, Trail]
     lines: list[Line] = []
     frame: FrameType | None = innermost
     callee = innermost.f_code
+    is_in_receiver = False
     while frame:
         code = frame.f_code
         module = KNOWN_MODULES.get(frame.f_globals.get("__file__")) or classify_module(frame.f_globals)
@@ -155,19 +158,21 @@ def read_trail(innermost: FrameType, run: Run, scheduled: dict[FrameType, Trail]
         if author is not plumbing:
             lines.append(_make_line(frame, module, author, callee))
         function = (module.label, code.co_name)
+        if function == _SIGNAL_SENDER:
+            is_in_receiver = True
         if code is run.code or function in _VIEW_CALLERS:
-            return Trail(tuple(lines), reaches_handler=True)
+            return Trail(tuple(lines), reaches_handler=True, is_in_receiver=is_in_receiver)
         if function in _DISPATCHERS or (module.role is not library and is_entry_point(frame, module.role)):
             break
         if code is call_with_trail.__code__:
-            return _join(lines, frame.f_locals["trail"])
+            return _join(lines, frame.f_locals["trail"], is_in_receiver=is_in_receiver)
         if frame in continuations:
-            return _join(lines, continuations[frame])
+            return _join(lines, continuations[frame], is_in_receiver=is_in_receiver)
         callee = code
         frame = frame.f_back or find_awaiting_frame(frame)
     if run.task and get_thread_run() is run and any(line.author is Author.APPLICATION for line in lines):
-        return _join(lines, getattr(get_thread(), _THREAD_TRAIL, Trail()))
-    return Trail(tuple(lines))
+        return _join(lines, getattr(get_thread(), _THREAD_TRAIL, Trail()), is_in_receiver=is_in_receiver)
+    return Trail(tuple(lines), is_in_receiver=is_in_receiver)
 
 
 def _make_line(frame: FrameType, module: Module, author: Author, callee: CodeType) -> Line:
@@ -187,8 +192,8 @@ def _find_running_coroutine() -> dict[FrameType, Trail]:
     return {coroutine.cr_frame: _coroutine_trails[coroutine]}
 
 
-def _join(inner_lines: Sequence[Line], outer: Trail) -> Trail:
+def _join(inner_lines: Sequence[Line], outer: Trail, *, is_in_receiver: bool) -> Trail:
     lines = (*inner_lines, *outer.lines)
     if len(lines) > 2 * _MAX_END_LINES:
         lines = lines[:_MAX_END_LINES] + lines[-_MAX_END_LINES:]
-    return outer._replace(lines=lines)
+    return outer._replace(lines=lines, is_in_receiver=is_in_receiver or outer.is_in_receiver)

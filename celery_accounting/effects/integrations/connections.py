@@ -8,15 +8,23 @@ from __future__ import annotations
 
 import re
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from contextlib import suppress
 from functools import cache, partial
 from inspect import iscoroutinefunction
 from typing import Any
 
 from celery_accounting.effects.patching import call_watched, wrap
+from celery_accounting.effects.queries import note_statement
 from celery_accounting.effects.record import EffectKind, Obstacle
-from celery_accounting.effects.recorder import RECORDER, describe_unseen, guard, in_watched_call, locate_call
+from celery_accounting.effects.recorder import (
+    RECORDER,
+    comes_from_signal,
+    describe_unseen,
+    guard,
+    in_watched_call,
+    locate_call,
+)
 from celery_accounting.effects.runtime import drivers
 from celery_accounting.effects.runtime.drivers import is_mysql, unwrap
 from celery_accounting.effects.sql import statements
@@ -49,11 +57,23 @@ def track(handle: Any) -> Connection:
     raw_connection = unwrap(handle)
     key = id(raw_connection)
     if key not in _connections:
-        _connections[key] = Connection()
+        _connections[key] = Connection(_identify_store(raw_connection))
         with suppress(TypeError):  # some C classes have no weak references, and rely on `forget`
             weakref.finalize(raw_connection, _drop, key).atexit = False
         guard(watch_class, type(handle))
     return _connections[key]
+
+
+def _identify_store(raw_connection: Any) -> Hashable:
+    """Return the address of a connection's server, or its `id` if the driver does not give that."""
+    try:
+        if hasattr(raw_connection, "get_host_info"):  # MySQL
+            return raw_connection.get_host_info(), raw_connection.port
+        return getattr(raw_connection, "_addr", None) or (raw_connection.info.host, raw_connection.info.port)
+    except Exception as exc:  # each driver has its own error for a closed connection
+        if comes_from_signal(exc):
+            raise
+        return id(raw_connection)
 
 
 def note_opened(handle: Any) -> None:
@@ -284,7 +304,12 @@ def _execute(execute: Callable[..., Any], cursor: Any, /, *args: Any, **kwargs: 
 def _send_directly(handle: Any, text: object, send: Callable[[], Any]) -> Any:
     """Run a statement that bypasses the ORM. It stays unseen, unless it only controls the transaction."""
     statement = guard(_prepare_control, handle, text)
-    return _run_control(handle, statement, send) if statement else send()
+    if statement:
+        return _run_control(handle, statement, send)
+    result = send()
+    if not in_watched_call.get():
+        guard(note_statement, _identify_store(handle), text)
+    return result
 
 
 def _prepare_control(handle: Any, text: object) -> Statement | None:

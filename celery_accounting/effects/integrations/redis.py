@@ -9,7 +9,7 @@ import math
 import re
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from functools import partial
 from inspect import iscoroutinefunction
 from itertools import dropwhile, takewhile
@@ -22,6 +22,7 @@ from celery_accounting.effects.injection import Injection
 from celery_accounting.effects.modules import get_module_name
 from celery_accounting.effects.parts import describe_parts
 from celery_accounting.effects.patching import watch_call, wrap
+from celery_accounting.effects.queries import note_query
 from celery_accounting.effects.record import CURRENT_VALUE, Action, Effect, EffectKind
 from celery_accounting.effects.recorder import (
     RECORDER,
@@ -76,6 +77,7 @@ _EXPIRY_OPTIONS = {
     "EXPIREAT": "EXAT",
     "PEXPIREAT": "PXAT",
 }
+_DEFAULT_PORT = 6379
 _MAX_COUNT_DIGITS = 18
 _PUBLICATIONS = frozenset(("LPUSH", "PUBLISH"))  # kombu's other commands only declare and look up queues
 # After one of these errors, no command has run.
@@ -89,11 +91,38 @@ def watch(module: Any) -> None:
     watch_call(client_class, "execute_command", _describe_command)
     watch_call(module.Pipeline, "immediate_execute_command", _describe_command)
     watch_call(module.Pipeline, "execute", _describe_pipeline)
+    is_async = iscoroutinefunction(client_class.execute_command)
+    wrap(client_class, "parse_response", _read_reply_async if is_async else _read_reply)
     if hasattr(client_class, "_send_command_parse_response"):  # since redis-py 4
-        attempt = _attempt_async if iscoroutinefunction(client_class.execute_command) else _attempt
+        attempt = _attempt_async if is_async else _attempt
         wrap(client_class, "_send_command_parse_response", attempt)
         wrap(module.Pipeline, "_execute_transaction", attempt)
         wrap(module.Pipeline, "_execute_pipeline", attempt)
+
+
+def _read_reply(read: Callable[..., Any], client: Any, /, *args: Any, **options: Any) -> Any:
+    reply = read(client, *args, **options)
+    guard(_note_reply, client, *args)
+    return reply
+
+
+async def _read_reply_async(read: Callable[..., Any], client: Any, /, *args: Any, **options: Any) -> Any:
+    reply = await read(client, *args, **options)
+    guard(_note_reply, client, *args)
+    return reply
+
+
+def _note_reply(client: Any, _connection: Any = None, command: Any = "") -> None:
+    if current_run.get() and command != "SCRIPT LOAD":  # that is part of a script's first call
+        note_query(_identify_store(client))
+
+
+def _identify_store(client: Any) -> Hashable:
+    """Return the address of a client's server, or the `id` of a pool that has none, such as Sentinel's."""
+    pool = getattr(client, "connection_pool", client)
+    options = getattr(pool, "connection_kwargs", {})
+    host = options.get("path") or options.get("host")
+    return (host, str(options.get("port", _DEFAULT_PORT))) if host else id(pool)
 
 
 def _attempt(send: Callable[..., Any], client: Any, connection: Any, request: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -177,16 +206,16 @@ def _cut(client: Any, connection: Any, *, was_watching: bool) -> None:
     cuts.cut(_find_descriptor(connection))
 
 
-def _describe_command(_client: Any, *command: Any, **_options: Any) -> Intent | None:
-    return _describe_commands([command], is_pipeline=False)
+def _describe_command(client: Any, *command: Any, **_options: Any) -> Intent | None:
+    return _describe_commands(client, [command], is_pipeline=False)
 
 
 def _describe_pipeline(pipeline: Any, *_args: Any, **_kwargs: Any) -> Intent | None:
     commands = [command for command, _options in pipeline.command_stack]
-    return _describe_commands(commands, is_pipeline=True)
+    return _describe_commands(pipeline, commands, is_pipeline=True)
 
 
-def _describe_commands(commands: Sequence[Sequence[Any]], *, is_pipeline: bool) -> Intent | None:
+def _describe_commands(client: Any, commands: Sequence[Sequence[Any]], *, is_pipeline: bool) -> Intent | None:
     """Describe the writes among some commands as one operation; None if they only read."""
     if in_watched_call.get():  # Celery is publishing a task
         return None
@@ -196,7 +225,7 @@ def _describe_commands(commands: Sequence[Sequence[Any]], *, is_pipeline: bool) 
         run.key_lookups.update(dict.fromkeys(map(_decode, keys), run.additions))
     if _READS.issuperset(names):
         return None
-    caller = RECORDER.find_caller()
+    caller = RECORDER.find_caller(_identify_store(client))
     if not caller:
         return None
     write_indexes = [index for index, name in enumerate(names) if name not in _READS]

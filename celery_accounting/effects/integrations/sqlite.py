@@ -5,6 +5,7 @@ Its classes are written in C and cannot be patched, so `connect` creates subclas
 
 from __future__ import annotations
 
+import os
 import sys
 from _sqlite3 import Connection, Cursor, OperationalError, ProgrammingError
 from collections import deque
@@ -17,6 +18,7 @@ from typing import Any
 from celery_accounting.effects.faults.cuts import get_injection
 from celery_accounting.effects.origin import carried_origin
 from celery_accounting.effects.patching import call_watched, make_watched_class, wrap
+from celery_accounting.effects.queries import note_statement
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Intent, guard, locate_call, mark_unsure
 from celery_accounting.effects.runtime.drivers import is_transient
@@ -83,6 +85,7 @@ class _Connection(Connection):
         self._accounting_transaction = Transaction()
         self._accounting_changes = 0  # `total_changes` after the last watched statement
         super().__init__(*args, **kwargs)
+        self._accounting_store = guard(os.path.abspath, args[0] if args else kwargs["database"]) or id(self)
 
     def cursor(self, factory: Any = Cursor) -> Any:
         if isinstance(factory, type) and issubclass(factory, Cursor):
@@ -206,7 +209,8 @@ def _execute(
     text = args[0]
     has_parameters = len(args) > 1
     parameters = args[1] if has_parameters else ()
-    prepared = guard(prepare_statement, text, parameters, is_many=is_many, can_queries_write=False)
+    store = connection._accounting_store
+    prepared = guard(prepare_statement, text, parameters, store, is_many=is_many, can_queries_write=False)
     statement, write = prepared or (PLAIN_READ, None)
     if _is_commit(statement, transaction):
         return _commit(connection, partial(execute, *args))
@@ -216,8 +220,11 @@ def _execute(
     was_in_transaction = connection.in_transaction
     try:
         if write:
-            return _run_write(cursor, partial(execute, *args), write, is_script=is_script)
+            result = _run_write(cursor, partial(execute, *args), write, is_script=is_script)
+            guard(note_statement, store, text)
+            return result
         result = execute(*args)
+        guard(note_statement, store, text)
         if statement.verb is Verb.WRITE and statement.returns_rows:
             _buffer_rows(cursor)  # not an effect, but its changes must be counted now
         elif statement.verb not in (Verb.READ, Verb.WRITE):

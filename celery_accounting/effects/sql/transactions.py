@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from functools import partial
@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from celery_accounting.effects.faults.cuts import conclude_attempts
 from celery_accounting.effects.faults.sql_faults import Cutter
 from celery_accounting.effects.patching import call_watched
+from celery_accounting.effects.queries import note_statement
 from celery_accounting.effects.record import Effect, Obstacle
 from celery_accounting.effects.recorder import (
     Intent,
@@ -71,7 +72,9 @@ class Transaction:
             return writes[0] if writes else None
 
         is_first = not writes
-        writes.extend(effects)
+        # The transaction is one operation, so its own statements do not precede it.
+        follows_query = (writes or effects)[0].follows_query
+        writes.extend(effect._replace(follows_query=follows_query) for effect in effects)
         # A transaction that began in another context is not registered in this one yet.
         if is_first or not find_uncommitted():
             register_open_transaction(find_first_write)
@@ -135,7 +138,8 @@ class Backend(NamedTuple):
 class Connection:
     """A DB-API connection that Django or SQLAlchemy drives."""
 
-    def __init__(self) -> None:
+    def __init__(self, store: Hashable) -> None:
+        self._store = store
         self.transaction = Transaction()
         self._second_connection = SecondConnection()
         self._cutter = Cutter()
@@ -157,7 +161,7 @@ class Connection:
         backend: Backend,
     ) -> Any:
         """Run a statement with `send(parameters)`. Record a write now if it autocommits, or keep it for the commit."""
-        prepared = guard(prepare_statement, text, parameters, is_many=is_many)
+        prepared = guard(prepare_statement, text, parameters, self._store, is_many=is_many)
         statement, write = prepared or (PLAIN_READ, None)
         if statement.verb is Verb.COMMIT:
             return self.commit(lambda: send(parameters), getattr(cursor, "connection", None), backend.translation)
@@ -165,6 +169,7 @@ class Connection:
             result = call_watched(None, send, parameters)
             if statement.verb not in (Verb.READ, Verb.WRITE):
                 self.transaction.apply_control(statement)
+            guard(note_statement, self._store, text)
             return result
         was_cut = self._cutter.is_cut(backend.raw_connection)
 
@@ -187,9 +192,11 @@ class Connection:
 
         if is_committed:
             intent = guard(write.make_intent, partial(conclude_attempts, conclude))
-            return call_watched(intent, self._cutter.send, run, backend.raw_connection, backend.translation)
-        result = call_watched(None, run)
-        guard(lambda: self.transaction.add(conclude(result, error=None)))
+            result = call_watched(intent, self._cutter.send, run, backend.raw_connection, backend.translation)
+        else:
+            result = call_watched(None, run)
+            guard(lambda: self.transaction.add(conclude(result, error=None)))
+        guard(note_statement, self._store, text)
         return result
 
     def commit(

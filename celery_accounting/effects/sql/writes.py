@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence, Sized
 from typing import Any
 
 from celery_accounting.effects.patching import call_watched
@@ -135,7 +135,7 @@ def _may_be_stream(parameter_sets: object) -> bool:
 
 
 def prepare_statement(
-    text: object, parameters: Any, *, is_many: bool, can_queries_write: bool = True
+    text: object, parameters: Any, store: Hashable, *, is_many: bool, can_queries_write: bool = True
 ) -> tuple[Statement, Write | None]:
     """Return a parsed statement, and its `Write` if it has an effect.
 
@@ -152,7 +152,7 @@ def prepare_statement(
         return PLAIN_READ, None
     if statement.verb is not Verb.WRITE and not statement.function:
         return statement, None
-    caller = RECORDER.find_caller()
+    caller = RECORDER.find_caller(store)
     if not caller:
         return statement, None
     if statement.function and not _are_rows_wanted(caller):

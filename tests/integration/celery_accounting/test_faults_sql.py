@@ -239,3 +239,13 @@ def test_a_commit_in_wal_mode_finds_the_disk_full_and_is_rolled_back(bench):
 def test_sqlite_has_no_answer_to_lose(bench):
     outcome = make_sqlite_case(bench, "commit()", SQLITE).inject("answer_lost")
     assert (outcome.stored, outcome.log) == (2, ["unsupported"])
+
+
+@pytest.mark.parametrize("library", LIBRARIES)
+def test_a_write_follows_a_query_on_another_connection_but_not_the_setup_of_its_own(server, library):
+    effects = server.bench.run("recover(); commit(); recover(); write(); recover()", LIBRARIES[library])
+    assert [effect.follows_query for effect in effects] == [False, False, True]
+    raw_read = "raw = sqlalchemy.create_engine(DATABASE, connect_args=OPTIONS).raw_connection()\n"
+    raw_read += "raw.cursor().execute('SELECT n FROM item'); raw.invalidate()\n"
+    assert server.bench.run(raw_read + "write(); recover()", LIBRARIES[library])[-1].follows_query
+    server.drain()
