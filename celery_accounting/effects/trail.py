@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable, Sequence
 from inspect import CO_VARARGS, CO_VARKEYWORDS
@@ -9,6 +10,7 @@ from types import CodeType, CoroutineType, FrameType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
+from celery_accounting.effects.methods import find_class
 from celery_accounting.effects.modules import (
     KNOWN_MODULES,
     Author,
@@ -26,6 +28,7 @@ _MAX_END_LINES = 64  # kept at each end of a trail, which a coroutine that start
 _THREAD_TRAIL = "_celery_accounting_trail"  # an attribute of a thread
 _ANY_ARGUMENTS = CO_VARARGS | CO_VARKEYWORDS
 _WRAPPED_NAMES = frozenset(("f", "fn", "fun", "func", "function", "view", "view_func", "wrapped"))
+_ADAPTER_NAME = re.compile(r"(?:^|_)(?:wrap|wrapper|wrapped|inner|decorated|decorator|middleware)(?:_|$)")
 _SIGNAL_SENDER = ("celery/utils/dispatch/signal.py", "send")
 
 # The functions that call a view, by their file and name.
@@ -59,6 +62,7 @@ class Line(NamedTuple):
     author: Author
     code: CodeType
     callee: CodeType  # the function that it is calling
+    namespace: dict[str, Any]  # its module's globals
 
     @property
     def is_override(self) -> bool:
@@ -79,9 +83,24 @@ class Line(NamedTuple):
     @property
     def passes_request_on(self) -> bool:
         """Whether it is a decorator or an override that is calling the real view."""
-        parameters = self.callee.co_varnames[: self.callee.co_argcount]
-        calls_view = "request" in parameters[:2] or self.callee.co_filename.endswith("views.py")
+        calls_view = _takes_request(self.callee) or self.callee.co_filename.endswith("views.py")
         return calls_view and (self.is_override or self.is_wrapper)
+
+    @property
+    def is_adapter(self) -> bool:
+        """Whether it only stands in front of a task or a view, as a decorator, `as_view` or an override does."""
+        enclosed_names = self.code.co_freevars
+        if "__class__" in enclosed_names and self.passes_request_on:
+            return True
+        is_named_so = bool(enclosed_names and _ADAPTER_NAME.search(self.code.co_name))
+        return is_named_so or "cls" in enclosed_names or self.is_wrapper
+
+    def routes_to(self, inner: Line) -> bool:
+        """Return whether it hands the request to a function that it does not name, as in `VIEWS[name](request)`."""
+        name = inner.code.co_name
+        is_named = name in (*self.code.co_names, *self.code.co_varnames, *self.code.co_freevars)
+        is_implicit = name.startswith("__")  # such as a constructor
+        return not (is_named or is_implicit) and _takes_request(inner.code)
 
 
 class Trail(NamedTuple):
@@ -104,11 +123,10 @@ class Trail(NamedTuple):
         """Return the line in the task's own function or in the view; empty if the call came through neither."""
         if not self.reaches_handler:
             return ""
-        for line in reversed(self._select_telling_lines()):
-            is_inherited_view = line.passes_request_on and "__class__" in line.code.co_freevars
-            if not line.is_wrapper and not is_inherited_view:
-                return line.place
-        return ""
+        lines = [line for line in reversed(self._select_telling_lines()) if not line.is_adapter]
+        while dispatcher_count := _count_dispatchers(lines):
+            del lines[:dispatcher_count]
+        return lines[0].place if lines else ""
 
     def _select_telling_lines(self) -> Sequence[Line]:
         application_lines = self._select_lines(Author.APPLICATION)
@@ -120,6 +138,33 @@ class Trail(NamedTuple):
 
     def _select_lines(self, author: Author) -> list[Line]:
         return [line for line in self.lines if line.author is author]
+
+
+def _takes_request(code: CodeType) -> bool:
+    parameters = code.co_varnames[: code.co_argcount]
+    return "request" in parameters[:2] and parameters[0] != "sender"  # that is a signal's receiver
+
+
+def _count_dispatchers(lines: Sequence[Line]) -> int:
+    """Return how many of these lines, which go inwards, only lead to a more specific handler.
+
+    A router does. So do the methods of a base class that end up calling its subclass: in `Handler.process` →
+    `Handler.run` → `Register.post`, only the last line belongs to this view.
+    """
+    if len(lines) < 2:
+        return 0
+    if lines[0].routes_to(lines[1]):
+        return 1
+    base = find_class(lines[0].code, lines[0].namespace)
+    if base is None:
+        return 0
+    for index, line in enumerate(lines):
+        owner = find_class(line.code, line.namespace)
+        if owner is None:
+            break
+        if base in owner.__mro__[1:]:
+            return index
+    return 0
 
 
 _coroutine_trails: WeakKeyDictionary[Any, Trail] = WeakKeyDictionary()
@@ -176,7 +221,7 @@ def read_trail(innermost: FrameType, run: Run, scheduled: dict[FrameType, Trail]
 
 
 def _make_line(frame: FrameType, module: Module, author: Author, callee: CodeType) -> Line:
-    return Line(f"{module.label}:{frame.f_lineno}", author, frame.f_code, callee)
+    return Line(f"{module.label}:{frame.f_lineno}", author, frame.f_code, callee, frame.f_globals)
 
 
 def _find_running_coroutine() -> dict[FrameType, Trail]:

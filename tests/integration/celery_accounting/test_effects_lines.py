@@ -70,10 +70,34 @@ async def awaiting(request):
     await sync_to_async(helper)()  # awaited helper
 def blocking(request):
     async_to_sync(Group.objects.acreate)(name="c")  # async_to_sync
+class Handler:
+    def process(self):
+        self.run()
+        helper()  # base's own work
+    def run(self):
+        return self.post()
+    def notify(self):
+        helper()
+class Register(Handler):
+    def post(self):
+        self.notify()  # subclass
+def make_view(handler):
+    def wrapper(request):
+        return handler().process()
+    return wrapper
+def notify(request):
+    helper()
+@decorate
+def routed(request):
+    notify(request)  # routed
+ROUTES = {"POST": routed}
+def route(request):
+    return ROUTES[request.method](request)
 
 VIEWS = [
     reusable.view, decorate(reusable.view), transaction.atomic(reusable.deferring_view),
     CreateView.as_view(model=Group, fields=["name"], success_url="/"), Deep.as_view(), awaiting, blocking,
+    make_view(Register), route,
 ]
 urlpatterns = [path(str(number), view) for number, view in enumerate(VIEWS)]
 def serve_wsgi():
@@ -161,6 +185,9 @@ def test_every_effect_of_a_view_has_its_line(bench, serve):
         *[(label, "") for label in awaits],
         ("helper", "awaited helper"),
         ("async_to_sync", ""),
+        ("helper", "subclass"),
+        ("helper", "base's own work"),
+        ("helper", "routed"),
     ]
     assert read_label(bench, operations[0].uncommitted.where) == "package's write"
 
