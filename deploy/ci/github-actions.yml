@@ -44,7 +44,7 @@ jobs:
       #     experimento load
       #     experimento faults run worker-restart
       - name: Crash the request at every step
-        run: experimento diagnose --prove
+        run: experimento diagnose --prove --severity high
       - name: Report # report repeats the exit code of diagnose, which has already failed the job if it had to
         if: always()
         run: |

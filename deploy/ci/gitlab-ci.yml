@@ -27,7 +27,7 @@ availability:
     # To also judge the file's requirements under load and during a worker's restart, uncomment these lines.
     # - experimento load
     # - experimento faults run worker-restart
-    - experimento diagnose --prove
+    - experimento diagnose --prove --severity high
   after_script: # report repeats the exit code of diagnose, which has already failed the job if it had to
     - experimento report --diagnosis --out availability.xml || true
     - experimento report --diagnosis --out availability.md || true

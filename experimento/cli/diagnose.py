@@ -207,7 +207,7 @@ def _prove(
             is_high_only=request.is_high_only,
             omitted_trials=results.omitted_trials,
         )
-        proved = add_usual_effects(proved, results.usual, deployment.expected, has_errors=results.has_errors)
+        proved = add_usual_effects(proved, results.usual, deployment, has_errors=results.has_errors)
         unaccepted_places = list_places(replace(proved, acceptances=()))  # a replay may have fewer tables
         return _add_sources(system, apply_experiment_file(proved, system, seen_effects.read()), unaccepted_places)
 

@@ -152,6 +152,9 @@ def command(
     if targets := describe_queue_targets(out):
         click.echo(targets)
     echo(_("Escrito: {path}. Lo comprueba, con una petición: python -m experimento check {path}", path=out))
+    if targets:
+        command = f"python -m experimento diagnose --experiment {out} --prove --severity high"
+        echo(_("Después, en un entorno de pruebas, vea qué hay que corregir: {command}", command=command))
     return Exit.MET
 
 

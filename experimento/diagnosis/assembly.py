@@ -4,7 +4,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from celery_accounting.effects.record import EffectKind
-from experimento.causes.model import Expected, Fact
+from experimento.causes.model import Deployment, Fact
 from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.error_text import list_unexamined_errors
 from experimento.diagnosis.model import DiagnosisReport
@@ -16,14 +16,14 @@ from experimento.system.reading import System
 
 
 def add_usual_effects(
-    report: DiagnosisReport, usual: UsualRequest | None, expected: Expected, *, has_errors: bool
+    report: DiagnosisReport, usual: UsualRequest | None, deployment: Deployment, *, has_errors: bool
 ) -> DiagnosisReport:
     """Give a report the effects of the request without a fault, and rate its risks by that request's times."""
     if usual is None:
         return report
     return replace(
         report,
-        risks=tuple(replace(risk, rating=rate_risk(risk, expected, usual)) for risk in report.risks),
+        risks=tuple(replace(risk, rating=rate_risk(risk, deployment, usual)) for risk in report.risks),
         effects=usual.effect_count,
         request_effects=tuple(usual.list_effects()),
         bookkeeping=tuple(usual.bookkeeping),

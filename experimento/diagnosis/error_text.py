@@ -85,7 +85,7 @@ def _tabulate_notable_errors(rows: Sequence[CrashRow]) -> Document:
             groups[task, effect, tone, outcome].append(row.point)
     cells: list[list[Text]] = []
     for (task, effect, tone, outcome), points in groups.items():
-        names = [Untrusted(name, LONGEST_CELL) for name in (task, effect, _name_faults(points))]
+        names = [Untrusted(name, LONGEST_CELL) for name in (task, effect, name_faults(points))]
         cells.append([*names, Marked(tone, Untrusted(outcome, LONGEST_CELL))])
     table = Table((*_list_titles(), _("Resultado")), cells, is_prose=True)
     harmless = sum(row.outcome is CrashOutcome.ONCE for row in rows)
@@ -160,21 +160,21 @@ def describe_error_consequences(harms: Sequence[Harm]) -> list[str]:
     return sentences
 
 
-def list_error_lines(harms: Sequence[Harm], *, is_brief: bool) -> list[str]:
+def list_error_lines(harms: Sequence[Harm]) -> list[str]:
     """Name the lines whose errors led to some harms, and what those errors left behind."""
     points_by_line = defaultdict(list)
     for harm in harms:
         if harm.is_error and harm.row and harm.gap:
             points_by_line[_format_line(harm.gap)].append(harm.trigger)
     failures = [
-        _("si falla: {effect} ({faults})", effect=line, faults=_name_faults(points))
+        _("si falla: {effect} ({faults})", effect=line, faults=name_faults(points))
         for line, points in points_by_line.items()
     ]
     # A later error leaves what an earlier one omits, so the least that is left says it best.
     least_left = min((harm.left for harm in harms if harm.left), key=len, default=())
     left_lines = dict.fromkeys(map(_format_line, least_left))
     leftovers = [_("queda: {effect}", effect=line) for line in left_lines]
-    return _shorten(failures) + _shorten(leftovers) if is_brief else failures + leftovers
+    return failures + leftovers
 
 
 def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Item]:
@@ -235,7 +235,7 @@ def list_unexamined_errors(rows: Sequence[CrashRow]) -> Iterator[Fact]:
         if row.is_unexamined and row.point.effect:
             points_by_line[_format_line(row.point.effect), row.why].append(row.point)
     for (line, why), points in points_by_line.items():
-        yield Fact.of("undecided_errors", effect=line, faults=_name_faults(points), why=why)
+        yield Fact.of("undecided_errors", effect=line, faults=name_faults(points), why=why)
 
 
 def describe_hanging_call() -> str:
@@ -249,7 +249,7 @@ def _shorten(lines: list[str]) -> list[str]:
     return [*shown, _("y {n} más", n=count(len(lines) - len(shown)))]
 
 
-def _name_faults(points: Iterable[CrashPoint]) -> str:
+def name_faults(points: Iterable[CrashPoint]) -> str:
     """Name some faults of one line. A permanent fault goes without saying if a single one is enough."""
     names = {}
     for point in points:

@@ -5,7 +5,6 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from textwrap import dedent
 
-from celery_accounting.effects.record import EffectKind
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
@@ -13,11 +12,17 @@ from experimento.causes.catalogue import Remedy, respell_settings
 from experimento.causes.findings import format_count, format_fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis.acceptance_text import build_offers
-from experimento.diagnosis.error_text import describe_error_consequences, list_error_lines, list_error_notes
+from experimento.diagnosis.error_text import (
+    describe_error_consequences,
+    list_error_lines,
+    list_error_notes,
+    name_faults,
+)
 from experimento.diagnosis.model import DiagnosisReport, RiskState
-from experimento.diagnosis.ranking import Priority, RankedFinding, list_leftovers, rank_effect
+from experimento.diagnosis.ranking import Priority, RankedFinding, list_leftovers
 from experimento.diagnosis.risk_text import STATES, explain_risk, format_task_names, is_patched, label_texts, quote
 from experimento.diagnosis.source import SourceExcerpt
+from experimento.diagnosis.story import list_earlier_effects, tell_story
 from experimento.output.document import (
     Bullets,
     Details,
@@ -32,25 +37,29 @@ from experimento.output.document import (
     Tone,
 )
 from experimento.proof.model.harm import Harm, HarmKind
-from experimento.proof.model.points import Deviation, EffectDifference, RequestEffect, list_lines
-from experimento.proof.wording import describe_difference, describe_effect, describe_expired_key
+from experimento.proof.model.points import EffectDifference, RequestEffect, list_lines, name_effect
+from experimento.proof.model.severity import Rating, Severity
+from experimento.proof.wording import (
+    describe_difference,
+    describe_effect,
+    describe_expired_key,
+    format_difference,
+    suggest_ignoring,
+)
 
-# What fits on about one screen of a terminal.
-_FULL_FINDINGS = 3  # the later ones have no explanation and no source
-_EFFECTS_OF_FULL_FINDING = 6
-_EFFECTS_OF_SHORT_FINDING = 2
+_MAX_TRIGGERS = 4
 _ERROR_FACTS = ("row_missing", "rerun_failed", "later_failed")  # they quote the application's error
 
 
 def build_findings(report: DiagnosisReport, findings: Sequence[RankedFinding], *, is_brief: bool) -> Section:
-    """Return the findings and then the leftovers. With `is_brief`, the text formats shorten all but the worst."""
-    writer = _FindingWriter(report, findings)
+    """Return the findings and the notes. With `is_brief`, the text formats end with the findings, told briefly."""
+    writer = _FindingWriter(report)
     numbered = list(enumerate(findings, start=1))
     sections = [writer.build_section(number, finding) for number, finding in numbered]
     items = [writer.build_item(number, finding, is_brief=is_brief) for number, finding in numbered]
-    for item in (*_list_harmless_items(report), *list_error_notes(report, is_brief=is_brief)):
-        items.append(item)
-        sections.append(Section(item.text, [Bullets(item.children)], item.tone))
+    notes = [*_list_harmless_items(report), *list_error_notes(report, is_brief=is_brief)]
+    sections += [Section(note.text, [Bullets(note.children)], note.tone) for note in notes]
+    items = [*notes, *items] if is_brief else [*items, *notes]
     title: list[Text] = [_("Qué puede salir mal")]
     if report.is_proved and len(findings) > 1:  # the headline counts causes
         title += [" · ", _("{n} hallazgos, el peor primero", n=count(len(findings)))]
@@ -58,9 +67,8 @@ def build_findings(report: DiagnosisReport, findings: Sequence[RankedFinding], *
 
 
 class _FindingWriter:
-    def __init__(self, report: DiagnosisReport, findings: Sequence[RankedFinding]) -> None:
+    def __init__(self, report: DiagnosisReport) -> None:
         self._report = report
-        self._findings = findings
         self._excerpts = {excerpt.where: excerpt for excerpt in report.sources}
 
     def build_section(self, number: int, finding: RankedFinding) -> Section:
@@ -68,50 +76,73 @@ class _FindingWriter:
         lines_of_effects = [line for effect in finding.effects for line in list_lines(effect)]
         listings = self._list_source(finding.places)
         other_listings = self._list_source([line for line in lines_of_effects if line not in finding.places])
-        remedies = [(_("Remedio"), _("Pegue las líneas de «Qué cambiar»."))] if self._is_patched(finding) else []
-        for remedy in self._list_remedies(finding):
-            remedies += [(_("Remedio"), self._format_remedy(remedy)), (_("Precio"), remedy.price)]
-        lines = [*map(_format_alike, _group_alike(finding.effects)), *list_error_lines(finding.harms, is_brief=False)]
+        story = self._tell(finding)
+        details: Document = [Paragraph(_explain(finding, self._report)), Bullets(_list_details(finding))]
         blocks: Document = [
-            Paragraph(_explain(finding, self._report)),
-            Bullets([*map(quote, lines)]),
+            *([Paragraph(story)] if story else details),
             *listings[:2],
-            Paragraph(label_texts(remedies)),
+            Paragraph(self._advise(finding, with_price=True)),
+            Details(_("Cada efecto y cada fallo"), details if story else []),
             Details(_("Código de cada efecto"), [*listings[2:], *other_listings]),
             Details(_("Aceptar solo este resultado"), build_offers(number, finding.offers)),
         ]
-        return Section(self._make_title(number, finding), blocks, _choose_tone(finding))
+        return Section(self._make_title(number, finding), blocks, _choose_tone(finding, self._report))
 
     def build_item(self, number: int, finding: RankedFinding, *, is_brief: bool) -> Item:
-        """Return a finding for the text formats."""
-        is_short = is_brief and number > _FULL_FINDINGS and bool(finding.effects)
-        children: list[Text | Item | Listing] = [] if is_short else [*_explain(finding, self._report)]
-        first_alike = 1 + [set(other.effects) for other in self._findings].index(set(finding.effects))
-        if is_brief and first_alike < number and len(finding.effects) > 1:
-            effects = [_("los mismos efectos que en {n}", n=first_alike)]
-        elif is_brief:
-            limit = _EFFECTS_OF_SHORT_FINDING if is_short else _EFFECTS_OF_FULL_FINDING
-            effects = _summarize_effects(finding, limit)
-        else:
-            effects = [_format_alike(group) for group in _group_alike(finding.effects)]
-        lines = [*effects, *list_error_lines(finding.harms, is_brief=is_brief)]
-        children += [Item(quote(line), tone=Tone.NEUTRAL) for line in lines]
-        if not is_short:
-            children += self._list_main_source(finding)
-        children += label_texts(
-            (_("Remedio"), text) for text in self._list_remedy_texts(number, finding, is_brief=is_brief)
-        )
-        if is_brief and self._report.crashes and finding.priority is Priority.PREDICTED:
-            # No crash showed the harm, so the remedy may cost more than it saves, as accepting pickle does.
-            children += label_texts((_("Precio"), remedy.price) for remedy in self._list_remedies(finding))
-        return Item(self._make_title(number, finding), children, _choose_tone(finding))
+        """Return a finding for the text formats. With `is_brief`, a proof's low finding takes one line."""
+        title = self._make_title(number, finding)
+        if is_brief and self._report.is_proved and finding.severity is Severity.LOW:
+            return Item([title, " · ", quote(self._summarize(finding))], tone=_choose_tone(finding, self._report))
+        children: list[Text | Item | Listing] = [*self._tell(finding)]
+        if not (is_brief and children):
+            children += _explain(finding, self._report)
+            children += [Item(line, tone=Tone.NEUTRAL) for line in _list_details(finding)]
+        children += self._list_main_source(finding)
+        # If no crash showed the harm, the remedy may cost more than it saves, as accepting pickle does.
+        with_price = is_brief and bool(self._report.crashes) and not finding.harms
+        children += self._advise(finding, with_price=with_price and finding.priority is Priority.PREDICTED)
+        return Item(title, children, _choose_tone(finding, self._report))
+
+    def _summarize(self, finding: RankedFinding) -> str:
+        """Return a finding's first effect and its severity, for a single line."""
+        effects = finding.main_harm.effects[:1] if finding.main_harm else ()
+        parts = [*map(format_difference, effects), _explain_rating(finding.rating), self._suggest_ignoring(finding)]
+        return " · ".join(part for part in parts if part)
+
+    def _tell(self, finding: RankedFinding) -> list[Text]:
+        """Return the story of a finding's main harm, with the facts that it needs; nothing if it has none."""
+        harm = finding.main_harm
+        if not (harm and (story := tell_story(harm, self._report))):
+            return []
+        risk = finding.verdicts[0].risk
+        cause = [explain_risk(risk)] if risk and not risk.is_tradeoff else []
+        return [quote(" ".join([*cause, story, *_describe_keys(finding), *_list_evidence(finding, [harm])]))]
+
+    def _advise(self, finding: RankedFinding, *, with_price: bool) -> list[Text]:
+        """Return what triggers a finding, how severe it is, and its one remedy."""
+        rows = [(_("Lo provoca"), _list_triggers(finding)), (_("Gravedad"), f"{_explain_rating(finding.rating)}.")]
+        if not self._is_patched(finding):
+            remedy = _choose_remedy(finding)
+            rows.append((_("Remedio"), respell_settings(remedy.text, self._report.names)))
+            rows.append((_("Precio"), remedy.price if with_price else ""))
+        elif self._report.is_proved or with_price:
+            rows.append((_("Remedio"), _("Pegue las líneas de «Qué cambiar».")))
+        rows.append((_("Nota"), self._suggest_ignoring(finding)))
+        return label_texts((label, text) for label, text in rows if text)
+
+    def _suggest_ignoring(self, finding: RankedFinding) -> str:
+        """Offer to ignore the bookkeeping that is all that a finding lost or repeated, or all that it left behind."""
+        if not (harm := finding.main_harm):
+            return ""
+        left = list_earlier_effects(harm, self._report) if harm.is_loss and harm.is_in_code else []
+        for effects in (finding.effects, harm.left or left):
+            entries = list(dict.fromkeys(name_effect(effect.kind, effect.target) for effect in effects))
+            if entries and set(entries) <= set(self._report.bookkeeping):
+                return suggest_ignoring(entries)
+        return ""
 
     def _make_title(self, number: int, finding: RankedFinding) -> Text:
-        causes = "; ".join(dict.fromkeys(verdict.title for verdict in finding.verdicts))
-        title: list[Text] = [Styled(_(STATES[finding.state]), bold=True), " · ", causes]
-        is_in_code = bool(finding.harms) and finding.harms[0].is_in_code and not finding.verdicts[0].risk
-        if is_in_code and finding.harms[0].trial is not Trial.WEB_KILL:  # that cause's title names the web server
-            title.append(quote(f": `{clean(finding.harms[0].task, 200)}`"))
+        title: list[Text] = [Styled(_(STATES[finding.state]), bold=True), " · ", quote(name_finding(finding))]
         risk = finding.verdicts[0].risk
         if self._report.is_proved and risk and risk.tasks and not (finding.harms or self._is_patched(finding)):
             title.append(quote(f": {format_task_names(risk.tasks)}"))
@@ -131,40 +162,67 @@ class _FindingWriter:
     def _is_patched(self, finding: RankedFinding) -> bool:
         return all(is_patched(self._report, verdict) for verdict in finding.verdicts)
 
-    def _list_remedies(self, finding: RankedFinding) -> list[Remedy]:
-        """Return a finding's remedies; none if the text to paste removes it."""
-        if self._is_patched(finding):
-            return []
-        verdict = finding.verdicts[0]
-        if verdict.risk and (verdict.diagnosis.cause.is_observed or not finding.harms):
-            return [verdict.risk.remedy]
-        harms = [harm for harm in finding.main_harms if not _stores_name_of_file(harm, finding)]
-        return list(dict.fromkeys(harm.remedy for harm in harms))
 
-    def _list_remedy_texts(self, number: int, finding: RankedFinding, *, is_brief: bool) -> Iterator[str]:
-        """Yield a finding's remedies. With `is_brief`, refer to an earlier finding that has the same one."""
-        is_numbered = self._report.is_proved
-        if is_numbered and self._is_patched(finding):
-            yield _("Pegue las líneas de «Qué cambiar».")
-        for remedy in self._list_remedies(finding):
-            first = 1 + [remedy in self._list_remedies(other) for other in self._findings].index(True)
-            if is_brief and is_numbered and first < number:
-                yield _("El mismo que en {n}.", n=first)
-            else:
-                yield self._format_remedy(remedy)
-
-    def _format_remedy(self, remedy: Remedy) -> str:
-        return respell_settings(remedy.text, self._report.names)
+def name_finding(finding: RankedFinding) -> str:
+    """Name a finding's causes in the settings, or else the cause of its main harm and the task to change."""
+    harm = finding.main_harm
+    if not (harm and harm.is_in_code and harm.is_crash_outcome) or finding.verdicts[0].diagnosis.cause.is_observed:
+        return "; ".join(dict.fromkeys(verdict.title for verdict in finding.verdicts))
+    if harm.trial is Trial.WEB_KILL or not harm.task:  # that cause's title names the web server
+        return harm.cause.title
+    return f"{harm.cause.title}: `{clean(harm.task, 200)}`"
 
 
-def _stores_name_of_file(harm: Harm, finding: RankedFinding) -> bool:
-    """Return whether a repeated SQL write comes from the line that repeats a file, as with Django's `FileField`."""
-    file_lines = {effect.where for effect in finding.effects if effect.kind is EffectKind.FILE}
-    writes = [effect for effect in harm.effects if effect.kind is EffectKind.SQL]
-    return harm.is_repeat and any(write.where in file_lines for write in writes)
+def _choose_remedy(finding: RankedFinding) -> Remedy:
+    verdict = finding.verdicts[0]
+    if finding.main_harm and not (verdict.risk and verdict.diagnosis.cause.is_observed):
+        return finding.main_harm.remedy
+    return verdict.risk.remedy if verdict.risk else verdict.diagnosis.remedy
 
 
-def _choose_tone(finding: RankedFinding) -> Tone:
+def _explain_rating(rating: Rating) -> str:
+    """Give a severity with the reason that decides it."""
+    takes = _(rating.occasion.phrase)
+    leaves = _(rating.damage.phrase)
+    if rating.severity is Severity.LOW:
+        return _("baja, porque {reason}", reason=leaves if rating.damage.severity is Severity.LOW else takes)
+    if rating.damage.is_always_high:
+        return _("alta, porque {reason}", reason=leaves)
+    return _("alta, porque {leaves}, y {takes}", leaves=leaves, takes=takes)
+
+
+def _list_triggers(finding: RankedFinding) -> str:
+    """Name the errors and count the crashes that lead to a finding; "" if there is only the one of its story."""
+    points = dict.fromkeys(harm.trigger for harm in (*finding.worst_harms, *finding.harms) if harm.row)
+    errors = defaultdict(list)
+    for point in points:
+        if point.fault and point.effect:
+            errors[describe_effect(point.effect.kind, point.effect.target)].append(point)
+    triggers = [f"{effect} ({name_faults(faults)})" for effect, faults in errors.items()]
+    if len(triggers) > _MAX_TRIGGERS:
+        triggers[_MAX_TRIGGERS:] = [_("y {n} más", n=count(len(triggers) - _MAX_TRIGGERS))]
+    if crashes := [point for point in points if point.trial.is_crash]:
+        victims = ", ".join(dict.fromkeys(_(point.trial.spec.title) for point in crashes))
+        total = ngettext("{n} caída", "{n} caídas", len(crashes), n=count(len(crashes)))
+        triggers.append(f"{total} ({victims})")
+    return f"{'; '.join(triggers)}." if len(points) > 1 else ""
+
+
+def _list_details(finding: RankedFinding) -> list[Text]:
+    return [*map(quote, (*map(_format_alike, _group_alike(finding.effects)), *list_error_lines(finding.harms)))]
+
+
+def _describe_keys(finding: RankedFinding) -> Iterator[str]:
+    """Name the keys in Redis that expired too soon, or that stayed."""
+    expired_keys = {key.name: key for harm in finding.harms if harm.row for key in harm.row.expired_keys}
+    yield from (f"{describe_expired_key(key)}." for key in expired_keys.values())
+    if lock := finding.lock:
+        yield _("Queda puesta la clave de `{target}`, {lines}.", target=lock.target, lines=_format_lines(lock))
+
+
+def _choose_tone(finding: RankedFinding, report: DiagnosisReport) -> Tone:
+    if report.is_high_only and finding.severity is Severity.LOW:
+        return Tone.NEUTRAL
     return Tone.BAD if finding.state in (RiskState.DEMONSTRATED, RiskState.OBSERVED) else Tone.UNSURE
 
 
@@ -181,12 +239,7 @@ def _explain(finding: RankedFinding, report: DiagnosisReport) -> list[Text]:
     sentences += _describe_consequences(crashed)
     sentences += describe_error_consequences(failed)
     sentences += [] if failed else _describe_gaps(finding)
-    expired_keys = {key.name: key for harm in finding.harms if harm.row for key in harm.row.expired_keys}
-    sentences += [f"{describe_expired_key(key)}." for key in expired_keys.values()]
-    if lock := finding.lock:
-        sentences.append(
-            _("Queda puesta la clave de `{target}`, {lines}.", target=lock.target, lines=_format_lines(lock))
-        )
+    sentences += _describe_keys(finding)
     sentences += _list_evidence(finding, crashed + failed)
     return [quote(" ".join(dict.fromkeys(sentences)))] if sentences else []
 
@@ -248,18 +301,6 @@ def _list_evidence(finding: RankedFinding, harms: Sequence[Harm]) -> list[str]:
     return [sentence for sentence in sentences.values() if sentence]
 
 
-def _summarize_effects(finding: RankedFinding, limit: int) -> list[str]:
-    """Give a line to each of the `limit` worst targets of a task, and name the others without their source lines."""
-    direct = [effect for effect in finding.effects if not _is_only_a_consequence(effect, finding.harms)]
-    groups = _group_alike(direct or finding.effects)
-    worst = sorted(groups, key=lambda group: rank_effect(group[0]))[:limit]
-    lines = [_format_alike(group) for group in groups if group in worst]
-    others = [effect for effect in finding.effects if not any(effect in group for group in worst)]
-    if names := dict.fromkeys(describe_effect(effect.kind, effect.target) for effect in others):
-        lines.append(_("también: {effects}", effects="; ".join(names)))
-    return lines
-
-
 def _group_alike(effects: Sequence[EffectDifference]) -> list[list[EffectDifference]]:
     """Group the effects of one task that differ only in their source lines."""
     groups = defaultdict(list)
@@ -281,17 +322,6 @@ def _format_alike(effects: Sequence[EffectDifference]) -> str:
         numbers_by_file[file].append(number)
     places = "; ".join(f"{file}:{', '.join(numbers)}" for file, numbers in numbers_by_file.items())
     return f"{text}, {' → '.join([*shared, places])}"
-
-
-def _is_only_a_consequence(effect: EffectDifference, harms: Sequence[Harm]) -> bool:
-    """Return whether an effect is missing only in crashes after which its task was never published."""
-    if effect.deviation is not Deviation.MISSING:
-        return False
-    for harm in harms:
-        unpublished = {other.target for other in harm.effects if other.kind is EffectKind.PUBLISH and not other.count}
-        if effect in harm.effects and effect.task not in unpublished:
-            return False
-    return True
 
 
 def _describe_with_columns(difference: EffectDifference) -> str:

@@ -55,13 +55,14 @@ def find_earlier_report(out: Path, report: DiagnosisReport) -> DiagnosisReport |
     """Return the last diagnosis of the same file before its settings changed, preferring one that ran faults.
 
     If the settings never changed, a proved diagnosis is compared with the previous proved one: the code may differ.
+    So is every proof with `--severity high`.
     A complete proof is preferred to a newer partial one, and one with the same kind of faults to one without.
     """
     reports = [other for _folder, other in _read_reports(out) if other.file == report.file and other.time < report.time]
     reports = [other for other in reports if not (_is_empty_proof(other) or other.replay_of)]
     reports.sort(key=lambda other: other.time, reverse=True)
     previous_settings = next((other.settings for other in reports if other.settings != report.settings), None)
-    if previous_settings is None:
+    if previous_settings is None or (report.is_high_only and report.is_proved):
         candidates = [other for other in reports if _shares_faults(report, other)]
     else:
         candidates = [other for other in reports if other.settings == previous_settings]

@@ -1,7 +1,6 @@
 """Group the risks and harms of a diagnosis into one finding for each thing to fix, and put the worst first."""
 
-import re
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum, auto
@@ -9,23 +8,23 @@ from typing import NamedTuple
 
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.catalogue import Diagnosis, Remedy
-from experimento.causes.effects import OUTLAST_LOCK, advise_on_repeat
+from experimento.causes.effects import OUTBOX, OUTLAST_LOCK, advise_on_repeat
+from experimento.causes.errors import DEFER_TO_OUTBOX
 from experimento.causes.trials import Trial
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.diagnosis.acceptance import Coverage, Offer
 from experimento.diagnosis.harms import list_harms
 from experimento.diagnosis.model import DiagnosisReport, RiskState, RiskVerdict, choose_risk, select_reported_verdicts
 from experimento.proof.model.harm import Harm, HarmKind
-from experimento.proof.model.points import EffectDifference, RequestEffect, list_lines, name_effect
+from experimento.proof.model.points import EffectDifference, RequestEffect, is_payment, list_lines, name_effect
+from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating, Severity
 
 _COSTLIEST_FIRST = (EffectKind.HTTP, EffectKind.MAIL, EffectKind.PUBLISH, EffectKind.SQL, EffectKind.REDIS)
-_MAX_ERROR_REMEDIES = 2
-_PAYMENT = re.compile(r"charge|pay(?!load)|card|billing|refund|transfer|pago|cobro", re.IGNORECASE)
 _UNACKNOWLEDGED = (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD)  # one change of the settings removes both
 
 
 class Priority(IntEnum):
-    """What a finding takes and what it costs, the worst first."""
+    """The order of the findings of one severity, the worst first."""
 
     FAILS_WITHOUT_CRASH = auto()  # requests of the proof went wrong by themselves
     NEEDS_NO_CRASH = auto()  # such as a task that was seen to be published before its commit
@@ -51,8 +50,27 @@ class RankedFinding:
     lock: RequestEffect | None = None  # the key in Redis that stops a second run
 
     @property
+    def rating(self) -> Rating:
+        """The rating of its worst harm, unless a risk of the settings is worse or is its whole cause."""
+        risks = [verdict.risk for verdict in self.verdicts if verdict.risk and not verdict.risk.is_tradeoff]
+        ratings = [risk.rating for risk in risks if risk.diagnosis.cause.is_observed]
+        ratings += [self.main_harm.rating] if self.main_harm else []
+        ratings += [risk.rating for risk in risks]
+        return min(ratings, key=lambda rating: rating.severity is Severity.LOW, default=UNRATED)
+
+    @property
+    def severity(self) -> Severity:
+        return self.rating.severity
+
+    @property
+    def worst_harms(self) -> list[Harm]:
+        """The harms that have its severity."""
+        severity = self.severity
+        return [harm for harm in self.harms if harm.severity is severity]
+
+    @property
     def priority(self) -> Priority:
-        priorities = [_rate_harm(harm) for harm in self.harms]
+        priorities = [_rate_harm(harm) for harm in self.worst_harms]
         if any(verdict.diagnosis.cause.is_observed and verdict.counts for verdict in self.verdicts):
             priorities.append(Priority.NEEDS_NO_CRASH)
         return min(priorities, default=Priority.PREDICTED)
@@ -73,25 +91,23 @@ class RankedFinding:
         return list(distinct.values())
 
     @property
-    def main_harms(self) -> Sequence[Harm]:
-        """The harms whose remedies are shown. Of the losses after errors, they are those with the commonest ones."""
-        if not all(harm.is_error and harm.is_loss for harm in self.harms):
-            return self.harms
-        remedies = Counter(harm.remedy for harm in self.harms).most_common(_MAX_ERROR_REMEDIES)
-        return [harm for remedy, _count in remedies for harm in self.harms if harm.remedy is remedy]
+    def main_harm(self) -> Harm | None:
+        """The harm whose story and remedy are shown: the likeliest of the worst."""
+        return min(self.harms, key=_rank_harm, default=None)
 
     @property
     def paths(self) -> list[list[str]]:
         """The calls to look at, the most telling first, each as its lines from the outside in. A setting has none."""
         paths = [list_lines(self.lock)] if self.lock else []
         paths += [[harm.failed_handler] for harm in self.harms if harm.failed_handler]
-        for harm in self.main_harms:
+        harms = sorted(self.harms, key=_rank_harm)
+        for harm in harms[:1]:
             if harm.cause in (Diagnosis.STUCK_AFTER_ERROR, Diagnosis.RETRY_SKIPS):
                 paths += [list_lines(effect) for effect in reversed(harm.left) if effect.kind.is_store]
         for verdict in self.verdicts:
             if verdict.risk and verdict.diagnosis.cause.is_observed:
                 paths += [[str(verdict.risk.fact.values.get(name, "?"))] for name in ("where", "written")]
-        for harm in self.harms:
+        for harm in harms:
             if harm.is_repeat or harm.kind is HarmKind.UNDECIDED:
                 paths += map(list_lines, harm.effects)
             elif harm.gap and (harm.is_in_code or harm.cause is Diagnosis.BREAKS_LATER_REQUESTS):
@@ -111,7 +127,7 @@ class _Piece(NamedTuple):
     """A harm, or one effect of a repeat. Pieces that share a key have one fix."""
 
     verdict: RiskVerdict
-    harm: Harm
+    harm: Harm | None  # None if no fault demonstrated the risk
     keys: set[Hashable]
 
 
@@ -126,10 +142,10 @@ def rank_findings(report: DiagnosisReport) -> list[RankedFinding]:
         verdict = _find_verdict(harm, verdicts, report)
         pieces.append(_Piece(verdict, harm, _choose_keys(harm, verdict, harms, coverage)))
 
-    findings = [_merge_pieces(group, coverage, report) for group in _connect(pieces)]
     for verdict in verdicts:
-        if not verdict.findings and not any(piece.verdict is verdict for piece in pieces):
-            findings.append(RankedFinding([verdict], offers=coverage.make_offers((), [verdict])))
+        if not verdict.findings:
+            pieces.append(_Piece(verdict, None, {_identify_setting(verdict) if report.is_proved else id(verdict)}))
+    findings = [_merge_pieces(group, coverage, report) for group in _connect(pieces)]
     return sorted(findings, key=_make_sort_key)
 
 
@@ -150,13 +166,9 @@ def list_places(report: DiagnosisReport) -> list[str]:
 
 def rank_effect(effect: EffectDifference) -> int:
     """Return a sort key. What has reached other people is the hardest to undo, above all if it moves money."""
-    if _is_payment(effect):
+    if is_payment(effect.kind, effect.target):
         return -1
     return _COSTLIEST_FIRST.index(effect.kind) if effect.kind in _COSTLIEST_FIRST else len(_COSTLIEST_FIRST)
-
-
-def _is_payment(effect: EffectDifference) -> bool:
-    return effect.kind is EffectKind.HTTP and bool(_PAYMENT.search(effect.target))
 
 
 def _split_repeat(harm: Harm) -> Iterator[Harm]:
@@ -183,10 +195,10 @@ def _blame_stale_locks(harms: Sequence[Harm]) -> list[Harm]:
 
 
 def _find_verdict(harm: Harm, verdicts: Sequence[RiskVerdict], report: DiagnosisReport) -> RiskVerdict:
-    """Return the verdict that counts a harm. A crash before a late commit goes with that early publication."""
+    """Return the verdict that counts a harm. A fault before a late commit goes with that early publication."""
     if risk := choose_risk(harm.finding, report.risks):
         return next(verdict for verdict in verdicts if verdict.risk is risk)
-    if harm.remedy.value == PUBLISH_ON_COMMIT.code and harm.trial.hits_web:
+    if harm.remedy.value == PUBLISH_ON_COMMIT.code:
         for verdict in verdicts:
             if verdict.diagnosis is Diagnosis.PUBLISHED_BEFORE_COMMIT:
                 return verdict
@@ -197,11 +209,14 @@ def _choose_keys(harm: Harm, verdict: RiskVerdict, harms: Sequence[Harm], covera
     """Return what joins a harm to others. Harms that no table could tell apart always share a key."""
     outcome = coverage.choose_offered_outcome(harm)
     if not outcome or verdict.diagnosis.cause.is_observed:
-        return {_UNACKNOWLEDGED if verdict.diagnosis in _UNACKNOWLEDGED else id(verdict)}
-    same_kind = [peer for peer in harms if peer.is_error == harm.is_error]
-    peers = [peer for peer in same_kind if peer.task == harm.task and peer.finding.outcome == harm.finding.outcome]
+        return {_identify_setting(verdict)}
+    peers = [peer for peer in harms if peer.task == harm.task and peer.finding.outcome == harm.finding.outcome]
     keys = _list_repeat_keys(harm, peers) if harm.is_repeat else _list_loss_keys(harm, peers)
-    return {(harm.task, outcome, harm.is_error, key) for key in keys}
+    return {(harm.task, outcome, key) for key in keys}
+
+
+def _identify_setting(verdict: RiskVerdict) -> Hashable:
+    return _UNACKNOWLEDGED if verdict.diagnosis in _UNACKNOWLEDGED else id(verdict)
 
 
 def _list_repeat_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
@@ -218,17 +233,18 @@ def _list_repeat_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
 
 
 def _list_loss_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
-    """Losses go together if they have one remedy. Each line that swallows an error needs its own."""
-    if not harm.is_error:
-        yield harm.remedy
-    elif harm.failed_handler and harm.error:
+    """Losses go together if they have one remedy, or stop at one gap. Each line that swallows an error stands alone."""
+    if harm.failed_handler and harm.error:
         yield harm.failed_handler, harm.error.exception_name
-    elif harm.cause is not Diagnosis.ERROR_SWALLOWED:
-        yield harm.cause
-    if harm.gap and all(peer.gap for peer in peers):
-        yield name_effect(harm.gap.kind, harm.gap.target)
-    else:
+    elif harm.kind is not HarmKind.SWALLOWED:
+        yield OUTBOX.code if harm.remedy.value == DEFER_TO_OUTBOX.code else harm.remedy.value
+        yield from ((missing.target, *list_lines(missing)) for missing in harm.effects[:1])
+    if not (harm.gap and all(peer.gap for peer in peers if peer.is_error == harm.is_error)):
         yield "at any step"
+        return
+    # A refused commit stops the work at the gap before it, and a lost answer at the gap after it.
+    is_after_write = harm.trigger.lets_effect_happen and harm.gap.kind.is_store
+    yield harm.is_error, name_effect(harm.gap.kind, harm.gap.target), is_after_write
 
 
 def _connect(pieces: Sequence[_Piece]) -> Iterable[list[_Piece]]:
@@ -248,8 +264,9 @@ def _connect(pieces: Sequence[_Piece]) -> Iterable[list[_Piece]]:
 def _merge_pieces(pieces: Sequence[_Piece], coverage: Coverage, report: DiagnosisReport) -> RankedFinding:
     distinct_verdicts = {id(piece.verdict): piece.verdict for piece in pieces}
     verdicts = sorted(distinct_verdicts.values(), key=lambda verdict: list(Diagnosis).index(verdict.diagnosis))
-    harms = [piece.harm for piece in pieces]
-    return RankedFinding(verdicts, harms, coverage.make_offers(harms, verdicts), _find_lock(harms[0], report))
+    harms = [piece.harm for piece in pieces if piece.harm]
+    lock = _find_lock(min(harms, key=_rank_harm), report) if harms else None
+    return RankedFinding(verdicts, harms, coverage.make_offers(harms, verdicts), lock)
 
 
 def _find_lock(harm: Harm, report: DiagnosisReport) -> RequestEffect | None:
@@ -258,6 +275,15 @@ def _find_lock(harm: Harm, report: DiagnosisReport) -> RequestEffect | None:
         return None
     first = next((effect for effect in report.request_effects if effect.task == harm.task), None)
     return first if first and first.kind is EffectKind.REDIS else None
+
+
+def _rank_harm(harm: Harm) -> tuple[int, ...]:
+    """Return a sort key within a finding. A spare file comes before the column that stores its name."""
+    is_low = harm.severity is Severity.LOW
+    occasion = list(Occasion).index(harm.rating.occasion)
+    damage = list(Damage).index(harm.rating.damage)
+    repeats_file = harm.is_repeat and any(effect.kind is EffectKind.FILE for effect in harm.effects)
+    return is_low, not harm.failed_handler, occasion, damage, _rate_harm(harm), not repeats_file
 
 
 def _rate_harm(harm: Harm) -> Priority:
@@ -277,7 +303,8 @@ def _rate_harm(harm: Harm) -> Priority:
 def _rate_single_error(harm: Harm) -> Priority:
     if not harm.is_repeat:
         return Priority.ERROR_LOSES_WORK
-    return Priority.ERROR_REPEATS_CHARGE if any(map(_is_payment, harm.effects)) else Priority.ERROR_REPEATS_WORK
+    is_charge = any(is_payment(effect.kind, effect.target) for effect in harm.effects)
+    return Priority.ERROR_REPEATS_CHARGE if is_charge else Priority.ERROR_REPEATS_WORK
 
 
 def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:
@@ -288,4 +315,5 @@ def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:
     cost = min(map(rank_effect, finding.effects), default=0)
     if is_client_told:  # the later the crash, the less is missing, and the more stays behind half done
         cost = len(finding.effects)
-    return finding.priority, needs_kill, is_client_told, not is_plain_bug, cost, -len(finding.harms)
+    is_low = finding.severity is Severity.LOW
+    return is_low, finding.priority, needs_kill, is_client_told, not is_plain_bug, cost, -len(finding.harms)

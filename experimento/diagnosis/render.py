@@ -14,14 +14,15 @@ from experimento.causes.catalogue import respell_settings
 from experimento.causes.findings import Finding, format_count, format_evidence, format_versions
 from experimento.diagnosis import crash_table, error_text, history, unmatched
 from experimento.diagnosis.acceptance_text import build_offers, describe_acceptances
-from experimento.diagnosis.before_after import build_comparison, format_time, make_table
+from experimento.diagnosis.before_after import build_comparison, format_time, list_changed_findings, make_table
 from experimento.diagnosis.excuse_text import build_excuses
-from experimento.diagnosis.findings_text import build_findings
+from experimento.diagnosis.findings_text import build_findings, name_finding
 from experimento.diagnosis.model import (
     DiagnosisReport,
     RiskState,
     RiskVerdict,
     choose_exit_code,
+    drop_tolerated,
     judge_risks,
     select_reported_verdicts,
 )
@@ -63,6 +64,7 @@ from experimento.output.document import (
 )
 from experimento.proof.model.points import BASELINE, Deviation
 from experimento.proof.model.row import CrashOutcome
+from experimento.proof.model.severity import Severity
 from experimento.proof.under_load import COUNTS
 from experimento.proof.wording import format_effect
 from experimento.reports import page
@@ -96,8 +98,9 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
     changes = [Section(_("Qué cambiar"), list(_build_changes(report)))]
     ends_with_findings = is_brief and bool(report.crashes)
     advice = [build_findings(report, findings, is_brief=is_brief), *([] if ends_with_findings else changes)]
+    news = list(list_changed_findings(before, report, findings)) if before and report.is_proved else []
     return [
-        _build_answer(report, advice),
+        _build_answer(report, [Paragraph(news), *advice]),
         *_build_crashes(report, is_brief=is_brief),
         *error_text.build_errors(report.error_rows, is_brief=is_brief),
         *([build_comparison(before, report, is_brief=is_brief)] if before else []),
@@ -124,7 +127,8 @@ def render_text(
     paint: terminal.Paint = terminal.plain,
     width: int = terminal.WIDE,
 ) -> str:
-    return terminal.render(build_document(report, before, is_brief=width < terminal.WIDE), paint, width)
+    is_brief = width < terminal.WIDE or report.is_high_only
+    return terminal.render(build_document(report, before, is_brief=is_brief), paint, width)
 
 
 def render_page(report: DiagnosisReport, before: DiagnosisReport | None) -> str:
@@ -160,7 +164,7 @@ def _build_answer(report: DiagnosisReport, advice: Document) -> Answer:
         Paragraph([*map(Untrusted, filter(None, (coverage, format_versions(report.versions))))], Emphasis.NOTE),
         Paragraph(notes, Emphasis.WARNING),
         *advice,
-        Paragraph(label_texts([(_("Siguiente paso"), _choose_next_step(report))])),
+        Paragraph([*_suggest_accepting(report), *label_texts([(_("Siguiente paso"), _choose_next_step(report))])]),
     ]
     headline = quote(_format_verdict(report))
     return Answer(_TONES[choose_exit_code(report)], headline, blocks, f"{clean(report.name)}: ")
@@ -201,9 +205,18 @@ def _choose_next_step(report: DiagnosisReport) -> str:
     return _("Haga los cambios, reinicie la aplicación y repita `{command}`.", command=command)
 
 
+def _suggest_accepting(report: DiagnosisReport) -> list[Text]:
+    if not report.is_proved or report.is_partial or choose_exit_code(report) is Exit.MET:
+        return []
+    hint = _("Para convivir con un hallazgo: `python -m experimento accept NÚMERO --reason MOTIVO`, o `--all`.")
+    return [quote(hint)] if any(finding.offers for finding in rank_findings(report)) else []
+
+
 def _spell_command(report: DiagnosisReport) -> str:
     if report.is_errors_only:
-        return "diagnose --errors"
+        return "diagnose --errors --severity high" if report.is_high_only else "diagnose --errors"
+    if report.is_high_only:
+        return f"diagnose --prove {'' if report.with_errors else '--no-errors '}--severity high"
     return "diagnose --prove --errors" if report.with_errors else "diagnose --prove"
 
 
@@ -266,7 +279,7 @@ def _build_acceptances(report: DiagnosisReport, findings: Sequence[RankedFinding
     for number, finding in enumerate(findings, start=1):
         offers += build_offers(number, finding.offers)
     title = _("Resultados aceptados") if tables else _("Aceptar un resultado")
-    return Section(title, [Bullets([*map(quote, tables)]), OnPage([], offers)])
+    return Section(title, [Bullets([*map(quote, tables)]), OnPage([], [] if report.is_high_only else offers)])
 
 
 def _build_limits(report: DiagnosisReport) -> Document:
@@ -290,8 +303,13 @@ def _build_limits(report: DiagnosisReport) -> Document:
 
 def render_junit(report: DiagnosisReport) -> str:
     """Return JUnit XML with a test case per crash, risk and note. The results agree with the exit code."""
-    cases = list(crash_table.list_crash_cases(report.crashes, report.names, is_errors_only=report.is_errors_only))
-    for verdict in select_reported_verdicts(report):
+    deciding = drop_tolerated(report)
+    cases = list(crash_table.list_crash_cases(deciding.crashes, report.names, is_errors_only=report.is_errors_only))
+    if report.is_high_only:
+        low_findings = [finding for finding in rank_findings(report) if finding.severity is Severity.LOW]
+        names = dict.fromkeys(map(name_finding, low_findings))
+        cases += [junit.Case(_("gravedad baja: {finding}", finding=name)) for name in names]
+    for verdict in select_reported_verdicts(deciding):
         entry = _describe_verdict(report, verdict)
         details = "\n".join(f"{label}: {text}" for label, text in entry.rows)
         cases.append(junit.Case(entry.title, "failure" if verdict.counts else "skipped", entry.label, details))
@@ -372,6 +390,30 @@ def format_headline(report: DiagnosisReport) -> str:
 
 
 def _format_verdict(report: DiagnosisReport) -> str:
+    return _count_high_findings(report) if report.is_high_only else _count_risks(report)
+
+
+def _count_high_findings(report: DiagnosisReport) -> str:
+    """Return the headline of `--severity high`, which says what that left out."""
+    findings = rank_findings(report)
+    low = sum(finding.severity is Severity.LOW for finding in findings)
+    high = len(findings) - low
+    verdicts = {
+        Exit.MET: _("Ningún hallazgo grave"),
+        Exit.INCONCLUSIVE: _("Ningún hallazgo grave demostrado, pero falta evidencia"),
+        Exit.NOT_MET: ngettext("{n} hallazgo grave", "{n} hallazgos graves", high, n=count(high)),
+    }
+    parts = [verdicts[choose_exit_code(report)]]
+    if low:
+        parts.append(ngettext("{n} leve no cuenta", "{n} leves no cuentan", low, n=count(low)))
+    if used := sum(bool(table.count or table.risks) for table in report.acceptances):
+        parts.append(ngettext("{n} resultado aceptado", "{n} resultados aceptados", used, n=count(used)))
+    if omitted := report.omitted_trials:
+        parts.append(ngettext("se omitió {n} fallo raro", "se omitieron {n} fallos raros", omitted, n=count(omitted)))
+    return "; ".join(parts)
+
+
+def _count_risks(report: DiagnosisReport) -> str:
     verdicts = [verdict for verdict in judge_risks(report) if verdict.counts]
     if choose_exit_code(report) is Exit.INCONCLUSIVE:
         verdict = _("Ningún riesgo encontrado, pero falta evidencia")

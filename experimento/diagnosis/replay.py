@@ -111,7 +111,7 @@ def replay_proof(report: DiagnosisReport, proof: StoredProof, system: System) ->
         proved_at=report.time,
     )
     return apply_experiment_file(
-        add_usual_effects(replayed, usual, proof.deployment.expected, has_errors=proof.has_errors),
+        add_usual_effects(replayed, usual, proof.deployment, has_errors=proof.has_errors),
         system,
         proof.seen_effects,
     )

@@ -57,7 +57,7 @@ def list_risks(deployment: Deployment) -> list[Risk]:
         replace(risk, tasks=tuple(sorted(tasks[key], key=lambda name: (name not in expected.tasks, name))))
         for key, risk in risks.items()
     ]
-    rated = [replace(risk, rating=rate_risk(risk, expected)) for risk in merged]
+    rated = [replace(risk, rating=rate_risk(risk, deployment)) for risk in merged]
     return sorted(rated, key=lambda risk: risk.is_tradeoff)
 
 

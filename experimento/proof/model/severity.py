@@ -41,6 +41,7 @@ class Occasion(_Column):
     OWN_ANSWER = "own_answer", Severity.LOW, N_("debe perderse una respuesta de la propia base de datos o del broker")
     BRIEF_CRASH = "brief_crash", Severity.LOW, N_("la caída debe llegar en un intervalo de milisegundos")
     BROKER_CRASH = "broker_crash", Severity.LOW, N_("el broker debe morir mientras el mensaje espera en su cola")
+    SLOW_RUNS = "slow_runs", Severity.LOW, N_("varias tareas seguidas deben tardar mucho más de lo medido")
 
 
 class Damage(_Column):

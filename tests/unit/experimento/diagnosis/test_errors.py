@@ -106,8 +106,8 @@ def test_the_errors_that_repeat_one_charge_are_one_finding_that_names_both_lines
     diagnosis = judge_errors(rows)
     assert list_targets(diagnosis) == [[CHARGE]]
     assert list_places(diagnosis) == ["work.py:1", "work.py:2", "work.py:3"]
-    assert "si falla: correo, work.py:3" in flatten(diagnosis)
-    assert "bank.test/charges dos veces, work.py:1" in flatten(diagnosis)
+    assert "si falla: correo, work.py:3" in text_of(diagnosis)
+    assert "bank.test/charges dos veces, work.py:1" in text_of(diagnosis)
 
 
 def test_each_effect_that_one_retry_repeats_keeps_its_own_remedy():
@@ -125,8 +125,8 @@ def test_a_task_that_was_published_twice_is_not_said_to_retry():
     view = write_body("web", "publish work")
     publication = fail(0, ErrorOutcome.RECOVERED, body=view, fault=Fault.ANSWER_LOST).point
     text = flatten(judge_errors([replace(RETRIED_CHARGE, point=publication)]))
-    assert "la tarea se publica de nuevo" in text
-    assert "un reintento hace de nuevo" not in text
+    assert "Celery la publica de nuevo" in text
+    assert "Sigue un reintento" not in text
     assert 'errors = ["publish"]' in text
 
 
@@ -135,7 +135,7 @@ def test_each_swallowed_line_is_a_finding_and_a_stuck_task_is_one():
     assert list_targets(judge_errors(swallowed)) == [[PING], [MAIL]]
     stuck = judge_errors([fail(place, ErrorOutcome.STUCK, missing=BODY[place:], left=(BODY[1],)) for place in (2, 3)])
     assert len(rank_findings(stuck)) == 1
-    assert "queda: escritura en shop_order, work.py:2" in flatten(stuck)
+    assert "queda: escritura en shop_order, work.py:2" in text_of(stuck)
 
 
 def test_a_repeated_charge_comes_first_and_a_crash_last():
@@ -225,7 +225,7 @@ def test_a_repeat_and_a_loss_of_one_error_are_explained_and_accepted_apart(tmp_p
         assert (choose_exit_code(diagnosis), list_targets(diagnosis)) == (Exit.NOT_MET, [[remaining]])
         assert "efecto doble + error silenciado" in text_of(diagnosis)
         assert ("informa de un éxito" in flatten(diagnosis)) is (remaining == SQL)
-        assert ("hace de nuevo" in flatten(diagnosis)) is (remaining == CHARGE)
+        assert ("Sigue un reintento" in flatten(diagnosis)) is (remaining == CHARGE)
     assert choose_exit_code(judge_errors(rows, *paste(tmp_path, "\n".join(tables)))) is Exit.MET
 
 

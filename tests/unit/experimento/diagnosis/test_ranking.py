@@ -162,7 +162,7 @@ def test_a_finding_shows_the_tasks_own_line_before_its_helpers(tmp_path):
     assert history.read_report(tmp_path) == diagnosis
     assert list_places(diagnosis) == ["tasks.py:9", "work.py:1"]
     text = render.render_text(diagnosis, None, width=80)
-    assert "correo enviado dos veces, tasks.py:9 → work.py:1" in text
+    assert "`work` envía el correo (tasks.py:9 → work.py:1)" in text
     assert "> 9 | confirm('```')" in text
     assert "\x1b" not in text + render.render_page(diagnosis, None)
     assert "if a &lt; b:\n<mark>" in render.render_page(diagnosis, None)
@@ -175,15 +175,16 @@ def test_a_terminal_leaves_prices_to_the_page_and_a_pipe_gets_a_table_of_readabl
     text = render.render_text(diagnosis, None, width=80)
     assert "Precio" not in text
     assert "Precio" in render.render_page(diagnosis, None)
-    findings = text.partition("Qué puede salir mal")[2]
+    findings = text_of(diagnosis).partition("Qué puede salir mal")[2]
     assert all(effect.target in findings for effect in body[1:-1])
     assert max(len(line) for line in text_of(diagnosis).splitlines() if line.startswith("│")) < 200
 
 
-def test_a_terminal_names_a_table_once_with_all_its_lines_and_wraps_every_remedy():
+def test_a_pipe_names_a_table_once_with_all_its_lines_and_a_terminal_wraps_every_remedy():
     body = [replace(effect, own_line="views.py:9") for effect in write_body("web", MAIL, SQL, SQL, SQL)]
-    text = render.render_text(judged(crash_without_rerun(body), risks=(OPEN,)), None, width=80)
-    assert "· falta escritura en shop_order, views.py:9 → web.py:2, 3, 4\n" in text
+    diagnosis = judged(crash_without_rerun(body), risks=(OPEN,))
+    text = render.render_text(diagnosis, None, width=80)
+    assert "· falta escritura en shop_order, views.py:9 → web.py:2, 3, 4\n" in text_of(diagnosis)
     assert max(map(len, text.splitlines())) <= 80
 
 

@@ -1,0 +1,163 @@
+"""Tell one harm in order: what the code did, what went wrong, how it reacted, and what that left."""
+
+from collections.abc import Iterator, Sequence
+from itertools import takewhile
+
+from celery_accounting.effects.record import EffectKind
+from celery_accounting.faults import Fault
+from comun.i18n.figures import count
+from comun.i18n.language import N_, _, ngettext
+from comun.text import clean
+from experimento.causes.trials import Trial
+from experimento.diagnosis.model import DiagnosisReport
+from experimento.proof.model.harm import Harm, HarmKind
+from experimento.proof.model.points import EffectDifference, NextEffect, RequestEffect, list_lines, name_effect
+
+_MAX_RESULTS = 2  # the missing or repeated effects that a story names
+_ACTIONS = {
+    EffectKind.SQL: N_("escribe en `{target}`"),
+    EffectKind.FILE: N_("escribe en `{target}`"),
+    EffectKind.MAIL: N_("envía el correo"),
+    EffectKind.HTTP: N_("llama a `{target}`"),
+    EffectKind.REDIS: N_("ejecuta `{target}` en Redis"),
+    EffectKind.PUBLISH: N_("publica `{target}`"),
+    EffectKind.PROCESS: N_("ejecuta `{target}`"),
+}
+_REFUSALS = {
+    EffectKind.SQL: N_("la base de datos falla"),
+    EffectKind.FILE: N_("el disco está lleno"),
+    EffectKind.PUBLISH: N_("el broker está caído"),
+    EffectKind.PROCESS: N_("ese proceso termina con el código 1"),
+}
+_FAULTS = {
+    Fault.REFUSED: N_("el servidor está caído"),
+    Fault.UNAVAILABLE: N_("el servidor responde 503"),
+    Fault.CUT: N_("el servidor corta la conexión"),
+    Fault.HANG_UP: N_("el servidor corta la conexión"),
+    Fault.ANSWER_LOST: N_("la respuesta no llega"),
+    Fault.TIMEOUT: N_("se agota su `timeout`"),
+    Fault.TIME_LIMIT: N_("vence el límite de tiempo de la tarea"),
+}
+_CRASHES = {
+    Trial.CHILD_KILL: N_("El proceso del pool muere"),
+    Trial.DEPLOY: N_("Un despliegue detiene al trabajador"),
+    Trial.BROKER_KILL: N_("El broker muere"),
+    Trial.WEB_KILL: N_("El servidor web muere"),
+}
+_REACTIONS = {
+    HarmKind.REPEATED: N_("Sigue un reintento."),
+    HarmKind.SWALLOWED: N_("El código sigue adelante, e informa de un éxito."),
+    HarmKind.SKIPPED: N_("El reintento informa de un éxito sin hacer lo que faltaba."),
+    HarmKind.STUCK: N_("La tarea se rinde, y ejecutarla otra vez no termina el trabajo."),
+    HarmKind.HALF_DONE: N_("Nada reintenta el resto ni deshace lo hecho."),
+}
+
+
+def tell_story(harm: Harm, report: DiagnosisReport) -> str:
+    """Return a few sentences about a loss or a repeat; "" unless a trial recorded its effects."""
+    if not (harm.row and harm.effects and harm.is_crash_outcome):
+        return ""
+    sentences = []
+    if earlier := _find_earlier_effect(harm, report):
+        sentences.append(f"{_name_task(earlier.task)} {_describe_action(earlier)}.")
+    sentences += _tell_error(harm, harm.gap) if harm.is_error and harm.gap else _tell_crash(harm)
+    sentences += _tell_result(harm, report, [list_lines(effect) for effect in (earlier, harm.gap) if effect])
+    return " ".join(sentences)
+
+
+def list_earlier_effects(harm: Harm, report: DiagnosisReport) -> list[RequestEffect]:
+    """Return what the code had done before its fault, and did not undo."""
+    own = [effect for effect in report.request_effects if effect.task == harm.trigger.task]
+    return list(takewhile(lambda effect: not harm.gap or effect.site != harm.gap.site, harm.left or own))
+
+
+def _find_earlier_effect(harm: Harm, report: DiagnosisReport) -> RequestEffect | None:
+    """Return the effect before the fault that matters most: the one that repeats, or else the last that stays."""
+    if not harm.trigger.step.has_begun or harm.kind is HarmKind.SWALLOWED or harm.is_published_twice:
+        return None
+    done = list_earlier_effects(harm, report)
+    if harm.is_repeat:
+        repeat = harm.effects[0]
+        done = [effect for effect in done if effect.target == repeat.task or list_lines(effect) == list_lines(repeat)]
+    work = [effect for effect in done if name_effect(effect.kind, effect.target) not in report.bookkeeping]
+    return (work or done)[-1] if done else None
+
+
+def _tell_error(harm: Harm, failed: NextEffect | RequestEffect) -> Iterator[str]:
+    point = harm.trigger
+    refusal = _REFUSALS.get(failed.kind) if point.fault is Fault.REFUSED else None
+    fault = _(refusal or _FAULTS[point.fault or Fault.REFUSED])
+    if point.is_permanent:
+        fault = _("{fault} en cada intento", fault=fault)
+    values = {"task": _name_task(point.task), "action": _describe_action(failed), "fault": fault}
+    if point.lets_effect_happen:
+        yield _("{task} {action}. Eso surte efecto, pero {fault}.", **values)
+    else:
+        yield _("Cuando {task} {action}, {fault}.", **values)
+    if harm.is_loss and harm.error and harm.error.failure:
+        if harm.failed_handler:
+            error = " ".join(clean(harm.error.failure, 120).split())
+            where = clean(harm.failed_handler, 200)
+            yield _("El manejador del error lanza `{error}` en {where}.", error=error, where=where)
+        elif point.trial.hits_web:
+            yield _("El cliente recibe `{error}`.", error=clean(harm.error.exception_name, 120))
+        else:
+            error = f"`{clean(harm.error.exception or harm.error.exception_name, 120)}`"
+            yield _("La tarea termina con {errors}.", errors=error)
+    if harm.is_published_twice:
+        yield _("Celery la publica de nuevo, y se ejecutan las dos copias.")
+    elif harm.kind in _REACTIONS:
+        yield _(_REACTIONS[harm.kind])
+
+
+def _tell_crash(harm: Harm) -> Iterator[str]:
+    point = harm.trigger
+    values = {"crash": _(_CRASHES.get(point.trial, N_("El trabajador muere"))), "task": _name_task(point.task)}
+    if harm.gap:
+        yield _("{crash} antes del paso en que {task} {action}.", action=_describe_action(harm.gap), **values)
+    elif point.step.has_begun:
+        yield _("{crash} antes de que Celery dé {task} por terminada.", **values)
+    elif point.step.is_in_pool:
+        yield _("{crash} mientras {task} se ejecuta.", **values)
+    else:
+        yield _("{crash} mientras {task} espera su turno.", **values)
+    if harm.is_repeat:
+        yield _("El trabajo se ejecuta otra vez.")
+    elif harm.is_in_code and not point.trial.hits_web:
+        yield _("Celery entrega la tarea otra vez, pero esa ejecución no termina el trabajo.")
+    else:
+        yield _("Nada retoma el trabajo.")
+
+
+def _tell_result(harm: Harm, report: DiagnosisReport, told_lines: Sequence[list[str]]) -> Iterator[str]:
+    work = [effect for effect in harm.effects if name_effect(effect.kind, effect.target) not in report.bookkeeping]
+    effects = _drop_namesakes(work or harm.effects)
+    task = effects[0].task
+    told = [effect for effect in effects if effect.task == task][:_MAX_RESULTS]
+    actions = [_describe_action(effect, with_lines=list_lines(effect) not in told_lines) for effect in told]
+    if harm.is_repeat:
+        yield _("Así que {task} {action} de nuevo.", task=_name_task(task), action=_(" y ").join(actions))
+        if columns := [name for effect in told for name in effect.changed if name != effect.target]:
+            yield _("Esa repetición dejó otros datos en `{changed}`.", changed=clean(", ".join(columns), 300))
+    elif any(effect.count for effect in told):
+        yield _("Así que {task} {action} solo en parte.", task=_name_task(task), action=_(" y ").join(actions))
+    else:
+        yield _("Así que {task} nunca {action}.", task=_name_task(task), action=_(" ni ").join(actions))
+    if others := len(effects) - len(told):
+        yield ngettext("Afecta a {n} efecto más.", "Afecta a {n} efectos más.", others, n=count(others))
+
+
+def _drop_namesakes(effects: Sequence[EffectDifference]) -> list[EffectDifference]:
+    """Keep the last write of each task to each target, which holds its final state."""
+    return list({(effect.task, effect.kind, effect.target): effect for effect in effects}.values())
+
+
+def _describe_action(effect: EffectDifference | NextEffect | RequestEffect, *, with_lines: bool = True) -> str:
+    """Return what the code does and its own line, such as "writes to `orders` (store.py:79)"."""
+    action = _(_ACTIONS.get(effect.kind, N_("usa `{target}`")), target=clean(effect.target, 120))
+    lines = list_lines(effect) if with_lines else []
+    return f"{action} ({clean(' → '.join(dict.fromkeys([lines[0], lines[-1]])), 300)})" if lines else action
+
+
+def _name_task(task: str) -> str:
+    return f"`{clean(task.rpartition('.')[2], 200)}`"
