@@ -162,7 +162,7 @@ def test_a_finding_shows_the_tasks_own_line_before_its_helpers(tmp_path):
     assert history.read_report(tmp_path) == diagnosis
     assert list_places(diagnosis) == ["tasks.py:9", "work.py:1"]
     text = render.render_text(diagnosis, None, width=80)
-    assert "`work` envía el correo (tasks.py:9 → work.py:1)" in text
+    assert "`work` envía el correo (tasks.py:9 → work.py:1)" in text_of(diagnosis)
     assert "> 9 | confirm('```')" in text
     assert "\x1b" not in text + render.render_page(diagnosis, None)
     assert "if a &lt; b:\n<mark>" in render.render_page(diagnosis, None)

@@ -1,0 +1,151 @@
+"""A report with severities: its exit code, its stories, and what it says has changed."""
+
+import xml.etree.ElementTree as ET
+from dataclasses import replace
+
+import pytest
+
+from celery_accounting.faults import Fault
+from comun.i18n.language import use_language
+from experimento.causes.model import Deployment, Expected, Fact
+from experimento.diagnosis import history, render
+from experimento.diagnosis.model import choose_exit_code
+from experimento.diagnosis.ranking import rank_findings
+from experimento.diagnosis.replay import NeedsNewTrials, choose_severity, replay_proof
+from experimento.diagnosis.risk_rating import rate_risk
+from experimento.exits import Exit
+from experimento.proof.model.harm import HarmKind
+from experimento.proof.model.row import ErrorOutcome
+from experimento.proof.model.severity import Occasion, Rating, Severity
+from experimento.system.reading import read_system
+from tests.support.shops.recordings import list_recordings, load_recording
+from tests.unit.experimento.diagnosis.test_acceptance import SQL
+from tests.unit.experimento.diagnosis.test_errors import (
+    BODY,
+    ERROR_TABLE,
+    RECOVERED,
+    RETRIED_CHARGE,
+    fail,
+    flatten,
+    judge_errors,
+)
+from tests.unit.experimento.diagnosis.test_ranking import PUBLISH, crash, crash_without_rerun, write_body
+from tests.unit.experimento.diagnosis.test_reports import EARLY
+from tests.unit.experimento.proof.test_severity import make_usual, time_run
+
+
+def change_harms(row, **keys):
+    return replace(row, diagnoses=tuple(harm | keys for harm in row.diagnoses))
+
+
+def make_low(row):
+    return change_harms(row, severity="low", takes="brief_crash", leaves="repeat")
+
+
+def render_in_english(diagnosis, before=None):
+    with use_language("en"):
+        return flatten(diagnosis, before)
+
+
+REPEATED_MAIL = crash(BODY, 3, repeated=BODY[2:3])
+UNDECIDED = fail(1, ErrorOutcome.UNDECIDED)
+SWALLOWED = fail(3, ErrorOutcome.SWALLOWED, missing=[BODY[3]])
+
+
+@pytest.mark.parametrize(
+    ("row", "usual_code", "high_code"),
+    [
+        (REPEATED_MAIL, Exit.NOT_MET, Exit.NOT_MET),
+        (make_low(REPEATED_MAIL), Exit.NOT_MET, Exit.MET),
+        (UNDECIDED, Exit.INCONCLUSIVE, Exit.INCONCLUSIVE),
+        (replace(UNDECIDED, doubt_rating=Rating(Occasion.MIDWAY)), Exit.INCONCLUSIVE, Exit.MET),
+    ],
+)
+def test_only_what_could_be_high_decides_with_the_option(row, usual_code, high_code):
+    assert choose_exit_code(judge_errors([row])) is usual_code
+    assert choose_exit_code(judge_errors([row], is_high_only=True)) is high_code
+
+
+@pytest.mark.parametrize(
+    ("seconds", "tasks", "longest", "severity"),
+    [
+        (0.01, ("work",), None, "low"),
+        (2.0, ("work",), None, "high"),
+        (0.01, ("work", "never_timed"), None, "high"),
+        (0.01, ("work",), 60.0, "high"),
+    ],
+)
+def test_an_early_acknowledgement_is_low_only_if_all_its_tasks_are_brief(seconds, tasks, longest, severity):
+    deployment = Deployment([], Expected(5.0, longest), append_only=True)
+    assert rate_risk(replace(EARLY, tasks=tasks), deployment, make_usual(time_run(seconds))).severity == severity
+    assert rate_risk(EARLY, deployment).severity == "high"
+
+
+def test_a_high_finding_is_told_in_order_and_a_low_one_takes_a_line():
+    timeout = fail(0, ErrorOutcome.REPEATED, fault=Fault.ANSWER_LOST, repeated=BODY[:1])
+    diagnosis = judge_errors([make_low(REPEATED_MAIL), timeout], is_high_only=True, omitted_trials=9)
+    text = render_in_english(diagnosis)
+    assert "1 high finding; 1 low one does not count; 9 rare faults were left out" in text
+    assert (
+        "`work` calls `POST bank.test/charges` (work.py:1). That takes effect, but the answer never arrives. "
+        "A retry follows. So `work` calls `POST bank.test/charges` again."
+    ) in text
+    assert "`work` · mail sent twice, work.py:3 · low, because the crash has to come within milliseconds" in text
+    assert text.count("Remedy:") == 1
+
+
+def test_a_view_with_two_gaps_has_two_findings_whatever_triggers_them():
+    view = write_body("web", "sql events", SQL, PUBLISH)
+    rows = crash_without_rerun(view)
+    for gap, remedy in ((1, "one_transaction"), (2, "defer_to_outbox")):
+        for position, fault in ((gap - 1, Fault.ANSWER_LOST), (gap, Fault.REFUSED)):
+            error = fail(position, ErrorOutcome.HALF_DONE, body=view, fault=fault, missing=view[gap:])
+            rows.append(change_harms(error, remedy=remedy))
+    assert [len(finding.harms) for finding in rank_findings(judge_errors(rows))] == [3, 3]
+
+
+def test_a_finding_about_bookkeeping_offers_to_ignore_it():
+    for repeated, is_offered in ((BODY[1], True), (BODY[2], False)):
+        diagnosis = judge_errors([crash(BODY, 3, repeated=[repeated])], bookkeeping=(SQL,))
+        assert (f'ignore_effects = ["{SQL}"]' in flatten(diagnosis)) is is_offered
+
+
+def test_a_report_opens_with_what_was_fixed_and_what_is_new():
+    text = render_in_english(judge_errors([RECOVERED, SWALLOWED]), before=judge_errors([RETRIED_CHARGE]))
+    assert "✓ Fixed: a retry repeats an effect: `work` ✕ New: 1. an error is swallowed: `work` What can go" in text
+    assert "Now low: " in render_in_english(judge_errors([make_low(REPEATED_MAIL)]), judge_errors([REPEATED_MAIL]))
+
+
+@pytest.mark.parametrize(
+    "diagnosis",
+    [
+        judge_errors([RETRIED_CHARGE], ERROR_TABLE),
+        judge_errors([UNDECIDED]),
+        judge_errors([RECOVERED], notes=(Fact("interrupted"),)),
+        judge_errors([RECOVERED], unexamined=(Fact.of("ignored_effects", effects="http"),)),
+        judge_errors([REPEATED_MAIL]),  # no error was injected
+    ],
+)
+def test_what_was_accepted_ignored_or_not_decided_is_not_called_fixed(diagnosis):
+    assert "Fixed" not in render_in_english(diagnosis, before=judge_errors([RETRIED_CHARGE]))
+
+
+def test_a_proof_that_left_trials_out_cannot_be_replayed_for_every_severity():
+    with pytest.raises(NeedsNewTrials):
+        choose_severity(judge_errors([RECOVERED], is_high_only=True, omitted_trials=1), Severity.LOW)
+
+
+@pytest.mark.parametrize("name", list_recordings())
+def test_the_findings_the_exit_code_and_junit_agree(tmp_path, name):
+    recording = load_recording(name, tmp_path)
+    system = read_system(recording.folder / "experiment.toml", {}.get)
+    report = replay_proof(choose_severity(recording.report, Severity.HIGH), recording.proof, system)
+    history.write_report(tmp_path, report)
+    report = history.read_report(tmp_path)
+
+    high = [finding for finding in rank_findings(report) if finding.severity is Severity.HIGH]
+    is_red = any({harm.kind for harm in finding.worst_harms} != {HarmKind.UNDECIDED} for finding in high)
+    assert (choose_exit_code(report) is Exit.NOT_MET) is is_red
+    assert (choose_exit_code(report) is Exit.MET) is (not high)
+    assert (ET.fromstring(render.render_junit(report)).get("failures") != "0") is is_red  # noqa: S314
+    assert render_in_english(report).count("Remedy:") == len(high)

@@ -1,0 +1,164 @@
+"""What a fault takes, what its harm leaves, and which effects look like bookkeeping."""
+
+from dataclasses import replace
+
+import pytest
+
+from celery_accounting.effects.record import Action, Operation
+from celery_accounting.event import Event
+from celery_accounting.faults import Fault
+from experimento.causes.trials import Trial
+from experimento.proof.compare.usual import Baseline, UsualRequest
+from experimento.proof.judge.occasion import can_be_high, find_occasion
+from experimento.proof.judge.verdict import judge_trial
+from experimento.proof.model.evidence import Observation
+from experimento.proof.model.points import CrashPoint, NextEffect
+from experimento.proof.model.steps import CrashStep
+from tests.support.shops.recordings import list_recordings, load_recording
+from tests.support.trials import TASK, call, insert, make_trial, update
+
+MAIL = call("mail", "smtp:25", line=1)
+CHARGE = call("http", "POST bank.test/charges", line=2)
+ROW = insert("orders", "a", line=3)
+LOG = insert("log", "b", line=4)._replace(follows_query=True)
+TRACKING = insert("runs", "c", line=5)._replace(is_in_receiver=True)
+PUBLICATION = call("publish", "next", line=6)
+STARTED = update("jobs", "state", 0, 5, line=7)._replace(action=Action.SET)
+DONE = update("jobs", "state", 5, 9, line=8)._replace(action=Action.SET)
+
+
+def time_run(*steps):
+    """Return a baseline whose task has these effects, with a pause of so many seconds for each number."""
+    now = 0
+    operations = []
+    for number, step in enumerate(steps, start=1):
+        now += int(step * 1e6) if isinstance(step, float) else 1_000
+        if not isinstance(step, float):
+            operations += [Operation("p", number, now, has_ended, [step], TASK, TASK) for has_ended in (False, True)]
+    times = {"started": 0, "finished": now}
+    events = [Event("1", "p", "1", str(time), kind, TASK, "", "", "", TASK, "") for kind, time in times.items()]
+    return Baseline(Observation(operations, events, {TASK: TASK}), frozenset())
+
+
+def make_usual(*baselines):
+    return UsualRequest(baselines, frozenset([TASK]))
+
+
+def make_point(effect, fault=None, occurrence=1):
+    if isinstance(effect, CrashStep):
+        return CrashPoint(TASK, effect, Trial.WORKER_KILL)
+    gap = NextEffect(effect.kind, effect.target, effect.where, effect.site, occurrence)
+    return CrashPoint(TASK, CrashStep.EFFECT, Trial.TASK_ERROR if fault else Trial.CHILD_KILL, effect=gap, fault=fault)
+
+
+@pytest.mark.parametrize(
+    ("effects", "fault", "occasion"),
+    [
+        ([ROW, MAIL], Fault.ANSWER_LOST, "outside_call"),
+        ([MAIL], Fault.TIME_LIMIT, "time_limit"),
+        ([ROW], Fault.ANSWER_LOST, "own_answer"),
+        ([PUBLICATION], Fault.ANSWER_LOST, "own_answer"),
+        ([ROW, PUBLICATION], Fault.REFUSED, "outage"),
+        ([MAIL, ROW], Fault.REFUSED, "outage"),  # nothing needed the database before the mail
+        ([TRACKING, MAIL, ROW], Fault.REFUSED, "outage"),  # Celery ignores a receiver's error
+        ([MAIL, LOG], Fault.REFUSED, "midway"),  # a query would have failed first
+        ([LOG], Fault.REFUSED, "outage"),  # and here that would have left the same
+        ([ROW, LOG], Fault.REFUSED, "midway"),
+    ],
+)
+def test_an_error_of_the_last_effect_is_rated_by_what_it_takes(effects, fault, occasion):
+    assert find_occasion(make_point(effects[-1], fault), make_usual(time_run(*effects))) == occasion
+
+
+@pytest.mark.parametrize(
+    ("steps", "high_places"),
+    [
+        ([ROW, MAIL], []),
+        ([ROW, 0.3, MAIL], []),
+        ([2.0, ROW, MAIL], [CrashStep.STARTED]),
+        ([ROW, 2.0, MAIL], [MAIL]),
+        ([ROW, MAIL, 2.0], [CrashStep.FINISHED]),
+        ([0.3, ROW, 0.3, MAIL], [CrashStep.STARTED, MAIL]),
+        ([9.0, ROW, 0.6, MAIL], [CrashStep.STARTED, MAIL]),
+    ],
+)
+def test_only_a_crash_in_a_long_stretch_can_be_high(steps, high_places):
+    places = [CrashStep.RESERVED, CrashStep.STARTED, MAIL, CrashStep.FINISHED, CrashStep.STORED]
+    usual = make_usual(time_run(*steps))
+    assert [place for place in places if can_be_high(make_point(place), usual)] == high_places
+
+
+def test_a_loop_of_quick_turns_is_one_long_stretch():
+    usual = make_usual(time_run(*[MAIL, ROW, 0.02] * 50))
+    assert can_be_high(make_point(MAIL, occurrence=50), usual)
+    assert not can_be_high(make_point(ROW, occurrence=50), usual)
+
+
+def test_one_slow_request_makes_no_stretch_long():
+    assert not can_be_high(make_point(MAIL), make_usual(time_run(ROW, MAIL), time_run(ROW, 2.0, MAIL)))
+
+
+def test_every_fault_is_tried_around_a_payment_and_without_recorded_effects():
+    for point in (make_point(LOG), make_point(LOG, Fault.ANSWER_LOST), make_point(CrashStep.STORED)):
+        assert can_be_high(point, make_usual(time_run(CHARGE, LOG)))
+        assert can_be_high(point, None)
+        assert not can_be_high(point, make_usual(time_run(call("http", "POST a.test/discard"), LOG)))
+
+
+@pytest.mark.parametrize(
+    ("usual_effects", "effects", "trial", "failure", "rating"),
+    [
+        ([CHARGE, LOG], [CHARGE, CHARGE, LOG], Trial.CHILD_KILL, "", "high payment"),
+        ([CHARGE, LOG], [CHARGE], Trial.WEB_ERROR, "HTTP 500", "high payment"),
+        ([CHARGE, ROW, LOG], [CHARGE, ROW], Trial.TASK_ERROR, "Error", "low loss"),  # the payment is recorded
+        ([MAIL, LOG], [MAIL, MAIL, LOG], Trial.CHILD_KILL, "", "low repeat"),
+        ([MAIL, LOG], [MAIL, MAIL, LOG], Trial.DEPLOY, "", "high repeat"),
+        ([ROW, MAIL], [ROW], Trial.WEB_ERROR, "HTTP 500", "low seen"),
+        ([ROW, MAIL], [ROW], Trial.WEB_ERROR, "", "high loss"),
+        ([ROW, MAIL], [ROW], Trial.TASK_ERROR, "Error", "high loss"),
+        ([MAIL, TRACKING], [MAIL], Trial.TASK_ERROR, "", "low bookkeeping"),
+        ([STARTED, DONE], [DONE], Trial.DEPLOY, "", "low replaced"),
+        ([STARTED, DONE], [STARTED], Trial.DEPLOY, "", "high loss"),
+    ],
+)
+def test_a_harm_is_rated_by_what_it_leaves(usual_effects, effects, trial, failure, rating):
+    (harm,) = judge_trial(*make_trial(usual_effects, effects, trial, failure=failure)).diagnoses
+    assert f"{harm['severity']} {harm['leaves']}" == rating
+
+
+@pytest.mark.parametrize(
+    ("effects", "entries"),
+    [
+        ([TRACKING, ROW], ["sql runs"]),
+        ([TRACKING, insert("runs", "d")], []),  # the entry would also hide the task's own write
+        ([MAIL._replace(is_in_receiver=True)], []),
+        ([call("file", "data/media.lock"), call("file", "a.pdf", line=2)], ["file data/media.lock"]),
+        ([call("redis", "PUBLISH jobs", line=line) for line in (1, 2)], ["redis PUBLISH jobs"]),
+        ([call("redis", "PUBLISH jobs")], []),
+        ([call("redis", "SET progress:*"), call("redis", "SET in_progress:*", line=2)], ["redis SET progress:*"]),
+        ([update("events", "last_ticket_id", 1, 2)], ["sql events"]),
+        ([update("events", "tickets_sold", 1, 2)], []),
+    ],
+)
+def test_likely_bookkeeping_gets_its_entries_of_ignore_effects(effects, entries):
+    assert make_usual(time_run(*effects)).bookkeeping == entries
+
+
+def test_two_writes_without_a_lock_are_told_to_share_a_transaction():
+    def advise(*effects):
+        row = judge_trial(*make_trial(effects, effects[:-1], Trial.TASK_ERROR, failure="Error"))
+        return row.findings[0].remedy.value
+
+    assert advise(STARTED, DONE) == "one_transaction"
+    assert advise(STARTED, MAIL, DONE) != "one_transaction"
+
+
+@pytest.mark.parametrize("name", list_recordings())
+def test_no_fault_that_is_left_out_has_a_high_result(tmp_path, name):
+    proof = load_recording(name, tmp_path).proof
+    for evidence in proof.trials:
+        if not can_be_high(replace(evidence.point, is_permanent=False), proof.usual):
+            row = judge_trial(evidence, proof.usual)
+            # A publication before its commit is observed without any fault.
+            assert all(harm["severity"] == "low" or harm["leaves"] == "early_publication" for harm in row.diagnoses)
+            assert not row.is_undecided or row.doubt_rating.severity == "low"
