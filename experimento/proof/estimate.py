@@ -4,6 +4,7 @@ import time
 from collections.abc import Sequence
 from math import ceil
 from statistics import fmean
+from typing import NamedTuple
 
 from comun.config.durations import spoken
 from comun.i18n.figures import count
@@ -11,12 +12,23 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.causes.trials import Trial
 from experimento.output.terminal import echo
+from experimento.proof.inject.injector import has_background_process
 from experimento.proof.model.points import CrashPoint
-from experimento.proof.model.row import CrashRow
+from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe.follower import Follower
 
 _DRIFT = 0.25  # share by which the remaining time must differ from the announced one to be announced again
 _NOTICEABLE = 15.0  # seconds; a smaller difference is not announced
+_FOLLOW_UPS = 0.3  # share of the errors that are retried, and so injected again as permanent ones
+_MIN_TIMINGS = 3  # fewer trials say little about the rest: the first crash stops its task before any work
+_STOP = 3.0  # seconds that the processes take to stop, before they are restored
+
+
+class Timing(NamedTuple):
+    """How long a planned trial took, with its repeats, its follow-up, its waits and the request that checks it."""
+
+    point: CrashPoint
+    seconds: float
 
 
 class Forecast:
@@ -25,30 +37,42 @@ class Forecast:
     def __init__(self, follower: Follower, start_seconds: float) -> None:
         self._follower = follower
         self._worker_start_seconds = start_seconds
+        self._has_background = has_background_process(follower)
+        self._timings: list[Timing] = []
+        self._made_batch: Trial | None = None  # the latest trial's kind, if all its crashes were made with it
         self._announced_end = 0.0  # on the monotonic clock
 
     def announce(self, points: Sequence[CrashPoint]) -> None:
-        seconds = self._estimate(points, rows=())
+        seconds = self._estimate(points)
         echo(describe_plan(points, seconds))
         self._announced_end = time.monotonic() + seconds
 
-    def update(self, remaining: Sequence[CrashPoint], rows: Sequence[CrashRow]) -> None:
+    def record(self, point: CrashPoint, seconds: float) -> None:
+        """Learn from a trial's duration, unless it stands for a whole batch."""
+        self._made_batch = point.trial if point.trial.spec.is_batched else None
+        if not self._made_batch:
+            self._timings.append(Timing(point, seconds))
+
+    def update(self, remaining: Sequence[CrashPoint]) -> None:
         """Announce the remaining time if it differs noticeably from the last announcement."""
-        if not remaining:
+        if not remaining or remaining[0].trial is self._made_batch:
             return
-        next_trial = remaining[0].trial
-        if next_trial.spec.is_batched and next_trial is rows[-1].point.trial:
-            return  # the next crash has already been made
-        seconds = self._estimate(remaining, rows)
+        if len(self._timings) < _MIN_TIMINGS and time.monotonic() < self._announced_end:
+            return
+        seconds = self._estimate(remaining)
         end = time.monotonic() + seconds
         if abs(end - self._announced_end) > max(_NOTICEABLE, _DRIFT * seconds):
             echo(_("Tiempo restante estimado: {time}.", time=spoken(ceil(seconds))))
             self._announced_end = end
 
-    def _estimate(self, points: Sequence[CrashPoint], rows: Sequence[CrashRow]) -> float:
-        seconds = estimate_seconds(points, rows, self._follower.request_seconds, self._worker_start_seconds)
-        batches = {point.trial for point in points if point.trial.spec.is_batched}
-        return seconds + len(batches) * self._follower.system.tables.require.deadline
+    def _estimate(self, points: Sequence[CrashPoint]) -> float:
+        """Add up the trials, the waits that they share, and the restart that restores the application."""
+        start = self._worker_start_seconds
+        seconds = estimate_seconds(points, self._timings, self._follower.request_seconds, start)
+        shared_waits = len({point.trial for point in points if point.trial.spec.is_batched})
+        if self._has_background and any(point.fault for point in points):
+            shared_waits += 1
+        return seconds + shared_waits * self._follower.system.tables.require.deadline + _STOP + start
 
 
 def describe_plan(points: Sequence[CrashPoint], seconds: float) -> str:
@@ -73,18 +97,39 @@ def _name_tasks(points: Sequence[CrashPoint]) -> str:
     return clean(", ".join(dict.fromkeys(point.task for point in points)), 500)
 
 
-def estimate_seconds(points: Sequence[CrashPoint], rows: Sequence[CrashRow], request: float, start: float) -> float:
-    """Estimate the seconds that the crashes take, from the mean duration of finished `rows` of the same kind.
+def estimate_seconds(points: Sequence[CrashPoint], timings: Sequence[Timing], request: float, start: float) -> float:
+    """Estimate the seconds that some trials take, from the mean of the timed trials that are like each.
 
-    Without such rows, use the kind's `cost`, and the seconds that a `request` and a worker's `start` take.
+    Without any, guess from the seconds that a `request` and a worker's `start` take. Scale that guess by how wrong
+    the guesses of the timed trials were, counting those with a restart apart.
     """
 
-    def estimate_crash(trial: Trial) -> float:
-        measured = [row.seconds for row in rows if row.point.trial is trial and row.was_made]
-        if measured:
-            return fmean(measured)
-        cost = trial.spec.cost
-        base = estimate_crash(Trial(cost.base)) if cost.base else request
-        return base + cost.seconds + cost.worker_starts * start
+    def guess(point: CrashPoint) -> float:
+        seconds = request + _sum_cost(point.trial, start)
+        if point.step is CrashStep.EFFECT:  # another request checks that the application still works
+            seconds += request
+        return seconds * (1 + _FOLLOW_UPS) if point.fault else seconds
 
-    return sum(estimate_crash(point.trial) for point in points)
+    def estimate(point: CrashPoint) -> float:
+        if measured := [timing.seconds for timing in timings if _classify(timing.point) == _classify(point)]:
+            return fmean(measured)
+        needs_restart = point.trial.spec.needs_restart
+        if peers := [timing for timing in timings if timing.point.trial.spec.needs_restart == needs_restart]:
+            return guess(point) * sum(peer.seconds for peer in peers) / sum(guess(peer.point) for peer in peers)
+        if needs_restart and timings:  # a slow request does not make the restart itself any slower
+            return guess(point) + max(0.0, fmean(timing.seconds - guess(timing.point) for timing in timings))
+        return guess(point)
+
+    example_by_class = {_classify(point): point for point in points}
+    seconds_by_class = {key: estimate(point) for key, point in example_by_class.items()}
+    return sum(seconds_by_class[_classify(point)] for point in points)
+
+
+def _classify(point: CrashPoint) -> tuple[Trial, bool]:
+    return point.trial, point.step is CrashStep.EFFECT
+
+
+def _sum_cost(trial: Trial, start: float) -> float:
+    cost = trial.spec.cost
+    base = _sum_cost(Trial(cost.base), start) if cost.base else 0.0
+    return base + cost.seconds + cost.worker_starts * start

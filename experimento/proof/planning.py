@@ -1,13 +1,14 @@
 """Choose the crashes to make, and their order, from a request without a crash."""
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from celery_accounting.effects.record import EffectKind
+from celery_accounting.effects.record import EffectKind, Operation
 from celery_accounting.event import Event
 from celery_accounting.faults import Fault
-from experimento.causes.trials import Situation, Trial
+from experimento.causes.trials import Situation, Trial, Victim
 from experimento.journal.deliveries import Deliveries, Delivery
 from experimento.journal.workers import Worker
 from experimento.proof.model.points import CrashPoint, NextEffect
@@ -76,19 +77,47 @@ def _plan_errors(place: CrashPoint, targets: Sequence[NextEffect]) -> Iterator[C
             yield replace(place, effect=target, fault=fault)
 
 
-def order_crashes(points: Sequence[CrashPoint]) -> list[CrashPoint]:
-    """Sort crashes by kind, but postpone the ones that can damage data.
+def order_crashes(points: Sequence[CrashPoint], usual_operations: Sequence[Operation] = ()) -> list[CrashPoint]:
+    """Put the trials that need no restart first, but postpone the ones that can damage data.
 
-    Crashes between two effects follow the others, and the kinds marked `goes_last` come at the very end.
+    A fault between two effects may break the application, which ends the proof. So it follows the restarts, unless
+    its task's data cannot be half written. The kinds marked `goes_last` come at the very end.
     Among errors, those of Redis come last: one may leave a lock that every request needs.
     """
     trials = list(Trial)
+    has_restarts = any(map(is_plain_restart, points))
+    atomic_tasks = _list_atomic_tasks(usual_operations) if has_restarts else set()
 
     def rank(point: CrashPoint) -> tuple[int, ...]:
+        spec = point.trial.spec
         may_leave_lock = bool(point.fault and point.effect and point.effect.kind is EffectKind.REDIS)
-        return point.trial.spec.goes_last, point.step is CrashStep.EFFECT, trials.index(point.trial), may_leave_lock
+        is_between_effects = point.step is CrashStep.EFFECT
+        can_go_early = point.task in atomic_tasks and spec.victim is Victim.TASK and not may_leave_lock
+        is_postponed = is_between_effects and not can_go_early
+        kind = trials.index(point.trial)
+        return spec.goes_last, is_postponed, spec.needs_restart, is_between_effects, kind, may_leave_lock
 
     return sorted(points, key=rank)
+
+
+def is_plain_restart(point: CrashPoint) -> bool:
+    """Return whether a crash needs a restart, and is not expected to damage any data."""
+    spec = point.trial.spec
+    return spec.needs_restart and not spec.goes_last and point.step is not CrashStep.EFFECT
+
+
+def _list_atomic_tasks(operations: Sequence[Operation]) -> set[str]:
+    """Return the tasks that store at most once and call outside at most once, apart from mails and publications.
+
+    Any fault leaves their data as it is before or after the task, and so does a crash at one of its steps.
+    """
+    counts = Counter[tuple[str, str, bool]]()
+    for operation in operations:
+        kinds = {effect.kind for effect in operation.effects} - {EffectKind.MAIL, EffectKind.PUBLISH}
+        if operation.has_ended and kinds:
+            counts[operation.name, operation.run, EffectKind.HTTP in kinds] += 1
+    divisible_tasks = {name for (name, _run, _is_call), count in counts.items() if count > 1}
+    return {operation.name for operation in operations if operation.task} - divisible_tasks
 
 
 def _group_runs(events: Sequence[Event]) -> dict[str, list[Delivery]]:

@@ -163,7 +163,8 @@ class ProofSession:
 
         if (usual := self._follower.usual) and usual.bookkeeping:
             echo(suggest_ignoring(usual.bookkeeping))
-        points = order_crashes(self._results.points)
+        watcher = self._follower.watcher
+        points = order_crashes(self._results.points, watcher.usual_probe.operations if watcher else ())
         context = CrashContext(self._follower, self._restarter, control, points, self._request.tolerated_hold)
         loop = TrialLoop(context, self._results, self._progress_line, report_row)
         loop.run(Forecast(self._follower, self._worker_start_seconds))

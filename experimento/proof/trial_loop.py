@@ -1,9 +1,9 @@
 """Run the planned trials in turn, judge each, and repeat those that were observed too early."""
 
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
-from itertools import groupby
 
 from comun.i18n.language import _
 from experimento.causes.model import Fact
@@ -14,10 +14,12 @@ from experimento.proof.inject.crasher import CrashContext, Crasher, NotInjectabl
 from experimento.proof.inject.injector import find_swept_errors, has_background_process
 from experimento.proof.inject.kinds import load_crasher
 from experimento.proof.judge.verdict import judge_trial
+from experimento.proof.model.evidence import Crash, Evidence
 from experimento.proof.model.points import CrashPoint
 from experimento.proof.model.row import CrashRow
 from experimento.proof.observe.sending import LockedOut
 from experimento.proof.observe.uncrashed import UncrashedRequest
+from experimento.proof.planning import is_plain_restart
 from experimento.proof.results import ProofResults
 from experimento.proof.wording import format_outcome, format_point
 
@@ -39,7 +41,22 @@ class TrialLoop:
         self._sharing_by_row: dict[int, tuple[bool, ...]] = {}  # what was known about shared work, by a row's position
 
     def run(self, forecast: Forecast) -> None:
-        """Make the crashes, the least invasive first, and print each outcome. Stop if one breaks the application."""
+        """Make the crashes, in their order, and print each outcome. Stop if one breaks the application."""
+        try:
+            self._run_and_repeat(forecast)
+        finally:
+            self._withdraw_unawaited()
+
+    def _withdraw_unawaited(self) -> None:
+        """Call no crash harmful that a relay may have repaired, if the proof has ended before it could tell."""
+        results = self._results
+        for position, row in enumerate(results.rows):
+            if row.point in self._context.relays.unawaited and row.effects and not row.breaks_later_requests:
+                why = _("la prueba terminó sin saber si otro proceso completa el trabajo")
+                results.trials[row.point] = Evidence(Crash(row.point), why=why)
+                results.rows[position] = judge_trial(results.trials[row.point], self._follower.usual)
+
+    def _run_and_repeat(self, forecast: Forecast) -> None:
         results = self._results
         forecast.announce(results.points)
         context = self._context
@@ -47,23 +64,79 @@ class TrialLoop:
         trials = {point.trial for point in points}
         crashers = {trial: load_crasher(trial)(context) for trial in trials}
 
-        for is_error, group in groupby(enumerate(points, start=1), lambda entry: bool(entry[1].fault)):
-            with self._watch_for_sweeper() if is_error else nullcontext():
-                for number, point in group:
-                    self._add_rows(crashers[point.trial], point, f"[{number}/{len(points)}]")
-                    remaining = points[number:]
-                    if remaining and results.rows[-1].breaks_later_requests:
-                        results.notes.append(Fact("application_broken"))
-                        return
-                    forecast.update(remaining, results.rows)
+        if not self._run_planned(crashers, forecast):
+            results.notes.append(Fact("application_broken"))
+            return
         known_sharing = self._get_known_sharing()
         outdated = [position for position, sharing in self._sharing_by_row.items() if sharing != known_sharing]
+        outdated = [position for position in outdated if not results.rows[position].breaks_later_requests]
         if not results.rows[-1].breaks_later_requests:
-            self._repeat_crashes([position for position in outdated if results.rows[position].effects], crashers)
+            self._repeat_crashes(
+                [position for position in outdated if results.rows[position].effects], crashers, forecast
+            )
         self._follower.check_lockout()
         if not any(row.breaks_later_requests for row in results.rows):
             for request in self._follower.uncrashed.list_doubtful():
                 self._settle_doubt(request, context)
+
+    def _run_planned(self, crashers: Mapping[Trial, Crasher], forecast: Forecast) -> bool:
+        """Make each planned trial. Return False if one breaks the application before the last."""
+        points = self._context.points
+        rows = self._results.rows
+        errors = [point for point in points if point.fault]
+        with ExitStack() as relay_watch, ExitStack() as sweeper_watch:
+            relay_watch.enter_context(self._watch_for_relay())
+            for number, point in enumerate(points, start=1):
+                if point in errors[:1]:
+                    sweeper_watch.enter_context(self._watch_for_sweeper())
+                if point.trial.spec.goes_last:  # it may destroy what a relay has published
+                    relay_watch.close()
+                first_new = len(rows)
+                with self._time_trial(point, forecast):
+                    self._add_rows(crashers[point.trial], point, f"[{number}/{len(points)}]")
+                remaining = points[number:]
+                is_broken = any(row.breaks_later_requests for row in rows[first_new:])
+                if remaining and is_broken and not self._recover_for_restarts(remaining):
+                    return False
+                if point in errors[-1:]:
+                    sweeper_watch.close()
+                forecast.update(remaining)
+        return True
+
+    @contextmanager
+    def _time_trial(self, point: CrashPoint, forecast: Forecast) -> Iterator[None]:
+        """Tell the forecast how long a trial takes, without the wait that no later trial repeats."""
+        relays = self._context.relays
+        began = time.monotonic()
+        wasted_before = relays.wasted_seconds
+        yield
+        wasted = relays.wasted_seconds - wasted_before
+        forecast.record(point, time.monotonic() - began - wasted)
+
+    def _recover_for_restarts(self, remaining: Sequence[CrashPoint]) -> bool:
+        """Restart the workers if a trial that went ahead of their crashes broke them. Return whether that helped.
+
+        For example, an error may leave a worker's only connection closed.
+        """
+        instances = [instance for instance in self._follower.list_instances() if instance.process.start]
+        if not (instances and any(map(is_plain_restart, remaining))):
+            return False
+        for instance in instances:
+            echo(_("Reiniciando «{name}» con pausas…", name=instance.process.name))
+        self._context.restarter.stop(instances)
+        self._context.restarter.start_all()
+        failed = self._follower.check_next_request()
+        for request in failed:
+            self._follower.uncrashed.dismiss_similar(request)
+        return not failed
+
+    @contextmanager
+    def _watch_for_relay(self) -> Iterator[None]:
+        """Observe the application for the crashes that do not wait for a relay themselves."""
+        with self._follower.make_observer() as observer:
+            yield
+            if self._follower.watcher:
+                self._context.relays.finish(self._follower.watcher, observer)
 
     def _add_rows(self, crasher: Crasher, point: CrashPoint, label: str) -> None:
         """Make one crash, and then the further fault that its outcome may call for."""
@@ -154,16 +227,19 @@ class TrialLoop:
         watcher = self._follower.watcher
         return (watcher.may_share_work, watcher.has_sweeper) if watcher else ()
 
-    def _repeat_crashes(self, positions: Sequence[int], crashers: Mapping[Trial, Crasher]) -> None:
+    def _repeat_crashes(self, positions: Sequence[int], crashers: Mapping[Trial, Crasher], forecast: Forecast) -> None:
         """Replace the rows that were judged before the proof knew that later tasks take work over."""
         if not positions:
             return
         echo(_("Otras tareas terminan el trabajo pendiente. Repitiendo los casos que se juzgaron sin esperarlas…"))
         rows = self._results.rows
         for number, position in enumerate(positions, start=1):
+            forecast.update([rows[later].point for later in positions[number - 1 :]])
             point = rows[position].point
             self._progress_line.add(f"[{number}/{len(positions)}] {format_point(point)}:")
-            rows[position] = self._make_crash(crashers[point.trial], point)
+            with self._time_trial(point, forecast):
+                rows[position] = self._make_crash(crashers[point.trial], point)
+            self._context.relays.unawaited.discard(point)
             self._report_row(rows[position])
             if rows[position].breaks_later_requests:
                 return

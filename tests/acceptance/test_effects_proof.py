@@ -234,3 +234,45 @@ def test_a_read_without_a_timeout_is_no_effect_and_moves_no_crash(shop):
     assert done.returncode == Exit.MET, done.stdout + done.stderr
     (row,) = (row for row in report.crashes if row.point.step == "effect")
     assert (row.point.effect.occurrence, row.outcome, row.is_compared) == (3, "ran_twice", True)
+
+
+# It charges only the orders that were confirmed, so it repairs a task's second gap and not its first.
+PARTIAL_SWEEPER = """
+import time, django
+django.setup()
+from datetime import timedelta
+from django.utils.timezone import now
+from shop.models import Order
+from shop.payments import charge
+while not time.sleep(0.2):
+    for order in Order.objects.filter(is_confirmed=True, changed__lt=now() - timedelta(seconds=5)).exclude(email=""):
+        charge(order)
+        Order.objects.filter(pk=order.pk).update(email="")
+"""
+
+
+@pytest.mark.extended
+def test_a_sweeper_that_ignores_the_first_crash_is_still_found_for_the_later_ones(shop):
+    body = (
+        "if not Award.objects.get_or_create(order=order)[1]: return",
+        "order.is_confirmed = True; order.save()",
+        *CHARGE,
+        "Order.objects.filter(pk=pk).update(email='')",
+    )
+    shop.start(ON_COMMIT | STEPS | write_task(*body) | {"relay": PARTIAL_SWEEPER}, relay="shop.relay")
+    done, report = shop.prove("--task", "shop.tasks.fulfil")
+    is_lost = [row.outcome == "lost" for row in report.crashes if row.point.step == "effect"]
+    assert is_lost == [True, False, False], done.stdout + done.stderr
+
+
+@pytest.mark.extended
+def test_an_early_error_that_breaks_the_worker_does_not_cost_its_crashes(shop):
+    body = (
+        "assert not BROKEN.value",
+        "try: Award.objects.get_or_create(order=order)",
+        "except Exception: BROKEN.value = 1; raise",
+    )
+    shop.start(ON_COMMIT | write_task(*body, rest="import multiprocessing\nBROKEN = multiprocessing.RawValue('b')"))
+    done, report = shop.prove("--errors", "--task", "shop.tasks.fulfil")
+    assert [bool(row.point.fault) for row in report.crashes if row.breaks_later_requests] == [True], done.stdout
+    assert any(row.point.trial.spec.needs_restart and row.was_made for row in report.crashes), done.stdout

@@ -23,6 +23,7 @@ from experimento.proof.model.row import CrashOutcome
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe.follower import MAX_HARMED, Follower
 from experimento.proof.observe.probe import Probe
+from experimento.proof.observe.relays import RelaySearch
 from experimento.proof.observe.sending import LockedOut, Missed
 from experimento.proof.observe.uncrashed import UncrashedRequest, blame_on_proof
 
@@ -66,6 +67,7 @@ class CrashContext:
     tolerated_hold: float  # seconds for which a message may be held without harm
     # The name and call of each task that the witnesses do not cover: they were satisfied before it ran.
     unwitnessed: set[tuple[str, int]] = field(default_factory=set)
+    relays: RelaySearch = field(default_factory=RelaySearch)
 
 
 class WorkerTable(NamedTuple):
@@ -188,7 +190,7 @@ class Crasher(ABC):
             return evidence
         self._follower.wait_for_late_effects(probe)
         try:
-            failed = self._follower.check_next_request()
+            failed = self._check_next_request(probe)
             # A rate limit may look like any other error, for example if the template of its page is missing.
             were_refused = bool(failed) and not any(request.row.request for request in failed)
             if were_refused and not tries.repeats and self._follower.is_refusal_temporary():
@@ -212,6 +214,16 @@ class Crasher(ABC):
         for request in failed:
             self._follower.uncrashed.dismiss_similar(request)
         return replace(evidence, later_failure=mask(failed[-1].describe_failure()).rstrip("."))
+
+    def _check_next_request(self, probe: Probe) -> list[UncrashedRequest]:
+        """Return the requests that fail after a crash. A wait that was skipped may yet see a lock expire."""
+        failed = self._follower.check_next_request()
+        if not (failed and self._context.relays.seconds_left):
+            return failed
+        for request in failed:
+            self._follower.uncrashed.dismiss_similar(request)
+        probe.follow(self._context.relays.seconds_left, is_relay=True)
+        return self._follower.check_next_request()
 
 
 def _describe_early_failure(point: CrashPoint, why: str) -> str:

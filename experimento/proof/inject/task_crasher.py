@@ -164,7 +164,7 @@ class TaskCrasher(TaskHolder):
         evidence = replace(evidence, observation=watcher.observe(probe, with_relayed=False))
         analysis = self._follower.analyze(evidence)
         if (analysis.missing and watcher.has_sweeper) or may_be_relayed(analysis):
-            watcher.wait_for_relay(probe, crash)
+            self._context.relays.wait(self._follower, watcher, probe, evidence)
             watcher.wait_for_tasks(probe)
             evidence = replace(evidence, observation=watcher.observe(probe, with_relayed=True))
         if watcher.list_taken_over(probe) and self._system.tables.witness:

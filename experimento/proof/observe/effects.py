@@ -1,5 +1,6 @@
 """Wait for the effects that a request may still get, and learn whether other tasks or processes finish its work."""
 
+import math
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
@@ -7,7 +8,7 @@ from dataclasses import replace
 from functools import cache
 from typing import TypeVar
 
-from celery_accounting.effects.record import Operation
+from celery_accounting.effects.record import Effect, Operation
 from celery_accounting.event import Event, Kind
 from celery_accounting.faults import ClockEvent
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState, is_final, is_final_failure
@@ -104,13 +105,13 @@ class EffectWatcher:
         """Keep the tasks of a request from being taken for those of the crashed request before it."""
         self._later_tasks.update(probe.own_tasks)
 
-    def wait_for_relay(self, probe: Probe, crash: Crash) -> None:
-        """Wait until another process has produced the missing effects, or until the deadline."""
+    def wait_for_relay(self, probe: Probe, crash: Crash, seconds: float = math.inf) -> bool:
+        """Return whether another process produces the missing effects within `seconds`, and by the deadline."""
 
         def has_all_effects() -> bool:
             return not has_missing(self._learn_from(probe, with_relayed=True).compare(crash))
 
-        probe.wait(_reuse_until_news(probe, has_all_effects), self._deadline, is_relay=True)
+        return probe.wait(_reuse_until_news(probe, has_all_effects), min(seconds, self._deadline), is_relay=True)
 
     def wait_for_helpers(self, probe: Probe) -> None:
         """Give other tasks time to finish the work that they took from a request without a crash."""
@@ -155,14 +156,19 @@ class EffectWatcher:
 
     def has_swept(self, probe: Probe) -> bool:
         """Return whether a periodic task or another process has done to some row what the request's tasks do."""
+        return any(map(self.usual.patterns.is_progress, self.list_background_effects(probe)))
+
+    def list_background_effects(self, probe: Probe) -> list[Effect]:
+        """Return the effects of periodic tasks, and of anything else but the request's view and tasks."""
         beats = self._list_beats()
         periodic = {event.task for event in probe.new_events if event.process in beats}
-        return any(
-            effect.site not in self.usual.web_sites and self.usual.patterns.is_progress(effect)
+        return [
+            effect
             for operation in probe.operations
             if operation.task in periodic or not (operation.name in self.usual.runs or operation.is_marked)
             for effect in operation.effects
-        )
+            if effect.site not in self.usual.web_sites
+        ]
 
     def has_relayed(self, probe: Probe) -> bool:
         """Return whether anything but the web server or a task has published one of the request's tasks."""

@@ -121,6 +121,10 @@ class Follower:
             if probe.id or probe.was_crashed:
                 self._refusals = 0
 
+    def make_observer(self) -> closing[Probe]:
+        """Return a probe that sends nothing, and from which nothing is learned."""
+        return closing(Probe(self._sources, self._journals, self._siblings, self.postponed, self._on_wait))
+
     def run_request(self, send: Callable[[Probe], _T]) -> _T:
         """Call `send` with a new probe, and again after waiting out a short rate limit.
 
@@ -361,7 +365,7 @@ class Follower:
         # Late effects are as far apart as the requests.
         timeout = last_sent_at - baselines[0].probe.sent_at + _RETRY_INTERVAL
         delays: dict[str, float] = {}
-        with closing(Probe(self._sources, self._journals, self._siblings, self.postponed, self._on_wait)) as idle:
+        with self.make_observer() as idle:
             while sites and (recurring := _wait_for_sites(idle, sites, timeout)):
                 delay = time.time() - last_sent_at
                 delays |= dict.fromkeys(recurring, delay)

@@ -6,7 +6,7 @@ from itertools import count
 
 import pytest
 
-from celery_accounting.effects.record import EffectKind
+from celery_accounting.effects.record import Effect, EffectKind, Operation
 from celery_accounting.event import Event
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, to_document
@@ -20,7 +20,7 @@ from experimento.output.terminal import WIDE, make_literal_console
 from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference, NextEffect, RequestEffect
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.steps import CrashStep
-from experimento.proof.planning import plan_crashes
+from experimento.proof.planning import order_crashes, plan_crashes
 from tests.support.releases import list_documented_shapes, to_shape
 from tests.support.trials import judge_differences
 
@@ -169,3 +169,16 @@ def test_the_drawing_has_each_crash_between_its_effects_and_folds_the_harmless_o
         (None, "correo, tasks.py:7"),
         (Tone.GOOD, "sin daño"),
     ]
+
+
+@pytest.mark.parametrize(
+    ("kinds", "goes_early"),
+    [("http sql mail", True), ("sql file", False), ("http http", False), ("sql process", False)],
+)
+def test_cheap_trials_precede_the_restarts_unless_they_can_leave_data_half_written(kinds, goes_early):
+    effects = [Effect(EffectKind(kind), "", ()) for kind in kinds.split()]
+    operations = [Operation("p", 1, 0, True, [effect], "id", "a", "run") for effect in effects]
+    child, worker = (CrashPoint("a", CrashStep.STARTED, trial) for trial in (Trial.CHILD_KILL, Trial.WORKER_KILL))
+    cheap = [CrashPoint("a", CrashStep.EFFECT, trial) for trial in (Trial.TASK_ERROR, Trial.CHILD_KILL)]
+    expected = [child, *cheap, worker] if goes_early else [child, worker, *cheap]
+    assert order_crashes(expected[::-1], operations) == expected

@@ -7,9 +7,8 @@ import pytest
 
 from celery_accounting.event import Event
 from experimento.causes.trials import Trial
-from experimento.proof.estimate import estimate_seconds
+from experimento.proof.estimate import Timing, estimate_seconds
 from experimento.proof.model.points import CrashPoint
-from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe.siblings import Siblings
 
@@ -53,5 +52,14 @@ def test_the_estimate_follows_the_rows_that_were_measured():
     child, worker = (CrashPoint("a", CrashStep.STARTED, trial) for trial in (Trial.CHILD_KILL, Trial.WORKER_KILL))
     points = [child] * 2 + [worker] * 10
     assert estimate_seconds(points, (), 1.0, 20.0) > 10 * 21
-    rows = [CrashRow(child, CrashOutcome.ONCE, "r", seconds=4), CrashRow(worker, CrashOutcome.LOST, "r", seconds=30)]
-    assert estimate_seconds(points, rows, 1.0, 1.0) == 2 * 4 + 10 * 30
+    assert estimate_seconds(points, [Timing(child, 4), Timing(worker, 30)], 1.0, 1.0) == 2 * 4 + 10 * 30
+
+
+@pytest.mark.parametrize(
+    ("timed", "untimed"), [(Trial.CHILD_KILL, Trial.TASK_ERROR), (Trial.WORKER_KILL, Trial.WEB_KILL)]
+)
+def test_a_kind_that_was_not_timed_is_as_much_slower_as_the_others(timed, untimed):
+    done = CrashPoint("a", CrashStep.STARTED, timed)
+    points = [CrashPoint("a", CrashStep.EFFECT, untimed)]
+    timings = [Timing(done, 4 * estimate_seconds([done], (), 1.0, 5.0))]
+    assert estimate_seconds(points, timings, 1.0, 5.0) == pytest.approx(4 * estimate_seconds(points, (), 1.0, 5.0))
