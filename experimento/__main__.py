@@ -79,6 +79,7 @@ PURPOSES = (
             "init": N_("Describe su aplicación en experiment.toml, a partir de una petición."),
             "check": N_("Prueba una vez ese archivo, o un archivo de destinos."),
             "diagnose": N_("Dice qué puede fallar con sus ajustes; --prove lo demuestra."),
+            "accept": N_("Acepta hallazgos de ese diagnóstico, para que solo falle lo nuevo."),
             "account": N_("Dice qué pasó con cada petición real: hecha, fallida o perdida."),
         },
     ),

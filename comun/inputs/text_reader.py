@@ -38,7 +38,7 @@ _BOMS = (
 # Windows reads the five bytes that cp1252 leaves undefined as Latin-1; Python's codec refuses them.
 _CP1252 = "".join(bytes([byte]).decode("cp1252", "ignore") or chr(byte) for byte in range(256))
 _NOT_UTF8 = re.compile("[\udc80-\udcff]")
-_END_OF_FILE = "\x1a"  # `copy` on Windows appends it
+END_OF_FILE = "\x1a"  # `copy` on Windows appends it
 TYPOGRAPHIC_QUOTE = re.compile("[\u2018\u2019\u201a\u201c-\u201e\u00ab]")
 
 
@@ -134,7 +134,7 @@ def _read_line_blocks(stream: IO[bytes], name: object, limit: int | None, *, all
             number += text.count("\n")
         pending.append(rest)
         length += len(rest)
-    if last := _repair_encoding("".join(pending).removesuffix(_END_OF_FILE)):
+    if last := _repair_encoding("".join(pending).removesuffix(END_OF_FILE)):
         yield last
 
 

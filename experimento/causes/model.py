@@ -298,6 +298,7 @@ UNDECIDED = Cause(
             "Ese plazo de {limit} es el `visibility_timeout` de otro trabajador, {node} (PID {pid}), que devuelve los "
             "mensajes vencidos de todas las colas de ese Redis. El de {holder}, que tenía el mensaje, es de {seconds}."
         ),
+        "error_undecided": N_("Tras el error, {why}."),
         "beside_accepted": N_("Además del resultado aceptado, no se sabe qué pasó con: {subjects}."),
         "deliveries": N_("Entregas: {n}; ejecuciones: {runs}."),
     },

@@ -19,6 +19,7 @@ from experimento.cli.options.load import select_typed_options
 from experimento.cli.options.quantities import Rate, Seconds
 from experimento.cli.vary_offer import offer_to_vary
 from experimento.diagnosis import history, stored_proof
+from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.assembly import add_usual_effects, apply_experiment_file, note_ignored_effects
 from experimento.diagnosis.inspection import inspect_deployment, read_current_workers
 from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_code
@@ -141,7 +142,7 @@ def command(
     earlier = history.read_report(before) if before else history.find_earlier_report(out, report)
     folder = make_diagnosis_folder(out)
     if not report.is_proved:
-        report = _add_sources(described, report)
+        report = _add_sources(described, apply_acceptances(report))
         save_diagnosis(report, earlier, folder)
         print_diagnosis(report, earlier, folder)
         return choose_command_exit_code(report)

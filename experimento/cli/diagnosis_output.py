@@ -1,4 +1,4 @@
-"""Replay, save and print a diagnosis, for `diagnose` and `accept`."""
+"""Replay, save and print a diagnosis."""
 
 import os
 import time

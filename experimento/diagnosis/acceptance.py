@@ -1,39 +1,43 @@
 """Set aside the harm that the experiment file's `[[accept]]` tables cover, and write the table that would cover more.
 
 An accepted finding moves from its row's `diagnoses` to its `accepted`, so no verdict counts it.
-The tables of one task add up, except that a table with `before` or `errors` stands alone.
-A table with `errors` covers only injected errors, and any other table only crashes.
-It also covers its harm after a supplementary error of any effect, which an older file could not list.
+A table with `errors` covers only injected errors, and any other table for a harm only crashes.
+
+An exact table, as `accept` writes it, stands alone and covers only what it lists. With `risk`, it covers a risk of the
+settings and the harm that this causes. Without, it covers a harm in the code, or a doubt.
+
+The other tables of one task add up, unless they have `before` or `errors`. With `errors`, they also cover their harm
+after a supplementary error of any effect, which an older file could not list.
 """
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import NamedTuple
 
 from celery_accounting.effects.record import EffectKind
 from experimento.account.outcomes import Outcome
+from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import to_document
-from experimento.causes.model import UNDECIDED, Fact
-from experimento.diagnosis.harms import list_accepted_harms, list_harms, list_load_harms, list_row_harms
-from experimento.diagnosis.model import Acceptance, DiagnosisReport, RiskVerdict, choose_risk
+from experimento.causes.model import Fact
+from experimento.diagnosis.harms import (
+    add_error_doubt,
+    has_unknown_task,
+    list_accepted_harms,
+    list_harms,
+    list_hidden_doubts,
+    list_load_harms,
+    list_row_harms,
+)
+from experimento.diagnosis.model import Acceptance, DiagnosisReport, Risk, RiskVerdict, choose_risk
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference, name_effect
-from experimento.proof.model.row import CrashOutcome, CrashRow
+from experimento.proof.model.row import CrashRow
+from experimento.proof.model.severity import Severity
 from experimento.proof.under_load import Proof
 from experimento.system.schema import ANY_CRASH
 
-
-class Offer(NamedTuple):
-    """The table that would accept a finding."""
-
-    task: str
-    outcome: str
-    effects: tuple[str, ...]
-    before: tuple[str, ...]
-    changes: tuple[str, ...]
-    is_correction: bool  # it adds to a table of the file
-    errors: tuple[str, ...] = ()
+Offer = Acceptance  # a table that would accept a finding, once it has a reason
+_IDENTIFYING_VALUES = ("name", "setting", "queue")  # of a risk's fact; the others may differ from run to run
 
 
 class Coverage:
@@ -46,19 +50,19 @@ class Coverage:
         self._needs: dict[tuple[Acceptance, ...], Counter[str]] = {}
 
     def is_acceptable(self, harm: Harm) -> bool:
-        """Return whether any table could cover a harm. None can if a risk of the settings caused it."""
+        """Return whether a table that is not exact could cover a harm. None can if a risk of the settings caused it."""
         risk = choose_risk(harm.finding, self._risks)
         return harm.is_crash_outcome and (risk is None or risk.is_tradeoff)
 
     def find_cover(self, harm: Harm) -> list[Acceptance]:
         """Return the tables that together cover a harm; none if any of its effects is left."""
-        if not self.is_acceptable(harm):
-            return []
+        tables = self._list_tables(harm)
+        if risk_tables := [table for table in tables if table.risk]:
+            return risk_tables
         if not harm.effects:
-            tables = [table for table in self._tables if concerns(table, harm)]
             bare_tables = [table for table in tables if not table.effects]
             # A repeat that only a witness saw may be of any effect.
-            return bare_tables if bare_tables or harm.is_repeat else tables
+            return bare_tables if bare_tables or not harm.is_loss else tables
         covers = [self._find_effect_cover(harm, effect) for effect in harm.effects]
         if not all(covers):
             return []
@@ -66,7 +70,7 @@ class Coverage:
 
     def drop_accepted_repeats(self, harm: Harm) -> Harm:
         """Return a harm without the repeats that a table covers."""
-        if not (harm.is_repeat and self.is_acceptable(harm)):
+        if not harm.is_repeat:
             return harm
         open_effects = tuple(effect for effect in harm.effects if not self._find_effect_cover(harm, effect))
         return replace(harm, effects=open_effects or harm.effects)
@@ -77,7 +81,7 @@ class Coverage:
 
     def list_uncovered_effects(self, table: Acceptance) -> list[EffectDifference]:
         """Return the effects of a table's harms that no table covers."""
-        harms = [harm for harm in self.list_concerned_harms(table) if self.is_acceptable(harm)]
+        harms = [harm for harm in self._harms if table in self._list_tables(harm) and not self.find_cover(harm)]
         return [effect for harm in harms for effect in harm.effects if not self._find_effect_cover(harm, effect)]
 
     def choose_offered_outcome(self, harm: Harm) -> str:
@@ -89,60 +93,48 @@ class Coverage:
         return harm.finding.outcome if harm.is_in_code else ""
 
     def make_offers(self, harms: Sequence[Harm], verdicts: Sequence[RiskVerdict]) -> list[Offer]:
-        """Return the narrowest tables that together accept a finding."""
-        groups = defaultdict(list)
-        for harm in harms:
-            if (outcome := self.choose_offered_outcome(harm)) and not verdicts[0].diagnosis.cause.is_observed:
-                groups[harm.task, outcome, harm.is_error].append(harm)
-        return [self._make_offer(group) for group in groups.values()]
+        """Return the narrowest tables that together accept a finding, as far as it can be accepted."""
+        risks = [verdict.risk for verdict in verdicts if verdict.risk and not verdict.risk.is_tradeoff]
+        offers = [_offer_risk(risk, harms) for risk in risks]
+        for severity in Severity:  # a table for the high harms may already cover some low ones
+            groups = defaultdict(list)
+            for harm in harms:
+                if harm.severity is severity and not any(self._covers(offer, harm) for offer in offers):
+                    # A table with `effects` covers no repeat that only a witness saw.
+                    groups[_outline_table(harm), harm.is_loss or bool(harm.effects)].append(harm)
+            offers += [self._narrow(outline, group) for (outline, _has_effects), group in groups.items() if outline]
+        return list(dict.fromkeys(offers))
 
-    def _make_offer(self, harms: Sequence[Harm]) -> Offer:
-        """Return the narrowest table that covers some harms, which have one task and one offered outcome."""
-        first = harms[0]
-        gaps = self._choose_gaps(harms)
-        before = () if first.is_error else gaps
-        errors = gaps if first.is_error else ()
-        table = Acceptance(first.task, self.choose_offered_outcome(first), reason="", before=before, errors=errors)
-        written_tables = [] if gaps else self._list_adding_tables(first)
-        written_items = Counter(item for written in written_tables for item in written.effects)
-        wanted = {name_effect(effect.kind, effect.target) for harm in harms for effect in harm.effects}
+    def _covers(self, offer: Offer, harm: Harm) -> bool:
+        if not concerns(offer, harm):
+            return False
+        if not harm.effects:
+            return harm.is_loss or not offer.effects
+        return bool(offer.risk) or all(self._select_covering_tables([offer], effect) for effect in harm.effects)
 
-        needed = self._count_needed_items((*written_tables, table))
-        items = Counter(_shorten(item) for item in (needed - written_items).elements())
-        items["mail"] -= written_items["mail"]
-        effects = sorted(item for item in items.elements() if item in wanted)
-        return Offer(
-            table.task,
-            table.outcome,
-            tuple(effects),
-            before,
-            _list_changes(harms),
-            is_correction=bool(written_tables),
-            errors=errors,
+    def _narrow(self, outline: Offer, harms: Sequence[Harm]) -> Offer:
+        """Limit a table to the tasks, or to the faults and the effects, of some harms."""
+        if outline.risk:
+            tasks = {harm.finding.task for harm in harms}
+            return replace(outline, tasks=tuple(sorted(tasks)) if all(tasks) else ())
+        gaps = _list_gaps(harms)
+        table = replace(outline, errors=gaps or outline.errors) if outline.errors else replace(outline, before=gaps)
+        wanted = {_shorten(spell_item(effect.kind, effect.target)) for harm in harms for effect in harm.effects}
+        items = map(_shorten, self._count_needed_items((table,)).elements())
+        return replace(
+            table, effects=tuple(sorted(item for item in items if item in wanted)), changes=_list_changes(harms)
         )
 
-    def _choose_gaps(self, harms: Sequence[Harm]) -> tuple[str, ...]:
-        """Return the `before` or the `errors` of a new table."""
-        # The two copies of a task race, so the next proof may show their repeat at another publication.
-        any_target = {EffectKind.PUBLISH} if any(harm.is_published_twice for harm in harms) else set()
-        effects = [harm.gap for harm in harms if harm.gap]
-        gaps = [name_effect(effect.kind, "" if effect.kind in any_target else effect.target) for effect in effects]
-        if len(gaps) == len(harms):
-            return tuple(dict.fromkeys(gaps))
-        # Without `before`, `lost` would also accept an early acknowledgement.
-        is_lost_by_code = all(harm.is_in_code and harm.finding.outcome == Outcome.LOST.value for harm in harms)
-        # And `http` in an existing table would move on to the call that the new table leaves over.
-        kinds = {effect.kind.value for harm in harms for effect in harm.effects} - {EffectKind.MAIL.value}
-        written_tables = self._list_adding_tables(harms[0]) if harms[0].is_repeat else []
-        frees_a_kind = any(kinds.intersection(table.effects) for table in written_tables)
-        has_other_changes = any(table.changes for table in written_tables)
-        return (ANY_CRASH,) if is_lost_by_code or frees_a_kind or has_other_changes else ()
+    def _list_tables(self, harm: Harm) -> list[Acceptance]:
+        return [
+            table for table in self._tables if concerns(table, harm) and (table.is_exact or self.is_acceptable(harm))
+        ]
 
     def _list_adding_tables(self, harm: Harm) -> list[Acceptance]:
-        return [table for table in self._tables if not table.gaps and concerns(table, harm)]
+        return [table for table in self._list_tables(harm) if not (table.gaps or table.is_exact)]
 
     def _find_effect_cover(self, harm: Harm, effect: EffectDifference) -> list[Acceptance]:
-        groups = [[table] for table in self._tables if table.gaps and concerns(table, harm)]
+        groups = [[table] for table in self._list_tables(harm) if table.gaps or table.is_exact]
         groups.append(self._list_adding_tables(harm))
         return [table for group in groups for table in self._select_covering_tables(group, effect)]
 
@@ -157,7 +149,8 @@ class Coverage:
         needed_kind_items = unnamed_of_kind if _needs_item_per_line(effect) else 1
         if not unnamed[name] or items[kind] >= needed_kind_items:
             return [table for table in tables if name in table.effects or kind in table.effects]
-        return [table for table in tables if not table.effects and self._count_needed_items((table,)).total() == 1]
+        bare_tables = [table for table in tables if not (table.effects or table.is_exact)]
+        return [table for table in bare_tables if self._count_needed_items((table,)).total() == 1]
 
     def _count_needed_items(self, tables: tuple[Acceptance, ...]) -> Counter[str]:
         """Return how often some tables have to list each effect. Otherwise one mail would stand for all."""
@@ -172,15 +165,98 @@ class Coverage:
 
 
 def concerns(table: Acceptance, harm: Harm) -> bool:
-    """Return whether a table names a harm's task, its outcome and its crash or error."""
-    if bool(table.errors) != harm.is_error:
+    """Return whether a table names a harm, apart from its effects."""
+    if table.kind not in ("", name_kind(harm)) or not _allows_severity(table, harm.severity):
         return False
-    has_outcome = table.outcome == harm.finding.outcome or (table.outcome == Outcome.LOST.value and harm.is_dropped)
-    if not (harm.is_crash_outcome and table.task == harm.task and has_outcome):
+    if table.risk:
+        return _is_caused_by_risk(table, harm) and _names_task(table, harm.finding.task)
+    if table.task != harm.task or bool(table.errors) != harm.is_error:
         return False
-    if not table.gaps or ANY_CRASH in table.gaps or harm.is_supplementary:
+    has_outcome = table.outcome in ("", harm.finding.outcome) or (
+        table.outcome == Outcome.LOST.value and harm.is_dropped
+    )
+    is_coverable = _needs_own_table(harm) if table.is_exact else harm.is_crash_outcome
+    if not (is_coverable and has_outcome):
+        return False
+    if not table.gaps or ANY_CRASH in table.gaps or (harm.is_supplementary and not table.is_exact):
         return True
     return harm.gap is not None and is_listed(harm.gap.kind, harm.gap.target, table.gaps)
+
+
+def names_risk(table: Acceptance, cause: Diagnosis, fact: Fact, task: str) -> bool:
+    """Return whether a table names a risk of the settings, whatever its severity. `task` is "" if it concerns none."""
+    is_named = table.risk == cause.value and table.detail in ("", name_detail(fact))
+    return is_named and not table.kind and _names_task(table, task)
+
+
+def name_kind(harm: Harm) -> str:
+    """Return a harm's `kind`, as a table spells it."""
+    return harm.kind.name.lower()
+
+
+def name_detail(fact: Fact) -> str:
+    """Return a risk's `detail`, which tells it from the other risks with its cause."""
+    return " ".join([fact.code, *(str(fact.values[key]) for key in _IDENTIFYING_VALUES if key in fact.values)])
+
+
+def _names_task(table: Acceptance, task: str) -> bool:
+    return not table.named_tasks or task in table.named_tasks
+
+
+def _allows_severity(table: Acceptance, severity: Severity) -> bool:
+    return table.severity != Severity.LOW or severity is Severity.LOW
+
+
+def _is_caused_by_risk(table: Acceptance, harm: Harm) -> bool:
+    """A task that misses its row may have other reasons. They are ruled out while its early publication is seen."""
+    if harm.cause is Diagnosis.UNDECIDED:
+        return any(risk.cause.is_observed and risk in harm.finding.candidates for risk in table.risks)
+    is_other_setting = bool(table.detail) and not table.risks
+    return table.risk == harm.cause.value and _is_in_settings(harm) and not is_other_setting
+
+
+def _is_in_settings(harm: Harm) -> bool:
+    is_unexplained = harm.kind is HarmKind.UNDECIDED or harm.cause is Diagnosis.UNDECIDED
+    return not (harm.is_in_code or is_unexplained or harm.cause is Diagnosis.BREAKS_LATER_REQUESTS)
+
+
+def _needs_own_table(harm: Harm) -> bool:
+    """Return whether a harm is for an exact table without `risk`. No table covers a trial that has no result."""
+    if harm.kind is HarmKind.UNDECIDED and (harm.row is None or has_unknown_task(harm.row)):
+        return False
+    is_of_fault = harm.trial.is_fault and harm.cause is not Diagnosis.BREAKS_LATER_REQUESTS
+    return bool(harm.task) and is_of_fault and not _is_in_settings(harm)
+
+
+def _offer_risk(risk: Risk, harms: Sequence[Harm]) -> Offer:
+    table = Offer(
+        risk=risk.diagnosis.value,
+        risks=(risk.diagnosis,),
+        tasks=tuple(sorted(risk.tasks)),
+        detail="" if risk.tasks else name_detail(risk.fact),
+    )
+    severities = [risk.rating.severity, *(harm.severity for harm in harms if concerns(table, harm))]
+    return replace(table, severity=min(severities, key=list(Severity).index).value)
+
+
+def _outline_table(harm: Harm) -> Offer | None:
+    """Return the keys that a harm shares with all the others of its table; None if it cannot be accepted."""
+    table = Offer(kind=name_kind(harm), severity=harm.severity.value)
+    if _is_in_settings(harm):  # but no setting predicted it, as in a faulty deploy
+        return replace(table, risk=harm.cause.value)
+    if not _needs_own_table(harm):
+        return None
+    outcome = harm.finding.outcome if harm.is_crash_outcome else ""
+    return replace(table, task=harm.task, outcome=outcome, errors=(ANY_CRASH,) if harm.is_error else ())
+
+
+def _list_gaps(harms: Sequence[Harm]) -> tuple[str, ...]:
+    """Return the `before` or the `errors` of a new table; none if some fault came at no effect."""
+    # The two copies of a task race, so the next proof may show their repeat at another publication.
+    any_target = {EffectKind.PUBLISH} if any(harm.is_published_twice for harm in harms) else set()
+    effects = [harm.gap for harm in harms if harm.gap]
+    gaps = [name_effect(effect.kind, "" if effect.kind in any_target else effect.target) for effect in effects]
+    return tuple(dict.fromkeys(gaps)) if len(gaps) == len(harms) else ()
 
 
 def is_listed(kind: EffectKind, target: str, items: Iterable[str]) -> bool:
@@ -210,19 +286,27 @@ def _shorten(item: str) -> str:
 
 
 def _needs_item_per_line(effect: EffectDifference) -> bool:
-    return effect.deviation is Deviation.REPEATED or effect.kind is EffectKind.MAIL
+    return effect.deviation is not Deviation.MISSING or effect.kind is EffectKind.MAIL
 
 
 def apply_acceptances(report: DiagnosisReport) -> DiagnosisReport:
-    """Return the report without the findings that its `acceptances` cover."""
+    """Return the report without the findings that its `acceptances` cover, and with one for each open doubt."""
+    report = replace(report, crashes=tuple(map(add_error_doubt, report.crashes)))
     if not report.acceptances:
         return report
-    report = _choose_accepted_worst_cases(report)
-    coverage = Coverage(report)
+    report = _choose_accepted_worst_cases(_set_aside_risks(report))
     harms_by_table = defaultdict(list)
-    for harm in list_harms(report):
-        for table in coverage.find_cover(harm):
-            harms_by_table[table].append(harm)
+    for are_doubts in (False, True):  # an accepted harm may uncover a doubt
+        coverage = Coverage(report)
+        for harm in list_harms(report):
+            if (harm.kind is HarmKind.UNDECIDED) == are_doubts:
+                for table in coverage.find_cover(harm):
+                    harms_by_table[table].append(harm)
+        rows = [
+            _set_aside_in_row(row, list_row_harms(row, report.request_effects), coverage, are_doubts=are_doubts)
+            for row in report.crashes
+        ]
+        report = replace(report, crashes=tuple(rows))
     acceptances = [
         replace(
             table,
@@ -232,9 +316,38 @@ def apply_acceptances(report: DiagnosisReport) -> DiagnosisReport:
         )
         for table in report.acceptances
     ]
-    rows = [_set_aside_in_row(row, list_row_harms(row, report.request_effects), coverage) for row in report.crashes]
     proofs = [_set_aside_under_load(proof, coverage) for proof in report.proofs]
-    return replace(report, crashes=tuple(rows), proofs=tuple(proofs), acceptances=tuple(acceptances))
+    return replace(report, proofs=tuple(proofs), acceptances=tuple(acceptances))
+
+
+def _set_aside_risks(report: DiagnosisReport) -> DiagnosisReport:
+    """Take the accepted tasks out of each risk, and drop a risk that has none left."""
+    risks = []
+    causes_by_table = {}
+    unpatched = list(report.patch.remaining)
+    for risk in report.risks:
+        tables = () if risk.is_tradeoff else report.acceptances
+        # Only a proof can tell that a risk is low, so only a proof can tell that it no longer is.
+        severity = risk.rating.severity if report.is_proved else Severity.LOW
+        open_tasks = []
+        for task in risk.tasks or ("",):
+            naming = [table for table in tables if names_risk(table, risk.diagnosis, risk.fact, task)]
+            covering = [table for table in naming if _allows_severity(table, severity)]
+            causes_by_table.update(dict.fromkeys(covering, (risk.diagnosis,)))
+            if not covering:
+                open_tasks.append(task)
+            if naming and not covering:  # the patch left it out before its severity was known
+                unpatched.append(risk.diagnosis)
+        if open_tasks:
+            risks.append(replace(risk, tasks=tuple(filter(None, open_tasks))))
+    return replace(
+        report,
+        risks=tuple(risks),
+        patch=replace(report.patch, remaining=tuple(dict.fromkeys(unpatched))),
+        acceptances=tuple(
+            replace(table, risks=causes_by_table.get(table, table.risks)) for table in report.acceptances
+        ),
+    )
 
 
 def _choose_accepted_worst_cases(report: DiagnosisReport) -> DiagnosisReport:
@@ -247,7 +360,9 @@ def _choose_accepted_worst_cases(report: DiagnosisReport) -> DiagnosisReport:
         if harms := list_row_harms(row.worst_case, report.request_effects):
             is_covered = all(map(coverage.find_cover, harms))
         else:  # only a lease is in doubt, and the file accepts what it does after other errors
-            is_covered = any(table.errors and table.task == row.point.task for table in report.acceptances)
+            is_covered = any(
+                table.errors and table.task == row.point.task and not table.is_exact for table in report.acceptances
+            )
         return row.worst_case if is_covered else row
 
     return replace(report, crashes=tuple(map(choose_row, report.crashes)))
@@ -258,19 +373,25 @@ def _count_requests(harms: Sequence[Harm]) -> int:
     return len(crashes) + sum(harm.finding.count for harm in harms if not harm.row)
 
 
-def _set_aside_in_row(row: CrashRow, harms: Sequence[Harm], coverage: Coverage) -> CrashRow:
+def _set_aside_in_row(row: CrashRow, harms: Sequence[Harm], coverage: Coverage, *, are_doubts: bool) -> CrashRow:
+    """Set aside either a row's covered doubts, or its other covered harms."""
     accepted = []
     documents = []
     for harm in harms:
-        if cover := coverage.find_cover(harm):
+        if (harm.kind is HarmKind.UNDECIDED) == are_doubts and (cover := coverage.find_cover(harm)):
             reasons = "; ".join(dict.fromkeys(table.reason for table in cover))
             accepted.append(harm)
             documents.append({**harm.to_document(row.effects), "reason": reasons})
     if not accepted:
         return row
     rest = [harm for harm in harms if harm not in accepted]
-    rest += _list_hidden_doubts(row, harms, accepted)
-    return replace(row, diagnoses=tuple(harm.to_document(row.effects) for harm in rest), accepted=tuple(documents))
+    if are_doubts:
+        row = replace(row, are_doubts_accepted=all(harm.kind is not HarmKind.UNDECIDED for harm in rest))
+    else:
+        rest += list_hidden_doubts(row, harms, accepted)
+    return replace(
+        row, diagnoses=tuple(harm.to_document(row.effects) for harm in rest), accepted=(*row.accepted, *documents)
+    )
 
 
 def _set_aside_under_load(proof: Proof, coverage: Coverage) -> Proof:
@@ -278,32 +399,5 @@ def _set_aside_under_load(proof: Proof, coverage: Coverage) -> Proof:
     if not accepted:
         return proof
     rest = [finding for finding in proof.findings if finding not in accepted]
-    return replace(proof, diagnoses=tuple(map(to_document, rest)))
-
-
-def _list_hidden_doubts(row: CrashRow, harms: Sequence[Harm], accepted: Sequence[Harm]) -> list[Harm]:
-    """Keep an accepted row undecided if it also has unexplained effects."""
-    lost_tasks = {harm.task for harm in accepted if harm.is_loss}
-    explained = {(effect.kind, effect.target) for harm in harms if harm.is_crash_outcome for effect in harm.effects}
-
-    has_given_up = row.point.is_permanent or bool(row.error and row.error.failure)
-
-    def is_open(effect: EffectDifference) -> bool:
-        if has_given_up and effect.deviation in (Deviation.MISSING, Deviation.UNEXPECTED):
-            return False  # work that gives up omits effects, and its handler may add some
-        if effect.deviation.is_harm:
-            return (effect.kind, effect.target) not in explained
-        if effect.deviation is Deviation.ALTERED and not row.error:  # after a crash, it has its own finding
-            return False
-        return not row.is_counted and not (effect.deviation is Deviation.UNSEEN and effect.task in lost_tasks)
-
-    unsure = {CrashOutcome.UNKNOWN}
-    if not (row.is_counted or row.is_compared):
-        unsure.add(CrashOutcome.RAN_TWICE)
-    subjects = [f"{effect.kind} {effect.target}" for effect in row.effects if is_open(effect)]
-    subjects += [task for task, outcome in row.others.items() if outcome in unsure]
-    if not subjects or row.point.is_supplementary:
-        return []
-    evidence = Fact.of("beside_accepted", subjects=", ".join(dict.fromkeys(subjects)))
-    doubts = [effect for effect in row.effects if effect.deviation in (Deviation.UNSEEN, Deviation.UNEXPECTED)]
-    return [Harm.blame(HarmKind.UNDECIDED, row.point, UNDECIDED.blame(evidence), doubts)]
+    delays = sum(finding.count for finding in accepted if HarmKind.of(finding) is HarmKind.DELAYED)
+    return replace(proof, diagnoses=tuple(map(to_document, rest)), accepted_delays=delays)

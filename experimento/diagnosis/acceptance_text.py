@@ -8,9 +8,24 @@ from comun.inputs.variables import escape_literal
 from comun.text import clean
 from experimento.diagnosis.acceptance import Offer
 from experimento.diagnosis.model import Acceptance, DiagnosisReport
-from experimento.diagnosis.risk_text import quote
+from experimento.diagnosis.risk_text import format_task_names, quote
 from experimento.output.document import Code, Document, Paragraph
 from experimento.system.scaffold import format_toml_value
+
+_KEYS = (
+    "risk",
+    "detail",
+    "task",
+    "tasks",
+    "outcome",
+    "effects",
+    "changes",
+    "before",
+    "errors",
+    "kind",
+    "severity",
+    "reason",
+)
 
 
 def describe_acceptances(report: DiagnosisReport) -> list[str]:
@@ -22,17 +37,39 @@ def build_offers(number: int, offers: Sequence[Offer]) -> Document:
     """Return the tables that accept the finding with this number, after an instruction; nothing if it has none."""
     if not offers:
         return []
-    return [Paragraph([quote(_introduce(number, offers[0]))]), Code("\n\n".join(map(_write_table, offers)), "toml")]
+    instruction = _(
+        "Para convivir con el hallazgo {n}, pegue esto en el archivo del experimento y escriba el motivo:", n=number
+    )
+    return [Paragraph([quote(instruction)]), Code("\n\n".join(map(write_table, offers)), "toml")]
+
+
+def write_table(table: Acceptance) -> str:
+    """Return a table as TOML."""
+    lines = ["[[accept]]"]
+    for key in _KEYS:
+        value = getattr(table, key)
+        if value or key == "reason":
+            escaped = escape_literal(value) if isinstance(value, str) else [*map(escape_literal, value)]
+            lines.append(f"{key} = {format_toml_value(escaped)}")
+    return "\n".join(lines)
 
 
 def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]:
     effects = f" ({clean(', '.join(table.effects), 500)})" if table.effects else ""
-    yield f"`{clean(table.task, 200)}` · `{table.outcome}`{effects}: {clean(table.reason, 500).rstrip('.')}."
+    words = filter(None, (table.risk, table.detail, table.task, table.kind or table.outcome, table.severity))
+    title = " · ".join(f"`{clean(word, 200)}`" for word in words)
+    yield f"{title}{effects}: {clean(table.reason, 500).rstrip('.')}."
+    if table.tasks:
+        yield f"`tasks`: {format_task_names(table.tasks)}."
     for key, names in (("before", table.before), ("errors", table.errors), ("changes", table.changes)):
         if names:
             yield f"`{key}`: {clean(', '.join(names), 500)}."
     if table.count:
         yield ngettext("Cubre {n} caso.", "Cubre {n} casos.", table.count, n=count(table.count))
+    if table.risk:
+        if report.has_tried_all(table) and not (table.has_occurred or table.risks):
+            yield _("No cubre ningún riesgo: quizá la tabla ya sobra.")
+        return
     left = {
         finding.diagnosis for proof in report.all_proofs for finding in proof.findings if finding.task == table.task
     }
@@ -48,32 +85,3 @@ def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]
         yield _("Ningún error tuvo ese resultado: quizá la tabla ya sobra.")
     elif report.has_tried_all(table):
         yield _("Ninguna caída tuvo ese resultado: quizá la tabla ya sobra.")
-
-
-def _introduce(number: int, offer: Offer) -> str:
-    if not offer.is_correction:
-        return _(
-            "Para convivir con el hallazgo {n}, pegue esto en el archivo del experimento y escriba el motivo:", n=number
-        )
-    values = {"task": clean(offer.task, 200), "outcome": offer.outcome}
-    if offer.effects:
-        return _(
-            "`[[accept]]` no cubre todos los efectos de `{outcome}` en `{task}`. Para aceptarlos, enumérelos en "
-            "`effects`, o añada esta tabla:",
-            **values,
-        )
-    return _(
-        "Ningún efecto registrado explica `{outcome}` en `{task}`, así que `effects` no lo cubre. Para aceptarlo, "
-        "añada esta tabla:",
-        **values,
-    )
-
-
-def _write_table(offer: Offer) -> str:
-    keys: dict[str, str | list[str]] = {"task": escape_literal(offer.task), "outcome": offer.outcome}
-    lists = {"effects": offer.effects, "changes": offer.changes, "before": offer.before, "errors": offer.errors}
-    for key, effects in lists.items():
-        if effects:
-            keys[key] = [escape_literal(effect) for effect in effects]
-    keys["reason"] = ""
-    return "\n".join(["[[accept]]", *(f"{key} = {format_toml_value(value)}" for key, value in keys.items())])

@@ -6,10 +6,11 @@ from dataclasses import replace
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import RETRIED
+from experimento.causes.model import UNDECIDED, Fact
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
 from experimento.proof.model.points import BASELINE, CrashPoint, Deviation, EffectDifference, NextEffect, RequestEffect
-from experimento.proof.model.row import CrashRow
+from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.under_load import Proof
 
@@ -39,6 +40,56 @@ def list_row_harms(row: CrashRow, request_effects: Sequence[RequestEffect]) -> l
         harms = _migrate_findings(row)
     gap = _find_gap(row.point, request_effects)
     return [replace(harm, row=row, gap=gap) for harm in harms]
+
+
+def add_error_doubt(row: CrashRow) -> CrashRow:
+    """Give a finding to an error whose effects leave it undecided, so that it has a number and can be accepted."""
+    if not (row.error and row.is_undecided) or any(
+        HarmKind.of(finding) is HarmKind.UNDECIDED for finding in row.findings
+    ):
+        return row
+    doubt = _make_doubt(row, Fact.of("error_undecided", why=row.why), row.effects)
+    return replace(row, diagnoses=(*row.diagnoses, doubt.to_document(row.effects)))
+
+
+def list_hidden_doubts(row: CrashRow, harms: Sequence[Harm], accepted: Sequence[Harm]) -> list[Harm]:
+    """Keep an accepted row undecided if it also has unexplained effects."""
+    lost_tasks = {harm.task for harm in accepted if harm.is_loss}
+    explaining = [harm for harm in harms if harm.is_crash_outcome or harm in accepted]
+    explained = {(effect.kind, effect.target) for harm in explaining for effect in harm.effects}
+
+    has_given_up = row.point.is_permanent or bool(row.error and row.error.failure)
+
+    def is_open(effect: EffectDifference) -> bool:
+        if has_given_up and effect.deviation in (Deviation.MISSING, Deviation.UNEXPECTED):
+            return False  # work that gives up omits effects, and its handler may add some
+        if effect.deviation.is_harm:
+            return (effect.kind, effect.target) not in explained
+        if effect.deviation is Deviation.ALTERED and not row.error:  # after a crash, it has its own finding
+            return False
+        return not row.is_counted and not (effect.deviation is Deviation.UNSEEN and effect.task in lost_tasks)
+
+    unsure = {CrashOutcome.UNKNOWN}
+    if not (row.is_counted or row.is_compared):
+        unsure.add(CrashOutcome.RAN_TWICE)
+    doubts = [effect for effect in row.effects if is_open(effect)]
+    subjects = [f"{effect.kind} {effect.target}" for effect in doubts]
+    subjects += [task for task, outcome in row.others.items() if outcome in unsure]
+    if not subjects or (row.point.is_supplementary and not row.needs_result):
+        return []
+    evidence = Fact.of("beside_accepted", subjects=", ".join(dict.fromkeys(subjects)))
+    return [_make_doubt(row, evidence, doubts)]
+
+
+def has_unknown_task(row: CrashRow) -> bool:
+    """Return whether a trial did not show how some task ended. More than an effect is then in doubt."""
+    is_own_unknown = row.outcome is CrashOutcome.UNKNOWN and bool(row.why) and not row.error
+    return is_own_unknown or CrashOutcome.UNKNOWN in row.others.values()
+
+
+def _make_doubt(row: CrashRow, evidence: Fact, effects: Sequence[EffectDifference]) -> Harm:
+    doubt = Harm.blame(HarmKind.UNDECIDED, row.point, UNDECIDED.blame(evidence), effects)
+    return replace(doubt, rating=row.doubt_rating)
 
 
 def _find_gap(point: CrashPoint, request_effects: Sequence[RequestEffect]) -> NextEffect | RequestEffect | None:

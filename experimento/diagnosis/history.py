@@ -37,6 +37,19 @@ def find_latest_folder(out: Path) -> Path | None:
     return max(times, key=times.__getitem__, default=None)
 
 
+def find_last_seen(out: Path, file: Path) -> Path | None:
+    """Return the folder of an experiment file's newest diagnosis, or of a newer one that cannot be read."""
+    reports = dict(_read_reports(out))
+    times = {folder: report.time for folder, report in reports.items() if report.file == str(file.resolve())}
+    times |= {path.parent: path.lstat().st_mtime for path in out.glob(f"*/{DOCUMENT}") if path.parent not in reports}
+    return max(times, key=times.__getitem__, default=None)
+
+
+def has_present_numbers(folder: Path) -> bool:
+    """Return whether a readable diagnosis numbered its findings as now. Releases without severities did not."""
+    return "is_high_only" in json.loads(read_text(folder / DOCUMENT, limit=_MAX_SIZE))
+
+
 def read_report(folder: Path) -> DiagnosisReport:
     """Read the diagnosis in a folder. Raises ConfigurationError."""
     path = folder / DOCUMENT

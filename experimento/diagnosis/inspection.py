@@ -16,6 +16,7 @@ from experimento.account.evidence import BrokerDetails, QueueWait
 from experimento.account.waiting import examine_queues
 from experimento.causes.hold_time import find_longest_run, list_computed_delays
 from experimento.causes.model import CONSUMER_TIMEOUT, LONG_HOLD, Deployment, Expected, Fact
+from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.model import ENDED_UNCOMMITTED, Acceptance, DiagnosisReport
 from experimento.diagnosis.planning import plan_patch
 from experimento.diagnosis.risks import collect_settings, list_accepted_predictions, list_risks
@@ -40,7 +41,6 @@ from experimento.journal.workers import (
 from experimento.system.application import get_declared_longest
 from experimento.system.containers import describe_unreadable_journals, inspect_container, list_containers
 from experimento.system.reading import System
-from experimento.system.schema import Accept
 
 _MAX_NAMES = 5
 
@@ -70,7 +70,7 @@ def inspect_settings(
 ) -> DiagnosisReport:
     """Return the diagnosis that the settings and the journals allow."""
     report, _deployment = inspect_deployment(system, workers, long_hold=long_hold, since=since)
-    return report
+    return apply_acceptances(report)
 
 
 def inspect_deployment(
@@ -142,14 +142,18 @@ def inspect_deployment(
 
 
 def add_risks(report: DiagnosisReport, system: System, deployment: Deployment) -> DiagnosisReport:
-    """Give a report the risks of a deployment, apart from those that the experiment file accepts."""
-    expected = replace(deployment.expected, accepted=_list_accepted_outcomes(system.tables.accept))
+    """Give a report the risks of a deployment, apart from those that mean just an accepted outcome.
+
+    A risk that a table names stays until `apply_acceptances`, which needs its severity.
+    """
+    tables = list_tables(system)
+    expected = replace(deployment.expected, accepted=_list_accepted_outcomes(tables))
     deployment = deployment._replace(expected=expected)
     registered_tasks = {task for worker in deployment.workers for task in worker.tasks}
     return replace(
         report,
         risks=tuple(list_risks(deployment)),
-        patch=plan_patch(deployment),
+        patch=plan_patch(deployment, tables),
         acceptances=tuple(_read_acceptances(system, deployment)),
         unmatched=tuple(check_task_names(system, registered_tasks | deployment.timings.keys())),
     )
@@ -159,25 +163,20 @@ def _read_acceptances(system: System, deployment: Deployment) -> Iterator[Accept
     """Yield each `[[accept]]` table, with the risks of the settings that it sets aside."""
     names = {task for worker in deployment.workers for task in worker.tasks}
     names |= {process.name for process in system.tables.process}
-    for table in dict.fromkeys(system.tables.accept):
+    for table in list_tables(system):
         own = deployment._replace(expected=replace(deployment.expected, accepted=_list_accepted_outcomes([table])))
         risks = tuple(dict.fromkeys(diagnosis for diagnosis, _prediction in list_accepted_predictions(own)))
-        yield Acceptance(
-            table.task,
-            table.outcome,
-            table.reason,
-            table.effects,
-            table.task in names,
-            risks,
-            before=table.before,
-            changes=table.changes,
-            errors=table.errors,
-        )
+        yield replace(table, is_known=names.issuperset(table.named_tasks), risks=risks)
 
 
-def _list_accepted_outcomes(tables: Sequence[Accept]) -> list[tuple[str, str]]:
-    """Return the task and outcome of the tables that also accept a risk of the settings."""
-    return [(table.task, table.outcome) for table in tables if not (table.before or table.errors)]
+def list_tables(system: System) -> list[Acceptance]:
+    """Return each distinct `[[accept]]` table of an experiment file."""
+    return [Acceptance(**table.model_dump(exclude_none=True)) for table in dict.fromkeys(system.tables.accept)]
+
+
+def _list_accepted_outcomes(tables: Sequence[Acceptance]) -> list[tuple[str, str]]:
+    """Return the task and outcome of the tables whose outcome also accepts a risk of the settings."""
+    return [(table.task, table.outcome) for table in tables if not (table.gaps or table.is_exact)]
 
 
 def _examine_queues(system: System, workers: Sequence[Worker]) -> Mapping[str, QueueWait]:

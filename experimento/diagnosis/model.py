@@ -39,9 +39,9 @@ class Risk:
 class Acceptance:
     """An `[[accept]]` table of the experiment file, and what it covered."""
 
-    task: str
-    outcome: str
-    reason: str
+    task: str = ""
+    outcome: str = ""
+    reason: str = ""
     effects: tuple[str, ...] = ()
     is_known: bool = True  # a worker has the task, or it is a `[[process]]`
     risks: tuple[Diagnosis, ...] = ()  # those of the settings that no longer count for the task
@@ -51,6 +51,20 @@ class Acceptance:
     before: tuple[str, ...] = ()
     changes: tuple[str, ...] = ()
     errors: tuple[str, ...] = ()  # the effects that fail; a table without them is about crashes
+    kind: str = ""
+    severity: str = ""
+    risk: str = ""
+    tasks: tuple[str, ...] = ()
+    detail: str = ""
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether it has a key that `accept` writes. It then stands alone, and covers only what it lists."""
+        return bool(self.kind or self.severity or self.risk)
+
+    @property
+    def named_tasks(self) -> tuple[str, ...]:
+        return (self.task, *self.tasks) if self.task else self.tasks
 
     @property
     def gaps(self) -> tuple[str, ...]:
@@ -251,7 +265,7 @@ def judge_untriggered_cause(report: DiagnosisReport, diagnosis: Diagnosis) -> Ri
 def _is_undecided(proof: Proof, diagnosis: Diagnosis | None = None) -> bool:
     """Return whether a fault left requests unexplained. With `diagnosis`, ignore findings that rule that cause out."""
     findings = _list_findings(proof)
-    explained = sum(finding.count for finding in findings if finding.outcome == "under_way")
+    explained = proof.accepted_delays + sum(finding.count for finding in findings if finding.outcome == "under_way")
     if proof.is_partial or proof.counts.get("unknown") or not proof.counts.get("accepted"):
         return True
     if diagnosis is None and any(finding.diagnosis is Diagnosis.OTHER_CONTENT for finding in findings):

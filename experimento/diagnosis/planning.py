@@ -9,7 +9,10 @@ from dataclasses import replace
 from typing import Any
 
 from experimento.causes import held, hold_time
+from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import RESTORE_QUEUE, Change, Deployment, Fact, Prediction, Scope
+from experimento.diagnosis.acceptance import names_risk
+from experimento.diagnosis.model import Acceptance
 from experimento.diagnosis.patch import Patch, Snippet, write_services, write_settings
 from experimento.diagnosis.risks import list_accepted_predictions, list_predictions, list_risks
 from experimento.journal.workers import Configuration, Publisher, Worker, name_publishers
@@ -36,17 +39,16 @@ _WORKER_FIELDS = {
 }
 
 
-def plan_patch(deployment: Deployment) -> Patch:
-    """Return the text to paste, its prices, and the risks that it leaves."""
+def plan_patch(deployment: Deployment, tables: Sequence[Acceptance] = ()) -> Patch:
+    """Return the text to paste, its prices, and the risks that it leaves. It ignores those that `tables` name."""
     changed = deployment
     steps: dict[tuple[str, str, Scope, str], tuple[Configuration | None, Change]] = {}
     publisher_steps: dict[tuple[str, str], tuple[Publisher, Change]] = {}
     for _round in range(_MAX_ROUNDS):
         pending = [
             (prediction, change)
-            for _diagnosis, prediction in list_predictions(changed)
+            for _diagnosis, prediction in _list_open_predictions(changed, tables)
             for change in prediction.changes
-            if not prediction.is_tradeoff
         ]
         # A timeout depends on every other change, so it comes last.
         round_steps = {}
@@ -83,8 +85,20 @@ def plan_patch(deployment: Deployment) -> Patch:
         tuple(_write_snippets(edits)),
         tuple(notes),
         tuple(prices.values()),
-        tuple(dict.fromkeys(risk.diagnosis for risk in after if not risk.is_tradeoff)),
+        tuple(dict.fromkeys(diagnosis for diagnosis, _prediction in _list_open_predictions(changed, tables))),
     )
+
+
+def _list_open_predictions(
+    deployment: Deployment, tables: Sequence[Acceptance]
+) -> Iterator[tuple[Diagnosis, Prediction]]:
+    predictions = [pair for pair in list_predictions(deployment) if not pair[1].is_tradeoff]
+    for diagnosis, prediction in predictions:
+        # A report merges a prediction without a task into the risk of the tasks that have the same fact.
+        merged_tasks = (other.task for _cause, other in predictions if other.fact == prediction.fact)
+        tasks = [prediction.task] if prediction.task else list(merged_tasks)
+        if not any(names_risk(table, diagnosis, prediction.fact, task) for table in tables for task in tasks):
+            yield diagnosis, prediction
 
 
 def _list_kept_choices(deployment: Deployment) -> Iterator[tuple[str, Prediction, Change]]:

@@ -47,18 +47,23 @@ class _Place(NamedTuple):
     occurrence: int
 
 
-def find_proof(path: Path) -> tuple[Path, DiagnosisReport]:
-    """Return the folder and the diagnosis of a proof, given that folder, a file in it, or a replay of it.
-
-    Raises ConfigurationError or NeedsNewTrials.
-    """
+def find_diagnosis(path: Path) -> tuple[Path, DiagnosisReport]:
+    """Return a folder and its diagnosis, given that folder or a file in it. Raises ConfigurationError."""
     folder = path if path.is_dir() else path.parent
     if not (folder / history.DOCUMENT).exists():
         message = _("{folder} no es la carpeta de un diagnóstico: no tiene diagnosis.json.", folder=folder)
         if latest := history.find_latest_folder(folder) or history.find_latest_folder(folder.parent):
             message += " " + _("El diagnóstico más reciente es {folder}.", folder=latest)
         raise ConfigurationError(message)
-    report = history.read_report(folder)
+    return folder, history.read_report(folder)
+
+
+def find_proof(path: Path) -> tuple[Path, DiagnosisReport]:
+    """Return the folder and the diagnosis of a proof, given that folder, a file in it, or a replay of it.
+
+    Raises ConfigurationError or NeedsNewTrials.
+    """
+    folder, report = find_diagnosis(path)
     if report.replay_of:
         is_high_only = report.is_high_only
         folder = (folder / report.replay_of).resolve()
@@ -104,6 +109,7 @@ def replay_proof(report: DiagnosisReport, proof: StoredProof, system: System) ->
     replayed = replace(
         add_risks(report, system, proof.deployment),
         name=system.tables.name,
+        file=str(system.file.resolve()),
         crashes=tuple(rows),
         proofs=tuple(proof.proofs),
         notes=tuple(note for note in report.notes if not _is_about_ignored_effect(note, ignored)),

@@ -7,7 +7,7 @@ from celery_accounting.effects.record import EffectKind
 from comun.i18n.language import N_
 from experimento.account.outcomes import Outcome
 from experimento.causes.model import Fact
-from experimento.diagnosis.acceptance import Coverage, is_listed
+from experimento.diagnosis.acceptance import Coverage, is_listed, name_kind
 from experimento.diagnosis.harms import list_harms
 from experimento.diagnosis.model import Acceptance, DiagnosisReport
 from experimento.journal.effects import EffectTail
@@ -53,7 +53,7 @@ def check_task_names(system: System, tasks: Collection[str]) -> Iterator[Fact]:
         if name not in tasks:
             yield _describe("`[app] ignore`", name, tasks)
     owners = {*tasks, *(process.name for process in system.tables.process)}
-    for name in dict.fromkeys(table.task for table in system.tables.accept):
+    for name in dict.fromkeys(name for table in system.tables.accept for name in (table.task, *table.tasks) if name):
         if name not in owners:
             yield _describe("`[[accept]] task`", name, owners)
 
@@ -66,22 +66,22 @@ def check_effect_names(system: System, report: DiagnosisReport, seen: _Effects) 
     ignored = app.ignore_effects if app else ()  # such an entry matches no harm, and is no typo
     coverage = Coverage(report)
     for table in report.acceptances:
-        if table.is_known:
+        if table.is_known and not table.risk:
             facts = _check_table(table, report, coverage, seen)
             yield from (fact for fact in facts if fact.values.get("entry") not in ignored)
 
 
 def _check_table(table: Acceptance, report: DiagnosisReport, coverage: Coverage, seen: _Effects) -> Iterator[Fact]:
     """Unless all its faults were made, report only the effects that the request does not have at all."""
-    key = f"`[[accept]]` ({table.task}, {table.outcome})"
+    key = f"`[[accept]]` ({table.task}, {table.kind or table.outcome})"
     is_whole = report.has_tried_all(table)
     harms = coverage.list_concerned_harms(table)
     gaps = [item for item in table.gaps if item != ANY_CRASH]
     if is_whole and not harms and not table.risks:
         same_kind = [harm for harm in list_harms(report) if harm.is_error == bool(table.errors)]
-        open_harms = [harm for harm in same_kind if coverage.is_acceptable(harm)]
-        entry = ", ".join([table.task, table.outcome, *gaps])
-        yield _describe("`[[accept]]`", entry, {_name_harm(harm, with_gap=bool(gaps)) for harm in open_harms})
+        open_harms = [harm for harm in same_kind if table.is_exact or coverage.is_acceptable(harm)]
+        entry = ", ".join(filter(None, [table.task, table.kind or table.outcome, table.severity, *gaps]))
+        yield _describe("`[[accept]]`", entry, {_name_harm(harm, table, with_gap=bool(gaps)) for harm in open_harms})
     elif is_whole and report.request_effects:
         harmed = {(effect.kind, effect.target) for harm in harms for effect in harm.effects}
         yield from _check_items(key, table.effects, harmed)
@@ -115,9 +115,12 @@ def _quote(names: Iterable[str]) -> str:
     return ", ".join(f"`{name}`" for name in sorted(names))
 
 
-def _name_harm(harm: Harm, *, with_gap: bool) -> str:
+def _name_harm(harm: Harm, table: Acceptance, *, with_gap: bool) -> str:
+    """Name a harm by the keys that a table has."""
+    kind = name_kind(harm) if table.kind else harm.finding.outcome
+    severities = [harm.severity.value] if table.severity else []
     gaps = [name_effect(harm.gap.kind, harm.gap.target)] if with_gap and harm.gap else []
-    return ", ".join([harm.task, harm.finding.outcome, *gaps])
+    return ", ".join([harm.task, kind, *severities, *gaps])
 
 
 def _check_items(key: str, items: Iterable[str], effects: _Effects) -> Iterator[Fact]:

@@ -49,6 +49,7 @@ class Proof:
     diagnoses: tuple[Mapping[str, Any], ...] = ()  # the findings, in their stored form
     refused: int = 0  # the requests that the application answered and did not accept
     refusal: str = ""  # the most frequent reason why a request was not accepted
+    accepted_delays: int = 0  # the pending requests whose finding an `[[accept]]` table covers
 
     @property
     def is_mostly_refused(self) -> bool:

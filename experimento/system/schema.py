@@ -8,15 +8,17 @@ It is published as docs/schemas/experiment-1.json, including the class and field
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from difflib import get_close_matches
 from typing import Annotated, Any, Literal, get_args
 
-from pydantic import AfterValidator, Field, field_validator, model_validator
+from pydantic import AfterValidator, Field, ValidationInfo, field_validator, model_validator
 
 from celery_accounting.effects.record import EffectKind
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs.typed_file import Scalar, Table
 from comun.messages import DEADLINE
+from experimento.causes.catalogue import DIAGNOSES
 from experimento.judgement import requirements
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.records import NAME, NAME_RULE
@@ -59,6 +61,10 @@ _Arrivals = Literal["constant", "poisson"]
 _Part = Literal["main", "child", "group"]
 _Sigterm = Literal["top", "all"]
 _Harm = Literal["lost", "failed", "effect_twice"]
+_Kind = Literal[
+    "lost", "failed", "repeated", "swallowed", "skipped", "stuck", "half_done", "ran_twice", "undecided", "delayed"
+]
+_Severity = Literal["high", "low"]
 
 
 def _spell_effects(effects: tuple[str, ...], *, with_unseen: bool = False) -> tuple[str, ...]:
@@ -358,15 +364,25 @@ class Process(Table):
 
 
 class Accept(Table):
-    """An outcome of a crash or of an error that stays in the report of `diagnose`, and no longer fails it."""
+    """A harm or a risk that stays in the report of `diagnose`, and no longer fails it."""
 
-    task: str
-    """A task's full name, or the `name` of the web server's `[[process]]`."""
-    outcome: Annotated[_Harm, any_case(*get_args(_Harm))]
-    """`lost`, `failed` or `effect_twice`."""
+    task: str = ""
+    """A task's full name, or the `name` of the web server's `[[process]]`. Required without `risk`."""
+    outcome: Annotated[_Harm | None, any_case(*get_args(_Harm))] = None
+    """`lost`, `failed` or `effect_twice`. Required without `kind` or `risk`."""
     reason: str
     """Why it is acceptable. It must not be empty."""
-    effects: Effects = ()
+    kind: Annotated[_Kind | None, any_case(*get_args(_Kind))] = None
+    """Limits it to one kind of harm, such as `stuck` or `undecided`. It then covers only the effects that it lists."""
+    severity: Annotated[_Severity | None, any_case(*get_args(_Severity))] = None
+    """The highest severity that it covers: `high` or `low`."""
+    risk: str = ""
+    """The code of a cause, such as `early_ack`. It covers that risk and its harm; with `kind`, only that harm."""
+    tasks: tuple[str, ...] = ()
+    """Limits `risk` to these tasks."""
+    detail: str = ""
+    """Limits a `risk` that concerns no task to one setting or queue, as `accept` names it."""
+    effects: tuple[str, ...] = ()
     """The effects that it covers, each as a kind (`mail`) or a kind and a target (`sql shop_order`). Default: one."""
     before: Annotated[tuple[str, ...], AfterValidator(_spell_gaps)] = ()
     """Limits it to the crashes just before these effects, or `["*"]` for any. It then adds up with no other table."""
@@ -380,6 +396,34 @@ class Accept(Table):
         if self.before and self.errors:
             raise ValueError(_("«before» es para caídas y «errors» para errores: escriba una tabla para cada uno"))
         return self
+
+    @model_validator(mode="after")
+    def _names_a_harm_or_a_risk(self) -> "Accept":
+        if self.risk:
+            for key in ("outcome", "effects", "before", "changes", "errors"):
+                if getattr(self, key):
+                    raise ValueError(_("una tabla con «risk» no admite «{key}»", key=key))
+            if "tasks" in self.model_fields_set and not self.tasks:
+                raise ValueError(_("«tasks» está vacía: nombre alguna tarea, o quite la clave para aceptarlas todas"))
+        elif self.tasks or self.detail:
+            raise ValueError(_("«{one}» necesita «{other}»", one="tasks" if self.tasks else "detail", other="risk"))
+        elif not (self.task and (self.outcome or self.kind)):
+            raise ValueError(_("una tabla sin «risk» necesita «task», y «outcome» o «kind»"))
+        return self
+
+    @field_validator("effects")
+    @classmethod
+    def _spell_own_effects(cls, effects: tuple[str, ...], info: ValidationInfo) -> tuple[str, ...]:
+        return _spell_effects(effects, with_unseen=bool(info.data.get("kind")))
+
+    @field_validator("risk")
+    @classmethod
+    def _is_a_cause(cls, text: str) -> str:
+        code = text.strip().lower()
+        if code not in DIAGNOSES:
+            (nearest,) = get_close_matches(code, DIAGNOSES, n=1, cutoff=0)
+            raise ValueError(_("no es el código de una causa; el más parecido es «{nearest}»", nearest=nearest))
+        return code
 
     @field_validator("task", "reason")
     @classmethod

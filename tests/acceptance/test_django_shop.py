@@ -174,7 +174,7 @@ def test_a_task_that_is_published_under_atomic_requests_is_named_and_both_remedi
 def accept_as_printed(shop, output):
     tables = re.findall(r'^\[\[accept]]\n.*?reason = ""$', output, re.MULTILINE | re.DOTALL)
     shop.accept("\n".join(tables).replace('reason = ""', 'reason = "rare"'))
-    return {re.search(r'task = "(.*)"\noutcome = "(.*)"', table).groups() for table in tables}
+    return set(re.findall(r'task = "(.*)"\noutcome = "(.*)"', "\n".join(tables)))
 
 
 @pytest.mark.slow
@@ -198,7 +198,7 @@ def test_a_task_may_run_at_most_once(shop):
     done = shop.run("diagnose")
     assert (done.returncode, "acks_late = True" in done.stdout) == (Exit.MET, False), done.stdout
     done, _report = shop.app.prove("--no-errors")
-    assert (done.returncode, "enumérelos en `effects`" in done.stdout) == (Exit.NOT_MET, True), done.stdout
-    assert accept_as_printed(shop, done.stdout) == {("shop.confirm", "lost"), ("web", "lost")}
+    assert (done.returncode, "en `effects` falta" in done.stdout) == (Exit.NOT_MET, True), done.stdout
+    assert accept_as_printed(shop, done.stdout) == {("web", "lost")}  # and those for the early acknowledgement
     done, _report = shop.app.prove("--no-errors")
     assert (done.returncode, max(shop.mails.values())) == (Exit.MET, 1), done.stdout

@@ -14,6 +14,7 @@ from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis import history, render
 from experimento.diagnosis.acceptance import apply_acceptances
+from experimento.diagnosis.inspection import list_tables
 from experimento.diagnosis.model import Acceptance, Risk, choose_exit_code
 from experimento.diagnosis.planning import plan_patch
 from experimento.diagnosis.ranking import rank_findings
@@ -22,6 +23,7 @@ from experimento.exits import Exit
 from experimento.journal.workers import TaskSettings
 from experimento.proof.model.points import BASELINE, CrashPoint, Deviation, EffectDifference
 from experimento.proof.model.row import CrashOutcome, CrashRow
+from experimento.proof.model.severity import Damage, Occasion, Rating
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.under_load import Proof
 from experimento.system.reading import read_system
@@ -65,12 +67,12 @@ def judged(rows, *tables, **more):
 
 def read_tables(tmp_path, text):
     (tmp_path / "experiment.toml").write_text(f'name = "a"\n[put]\nurl = "http://localhost/"\n{text}\n')
-    tables = read_system(tmp_path / "experiment.toml", {}.get).tables.accept
-    return [Acceptance(**table.model_dump()) for table in tables]
+    return list_tables(read_system(tmp_path / "experiment.toml", {}.get))
 
 
 def list_printed_tables(diagnosis):
-    return re.findall(r'(?ms)^\[\[accept]]\n.*?^reason = ""$', text_of(diagnosis))
+    """Return the TOML that is printed for each finding."""
+    return re.findall(r'(?ms)^\[\[accept]]\n.*?^reason = ""$(?!\n\n\[\[)', text_of(diagnosis))
 
 
 LOST = accept(outcome="lost")
@@ -163,15 +165,82 @@ def test_the_printed_tables_cover_the_harm_once_they_have_a_reason(tmp_path, wri
     diagnosis = judged(rows, *written)
     pasted = "\n".join(list_printed_tables(diagnosis))
     assert text_of(diagnosis).count('task = "next"') == 1
-    assert ("enumérelos en `effects`" in text_of(diagnosis)) is bool(written)
     with pytest.raises(ConfigurationError, match=r"reason.*en blanco"):
         read_tables(tmp_path, pasted)
     tables = read_tables(tmp_path, pasted.replace('reason = ""', 'reason = "rare"'))
     assert choose_exit_code(judged(rows, *written, *tables)) is Exit.MET
 
 
-def test_no_table_is_offered_for_what_a_setting_cures():
-    assert "[[accept]]" not in text_of(judged([loss(MAIL)]))
+def risk_of(cause, code, *tasks, **more):
+    return Risk(cause, cause.remedy, Fact(code), tasks, **more)
+
+
+def list_offered_tables(rows, **more):
+    """Return the tables for all findings, and then for the doubts that those uncover."""
+    tables = []
+    for _round in range(2):
+        findings = rank_findings(judged(rows, *tables, **more))
+        tables += [replace(offer, risks=()) for finding in findings for offer in finding.offers]
+    return tables
+
+
+EARLY_ACK = risk_of(Diagnosis.EARLY_ACK, "early_ack", "work")
+EARLY_PUBLICATION = risk_of(Diagnosis.PUBLISHED_BEFORE_COMMIT, "open_transaction", "work")
+DELAY = harm("under_way", cause=Diagnosis("held_until_visibility_timeout"))
+UNCRASHED = {"outcome": "failed", "task": "", "trial": Trial.BASELINE}
+
+
+@pytest.mark.parametrize(
+    ("rows", "more", "code"),
+    [
+        ([loss(MAIL)], {"risks": (EARLY_ACK,)}, Exit.MET),
+        ([loss(MAIL, cause=Diagnosis.GRACE_EXCEEDED, trial=Trial.DEPLOY)], {}, Exit.MET),
+        ([loss(MAIL, cause=Diagnosis.UNDECIDED)], {}, Exit.MET),
+        ([replace(row(), outcome=CrashOutcome.HELD, diagnoses=(DELAY,))], {}, Exit.MET),
+        (
+            [],
+            {"proofs": (Proof(Trial.WORKER_KILL, "kill", counts={"accepted": 9, "pending": 1}, diagnoses=(DELAY,)),)},
+            Exit.MET,
+        ),
+        ([row(effect(MAIL), effect(DRIVER, Deviation.UNSEEN))], {}, Exit.MET),
+        # A trial without a result, and a request that fails by itself.
+        ([row(findings=(), why="it never ended")], {}, Exit.INCONCLUSIVE),
+        ([row(effect(MAIL), others={"next": CrashOutcome.UNKNOWN})], {}, Exit.INCONCLUSIVE),
+        ([loss(cause=Diagnosis.TASK_ERROR, **UNCRASHED)], {}, Exit.NOT_MET),
+        ([loss(outcome="failed", cause=Diagnosis.BREAKS_LATER_REQUESTS)], {}, Exit.NOT_MET),
+    ],
+)
+def test_the_offered_tables_cover_every_result_of_a_fault_or_a_setting(rows, more, code):
+    assert choose_exit_code(judged(rows, **more)) is not Exit.MET
+    assert choose_exit_code(judged(rows, *list_offered_tables(rows, **more), **more)) is code
+
+
+@pytest.mark.parametrize(
+    ("accepted", "later", "rows", "code"),
+    [
+        # Its race may be lost only in a later proof.
+        (EARLY_PUBLICATION, EARLY_PUBLICATION, [loss(MAIL, cause=EARLY_PUBLICATION.diagnosis, **UNCRASHED)], Exit.MET),
+        (EARLY_ACK, EARLY_ACK, [loss(MAIL, cause=Diagnosis.HALF_DONE)], Exit.NOT_MET),
+        (EARLY_ACK, replace(EARLY_ACK, tasks=("work", "next")), [], Exit.NOT_MET),
+        (replace(EARLY_ACK, rating=Rating(Occasion.BRIEF_CRASH, Damage.LOSS)), EARLY_ACK, [], Exit.NOT_MET),
+        (
+            risk_of(Diagnosis.BROKER_RESTART, "unconfirmed"),
+            risk_of(Diagnosis.BROKER_RESTART, "transient"),
+            [],
+            Exit.NOT_MET,
+        ),
+    ],
+)
+def test_a_table_for_a_risk_covers_only_that_risk_and_its_harm(accepted, later, rows, code):
+    tables = list_offered_tables([], risks=(accepted,))
+    assert choose_exit_code(judged([], *tables, risks=(accepted,))) is Exit.MET
+    assert choose_exit_code(judged(rows, *tables, risks=(later,))) is code
+
+
+def test_neither_form_of_table_covers_the_harm_of_the_other():
+    assert choose_exit_code(judged([row(effect(MAIL))], Acceptance(risk="not_idempotent"))) is Exit.NOT_MET
+    tables = list_offered_tables([loss(MAIL, cause=Diagnosis.HALF_DONE)])
+    assert choose_exit_code(judged([loss(MAIL)], *tables)) is Exit.NOT_MET
 
 
 def test_a_table_that_was_not_needed_is_remarked_on_only_after_a_whole_proof():
@@ -192,6 +261,13 @@ def test_a_table_that_was_not_needed_is_remarked_on_only_after_a_whole_proof():
         ('outcome = "lost"\nreason = "r"\neffects = ["mail shop/tasks.py:41"]', "nunca una línea"),
         ('outcome = "lost"\nreason = "r"\nbefore = ["shop/tasks.py:41"]', "nunca una línea"),
         ('outcome = "lost"\nreason = "r"\neffect = ["mail"]', "effects"),
+        ('reason = "r"', "«outcome» o «kind»"),
+        ('kind = "stuk"\nreason = "r"', "stuck"),
+        ('kind = "stuck"\nseverity = "medium"\nreason = "r"', "high"),
+        ('kind = "stuck"\ntasks = ["next"]\nreason = "r"', "necesita «risk»"),
+        ('risk = "early_acks"\nreason = "r"', "«early_ack»"),
+        ('risk = "early_ack"\ntasks = []\nreason = "r"', "vacía"),
+        ('risk = "early_ack"\neffects = ["mail"]\nreason = "r"', "no admite «effects»"),
     ],
 )
 def test_a_wrong_table_is_refused(tmp_path, keys, why):
@@ -228,4 +304,4 @@ def test_an_accepted_mail_does_not_cover_a_second_line_that_mails_twice(effects,
     table = Acceptance("work", "effect_twice", "Better twice", effects)
     judged = apply_acceptances(replace(report(), risks=(), is_proved=True, crashes=rows, acceptances=(table,)))
     assert choose_exit_code(judged) == code
-    assert [finding.offers[0].effects for finding in rank_findings(judged)] == [("mail",) * (2 - len(effects))] * code
+    assert [finding.offers[0].effects for finding in rank_findings(judged)] == [("mail", "mail")] * code

@@ -112,7 +112,8 @@ def test_a_crash_before_a_late_commit_belongs_to_the_early_publication():
     body = write_body("web", PUBLISH, SQL)
     diagnosis = judged([crash(body, 1, missing=body[1:], follows_early_publication=True)], risks=(OPEN,))
     assert list_targets(diagnosis) == [[SQL]]
-    assert list_printed_tables(diagnosis) == []
+    (tables,) = list_printed_tables(diagnosis)
+    assert 'risk = "published_before_commit"' in tables
 
 
 def test_one_setting_is_one_finding_with_every_effect_that_it_loses():

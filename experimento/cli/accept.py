@@ -1,0 +1,224 @@
+"""`python -m experimento accept`: write the `[[accept]]` tables for findings of the last diagnosis.
+
+It stores no diagnosis of its own. One with fewer findings would give the others new numbers.
+"""
+
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from pathlib import Path
+
+import click
+
+from comun import files
+from comun.config.settings import Settings
+from comun.errors import ConfigurationError
+from comun.i18n.language import N_, _, ngettext
+from comun.inputs import toml_writer
+from comun.installation import shell_join
+from comun.text import clean
+from experimento.cli import localized
+from experimento.cli.options import common as common_options
+from experimento.cli.options import system as system_options
+from experimento.diagnosis import history
+from experimento.diagnosis.adoption import Adoption, collect_parts, load_judge, plan_adoption
+from experimento.diagnosis.before_after import format_time
+from experimento.diagnosis.findings_text import name_finding
+from experimento.diagnosis.harms import has_unknown_task
+from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
+from experimento.diagnosis.ranking import RankedFinding, rank_findings
+from experimento.diagnosis.render import format_headline
+from experimento.diagnosis.replay import NeedsNewTrials, find_diagnosis
+from experimento.diagnosis.risk_text import format_note, format_proof
+from experimento.exits import Exit
+from experimento.output.terminal import echo, shorten_path
+from experimento.proof.model.points import name_effect
+from experimento.proof.wording import format_point
+from experimento.system.reading import System
+from experimento.system.suite import make_variable_lookup
+
+_MAX_NAMES = 2  # of tasks or effects in a finding's line
+_ACCEPTED = N_("Aceptado ahora:")
+_ALSO_COVERED = N_("Las mismas tablas cubren también:")
+_PARTLY_COVERED = N_("Las mismas tablas cubren una parte de:")
+_ALREADY_ACCEPTED = N_("El archivo ya cubría:")
+_OPEN = N_("Queda por corregir o aceptar:")
+_UNNUMBERED = N_("No estaba en ese diagnóstico; --all lo acepta, y el informe completo le da un número:")
+_UNACCEPTABLE = N_("No se puede aceptar, porque falta evidencia o la petición sale mal por sí sola:")
+_HEADINGS = (_ACCEPTED, _ALSO_COVERED, _PARTLY_COVERED, _ALREADY_ACCEPTED, _OPEN, _UNNUMBERED, _UNACCEPTABLE)
+
+
+@localized.command(
+    help=N_("""Acepta hallazgos del último diagnóstico: añade sus tablas [[accept]] al archivo y lo juzga de nuevo.
+
+    No ejecuta nada. Los números son los que mostró el último «diagnose» de ese archivo, y no cambian hasta el
+    siguiente. Un daño nuevo, o más grave, sigue fallando. Una prueba que no terminó no se puede aceptar.
+
+    Códigos de salida: 0 si escribió las tablas o ya estaban, 2 si nada de lo pedido se puede aceptar.
+
+    \b
+    Ejemplos:
+      python -m experimento accept 2 5 --reason "Un segundo correo no hace daño"
+      python -m experimento accept --all --reason "Anterior a la prueba"
+    """)
+)
+@localized.argument("words", nargs=-1, metavar=N_("[NÚMERO]..."))
+@localized.option("--all", "takes_all", is_flag=True, help=N_("Acepta todos los hallazgos."))
+@localized.option("--reason", required=True, metavar=N_("TEXTO"), help=N_("Por qué se aceptan; queda en cada tabla."))
+@system_options.application
+@localized.option(
+    "--from",
+    "source",
+    type=click.Path(path_type=Path, exists=True),
+    metavar=N_("CARPETA"),
+    help=N_("Diagnóstico del que son los números; por omisión, el último de ese archivo."),
+)
+@common_options.out
+def command(
+    *, words: tuple[str, ...], takes_all: bool, reason: str, described: System | None, source: Path | None, out: Path
+) -> Exit:
+    numbers = _parse_numbers(words)
+    if bool(numbers) == takes_all:
+        raise click.UsageError(_("Indique los números de los hallazgos o --all, pero no las dos cosas."))
+    reason = " ".join(reason.encode(errors="replace").decode().split())
+    if not reason:
+        raise click.BadParameter(_("no puede quedar en blanco"), param_hint="--reason")
+    if described is None or described.is_suite:
+        raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init --curl» lo escribe."))
+    file = described.file
+    folder, seen = find_diagnosis(source or _find_last_folder(out, file))
+    echo(_("Hallazgos del diagnóstico del {time} ({folder}).", time=format_time(seen), folder=shorten_path(folder)))
+    findings = dict(enumerate(rank_findings(seen), start=1))
+    try:
+        judge = load_judge(folder, seen)
+        chosen = None if takes_all else _choose_findings(findings, numbers, folder)
+        with files.lock_directory(file.resolve().parent):  # two commands at once would write the same tables
+            adoption = plan_adoption(file, make_variable_lookup(Settings.load()), judge, chosen, reason)
+            if adoption.tables:
+                toml_writer.append(file, "\n\n".join(adoption.tables) + "\n")
+    except NeedsNewTrials as exc:
+        echo(clean(str(exc), 1_000))
+        echo(_("No se aceptó nada: repita «diagnose»."))
+        return Exit.INCONCLUSIVE
+    except OSError as exc:
+        raise ConfigurationError(files.describe_error(exc)) from exc
+    _print_findings(findings, numbers, adoption)
+    _print_verdict(adoption, file, folder)
+    return Exit.MET if adoption.tables or _is_settled(chosen, adoption.after) else Exit.INCONCLUSIVE
+
+
+def _parse_numbers(words: Sequence[str]) -> set[int]:
+    """Read `2 5`, and also `2,5` or `2.` as a report prints it."""
+    numbers = set()
+    for word in " ".join(words).replace(",", " ").split():
+        match = re.fullmatch(r"#?([0-9]{1,6})\.?", word)
+        if not match:
+            raise click.UsageError(_("«{word}» no es el número de un hallazgo.", word=clean(word)))
+        numbers.add(int(match[1]))
+    return numbers
+
+
+def _find_last_folder(out: Path, file: Path) -> Path:
+    if folder := history.find_last_seen(out, file):
+        return folder
+    raise ConfigurationError(
+        _(
+            "{out} no tiene ningún diagnóstico de {file}. Ejecute «diagnose», o indique uno con --from.",
+            out=out,
+            file=file,
+        )
+    )
+
+
+def _choose_findings(findings: Mapping[int, RankedFinding], numbers: set[int], folder: Path) -> list[RankedFinding]:
+    if not history.has_present_numbers(folder):
+        raise ConfigurationError(
+            _("Una versión anterior numeró esos hallazgos de otro modo. Véalos de nuevo con «diagnose» o su --replay.")
+        )
+    if unknown := numbers - findings.keys():
+        raise click.UsageError(
+            _("No existe el hallazgo {number}: ese diagnóstico tiene {n}.", number=min(unknown), n=len(findings))
+        )
+    return [findings[number] for number in numbers]
+
+
+def _is_settled(chosen: Sequence[RankedFinding] | None, report: DiagnosisReport) -> bool:
+    if chosen is None:
+        return choose_exit_code(report) is Exit.MET
+    return collect_parts(chosen).isdisjoint(collect_parts(rank_findings(report)))
+
+
+def _print_findings(findings: Mapping[int, RankedFinding], numbers: Collection[int], adoption: Adoption) -> None:
+    lines = defaultdict(list)
+    for heading, line in _classify_findings(findings, numbers, adoption):
+        lines[heading].append(line)
+    lines[_UNACCEPTABLE] += _list_missing_evidence(adoption.after)
+    for heading in _HEADINGS:
+        if lines[heading]:
+            echo(_(heading))
+        for line in dict.fromkeys(lines[heading]):
+            echo(f"  {clean(line, 500)}")
+
+
+def _classify_findings(
+    findings: Mapping[int, RankedFinding], numbers: Collection[int], adoption: Adoption
+) -> Iterator[tuple[str, str]]:
+    """Yield a heading and a line for each finding. No `numbers` stands for all."""
+    remaining = rank_findings(adoption.after)
+    open_parts = collect_parts(remaining)
+    acceptable_parts = collect_parts([finding for finding in remaining if finding.offers])
+    accepted_parts = collect_parts(adoption.offered) - open_parts
+    for number, finding in findings.items():
+        parts = collect_parts([finding])
+        line = f"{number}. {_summarize(finding)}"
+        is_chosen = not numbers or number in numbers
+        if parts & open_parts:
+            yield _OPEN if parts & acceptable_parts else _UNACCEPTABLE, line
+            if parts & accepted_parts:
+                yield _PARTLY_COVERED, line
+        elif parts & accepted_parts:
+            yield _ACCEPTED if is_chosen else _ALSO_COVERED, line
+        elif is_chosen:
+            yield _ALREADY_ACCEPTED, line
+    numbered_parts = collect_parts(findings.values())
+    for finding in adoption.offered:
+        if (collect_parts([finding]) - numbered_parts) & accepted_parts:
+            yield _ALSO_COVERED if numbers else _ACCEPTED, f"- {_summarize(finding)}"
+    for finding in remaining:
+        if collect_parts([finding]) - numbered_parts:
+            yield _UNNUMBERED if finding.offers else _UNACCEPTABLE, f"- {_summarize(finding)}"
+
+
+def _summarize(finding: RankedFinding) -> str:
+    """Return a finding's title, with the effects or the tasks that tell it from others."""
+    effects = [name_effect(effect.kind, effect.target) for effect in finding.effects]
+    tasks = [task for offer in finding.offers for task in offer.tasks]
+    names = list(dict.fromkeys(tasks or effects))
+    more = f" (+{len(names) - _MAX_NAMES})" if len(names) > _MAX_NAMES else ""
+    return " · ".join(filter(None, (name_finding(finding), ", ".join(names[:_MAX_NAMES]) + more)))
+
+
+def _list_missing_evidence(report: DiagnosisReport) -> list[str]:
+    lines = [format_note(report, note) for note in report.notes]
+    lines += [
+        f"{format_point(row.point)}: {row.why}" for row in report.crashes if row.is_undecided and has_unknown_task(row)
+    ]
+    for proof in report.proofs:
+        if proof.error or proof.is_partial or proof.counts.get("unknown"):
+            lines.append(f"{proof.fault}: {format_proof(proof)}")
+    return [f"- {line}" for line in lines]
+
+
+def _print_verdict(adoption: Adoption, file: Path, folder: Path) -> None:
+    report = adoption.after
+    if added := len(adoption.tables):
+        echo(ngettext("Se añadió {n} tabla a {file}.", "Se añadieron {n} tablas a {file}.", added, n=added, file=file))
+    else:
+        echo(_("{file} queda como estaba.", file=file))
+    code = int(choose_exit_code(report))
+    echo(_("Ahora «diagnose» sale con {code}: {verdict}", code=code, verdict=clean(format_headline(report), 1_000)))
+    if report.is_proved:
+        arguments = shell_join("--experiment", str(file), "--replay", str(shorten_path(folder)))
+        click.echo(
+            _("Informe completo, con números nuevos: python -m experimento diagnose {arguments}", arguments=arguments)
+        )
