@@ -29,6 +29,7 @@ class Run:
         self.key_lookups: dict[str, int] = {}  # by each key that it has read in Redis, its `additions` at that time
         self.expiring_keys: list[ClockEvent] = []  # those that it has set
         self.overdue_keys: dict[str, ClockEvent] = {}  # those that would have expired before it, by their digests
+        self.is_busy_loop = False  # after an injected error, its task keeps publishing itself without any delay
         self.skipped_wait = 0.0  # the seconds by which its retry was brought forward
         self.row_memory: Any = None  # its `RequestMemory`, once it has observed rows
         self.at_end: dict[object, Callable[[], None]] = {}  # callbacks that record its last effects

@@ -29,7 +29,7 @@ def rate_risk(risk: Risk, deployment: Deployment, usual: UsualRequest | None = N
     if usual and risk.diagnosis in (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD):
         occasions = [find_task_occasion(task, usual) for task in risk.tasks]
         if deployment.expected.longest or not occasions:  # a task may take longer than with the test's data
-            occasions.append(Occasion.UNKNOWN)
+            occasions.append(Occasion.UNTIMED_CRASH)
         return Rating(min(occasions, key=list(Occasion).index), Damage.LOSS)
     if usual and risk.fact.code == "long_wait" and _rests_on_time_limits(risk, deployment):
         return Rating(Occasion.SLOW_RUNS, Damage.REPEAT)

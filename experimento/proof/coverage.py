@@ -1,7 +1,8 @@
 """Choose the trials that a proof was asked for, and note what they leave unexamined."""
 
 import json
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 
 import click
 
@@ -10,6 +11,7 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
+from experimento.processes.instance import list_workers
 from experimento.processes.services import find_services
 from experimento.proof.judge.occasion import can_be_high
 from experimento.proof.model.points import CrashPoint, name_effect
@@ -36,6 +38,8 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
     selected = [point for point in select_points(plan.points, request.tasks) if _is_wanted(point, request)]
     results.points = [point for point in selected if point not in omitted]
     results.omitted_trials = len(selected) - len(results.points)
+    if request.is_high_only:
+        results.points = list(_add_worker_kills(results.points, follower))
     results.task_names = follower.task_names
 
     usual = follower.usual
@@ -52,6 +56,20 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
         results.unexamined.append(reason)
     if follower.has_relay:
         results.unexamined.append(Fact("relay"))
+
+
+def _add_worker_kills(points: Sequence[CrashPoint], follower: Follower) -> Iterator[CrashPoint]:
+    """Also kill the worker between two effects, if only that makes the task run again.
+
+    A whole proof sees such a second run at the task's last steps, which `--severity high` leaves out.
+    """
+    workers = list_workers(follower.list_instances())
+    for point in points:
+        yield point
+        if point.trial is Trial.CHILD_KILL and point.effect:
+            tasks = [worker.task(point.task) for worker in workers]
+            if any(task.acks_late and not task.reject_on_worker_lost for task in tasks):
+                yield replace(point, trial=Trial.WORKER_KILL)
 
 
 def _is_wanted(point: CrashPoint, request: ProofRequest) -> bool:

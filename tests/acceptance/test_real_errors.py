@@ -51,11 +51,11 @@ class Jobs:
         app.run(self._start)
         wait_until(app.list_workers, 60, step=0.1)
 
-    def prove(self, task, option="--errors"):
+    def prove(self, task, option="--errors", *more_options):
         self._task = f"{MODULE}.{task}"
         text = EXPERIMENT.format(broker=self.app.broker, task=self._task, start=json.dumps(self._start))
         (self.app.folder / "experiment.toml").write_text(text)
-        code = self._diagnose(option)
+        code = self._diagnose(option, *more_options)
         with use_language("en"):
             self.app.check_replay()
         return code
@@ -220,3 +220,19 @@ def test_a_task_that_waits_for_its_lock_to_expire_is_not_stuck(jobs):
     assert jobs.prove("wait_for_lock") == Exit.MET
 
     assert [jobs.count_messages(row) for row in jobs.report.error_rows if row.error.rerun_at] == [1]
+
+
+def test_a_task_that_requeues_itself_behind_its_own_lock_is_stuck_and_the_proof_ends(jobs):
+    assert jobs.prove("spin", "--errors", "--severity", "high") == Exit.NOT_MET
+
+    assert jobs.find_row("http", "refused").error.outcome == "stuck"
+
+
+def test_severity_high_crashes_a_task_only_where_it_spends_its_time(jobs):
+    assert jobs.prove("call_then_work", "--prove", "--severity", "high") == Exit.NOT_MET
+
+    calls_by_step = {row.point.step: jobs.count_messages(row) for row in jobs.report.crash_rows if row.was_made}
+    assert calls_by_step["finished"] == 2
+    assert calls_by_step.keys().isdisjoint(["reserved", "stored"])
+    assert jobs.report.error_rows
+    assert "high, because an effect is repeated, and a crash anywhere in a long stretch is enough" in jobs.text

@@ -185,3 +185,20 @@ def record_failure_slowly(sender, args, **_others):
 @signals.worker_process_init.connect
 def connect_after_the_agent(**_others):
     signals.task_failure.connect(record_failure_slowly)
+
+
+@app.task
+def spin(job):
+    if store.exists(f"spin:{job}"):
+        spin.delay(job)
+        return
+    store.set(f"spin:{job}", 1)
+    call("GET", job)
+    become(job, "done")
+    store.delete(f"spin:{job}")
+
+
+@app.task
+def call_then_work(job):
+    call("POST", job)
+    time.sleep(1.5)

@@ -95,6 +95,8 @@ def _send_task(send_task: Callable[..., Any], /, *args: Any, **kwargs: Any) -> A
     run = current_run.get()
     if run and (call := guard(_hurry_retry, run, send_task, args, kwargs)):
         return send_task(*call.args, **call.kwargs)
+    if run and run.is_busy_loop:  # it would flood the later trials, and never let this one end
+        raise sys.modules["celery.exceptions"].Ignore
     return send_task(*args, **kwargs)
 
 
@@ -112,7 +114,8 @@ def _hurry_retry(
     if is_usual_successor and not sys.exc_info()[1]:  # such as tomorrow's run
         return None
     delay = _compute_delay(call.arguments.get("countdown"), call.arguments.get("eta"))
-    if delay is None or not active.claim_slot(_HURRIED, MAX_HURRIED):
+    if not active.claim_slot(_HURRIED, MAX_HURRIED):
+        run.is_busy_loop = not delay and call.arguments.get("task_id") != run.task  # `retry` has its own limit
         return None
     if delay:
         active.add_marker(_ENDING, (run.task, run.name))
@@ -133,10 +136,10 @@ def _is_waiting(run: Run, active: ActiveFault) -> bool:
     return is_polling or precedes_fault
 
 
-def _compute_delay(countdown: float | None, eta: datetime | str | None) -> float | None:
-    """Return the seconds that a message would wait; None if it has neither a countdown nor an ETA."""
+def _compute_delay(countdown: float | None, eta: datetime | str | None) -> float:
+    """Return the seconds that a message would wait."""
     if eta and not countdown:
         times = sys.modules["celery.utils.time"]
         due = times.maybe_make_aware(times.maybe_iso8601(eta))
         countdown = due.timestamp() - time.time()
-    return None if countdown is None else max(0.0, float(countdown))
+    return max(0.0, float(countdown or 0))

@@ -65,7 +65,7 @@ def find_broker_occasion(usual: UsualRequest) -> Occasion:
 def find_task_occasion(task: str, usual: UsualRequest) -> Occasion:
     """Return what it takes for a worker to die anywhere in a task."""
     if task not in usual.runs:
-        return Occasion.UNKNOWN
+        return Occasion.UNTIMED_CRASH
     is_long = all(_list_long_runs(task, baseline) for baseline in usual.baselines)
     return Occasion.LONG_CRASH if is_long else Occasion.BRIEF_CRASH
 
@@ -106,11 +106,26 @@ def _find_error_occasion(point: CrashPoint, failed: NextEffect, usual: UsualRequ
         return Occasion.OUTSIDE_CALL
     if point.lets_effect_happen:
         return Occasion.OWN_ANSWER
+    if all(_measure_exposure(point.task, failed, baseline) >= _LONG for baseline in usual.baselines):
+        return Occasion.OUTAGE
     calls = list_effects(usual.last.list_calls(WEB if point.trial.hits_web else point.task))
     position = next((position for position, call in enumerate(calls) if call.site == failed.site), None)
     if position is None:
         return Occasion.UNKNOWN
     return Occasion.OUTAGE if _is_like_outage(calls[position], calls[:position], usual) else Occasion.MIDWAY
+
+
+def _measure_exposure(task: str, failed: NextEffect, baseline: Baseline) -> float:
+    """Return the seconds in which a server can go down so that this line is the first of a task's writes to fail."""
+    exposure = 0
+    for run in _list_long_runs(task, baseline):
+        last_use = int(run.start.time) if run.start else 0
+        for record in baseline.observation.operations:
+            if record.task == run.task and record.effects and record.effects[0].kind is failed.kind:
+                if record.effects[0].site == failed.site:
+                    exposure += max(0, record.time - last_use)
+                last_use = record.time
+    return exposure / SECOND
 
 
 def _is_like_outage(failed: Effect, earlier: Sequence[Effect], usual: UsualRequest) -> bool:

@@ -36,6 +36,7 @@ class Occasion(_Column):
     DEPLOY = "deploy", Severity.HIGH, N_("basta un despliegue")
     OUTAGE = "outage", Severity.HIGH, N_("basta con que no esté disponible una base de datos, el broker o el disco")
     LONG_CRASH = "long_crash", Severity.HIGH, N_("basta una caída en cualquier punto de un tramo largo")
+    UNTIMED_CRASH = "untimed_crash", Severity.HIGH, N_("basta una caída en alguna tarea que puede ser larga")
     UNKNOWN = "unknown", Severity.HIGH, N_("nada indica que sea raro")
     MIDWAY = "midway", Severity.LOW, N_("una base de datos, el broker o el disco debe fallar entre dos operaciones")
     OWN_ANSWER = "own_answer", Severity.LOW, N_("debe perderse una respuesta de la propia base de datos o del broker")

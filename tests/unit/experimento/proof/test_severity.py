@@ -64,6 +64,8 @@ def make_point(effect, fault=None, occurrence=1):
         ([MAIL, LOG], Fault.REFUSED, "midway"),  # a query would have failed first
         ([LOG], Fault.REFUSED, "outage"),  # and here that would have left the same
         ([ROW, LOG], Fault.REFUSED, "midway"),
+        ([ROW, 2.0, LOG], Fault.REFUSED, "outage"),  # it can go down at any time during the work
+        ([2.0, ROW, LOG], Fault.REFUSED, "midway"),
     ],
 )
 def test_an_error_of_the_last_effect_is_rated_by_what_it_takes(effects, fault, occasion):
