@@ -16,7 +16,8 @@ from experimento.proof.model.points import CrashPoint, NextEffect, is_payment
 from experimento.proof.model.recording import WEB, OwnedEffect, list_effects
 from experimento.proof.model.severity import Occasion, Severity
 
-_LONG = 0.5  # seconds; a shorter run has no long stretch
+_LONG_RUN = 1.0  # seconds; a shorter run has no long stretch
+_LONG_STRETCH = 0.5  # seconds
 _LONG_SHARE = 0.2  # of a long run. Unlike a duration, a share stays the same on a busy machine
 _OWN_SERVICES = (EffectKind.SQL, EffectKind.REDIS, EffectKind.PUBLISH, EffectKind.FILE)
 
@@ -106,7 +107,7 @@ def _find_error_occasion(point: CrashPoint, failed: NextEffect, usual: UsualRequ
         return Occasion.OUTSIDE_CALL
     if point.lets_effect_happen:
         return Occasion.OWN_ANSWER
-    if all(_measure_exposure(point.task, failed, baseline) >= _LONG for baseline in usual.baselines):
+    if all(_measure_exposure(point.task, failed, baseline) >= _LONG_STRETCH for baseline in usual.baselines):
         return Occasion.OUTAGE
     calls = list_effects(usual.last.list_calls(WEB if point.trial.hits_web else point.task))
     position = next((position for position, call in enumerate(calls) if call.site == failed.site), None)
@@ -150,14 +151,14 @@ def _is_in_long_stretch(point: CrashPoint, baseline: Baseline) -> bool:
     place = (point.effect.site, point.effect.occurrence) if point.effect else point.step
     for run in _list_long_runs(point.task, baseline):
         stretches = measure_stretches(baseline.observation, run)
-        threshold = min(_LONG, _LONG_SHARE * _measure_run(run), max(stretches.values()))
+        threshold = min(_LONG_STRETCH, _LONG_SHARE * _measure_run(run), max(stretches.values()))
         if stretches.get(place, 0.0) >= threshold:
             return True
     return False
 
 
 def _list_long_runs(task: str, baseline: Baseline) -> list[Delivery]:
-    return [run for run in _list_runs(baseline) if run.name == task and _measure_run(run) >= _LONG]
+    return [run for run in _list_runs(baseline) if run.name == task and _measure_run(run) >= _LONG_RUN]
 
 
 def _list_runs(baseline: Baseline) -> Deliveries:

@@ -40,7 +40,7 @@ class Occasion(_Column):
     UNKNOWN = "unknown", Severity.HIGH, N_("nada indica que sea raro")
     MIDWAY = "midway", Severity.LOW, N_("una base de datos, el broker o el disco debe fallar entre dos operaciones")
     OWN_ANSWER = "own_answer", Severity.LOW, N_("debe perderse una respuesta de la propia base de datos o del broker")
-    BRIEF_CRASH = "brief_crash", Severity.LOW, N_("la caída debe llegar en un intervalo de milisegundos")
+    BRIEF_CRASH = "brief_crash", Severity.LOW, N_("la caída debe llegar en una fracción de segundo concreta")
     BROKER_CRASH = "broker_crash", Severity.LOW, N_("el broker debe morir mientras el mensaje espera en su cola")
     SLOW_RUNS = "slow_runs", Severity.LOW, N_("varias tareas seguidas deben tardar mucho más de lo medido")
 

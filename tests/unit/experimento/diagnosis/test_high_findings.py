@@ -90,7 +90,7 @@ def test_a_high_finding_is_told_in_order_and_a_low_one_takes_a_line():
         "`work` calls `POST bank.test/charges` (work.py:1). That takes effect, but the answer never arrives. "
         "A retry follows. So `work` calls `POST bank.test/charges` again."
     ) in text
-    assert "`work` · mail sent twice, work.py:3 · low, because the crash has to come within milliseconds" in text
+    assert "`work` · mail sent twice, work.py:3 · low, because the crash has to hit a fraction of a second" in text
     assert text.count("Remedy:") == 1
 
 

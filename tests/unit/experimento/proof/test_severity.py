@@ -80,7 +80,7 @@ def test_an_error_of_the_last_effect_is_rated_by_what_it_takes(effects, fault, o
         ([2.0, ROW, MAIL], [CrashStep.STARTED]),
         ([ROW, 2.0, MAIL], [MAIL]),
         ([ROW, MAIL, 2.0], [CrashStep.FINISHED]),
-        ([0.3, ROW, 0.3, MAIL], [CrashStep.STARTED, MAIL]),
+        ([0.3, ROW, 0.8, MAIL], [CrashStep.STARTED, MAIL]),
         ([9.0, ROW, 0.6, MAIL], [CrashStep.STARTED, MAIL]),
     ],
 )
