@@ -22,7 +22,6 @@ from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.diagnosis import history
 from experimento.diagnosis.adoption import Adoption, collect_parts, load_judge, plan_adoption
-from experimento.diagnosis.before_after import format_time
 from experimento.diagnosis.findings_text import name_finding
 from experimento.diagnosis.harms import has_unknown_task
 from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
@@ -87,7 +86,7 @@ def command(
         raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init --curl» lo escribe."))
     file = described.file
     folder, seen = find_diagnosis(source or _find_last_folder(out, file))
-    echo(_("Hallazgos del diagnóstico del {time} ({folder}).", time=format_time(seen), folder=shorten_path(folder)))
+    echo(_("Hallazgos del diagnóstico {folder}.", folder=shorten_path(folder)))
     findings = dict(enumerate(rank_findings(seen), start=1))
     try:
         judge = load_judge(folder, seen)

@@ -101,9 +101,9 @@ def _explain_uncovered(key: str, table: Acceptance, uncovered: Sequence[EffectDi
         elif effects:
             yield Fact.of("ambiguous", key=key, entry=item, effects=_quote_effects(effects))
     unlisted = [effect for effect in uncovered if not is_listed(effect.kind, effect.target, table.effects)]
-    if (
-        unlisted and table.outcome != Outcome.EFFECT_TWICE.value and not table.count
-    ):  # a repeat can be accepted one effect at a time
+    is_narrow_by_choice = bool(table.count) and (table.is_exact or bool(table.gaps))
+    # A repeat can be accepted one effect at a time.
+    if unlisted and table.outcome != Outcome.EFFECT_TWICE.value and not is_narrow_by_choice:
         yield Fact.of("incomplete", key=key, list="effects", names=_quote_effects(unlisted))
 
 

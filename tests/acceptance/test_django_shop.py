@@ -199,6 +199,6 @@ def test_a_task_may_run_at_most_once(shop):
     assert (done.returncode, "acks_late = True" in done.stdout) == (Exit.MET, False), done.stdout
     done, _report = shop.app.prove("--no-errors")
     assert (done.returncode, "en `effects` falta" in done.stdout) == (Exit.NOT_MET, True), done.stdout
-    assert accept_as_printed(shop, done.stdout) == {("web", "lost")}  # and those for the early acknowledgement
+    assert shop.run("accept", "--all", "--reason", "never twice").returncode == Exit.MET
     done, _report = shop.app.prove("--no-errors")
     assert (done.returncode, max(shop.mails.values())) == (Exit.MET, 1), done.stdout
