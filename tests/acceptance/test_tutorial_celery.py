@@ -16,15 +16,14 @@ from tests.support.servers import redis_server
 from tests.support.waiting import running_for
 
 PORTS = [6379, 8000]
-HEADLINE, REPORT, CRASHES = "^shop: ", "^(Informe|Report): ", r"^\d+ (caídas|crashes) \("
-HARMLESS, OFFER = "^✓ .* (daño|harm)", (r"^\[\[accept", "^reason")
-FINDINGS = ("^(Qué puede salir mal|What can go wrong)", "^$")
+HEADLINE, REPORT = "^shop: ", "^(Informe|Report): "
+SUMMARY = (HEADLINE, "^Celery ")
 FIRST_FINDING = (r"✕ 1\. ", r"remedies\.md")
-FIRST_ROW = (CRASHES, r"store\.py:\d+")  # only the tutorial shows the whole table
+CHANGES = ("(Corregido|Fixed): ", "^$")
 
 
 def start_and_diagnose(page: Page) -> Output:
-    """Follow steps 1 to 3, which crash nothing. Return the diagnosis."""
+    """Follow the tutorial up to its first proof. Return the diagnosis."""
     (programs := page.project.folder / "bin").mkdir()
     (programs / "redis-server").symlink_to(find_binary())
     env = page.project.env
@@ -38,7 +37,7 @@ def start_and_diagnose(page: Page) -> Output:
     assert str(page.project.folder / "shop") not in page.project.read("shop/experiment.toml")
     assert "errors = true" in page.project.read("shop/experiment.toml")
     page.run(" check ").keep(("^(El archivo funciona|The file works)", None))
-    diagnosis = page.run(" diagnose ", Exit.NOT_MET).keep((HEADLINE, None))
+    diagnosis = page.run(" diagnose ", Exit.NOT_MET).keep(HEADLINE)
     assert page.block("task_acks_late") in diagnosis.text
     return diagnosis
 
@@ -53,55 +52,34 @@ def test_the_engineer_gets_the_lines_to_paste(tmp_path: Path) -> None:
 @pytest.mark.page("tutorial-celery", ports=PORTS)
 def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page, tmp_path: Path) -> None:
     diagnosis = start_and_diagnose(page)
-    losses = page.run("--prove", Exit.NOT_MET).keep((CRASHES, HARMLESS), OFFER, HEADLINE, FINDINGS, REPORT)
-    assert losses.has(r"store\.ship (empezada trabajador ✕ perdida|started worker ✕ lost)")
-
-    module = page.directory / "shop" / "store.py"
-    module.write_text(
-        re.sub(r"(?m)^app = Celery\(.*\n", lambda line: line[0] + page.block("task_acks_late"), module.read_text())
-    )
-    page.run("stop.sh").keep()
-    repeats = page.run("--task ship", Exit.NOT_MET).keep((CRASHES, HARMLESS), HEADLINE)
-    assert repeats.has(r"mails\.txt (dos veces|twice)")
-
-    module.write_text(module.read_text().partition("@app.task\ndef tell")[0] + page.block("def tell"))
-    page.run("stop.sh").keep()
-    last_repeat = page.run("--task tell", Exit.NOT_MET).keep(OFFER)
-    for table in page.block("[[accept]]").split("\n\n"):
-        assert table.partition("reason")[0] in losses.text + last_repeat.text
-    page.save("shop/experiment.toml", "[[accept]]", append=True)
-    page.run("--prove").keep((CRASHES, HARMLESS), (HEADLINE, None))
-    fix_the_retry(page)
+    page.copy(diagnosis, "diagnose").keep((HEADLINE, None))
+    losses = page.run("--prove", Exit.NOT_MET).keep(SUMMARY, FIRST_FINDING, r"✕ 2\. ", (r"· 3\. ", "^$"), REPORT)
+    assert losses.has(r"✕ 1\. [^`]+`store\.charge`.*✕ 2\. [^`]+`store\.ship`")
+    page.copy(losses, "crash-proof").keep(SUMMARY, FIRST_FINDING)
+    assert page.run(" accept ").has('task = "store.ship"')
+    fix_the_charge(page)
     shutil.copytree(ROOT / "deploy" / "ci", page.directory / "deploy" / "ci")
     for command in ("stop.sh", "kill", "mkdir", "cp deploy"):
         page.run(command).keep()
-    page.copy(diagnosis, "diagnose")
-    progress = ("^(Caídas|Crashes): ", r"^\[1/")
-    page.copy(losses, "crash-proof").keep(progress, FIRST_ROW, (HEADLINE, "^$"), REPORT)
-    page.copy(repeats, "crash-proof").keep((CRASHES, HARMLESS))
-    page.copy(repeats, "remedies").keep(FINDINGS)
     if not page.is_written:
         run_ci_job(page, tmp_path / "runner" / "checkout")
 
 
-def fix_the_retry(page: Page) -> None:
-    """Follow step 8."""
+def fix_the_charge(page: Page) -> None:
+    """Follow step 5."""
     module = page.directory / "shop" / "store.py"
     charge = re.compile(r"@app.task.*\ndef charge.*\n(?: .*\n)+")
     with_bank = charge.sub(page.block("def bank"), module.read_text())
-    module.write_text(with_bank.replace("@app.task\n", "@app.task(autoretry_for=(Exception,))\n"))
+    module.write_text(re.sub(r"(?m)^app = Celery\(.*\n", lambda app: app[0] + page.block("task_acks_late"), with_bank))
     page.run("stop.sh").keep()
-    repeats = page.run("--errors", Exit.NOT_MET).keep(HEADLINE, FIRST_FINDING)
-    assert repeats.has(r"1\. \w+ · (un reintento repite un efecto|a retry repeats an effect): `store.charge`")
-    assert repeats.has(r"charges/\* (dos veces|twice)")
-    page.copy(repeats, "errors").keep(FIRST_FINDING)
+    repeats = page.run("--prove", Exit.NOT_MET).keep(CHANGES, FIRST_FINDING)
+    assert repeats.has(r"✕ 1\. [^`]+`store\.charge`.*Idempotency-Key")
+    for guide in ("errors", "remedies"):
+        page.copy(repeats, guide).keep(FIRST_FINDING)
 
     module.write_text(charge.sub(page.block("Idempotency-Key"), module.read_text()))
-    page.save("shop/experiment.toml", "errors = ", append=True)
     page.run("stop.sh").keep()
-    page.run("--errors").keep(HEADLINE, ("^(Siguiente paso|Next step)", None))
-    experiment = page.directory / "shop" / "experiment.toml"
-    experiment.write_text(experiment.read_text().replace('["file mails.txt", ', '["http", "file mails.txt", '))
+    page.run("--prove").keep(SUMMARY, ("^(Siguiente paso|Next step)", None))
 
 
 def run_ci_job(page: Page, checkout: Path) -> None:
@@ -126,4 +104,4 @@ def run_ci_job(page: Page, checkout: Path) -> None:
             for process in running_for(checkout):
                 process.kill()
     assert job.returncode == Exit.MET, (checkout / "job.txt").read_text()
-    assert (checkout / "availability.md").read_text().count("4 accepted outcomes") == 1
+    assert "El paquete llega igual" in (checkout / "availability.md").read_text()  # the accepted finding's reason
