@@ -1,10 +1,10 @@
 """Time `diagnose --prove` on `examples/store`, against the worker restarts and task runs that it needs.
 
-    python -m benchmarks.crash_proof [--checkout FOLDER] [--rows N] [--saves N] [--errors]
+    python -m benchmarks.crash_proof [--checkout FOLDER] [--rows N] [--saves N] [--errors] [-- OPTION…]
 
 `--checkout` times the command of another version, on its own copy of the example. `--rows` first fills the example's
 table. `--saves` makes its first task save that many rows in a loop, each with its own commit. `--errors` times
-`diagnose --errors` instead of the crashes.
+`diagnose --errors` instead of the crashes. Further options go to `diagnose`, such as `-- --severity high`.
 """
 
 import argparse
@@ -89,7 +89,7 @@ def time_restart(folder: Path, *, is_graceful: bool) -> float:
     return statistics.median(samples)
 
 
-def measure(checkout: Path, folder: Path, old_orders: int, proof_option: str) -> None:
+def measure(checkout: Path, folder: Path, old_orders: int, proof_options: list[str]) -> None:
     """Start the example in `folder`, run the proof, and print its output and the times."""
     subprocess.run(["sh", "start.sh"], cwd=folder, check=True)
     try:
@@ -100,7 +100,7 @@ def measure(checkout: Path, folder: Path, old_orders: int, proof_option: str) ->
         loop_log = folder / _LOOP_LOG
         loop_log.write_text("")  # `check` ran without the recorder
         began = time.monotonic()
-        cpu_seconds = measure_cpu([*command, "diagnose", "--experiment", "experiment.toml", proof_option], folder)
+        cpu_seconds = measure_cpu([*command, "diagnose", "--experiment", "experiment.toml", *proof_options], folder)
         seconds = time.monotonic() - began
         print(f"\n{checkout}: {seconds:.1f} s, with {cpu_seconds:.1f} s of CPU in the suite")
         if loops := [float(line) for line in loop_log.read_text().split()]:
@@ -122,6 +122,7 @@ def main() -> None:
     parser.add_argument("--rows", type=int, default=0)
     parser.add_argument("--saves", type=int, default=0)
     parser.add_argument("--errors", action="store_true")
+    parser.add_argument("more", nargs="*", metavar="OPTION")
     options = parser.parse_args()
     checkout = options.checkout.resolve()
     port = find_free_port()
@@ -141,7 +142,7 @@ def main() -> None:
         argv = [str(find_binary()), "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "yes"]
         with subprocess.Popen(argv, cwd=name, stdout=subprocess.DEVNULL) as redis:
             try:
-                measure(checkout, folder, options.rows, "--errors" if options.errors else "--prove")
+                measure(checkout, folder, options.rows, ["--errors" if options.errors else "--prove", *options.more])
             finally:
                 redis.terminate()
 
