@@ -233,12 +233,17 @@ def _list_repeat_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
 
 
 def _list_loss_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
-    """Losses go together if they have one remedy, or stop at one gap. Each line that swallows an error stands alone."""
+    """Losses go together if they have one remedy, or stop at one gap. Each block that swallows errors stands alone."""
     if harm.failed_handler and harm.error:
         yield harm.failed_handler, harm.error.exception_name
-    elif harm.kind is not HarmKind.SWALLOWED:
+    elif harm.kind is HarmKind.SWALLOWED:  # an error anywhere in one `try` skips that block's last effect
+        own = [missing for missing in harm.effects if missing.task == harm.task]
+        yield from ((harm.kind, *list_lines(missing)) for missing in own[-1:])
+    else:
         yield OUTBOX.code if harm.remedy.value == DEFER_TO_OUTBOX.code else harm.remedy.value
         yield from ((missing.target, *list_lines(missing)) for missing in harm.effects[:1])
+        if harm.kind is HarmKind.STUCK:  # one claim turns the next run away, wherever the first one stopped
+            yield harm.kind
     if not (harm.gap and all(peer.gap for peer in peers if peer.is_error == harm.is_error)):
         yield "at any step"
         return

@@ -420,7 +420,9 @@ def _count_risks(report: DiagnosisReport) -> str:
         altered = crash_table.name_altered(report.crashes)
         return f"{verdict}; {altered}" if altered else verdict
     used_tables = [acceptance for acceptance in report.acceptances if acceptance.count or acceptance.risks]
-    accepted = {(table.task, table.outcome, table.before, table.errors) for table in used_tables}
+    accepted = {
+        (table.task, table.outcome, table.before, table.errors, table.kind, table.risk) for table in used_tables
+    }
     if accepted and not verdicts:
         return ngettext(
             "Ningún riesgo, salvo {n} resultado aceptado",

@@ -133,6 +133,8 @@ def test_a_task_that_was_published_twice_is_not_said_to_retry():
 def test_each_swallowed_line_is_a_finding_and_a_stuck_task_is_one():
     swallowed = [fail(place, ErrorOutcome.SWALLOWED, missing=[BODY[place]]) for place in (2, 3)]
     assert list_targets(judge_errors(swallowed)) == [[PING], [MAIL]]
+    in_one_block = [fail(place, ErrorOutcome.SWALLOWED, missing=BODY[place:4]) for place in (2, 3)]
+    assert list_targets(judge_errors(in_one_block)) == [[MAIL, PING]]
     stuck = judge_errors([fail(place, ErrorOutcome.STUCK, missing=BODY[place:], left=(BODY[1],)) for place in (2, 3)])
     assert len(rank_findings(stuck)) == 1
     assert "queda: escritura en shop_order, work.py:2" in text_of(stuck)
