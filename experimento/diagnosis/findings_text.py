@@ -146,7 +146,7 @@ class _FindingWriter:
         risk = finding.verdicts[0].risk
         if self._report.is_proved and risk and risk.tasks and not (finding.harms or self._is_patched(finding)):
             title.append(quote(f": {format_task_names(risk.tasks)}"))
-        return [f"{number}. ", title] if self._report.is_proved else title
+        return [f"{number}. ", title] if self._report.is_proved or self._report.is_high_only else title
 
     def _list_source(self, places: Sequence[str], context: int = 2) -> list[Listing]:
         excerpts = [self._excerpts[place] for place in dict.fromkeys(places) if place in self._excerpts]

@@ -254,10 +254,14 @@ def _advise_on_claim(outcome: HarmKind, failed: NextEffect, analysis: Analysis) 
 
 def _has_split_transaction(failed: NextEffect, analysis: Analysis) -> bool:
     """Return whether a task stopped between two commits, and has no call, lock or file that a rollback would miss."""
-    usual_kinds = {effect.kind for owner, effect in analysis.baselines[-1].effects if owner == analysis.victim}
+    usual = [effect for owner, effect in analysis.baselines[-1].effects if owner == analysis.victim]
+    usual_kinds = {effect.kind for effect in usual}
     left_kinds = {effect.kind for _owner, effect in analysis.handling.left}
     reads = analysis.evidence.observation.reads if analysis.evidence.observation else ()
     if any(read.name == analysis.victim for read in reads) or usual_kinds - {EffectKind.SQL, EffectKind.PUBLISH}:
+        return False
+    removed_tables = {row.table for effect in usual for row in effect.changes or () if row.after is None}
+    if any(lock.target in removed_tables for _owner, lock in analysis.handling.locks):
         return False
     lacks_write = any(effect.kind is EffectKind.SQL for effect in analysis.own_missing[:1])
     return lacks_write and left_kinds == {failed.kind} == {EffectKind.SQL} and not failed.follows_early_publication

@@ -268,6 +268,7 @@ def _set_aside_failed_attempts(effects: Sequence[OwnedEffect], owner: Owner) -> 
 
 def _find_lasting(effects: Sequence[OwnedEffect], analysis: Analysis) -> set[_Change]:
     """Return the site and the column of each change that nothing later undid, apart from bookkeeping."""
+    effects = drop_released_cache_locks(effects)
     work = {
         (owned.site, write.column)
         for owned in effects
@@ -293,6 +294,22 @@ def _find_lasting(effects: Sequence[OwnedEffect], analysis: Analysis) -> set[_Ch
         if lacks_rows and not is_removed:
             lasting.add((owned.site, None))
     return lasting
+
+
+def drop_released_cache_locks(effects: Sequence[OwnedEffect]) -> list[OwnedEffect]:
+    """Leave out each `cache.add` that a later `cache.delete` undid. Only the first of the two is compared."""
+    deleted: set[str] = set()
+    kept = []
+    for owned in reversed(effects):
+        effect = owned.effect
+        if effect.action is Action.CACHE:
+            deleted.update(row.row for row in effect.changes or () if row.after is None)
+            if effect.kind is EffectKind.REDIS and effect.target.startswith(("DEL ", "UNLINK ")):
+                deleted.add(effect.item)
+        elif deleted.issuperset([row.row for row in effect.changes or ()] or [effect.item]):
+            continue
+        kept.append(owned)
+    return kept[::-1]
 
 
 def _replaces_constant(row: RowChange, usual_rows: Sequence[RowChange]) -> bool:

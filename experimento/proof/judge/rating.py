@@ -8,6 +8,7 @@ from experimento.causes.catalogue import Diagnosis
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.excuses import list_column_writes
+from experimento.proof.judge.handling import drop_released_cache_locks
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.occasion import find_occasion, is_near_payment, list_payments
 from experimento.proof.model.harm import Harm, HarmKind
@@ -87,7 +88,9 @@ def _is_replaced(missing: EffectDifference, analysis: Analysis) -> bool:
     absent = analysis.list_usual_effects_of(missing)
     if not (absent and missing.kind.is_store):
         return False
-    usual = [effect for _owner, effect in analysis.baselines[-1].effects]
+    usual = [effect for _owner, effect in drop_released_cache_locks(analysis.baselines[-1].effects)]
+    if absent[-1] not in usual:
+        return True
     done_sites = {effect.site for _owner, effect in analysis.effects}
     later = [effect for effect in usual[usual.index(absent[-1]) + 1 :] if effect.site in done_sites]
     overwritten = set().union(*map(_list_assigned_places, later))

@@ -155,6 +155,14 @@ def test_two_writes_without_a_lock_are_told_to_share_a_transaction():
     assert advise(STARTED, MAIL, DONE) != "one_transaction"
 
 
+def test_a_lock_in_the_cache_that_is_released_leaves_nothing_half_done():
+    take = call("redis", "SET lock:*", Action.SET, line=9)
+    release = call("redis", "DEL lock:*", Action.CACHE, line=10)._replace(item=take.item)
+    for effects, outcome in (([take, release], "failed"), ([take], "half_done")):
+        row = judge_trial(*make_trial([take, MAIL, release], effects, Trial.TASK_ERROR, failure="Error"))
+        assert row.error.outcome == outcome
+
+
 @pytest.mark.parametrize("name", list_recordings())
 def test_no_fault_that_is_left_out_has_a_high_result(tmp_path, name):
     proof = load_recording(name, tmp_path).proof
