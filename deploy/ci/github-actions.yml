@@ -1,4 +1,5 @@
-# GitHub Actions: on each pull request, crash a Celery application's request at every step, and fail if that does harm.
+# GitHub Actions: on each pull request, try crashes and errors on a Celery application's request, and fail on a high finding.
+# To live with a finding, run `experimento accept` after a local proof, and commit the experiment file.
 # Copy this file to .github/workflows/availability.yml in the application's repository and set SUITE_GIT_URL.
 # The steps fit a repository with the files of examples/store: adapt the installation and the start to your application.
 # That example fails the job until you fix it as docs/tutorial-celery.md shows.
@@ -15,7 +16,7 @@ jobs:
       broker: # the job cannot kill it, so the experiment file must have no [[process]] named "broker"
         image: valkey/valkey:9
         ports: ["6379:6379"]
-        env: { VALKEY_EXTRA_FLAGS: --appendonly yes } # as in production: diagnose fails a broker without persistence
+        env: { VALKEY_EXTRA_FLAGS: --appendonly yes } # as in production: a broker without persistence is a risk
     env:
       SUITE_GIT_URL: https://github.com/OWNER/REPOSITORY # the suite's repository; append @TAG to pin a version
       BROKER_URL: redis://127.0.0.1:6379/0 # for the application
@@ -43,7 +44,7 @@ jobs:
       #   run: |
       #     experimento load
       #     experimento faults run worker-restart
-      - name: Crash the request at every step
+      - name: Run the proof
         run: experimento diagnose --prove --severity high
       - name: Report # report repeats the exit code of diagnose, which has already failed the job if it had to
         if: always()

@@ -1,5 +1,6 @@
-# GitLab CI: crash a Celery application's request at every step, and fail if that does harm.
+# GitLab CI: try crashes and errors on a Celery application's request, and fail on a high finding.
 # GitLab shows each crash as a test in the merge request.
+# To live with a finding, run `experimento accept` after a local proof, and commit the experiment file.
 # Copy this job to .gitlab-ci.yml in the application's repository and set SUITE_GIT_URL.
 # The steps fit a repository with the files of examples/store: adapt the installation and the start to your application.
 # That example fails the job until you fix it as docs/tutorial-celery.md shows.
@@ -8,7 +9,7 @@ availability:
   services:
     - name: valkey/valkey:9 # the job cannot kill it, so the experiment file must have no [[process]] named "broker"
       alias: valkey # unlike any of our variables: some runners derive VALKEY_PORT and others from it
-      command: [valkey-server, --appendonly, "yes"] # as in production: diagnose fails a broker without persistence
+      command: [valkey-server, --appendonly, "yes"] # as in production: a broker without persistence is a risk
   variables:
     SUITE_GIT_URL: https://github.com/OWNER/REPOSITORY # the suite's repository; append @TAG to pin a version
     UV_TOOL_BIN_DIR: /usr/local/bin # on the path

@@ -36,8 +36,8 @@ def test_the_steps_install_from_a_git_url_and_end_with_a_report(tmp_path):
     # On a busy machine the example can miss its requirements. Any verdict will do; a loss or an error will not.
     judged = ("experimento load", "experimento faults")
     steps = [f"{step} || test $? -le 2" if step.startswith(judged) else step for step in steps]
-    # The example loses tasks, which the crashes of one task show. The tutorial's test runs a whole proof that passes.
-    steps[steps.index("experimento diagnose --prove")] += " --task tell || test $? = 1"
+    # The example loses work, which the faults of one task show. The tutorial's test runs a job that passes.
+    steps[steps.index("experimento diagnose --prove --severity high")] += " --task ship || test $? = 1"
     repository, runner = tmp_path / "application", tmp_path / "runner"
     url = git_repository(tmp_path / "suite")
     shutil.copytree(tmp_path / "suite" / "examples" / "store", repository)
@@ -69,7 +69,8 @@ def test_the_steps_install_from_a_git_url_and_end_with_a_report(tmp_path):
         output.seek(0)
         assert job.returncode == 0, output.read()
     cases = ElementTree.parse(repository / "availability.xml").findall(".//testcase")  # noqa: S314 our own report
-    assert "store.tell · started · worker" in [case.get("name") for case in cases if case.find("failure") is not None]
+    failures = [case.get("name") for case in cases if case.find("failure") is not None]
+    assert any(name.startswith("store.ship · ") and "publication of store.tell" in name for name in failures), failures
     assert "app.conf.task_acks_late = True" in (repository / "availability.md").read_text()
     assert "python -m experimento" not in (tmp_path / "job.txt").read_text()
     (fault,) = json.loads(next(repository.glob("runs/*/faults.json")).read_text())["faults"]

@@ -56,7 +56,7 @@ def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page,
     losses = page.run("--prove", Exit.NOT_MET).keep(SUMMARY, FIRST_FINDING, r"✕ 2\. ", (r"· 3\. ", "^$"), REPORT)
     assert losses.has(r"✕ 1\. [^`]+`store\.charge`.*✕ 2\. [^`]+`store\.ship`")
     page.copy(losses, "crash-proof").keep(SUMMARY, FIRST_FINDING)
-    assert page.run(" accept ").has('task = "store.ship"')
+    assert page.run(" accept ").has("store.ship")
     fix_the_charge(page)
     shutil.copytree(ROOT / "deploy" / "ci", page.directory / "deploy" / "ci")
     for command in ("stop.sh", "kill", "mkdir", "cp deploy"):
@@ -104,4 +104,4 @@ def run_ci_job(page: Page, checkout: Path) -> None:
             for process in running_for(checkout):
                 process.kill()
     assert job.returncode == Exit.MET, (checkout / "job.txt").read_text()
-    assert "El paquete llega igual" in (checkout / "availability.md").read_text()  # the accepted finding's reason
+    assert "The parcel arrives anyway" in (checkout / "availability.md").read_text()  # the accepted finding's reason
