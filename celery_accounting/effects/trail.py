@@ -98,7 +98,9 @@ class Line(NamedTuple):
     def routes_to(self, inner: Line) -> bool:
         """Return whether it hands the request to a function that it does not name, as in `VIEWS[name](request)`."""
         name = inner.code.co_name
-        is_named = name in (*self.code.co_names, *self.code.co_varnames, *self.code.co_freevars)
+        own_names = (*self.code.co_names, *self.code.co_varnames, *self.code.co_freevars)
+        # `client.post(…)` may end in the application's own transport, which also takes a `request`.
+        is_named = name in own_names or self.callee.co_name in own_names
         is_implicit = name.startswith("__")  # such as a constructor
         return not (is_named or is_implicit) and _takes_request(inner.code)
 
