@@ -1,13 +1,11 @@
 """Compare a diagnosis with an earlier one. What only one of them tried is never called fixed."""
 
-from collections.abc import Hashable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 
 from comun.i18n.language import _
 from experimento.causes.catalogue import Diagnosis
 from experimento.diagnosis import crash_table, error_text
-from experimento.diagnosis.findings_text import name_finding
-from experimento.diagnosis.harms import list_accepted_harms, list_harms
 from experimento.diagnosis.model import (
     ENDED_EARLY,
     ENDED_UNCOMMITTED,
@@ -17,79 +15,20 @@ from experimento.diagnosis.model import (
     judge_risks,
     judge_untriggered_cause,
 )
-from experimento.diagnosis.ranking import RankedFinding, rank_findings
 from experimento.diagnosis.risk_text import (
     STATES,
     format_proof,
-    label_texts,
 )
 from experimento.output.document import (
     Block,
     Details,
-    Marked,
     OnPage,
     Paragraph,
     Section,
     Table,
-    Text,
-    Tone,
     Untrusted,
 )
-from experimento.proof.model.harm import Harm
-from experimento.proof.model.points import name_effect
-from experimento.proof.model.severity import Severity
 from experimento.proof.wording import ABSENT
-
-
-def list_changed_findings(
-    before: DiagnosisReport, report: DiagnosisReport, findings: Sequence[RankedFinding]
-) -> Iterator[Text]:
-    """Yield a line for each finding that has been fixed since an earlier diagnosis, and for each new one."""
-    for finding in rank_findings(before):
-        if _is_ruled_out(finding, report, before, finding.severity):
-            is_gone = _is_ruled_out(finding, report, before, Severity.LOW)
-            label = _("Corregido") if is_gone else _("Ahora de gravedad baja")
-            yield Marked(Tone.GOOD, label_texts([(label, name_finding(finding))]))
-    for number, finding in enumerate(findings, start=1):
-        if _is_ruled_out(finding, before, report, finding.severity):
-            tone = Tone.BAD if finding.severity is Severity.HIGH else Tone.NEUTRAL
-            yield Marked(tone, label_texts([(_("Nuevo"), f"{number}. {name_finding(finding)}")]))
-
-
-def _is_ruled_out(finding: RankedFinding, report: DiagnosisReport, source: DiagnosisReport, lowest: Severity) -> bool:
-    """Return whether a report looked for a finding of `source`, and has nothing like it from a severity upwards."""
-    if any(note.code not in UNCRASHED for note in report.notes):
-        return False
-    if causes := {verdict.diagnosis for verdict in finding.verdicts if verdict.risk and not verdict.risk.is_tradeoff}:
-        remaining = {risk.diagnosis for risk in report.risks if not risk.is_tradeoff} | report.accepted_causes
-        needs_proof = any(cause.cause.is_observed for cause in causes)
-        return causes.isdisjoint(remaining) and (report.is_proved or not needs_proof)
-    ignored = [[fact for fact in side.unexamined if fact.code == "ignored_effects"] for side in (report, source)]
-    if ignored[0] != ignored[1] or not all(_has_tried(report, harm) for harm in finding.worst_harms):
-        return False
-    harms = [*list_harms(report), *list_accepted_harms(report)]
-    present = {key for harm in harms if harm.severity in (Severity.HIGH, lowest) for key in _identify(harm)}
-    return present.isdisjoint(key for harm in finding.worst_harms for key in _identify(harm))
-
-
-def _has_tried(report: DiagnosisReport, harm: Harm) -> bool:
-    """Return whether a proof made and decided the faults of a harm's kind in its task."""
-    if not harm.row or (report.omitted_trials and harm.severity is Severity.LOW):
-        return False
-    rows = report.error_rows if harm.is_error else report.crash_rows
-    own_rows = [row for row in rows if row.point.task == harm.trigger.task]
-    if any(row.is_undecided or row.is_unexamined for row in own_rows):
-        return False
-    has_kind = bool(report.error_rows) if harm.is_error else report.with_crashes
-    return bool(own_rows) or (has_kind and not report.is_partial)
-
-
-def _identify(harm: Harm) -> set[Hashable]:
-    """Identify a harm by what it repeats, or by where the work stops. A fix moves lines."""
-    if harm.gap and not harm.is_repeat:
-        return {(harm.task, harm.is_loss, name_effect(harm.gap.kind, harm.gap.target))}
-    repeats = [name_effect(effect.kind, effect.target) for effect in harm.effects if harm.is_repeat]
-    return {(harm.task, name) for name in repeats or [harm.cause.value]}
 
 
 def build_comparison(before: DiagnosisReport, report: DiagnosisReport, *, is_brief: bool) -> Section:

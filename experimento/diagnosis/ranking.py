@@ -321,4 +321,5 @@ def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:
     if is_client_told:  # the later the crash, the less is missing, and the more stays behind half done
         cost = len(finding.effects)
     is_low = finding.severity is Severity.LOW
-    return is_low, finding.priority, needs_kill, is_client_told, not is_plain_bug, cost, -len(finding.harms)
+    rarity = list(Occasion).index(finding.rating.occasion)
+    return is_low, finding.priority, needs_kill, is_client_told, not is_plain_bug, rarity, cost, -len(finding.harms)

@@ -14,7 +14,7 @@ from experimento.causes.catalogue import respell_settings
 from experimento.causes.findings import Finding, format_count, format_evidence, format_versions
 from experimento.diagnosis import crash_table, error_text, history, unmatched
 from experimento.diagnosis.acceptance_text import build_offers, describe_acceptances
-from experimento.diagnosis.before_after import build_comparison, format_time, list_changed_findings, make_table
+from experimento.diagnosis.before_after import build_comparison, format_time, make_table
 from experimento.diagnosis.excuse_text import build_excuses
 from experimento.diagnosis.findings_text import build_findings, name_finding
 from experimento.diagnosis.model import (
@@ -26,6 +26,7 @@ from experimento.diagnosis.model import (
     judge_risks,
     select_reported_verdicts,
 )
+from experimento.diagnosis.news import list_changed_findings
 from experimento.diagnosis.patch_text import describe_patch
 from experimento.diagnosis.ranking import RankedFinding, rank_findings
 from experimento.diagnosis.risk_text import (

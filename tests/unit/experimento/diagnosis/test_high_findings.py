@@ -113,6 +113,9 @@ def test_a_finding_about_bookkeeping_offers_to_ignore_it():
 def test_a_report_opens_with_what_was_fixed_and_what_is_new():
     text = render_in_english(judge_errors([RECOVERED, SWALLOWED]), before=judge_errors([RETRIED_CHARGE]))
     assert "✓ Fixed: a retry repeats an effect: `work` ✕ New: 1. an error is swallowed: `work` What can go" in text
+    timeout = fail(0, ErrorOutcome.REPEATED, fault=Fault.ANSWER_LOST, repeated=BODY[:1])
+    before = judge_errors([timeout, RETRIED_CHARGE])
+    assert "Partly fixed: " in render_in_english(judge_errors([timeout, RECOVERED]), before)
     assert "Now low: " in render_in_english(judge_errors([make_low(REPEATED_MAIL)]), judge_errors([REPEATED_MAIL]))
 
 
@@ -124,6 +127,7 @@ def test_a_report_opens_with_what_was_fixed_and_what_is_new():
         judge_errors([RECOVERED], notes=(Fact("interrupted"),)),
         judge_errors([RECOVERED], unexamined=(Fact.of("ignored_effects", effects="http"),)),
         judge_errors([REPEATED_MAIL]),  # no error was injected
+        judge_errors([SWALLOWED], is_high_only=True, omitted_trials=1),
     ],
 )
 def test_what_was_accepted_ignored_or_not_decided_is_not_called_fixed(diagnosis):

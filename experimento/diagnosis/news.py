@@ -1,0 +1,106 @@
+"""Say which findings have been fixed since an earlier diagnosis, and which are new.
+
+What either diagnosis did not try, did not decide, accepted or ignored is neither.
+"""
+
+from collections.abc import Hashable, Iterator, Sequence
+
+from comun.i18n.language import _
+from experimento.causes.catalogue import Diagnosis
+from experimento.diagnosis.findings_text import name_finding
+from experimento.diagnosis.harms import list_accepted_harms, list_harms
+from experimento.diagnosis.model import UNCRASHED, DiagnosisReport
+from experimento.diagnosis.ranking import RankedFinding, rank_findings
+from experimento.diagnosis.risk_text import label_texts
+from experimento.output.document import Marked, Text, Tone
+from experimento.proof.model.harm import Harm
+from experimento.proof.model.points import CrashPoint, name_effect
+from experimento.proof.model.severity import Occasion, Severity
+
+_ALWAYS_TRIED = (Occasion.OUTSIDE_CALL, Occasion.TIME_LIMIT)
+
+
+def list_changed_findings(
+    before: DiagnosisReport, report: DiagnosisReport, findings: Sequence[RankedFinding]
+) -> Iterator[Text]:
+    """Yield a line for each finding that has been fixed, wholly or partly, and for each new one."""
+    present = _Search(report, before)
+    for finding in rank_findings(before):
+        if label := _name_progress(finding, present):
+            yield Marked(Tone.GOOD, label_texts([(label, name_finding(finding))]))
+    past = _Search(before, report)
+    for number, finding in enumerate(findings, start=1):
+        if all(past.check_absent(finding, finding.severity)):
+            tone = Tone.BAD if finding.severity is Severity.HIGH else Tone.NEUTRAL
+            yield Marked(tone, label_texts([(_("Nuevo"), f"{number}. {name_finding(finding)}")]))
+
+
+def _name_progress(finding: RankedFinding, present: "_Search") -> str:
+    if all(present.check_absent(finding, Severity.LOW)):
+        return _("Corregido")
+    if all(present.check_absent(finding, finding.severity)):
+        return _("Ahora de gravedad baja")
+    return _("Corregido en parte") if any(present.check_absent(finding, Severity.LOW, by_trigger=True)) else ""
+
+
+class _Search:
+    """Looks in one report for the findings of another."""
+
+    def __init__(self, report: DiagnosisReport, other: DiagnosisReport) -> None:
+        self._report = report
+        self._harms = [*list_harms(report), *list_accepted_harms(report)]
+        ignored = [[fact for fact in side.unexamined if fact.code == "ignored_effects"] for side in (report, other)]
+        self._ignores_the_same = ignored[0] == ignored[1]
+
+    def check_absent(self, finding: RankedFinding, lowest: Severity, *, by_trigger: bool = False) -> list[bool]:
+        """Return for each risk of a finding, or else each worst harm, whether the report rules it out.
+
+        With `by_trigger`, the same harm after another fault does not count.
+        """
+        if any(note.code not in UNCRASHED for note in self._report.notes):
+            return [False]
+        risks = [verdict.risk for verdict in finding.verdicts if verdict.risk and not verdict.risk.is_tradeoff]
+        if risks:
+            return [self._lacks_risk(risk.diagnosis) for risk in risks]
+
+        def identify(harm: Harm) -> set[Hashable]:
+            trigger = _identify_fault(harm.trigger) if by_trigger else None
+            return {(trigger, key) for key in _identify_harm(harm)}
+
+        found = {key for harm in self._harms if harm.severity in (Severity.HIGH, lowest) for key in identify(harm)}
+        return [self._has_tried(harm) and found.isdisjoint(identify(harm)) for harm in finding.worst_harms]
+
+    def _lacks_risk(self, cause: Diagnosis) -> bool:
+        report = self._report
+        remaining = {risk.diagnosis for risk in report.risks if not risk.is_tradeoff} | report.accepted_causes
+        return cause not in remaining and (report.is_proved or not cause.cause.is_observed)
+
+    def _has_tried(self, harm: Harm) -> bool:
+        """Return whether the proof made and decided a harm's fault, or its code has no place for that fault."""
+        report = self._report
+        point = harm.trigger
+        if not (harm.row and self._ignores_the_same):
+            return False
+        if rows := [row for row in report.crashes if _identify_fault(row.point) == _identify_fault(point)]:
+            return not any(row.is_undecided or row.is_unexamined for row in rows)
+        has_kind = bool(report.error_rows) if harm.is_error else report.with_crashes
+        if not has_kind or report.is_partial:
+            return False
+        if not report.omitted_trials or harm.rating.occasion in _ALWAYS_TRIED:
+            return True
+        own = {(effect.kind, effect.target) for effect in report.request_effects if effect.task == point.task}
+        return not own or (point.effect is not None and (point.effect.kind, point.effect.target) not in own)
+
+
+def _identify_fault(point: CrashPoint) -> Hashable:
+    """Identify a fault without its line, which a fix moves."""
+    effect = point.effect and name_effect(point.effect.kind, point.effect.target)
+    return point.task, point.trial, point.step, point.fault, effect
+
+
+def _identify_harm(harm: Harm) -> set[Hashable]:
+    """Identify a harm by what it repeats, or by where the work stops."""
+    if harm.gap and not harm.is_repeat:
+        return {(harm.task, harm.is_loss, name_effect(harm.gap.kind, harm.gap.target))}
+    repeats = [name_effect(effect.kind, effect.target) for effect in harm.effects if harm.is_repeat]
+    return {(harm.task, name) for name in repeats or [harm.cause.value]}
