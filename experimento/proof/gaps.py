@@ -118,7 +118,9 @@ class GapFinder:
         for index in _list_first_and_last_indexes(sites):
             earlier = [operation.end for operation in completed[:index]]
             if is_gap(completed[index].start, earlier):
-                gaps.append(self._describe_gap(completed[index], earlier))
+                gap = self._describe_gap(completed[index], earlier)
+                later = [operation.end for operation in completed[index:]]
+                gaps.append(replace(gap, follows_lock=_follows_lock(earlier, later)))
         return gaps
 
     def _describe_gap(self, operation: _CompletedOperation, earlier: Sequence[Operation]) -> NextEffect:
@@ -129,7 +131,6 @@ class GapFinder:
             effect.target,
             effect.where,
             effect.site,
-            follows_lock=bool(earlier) and all(map(_sets_key, earlier)),
             occurrence=operation.occurrence,
             number=len(earlier) + 1,
             follows_early_publication=any(commits_after_publication(record, earlier) for record in records),
@@ -222,6 +223,16 @@ def _list_first_and_last_indexes(sites: Sequence[str]) -> list[int]:
     last_indexes = {site: index for index, site in enumerate(sites)}
     first_indexes = [sites.index(site) for site in last_indexes]
     return sorted({*first_indexes, *last_indexes.values()})
+
+
+def _follows_lock(earlier: Sequence[Operation], later: Sequence[Operation]) -> bool:
+    """Return whether a run has only set keys so far, or began with one that never expires and that it deletes later."""
+    own = [operation for operation in earlier if not operation.effects[0].is_in_receiver]
+    if not (own and _sets_key(own[0])):
+        return False
+    key = own[0].effects[0]
+    is_released = any(effect.item == key.item and effect.target.startswith("DEL ") for effect in list_effects(later))
+    return all(map(_sets_key, own)) or (is_released and not key.expiry)
 
 
 def _sets_key(operation: Operation) -> bool:

@@ -187,7 +187,9 @@ class UsualRequest:
         """Return the name of a task that was published before its commit and had none of its effects, or ""."""
         early = list_publications(operation for operation in observation.operations if operation.uncommitted)
         active_tasks = {
-            operation.name for operation in observation.operations if operation.has_ended and operation.effects
+            operation.name
+            for operation in observation.operations
+            if operation.has_ended and not all(effect.is_in_receiver for effect in operation.effects)
         }
         idle_tasks = {site.owner for site in self.reference.effects} - active_tasks
         return next((effect.target for effect in early if effect.target in idle_tasks), "")

@@ -114,7 +114,12 @@ def _judge_failure(analysis: Analysis) -> HarmKind:
 def _judge_false_success(analysis: Analysis) -> HarmKind:
     handling = analysis.handling
     has_retry_in_log = any(map(analysis.evidence.count_in_log, (FaultEventKind.PASSED, FaultEventKind.HURRIED)))
-    was_retried = handling.has_started_over or has_retry_in_log
+    # A receiver runs for every task of the request, which is no retry.
+    site = cast("NextEffect", analysis.point.effect).site
+    is_receiver = any(
+        effect.site == site and effect.is_in_receiver for _owner, effect in analysis.baselines[-1].effects
+    )
+    was_retried = (handling.has_started_over or has_retry_in_log) and not is_receiver
     has_cached_mark = any(owner == analysis.victim and effect.expiry for owner, effect in analysis.effects)
     has_mark = bool(handling.left) or (has_cached_mark and not (handling.records or handling.calls))
     is_skipped = was_retried and has_mark and analysis.evidence.is_single_error

@@ -92,7 +92,7 @@ class NextEffect:
     follows_early_publication: bool = False  # it is the commit of a transaction that has published a task
     caller: str = ""  # the calling line, if `where` is in a helper that has several callers
     own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
-    follows_lock: bool = False  # so far, the run has only set keys in Redis
+    follows_lock: bool = False  # the run holds a key in Redis that may turn a second run away
     is_read: bool = False
     extra_faults: tuple[Fault, ...] = ()  # as in `Effect`
     connection: tuple[str, int] | None = None  # the site and the occurrence of the call that connects for this mail

@@ -62,6 +62,9 @@ class UncrashedRequests:
         self.requests: list[UncrashedRequest] = []
         self._suspect: CrashPoint | None = None
         self._early_publications: dict[str, Publication] = {}  # by the name of the published task
+        self._idle_early_tasks: dict[
+            tuple[Diagnosis, str], str
+        ] = {}  # by the cause and the task that an account blamed
 
     def add(
         self, row: CrashRow, failures: Sequence[Event] = (), operations: Iterable[Operation] = ()
@@ -95,6 +98,9 @@ class UncrashedRequests:
         row = replace(request.row, effects=tuple(missing), is_compared=True)
         if not request.has_ended_well:
             request.row = row
+            for finding in row.findings:
+                if early_task and finding.diagnosis in (Diagnosis.STEP_UNSENT, Diagnosis.NO_EFFECT):
+                    self._idle_early_tasks[finding.diagnosis, finding.task] = early_task
         elif not early_task:
             request.row = replace(row, outcome=CrashOutcome.UNKNOWN, why=_describe_missing(missing))
         else:
@@ -178,6 +184,8 @@ class UncrashedRequests:
             is_suspected = Diagnosis.PUBLISHED_BEFORE_COMMIT in finding.candidates
             if is_suspected and finding.task in self._early_publications and shows_missing_row(finding.evidence):
                 findings.append(self._blame_early_publication(finding))
+            elif early_task := self._idle_early_tasks.get((finding.diagnosis, finding.task)):
+                findings.append(self._blame_early_publication(replace(finding, task=early_task)))
             else:
                 findings.append(finding)
         return findings

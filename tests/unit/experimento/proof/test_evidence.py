@@ -1,8 +1,11 @@
 """The rules on stray files, early publications, lockouts and requests without a crash."""
 
+from dataclasses import replace
+
 import pytest
 
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
+from experimento.causes.catalogue import Diagnosis
 from experimento.causes.trials import Trial
 from experimento.proof.gaps import commits_after_publication
 from experimento.proof.judge.verdict import CRASH_POLICY, judge
@@ -14,7 +17,8 @@ from experimento.proof.observe.uncrashed import UncrashedRequests, blame_on_proo
 from experimento.runs.records import Record, RequestOutcome
 from experimento.system.answers import Answer
 from experimento.system.reading import read_system
-from tests.support.trials import make_trial
+from tests.support.trials import call, insert, make_trial
+from tests.unit.experimento.diagnosis.test_acceptance import harm
 
 INSERT = Effect(EffectKind.SQL, "orders", ("views.py:9",))
 GOOD = CrashRow(BASELINE, CrashOutcome.ONCE)
@@ -89,3 +93,13 @@ def test_a_lockout_is_told_from_a_refusal_that_a_crash_may_cause(tmp_path, answe
     with pytest.raises(error) as caught:
         Reply(read_system(file, {}.get), record, answer).read_id()
     assert caught.type is error
+
+
+def test_a_step_that_an_idle_early_task_never_sent_is_blamed_on_the_early_publication():
+    requests = UncrashedRequests()
+    unsent = replace(FAILED, outcome=CrashOutcome.LOST, diagnoses=(harm("lost", "ship", Diagnosis.STEP_UNSENT),))
+    publication = Operation("p", 1, 0, True, [call("publish", "charge")], uncommitted=insert("orders", "a"))
+    requests.add(unsent)  # before any effect was recorded
+    requests.add_missing_effects(requests.add(unsent, (), [publication]), [], "charge")
+    (finding,) = requests.summarize(GOOD).findings
+    assert (finding.diagnosis, finding.task, finding.count) == (Diagnosis.PUBLISHED_BEFORE_COMMIT, "charge", 2)

@@ -8,7 +8,9 @@ from celery_accounting.effects.record import Action, Operation
 from celery_accounting.event import Event
 from celery_accounting.faults import Fault
 from experimento.causes.trials import Trial
+from experimento.journal.deliveries import Delivery
 from experimento.proof.compare.usual import Baseline, UsualRequest
+from experimento.proof.gaps import GapFinder
 from experimento.proof.judge.occasion import can_be_high, find_occasion
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import Observation
@@ -161,6 +163,13 @@ def test_a_lock_in_the_cache_that_is_released_leaves_nothing_half_done():
     for effects, outcome in (([take, release], "failed"), ([take], "half_done")):
         row = judge_trial(*make_trial([take, MAIL, release], effects, Trial.TASK_ERROR, failure="Error"))
         assert row.error.outcome == outcome
+
+
+def test_a_lock_without_an_expiry_is_held_at_every_gap_until_its_release():
+    take = call("redis", "SET lock:*", Action.SET, line=9)
+    release = call("redis", "DEL lock:*", Action.REMOVE, line=10)._replace(item=take.item)
+    gaps = GapFinder(make_usual(time_run(TRACKING, take, ROW, release, MAIL))).list_task_gaps(Delivery(TASK, TASK))
+    assert [gap.follows_lock for gap in gaps] == [False, True, True, False]
 
 
 @pytest.mark.parametrize("name", list_recordings())
