@@ -299,6 +299,7 @@ UNDECIDED = Cause(
             "mensajes vencidos de todas las colas de ese Redis. El de {holder}, que tenía el mensaje, es de {seconds}."
         ),
         "error_undecided": N_("Tras el error, {why}."),
+        "beside_low": N_("Además de un daño leve, no se sabe qué pasó con: {subjects}."),
         "beside_accepted": N_("Además del resultado aceptado, no se sabe qué pasó con: {subjects}."),
         "deliveries": N_("Entregas: {n}; ejecuciones: {runs}."),
     },

@@ -22,7 +22,7 @@ from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.diagnosis import history
 from experimento.diagnosis.adoption import Adoption, collect_parts, load_judge, plan_adoption
-from experimento.diagnosis.findings_text import name_finding
+from experimento.diagnosis.findings_text import summarize_finding
 from experimento.diagnosis.harms import has_unknown_task
 from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
 from experimento.diagnosis.ranking import RankedFinding, rank_findings
@@ -31,12 +31,11 @@ from experimento.diagnosis.replay import NeedsNewTrials, find_diagnosis
 from experimento.diagnosis.risk_text import format_note, format_proof
 from experimento.exits import Exit
 from experimento.output.terminal import echo, shorten_path
-from experimento.proof.model.points import name_effect
+from experimento.proof.model.severity import Severity
 from experimento.proof.wording import format_point
 from experimento.system.reading import System
 from experimento.system.suite import make_variable_lookup
 
-_MAX_NAMES = 2  # of tasks or effects in a finding's line
 _ACCEPTED = N_("Aceptado ahora:")
 _ALSO_COVERED = N_("Las mismas tablas cubren también:")
 _PARTLY_COVERED = N_("Las mismas tablas cubren una parte de:")
@@ -169,7 +168,9 @@ def _classify_findings(
     accepted_parts = collect_parts(adoption.offered) - open_parts
     for number, finding in findings.items():
         parts = collect_parts([finding])
-        line = f"{number}. {_summarize(finding)}"
+        line = f"{number}. {summarize_finding(finding)}"
+        if finding.severity is Severity.LOW:
+            line += " · " + _("gravedad baja")
         is_chosen = not numbers or number in numbers
         if parts & open_parts:
             yield _OPEN if parts & acceptable_parts else _UNACCEPTABLE, line
@@ -182,19 +183,10 @@ def _classify_findings(
     numbered_parts = collect_parts(findings.values())
     for finding in adoption.offered:
         if (collect_parts([finding]) - numbered_parts) & accepted_parts:
-            yield _ALSO_COVERED if numbers else _ACCEPTED, f"- {_summarize(finding)}"
+            yield _ALSO_COVERED if numbers else _ACCEPTED, f"- {summarize_finding(finding)}"
     for finding in remaining:
         if collect_parts([finding]) - numbered_parts:
-            yield _UNNUMBERED if finding.offers else _UNACCEPTABLE, f"- {_summarize(finding)}"
-
-
-def _summarize(finding: RankedFinding) -> str:
-    """Return a finding's title, with the effects or the tasks that tell it from others."""
-    effects = [name_effect(effect.kind, effect.target) for effect in finding.effects]
-    tasks = [task for offer in finding.offers for task in offer.tasks]
-    names = list(dict.fromkeys(tasks or effects))
-    more = f" (+{len(names) - _MAX_NAMES})" if len(names) > _MAX_NAMES else ""
-    return " · ".join(filter(None, (name_finding(finding), ", ".join(names[:_MAX_NAMES]) + more)))
+            yield _UNNUMBERED if finding.offers else _UNACCEPTABLE, f"- {summarize_finding(finding)}"
 
 
 def _list_missing_evidence(report: DiagnosisReport) -> list[str]:

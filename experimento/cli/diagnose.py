@@ -54,7 +54,7 @@ from experimento.system.reading import System
     \b
     Ejemplos:
       python -m experimento diagnose --experiment experiment.toml
-      python -m experimento diagnose --experiment experiment.toml --prove
+      python -m experimento diagnose --experiment experiment.toml --prove --severity high
       python -m experimento diagnose --experiment experiment.toml --errors
       python -m experimento diagnose --replay runs/20261229-101500-diagnostico
     """)

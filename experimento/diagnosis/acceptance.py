@@ -20,6 +20,7 @@ from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import to_document
 from experimento.causes.model import Fact
 from experimento.diagnosis.harms import (
+    add_doubt_beside_low_harm,
     add_error_doubt,
     has_unknown_task,
     list_accepted_harms,
@@ -32,7 +33,7 @@ from experimento.diagnosis.model import Acceptance, DiagnosisReport, Risk, RiskV
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference, name_effect
 from experimento.proof.model.row import CrashRow
-from experimento.proof.model.severity import Severity
+from experimento.proof.model.severity import Damage, Severity
 from experimento.proof.under_load import Proof
 from experimento.system.schema import ANY_CRASH
 
@@ -169,7 +170,11 @@ def concerns(table: Acceptance, harm: Harm) -> bool:
     if table.kind not in ("", name_kind(harm)) or not _allows_severity(table, harm.severity):
         return False
     if table.risk:
-        return _is_caused_by_risk(table, harm) and _names_task(table, harm.finding.task)
+        # An early publication stands for each rollback after it, whichever fault causes that.
+        is_rollback = (
+            Diagnosis.PUBLISHED_BEFORE_COMMIT in table.risks and harm.rating.damage is Damage.EARLY_PUBLICATION
+        )
+        return is_rollback or (_is_caused_by_risk(table, harm) and _names_task(table, harm.finding.task))
     if table.task != harm.task or bool(table.errors) != harm.is_error:
         return False
     has_outcome = table.outcome in ("", harm.finding.outcome) or (
@@ -292,6 +297,8 @@ def _needs_item_per_line(effect: EffectDifference) -> bool:
 def apply_acceptances(report: DiagnosisReport) -> DiagnosisReport:
     """Return the report without the findings that its `acceptances` cover, and with one for each open doubt."""
     report = replace(report, crashes=tuple(map(add_error_doubt, report.crashes)))
+    if report.is_high_only:
+        report = replace(report, crashes=tuple(map(add_doubt_beside_low_harm, report.crashes)))
     if not report.acceptances:
         return report
     report = _choose_accepted_worst_cases(_set_aside_risks(report))

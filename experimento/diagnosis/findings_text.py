@@ -47,11 +47,12 @@ from experimento.proof.wording import (
     suggest_ignoring,
 )
 
+_MAX_NAMES = 2  # of tasks or effects in a finding's summary
 _MAX_TRIGGERS = 4
 _ERROR_FACTS = ("row_missing", "rerun_failed", "later_failed")  # they quote the application's error
 
 
-def build_findings(report: DiagnosisReport, findings: Sequence[RankedFinding], *, is_brief: bool) -> Section:
+def build_findings(report: DiagnosisReport, findings: Sequence[RankedFinding], *, is_brief: bool) -> Document:
     """Return the findings and the notes. With `is_brief`, the text formats end with the findings, told briefly."""
     writer = _FindingWriter(report)
     numbered = list(enumerate(findings, start=1))
@@ -59,11 +60,12 @@ def build_findings(report: DiagnosisReport, findings: Sequence[RankedFinding], *
     items = [writer.build_item(number, finding, is_brief=is_brief) for number, finding in numbered]
     notes = [*_list_harmless_items(report), *list_error_notes(report, is_brief=is_brief)]
     sections += [Section(note.text, [Bullets(note.children)], note.tone) for note in notes]
-    items = [*notes, *items] if is_brief else [*items, *notes]
     title: list[Text] = [_("Qué puede salir mal")]
     if report.is_proved and len(findings) > 1:  # the headline counts causes
         title += [" · ", _("{n} hallazgos, el peor primero", n=count(len(findings)))]
-    return Section(title, [OnPage(sections, [Bullets(items)])])
+    if is_brief and items:
+        return [OnPage([], [Bullets(notes)]), Section(title, [OnPage(sections, [Bullets(items)])])]
+    return [Section(title, [OnPage(sections, [Bullets([*items, *notes])])])]
 
 
 class _FindingWriter:
@@ -171,6 +173,15 @@ def name_finding(finding: RankedFinding) -> str:
     if harm.trial is Trial.WEB_KILL or not harm.task:  # that cause's title names the web server
         return harm.cause.title
     return f"{harm.cause.title}: `{clean(harm.task, 200)}`"
+
+
+def summarize_finding(finding: RankedFinding) -> str:
+    """Return a finding's title, with the effects or the tasks that tell it from others."""
+    effects = [name_effect(effect.kind, effect.target) for effect in finding.effects]
+    tasks = [task for offer in finding.offers for task in offer.tasks]
+    names = list(dict.fromkeys(tasks or effects))
+    more = f" (+{len(names) - _MAX_NAMES})" if len(names) > _MAX_NAMES else ""
+    return " · ".join(filter(None, (name_finding(finding), ", ".join(names[:_MAX_NAMES]) + more)))
 
 
 def _choose_remedy(finding: RankedFinding) -> Remedy:

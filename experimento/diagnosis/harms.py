@@ -11,6 +11,7 @@ from experimento.diagnosis.model import DiagnosisReport
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
 from experimento.proof.model.points import BASELINE, CrashPoint, Deviation, EffectDifference, NextEffect, RequestEffect
 from experimento.proof.model.row import CrashOutcome, CrashRow
+from experimento.proof.model.severity import Severity
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.under_load import Proof
 
@@ -52,7 +53,21 @@ def add_error_doubt(row: CrashRow) -> CrashRow:
     return replace(row, diagnoses=(*row.diagnoses, doubt.to_document(row.effects)))
 
 
-def list_hidden_doubts(row: CrashRow, harms: Sequence[Harm], accepted: Sequence[Harm]) -> list[Harm]:
+def add_doubt_beside_low_harm(row: CrashRow) -> CrashRow:
+    """With `--severity high`, a low harm fails as little as an accepted one, so it must not hide a high doubt."""
+    harms = list_row_harms(row, ())
+    if (
+        not (harms and all(harm.severity is Severity.LOW for harm in harms))
+        or row.doubt_rating.severity is Severity.LOW
+    ):
+        return row
+    doubts = list_hidden_doubts(row, harms, accepted=harms, fact="beside_low")
+    return replace(row, diagnoses=(*row.diagnoses, *(doubt.to_document(row.effects) for doubt in doubts)))
+
+
+def list_hidden_doubts(
+    row: CrashRow, harms: Sequence[Harm], accepted: Sequence[Harm], fact: str = "beside_accepted"
+) -> list[Harm]:
     """Keep an accepted row undecided if it also has unexplained effects."""
     lost_tasks = {harm.task for harm in accepted if harm.is_loss}
     explaining = [harm for harm in harms if harm.is_crash_outcome or harm in accepted]
@@ -77,7 +92,7 @@ def list_hidden_doubts(row: CrashRow, harms: Sequence[Harm], accepted: Sequence[
     subjects += [task for task, outcome in row.others.items() if outcome in unsure]
     if not subjects or (row.point.is_supplementary and not row.needs_result):
         return []
-    evidence = Fact.of("beside_accepted", subjects=", ".join(dict.fromkeys(subjects)))
+    evidence = Fact.of(fact, subjects=", ".join(dict.fromkeys(subjects)))
     return [_make_doubt(row, evidence, doubts)]
 
 

@@ -211,9 +211,12 @@ def drop_tolerated(report: DiagnosisReport) -> DiagnosisReport:
 
 
 def _drop_low_results(row: CrashRow) -> CrashRow:
+    row = replace(row, diagnoses=tuple(harm for harm in row.diagnoses if harm.get("severity") != Severity.LOW))
+    if {finding.outcome for finding in row.findings} == {"incomplete"}:  # a low harm may have given the outcome
+        return replace(row, outcome=CrashOutcome.UNKNOWN)
     if row.is_undecided and row.doubt_rating.severity is Severity.LOW:
-        row = replace(row, outcome=CrashOutcome.NOTED)
-    return replace(row, diagnoses=tuple(harm for harm in row.diagnoses if harm.get("severity") != Severity.LOW))
+        return replace(row, outcome=CrashOutcome.NOTED)
+    return row
 
 
 def choose_exit_code(report: DiagnosisReport) -> Exit:

@@ -7,9 +7,9 @@ from collections.abc import Hashable, Iterator, Sequence
 
 from comun.i18n.language import _
 from experimento.causes.catalogue import Diagnosis
-from experimento.diagnosis.findings_text import name_finding
+from experimento.diagnosis.findings_text import name_finding, summarize_finding
 from experimento.diagnosis.harms import list_accepted_harms, list_harms
-from experimento.diagnosis.model import UNCRASHED, DiagnosisReport
+from experimento.diagnosis.model import NO_WEB_ERRORS, UNCRASHED, DiagnosisReport
 from experimento.diagnosis.ranking import RankedFinding, rank_findings
 from experimento.diagnosis.risk_text import label_texts
 from experimento.output.document import Marked, Text, Tone
@@ -17,6 +17,7 @@ from experimento.proof.model.harm import Harm
 from experimento.proof.model.points import CrashPoint, name_effect
 from experimento.proof.model.severity import Occasion, Severity
 
+_OMISSIONS = (*NO_WEB_ERRORS, "no_web", "silent_web", "no_effects", "ignored_tasks")
 _ALWAYS_TRIED = (Occasion.OUTSIDE_CALL, Occasion.TIME_LIMIT)
 
 
@@ -27,7 +28,7 @@ def list_changed_findings(
     present = _Search(report, before)
     for finding in rank_findings(before):
         if label := _name_progress(finding, present):
-            yield Marked(Tone.GOOD, label_texts([(label, name_finding(finding))]))
+            yield Marked(Tone.GOOD, label_texts([(label, summarize_finding(finding))]))
     past = _Search(before, report)
     for number, finding in enumerate(findings, start=1):
         if all(past.check_absent(finding, finding.severity)):
@@ -84,11 +85,12 @@ class _Search:
         if rows := [row for row in report.crashes if _identify_fault(row.point) == _identify_fault(point)]:
             return not any(row.is_undecided or row.is_unexamined for row in rows)
         has_kind = bool(report.error_rows) if harm.is_error else report.with_crashes
-        if not has_kind or report.is_partial:
+        own = {(effect.kind, effect.target) for effect in report.request_effects if effect.task == point.task}
+        is_unexamined = any(fact.code in _OMISSIONS for fact in report.unexamined)
+        if not has_kind or report.is_partial or (is_unexamined and (point.trial.hits_web or not own)):
             return False
         if not report.omitted_trials or harm.rating.occasion in _ALWAYS_TRIED:
             return True
-        own = {(effect.kind, effect.target) for effect in report.request_effects if effect.task == point.task}
         return not own or (point.effect is not None and (point.effect.kind, point.effect.target) not in own)
 
 

@@ -98,7 +98,7 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
     ]
     changes = [Section(_("Qué cambiar"), list(_build_changes(report)))]
     ends_with_findings = is_brief and bool(report.crashes)
-    advice = [build_findings(report, findings, is_brief=is_brief), *([] if ends_with_findings else changes)]
+    advice = [*build_findings(report, findings, is_brief=is_brief), *([] if ends_with_findings else changes)]
     news = list(list_changed_findings(before, report, findings)) if before and report.is_proved else []
     return [
         _build_answer(report, [Paragraph(news), *advice]),
@@ -209,7 +209,7 @@ def _choose_next_step(report: DiagnosisReport) -> str:
 def _suggest_accepting(report: DiagnosisReport) -> list[Text]:
     if not report.is_proved or report.is_partial or choose_exit_code(report) is Exit.MET:
         return []
-    hint = _("Para convivir con un hallazgo: `python -m experimento accept NÚMERO --reason MOTIVO`, o `--all`.")
+    hint = _("Para convivir con un hallazgo, ejecute `accept NÚMERO --reason MOTIVO` sobre el mismo archivo.")
     return [quote(hint)] if any(finding.offers for finding in rank_findings(report)) else []
 
 

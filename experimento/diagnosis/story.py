@@ -23,6 +23,7 @@ _ACTIONS = {
     EffectKind.PUBLISH: N_("publica `{target}`"),
     EffectKind.PROCESS: N_("ejecuta `{target}`"),
 }
+_OTHER_ACTION = N_("usa `{target}`")
 _REFUSALS = {
     EffectKind.SQL: N_("la base de datos falla"),
     EffectKind.FILE: N_("el disco está lleno"),
@@ -38,6 +39,7 @@ _FAULTS = {
     Fault.TIMEOUT: N_("se agota su `timeout`"),
     Fault.TIME_LIMIT: N_("vence el límite de tiempo de la tarea"),
 }
+_WORKER_CRASH = N_("El trabajador muere")
 _CRASHES = {
     Trial.CHILD_KILL: N_("El proceso del pool muere"),
     Trial.DEPLOY: N_("Un despliegue detiene al trabajador"),
@@ -112,7 +114,7 @@ def _tell_error(harm: Harm, failed: NextEffect | RequestEffect) -> Iterator[str]
 
 def _tell_crash(harm: Harm) -> Iterator[str]:
     point = harm.trigger
-    values = {"crash": _(_CRASHES.get(point.trial, N_("El trabajador muere"))), "task": _name_task(point.task)}
+    values = {"crash": _(_CRASHES.get(point.trial, _WORKER_CRASH)), "task": _name_task(point.task)}
     if harm.gap:
         yield _("{crash} antes del paso en que {task} {action}.", action=_describe_action(harm.gap), **values)
     elif point.step.has_begun:
@@ -134,15 +136,16 @@ def _tell_result(harm: Harm, report: DiagnosisReport, told_lines: Sequence[list[
     effects = _drop_namesakes(work or harm.effects)
     task = effects[0].task
     told = [effect for effect in effects if effect.task == task][:_MAX_RESULTS]
+    conjunction = _(" y ") if harm.is_repeat or any(effect.count for effect in told) else _(" ni ")
     actions = [_describe_action(effect, with_lines=list_lines(effect) not in told_lines) for effect in told]
     if harm.is_repeat:
-        yield _("Así que {task} {action} de nuevo.", task=_name_task(task), action=_(" y ").join(actions))
+        yield _("Así que {task} {action} de nuevo.", task=_name_task(task), action=conjunction.join(actions))
         if columns := [name for effect in told for name in effect.changed if name != effect.target]:
             yield _("Esa repetición dejó otros datos en `{changed}`.", changed=clean(", ".join(columns), 300))
     elif any(effect.count for effect in told):
-        yield _("Así que {task} {action} solo en parte.", task=_name_task(task), action=_(" y ").join(actions))
+        yield _("Así que {task} {action} solo en parte.", task=_name_task(task), action=conjunction.join(actions))
     else:
-        yield _("Así que {task} nunca {action}.", task=_name_task(task), action=_(" ni ").join(actions))
+        yield _("Así que {task} nunca {action}.", task=_name_task(task), action=conjunction.join(actions))
     if others := len(effects) - len(told):
         yield ngettext("Afecta a {n} efecto más.", "Afecta a {n} efectos más.", others, n=count(others))
 
@@ -154,7 +157,7 @@ def _drop_namesakes(effects: Sequence[EffectDifference]) -> list[EffectDifferenc
 
 def _describe_action(effect: EffectDifference | NextEffect | RequestEffect, *, with_lines: bool = True) -> str:
     """Return what the code does and its own line, such as "writes to `orders` (store.py:79)"."""
-    action = _(_ACTIONS.get(effect.kind, N_("usa `{target}`")), target=clean(effect.target, 120))
+    action = _(_ACTIONS.get(effect.kind, _OTHER_ACTION), target=clean(effect.target, 120))
     lines = list_lines(effect) if with_lines else []
     return f"{action} ({clean(' → '.join(dict.fromkeys([lines[0], lines[-1]])), 300)})" if lines else action
 

@@ -5,20 +5,23 @@ from dataclasses import replace
 
 import pytest
 
+from celery_accounting.effects.record import EffectKind
 from celery_accounting.faults import Fault
 from comun.i18n.language import use_language
 from experimento.causes.model import Deployment, Expected, Fact
 from experimento.diagnosis import history, render
-from experimento.diagnosis.model import choose_exit_code
+from experimento.diagnosis.model import Acceptance, choose_exit_code
 from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.replay import NeedsNewTrials, choose_severity, replay_proof
 from experimento.diagnosis.risk_rating import rate_risk
 from experimento.exits import Exit
 from experimento.proof.model.harm import HarmKind
+from experimento.proof.model.points import Deviation, EffectDifference
 from experimento.proof.model.row import ErrorOutcome
 from experimento.proof.model.severity import Occasion, Rating, Severity
 from experimento.system.reading import read_system
 from tests.support.shops.recordings import list_recordings, load_recording
+from tests.support.trials import judge_differences
 from tests.unit.experimento.diagnosis.test_acceptance import SQL
 from tests.unit.experimento.diagnosis.test_errors import (
     BODY,
@@ -30,7 +33,7 @@ from tests.unit.experimento.diagnosis.test_errors import (
     judge_errors,
 )
 from tests.unit.experimento.diagnosis.test_ranking import PUBLISH, crash, crash_without_rerun, write_body
-from tests.unit.experimento.diagnosis.test_reports import EARLY
+from tests.unit.experimento.diagnosis.test_reports import EARLY, OPEN
 from tests.unit.experimento.proof.test_severity import make_usual, time_run
 
 
@@ -81,6 +84,28 @@ def test_an_early_acknowledgement_is_low_only_if_all_its_tasks_are_brief(seconds
     assert rate_risk(EARLY, deployment).severity == "high"
 
 
+@pytest.mark.parametrize("is_error", [False, True])
+def test_a_low_harm_hides_no_doubt_that_could_be_high(is_error):
+    child = EffectDifference(Deviation.UNSEEN, "work", EffectKind.PROCESS, "ffmpeg", "work.py:9")
+    row = judge_differences(REPEATED_MAIL.point, [*REPEATED_MAIL.effects, child])
+    row = replace(row, diagnoses=(make_low(row).diagnoses[0], row.diagnoses[1]))
+    if is_error:  # its doubt has no finding of its own
+        row = replace(row, point=RETRIED_CHARGE.point, error=RETRIED_CHARGE.error, diagnoses=row.diagnoses[:1])
+    diagnosis = judge_errors([row], is_high_only=True)
+    assert choose_exit_code(diagnosis) is Exit.INCONCLUSIVE
+    assert choose_exit_code(judge_errors([row], *rank_findings(diagnosis)[0].offers, is_high_only=True)) is Exit.MET
+
+
+def test_an_accepted_early_publication_covers_a_rollback_that_only_a_later_proof_tries():
+    view = write_body("web", PUBLISH, SQL)
+    rollback = change_harms(
+        crash(view, 1, missing=view[1:], follows_early_publication=True), leaves="early_publication"
+    )
+    table = Acceptance(risk=OPEN.diagnosis.value, tasks=OPEN.tasks, severity="high")
+    assert choose_exit_code(judge_errors([rollback], table, risks=(OPEN,))) is Exit.MET
+    assert choose_exit_code(judge_errors([rollback, SWALLOWED], table, risks=(OPEN,))) is Exit.NOT_MET
+
+
 def test_a_high_finding_is_told_in_order_and_a_low_one_takes_a_line():
     timeout = fail(0, ErrorOutcome.REPEATED, fault=Fault.ANSWER_LOST, repeated=BODY[:1])
     diagnosis = judge_errors([make_low(REPEATED_MAIL), timeout], is_high_only=True, omitted_trials=9)
@@ -112,7 +137,8 @@ def test_a_finding_about_bookkeeping_offers_to_ignore_it():
 
 def test_a_report_opens_with_what_was_fixed_and_what_is_new():
     text = render_in_english(judge_errors([RECOVERED, SWALLOWED]), before=judge_errors([RETRIED_CHARGE]))
-    assert "✓ Fixed: a retry repeats an effect: `work` ✕ New: 1. an error is swallowed: `work` What can go" in text
+    assert "✓ Fixed: a retry repeats an effect: `work` · http POST bank.test/charges" in text
+    assert "✕ New: 1. an error is swallowed: `work` What can go" in text
     timeout = fail(0, ErrorOutcome.REPEATED, fault=Fault.ANSWER_LOST, repeated=BODY[:1])
     before = judge_errors([timeout, RETRIED_CHARGE])
     assert "Partly fixed: " in render_in_english(judge_errors([timeout, RECOVERED]), before)
@@ -132,6 +158,17 @@ def test_a_report_opens_with_what_was_fixed_and_what_is_new():
 )
 def test_what_was_accepted_ignored_or_not_decided_is_not_called_fixed(diagnosis):
     assert "Fixed" not in render_in_english(diagnosis, before=judge_errors([RETRIED_CHARGE]))
+
+
+def test_a_view_that_is_no_longer_examined_is_not_called_fixed():
+    view = write_body("web", SQL, PUBLISH)
+    before = judge_errors([fail(1, ErrorOutcome.HALF_DONE, body=view, missing=view[1:])])
+    assert "Fixed" not in render_in_english(judge_errors([RECOVERED], unexamined=(Fact("no_web_errors"),)), before)
+
+
+def test_a_crash_is_told_in_order():
+    story = "`work` sends the mail (work.py:3). The worker dies before `work` calls `POST stats.test/ping` (work.py:4)."
+    assert story in render_in_english(judge_errors([REPEATED_MAIL]))
 
 
 def test_a_proof_that_left_trials_out_cannot_be_replayed_for_every_severity():
