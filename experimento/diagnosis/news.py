@@ -4,6 +4,7 @@ What either diagnosis did not try, did not decide, accepted or ignored is neithe
 """
 
 from collections.abc import Hashable, Iterator, Sequence
+from dataclasses import replace
 
 from comun.i18n.language import _
 from experimento.causes.catalogue import Diagnosis
@@ -29,9 +30,10 @@ def list_changed_findings(
     for finding in rank_findings(before):
         if label := _name_progress(finding, present):
             yield Marked(Tone.GOOD, label_texts([(label, summarize_finding(finding))]))
-    past = _Search(before, report)
+    # A fault that the earlier proof left out could give no high finding then.
+    past = {Severity.LOW: _Search(before, report), Severity.HIGH: _Search(replace(before, omitted_trials=0), report)}
     for number, finding in enumerate(findings, start=1):
-        if all(past.check_absent(finding, finding.severity)):
+        if all(past[finding.severity].check_absent(finding, finding.severity)):
             tone = Tone.BAD if finding.severity is Severity.HIGH else Tone.NEUTRAL
             yield Marked(tone, label_texts([(_("Nuevo"), f"{number}. {name_finding(finding)}")]))
 

@@ -142,6 +142,7 @@ def test_a_report_opens_with_what_was_fixed_and_what_is_new():
     timeout = fail(0, ErrorOutcome.REPEATED, fault=Fault.ANSWER_LOST, repeated=BODY[:1])
     before = judge_errors([timeout, RETRIED_CHARGE])
     assert "Partly fixed: " in render_in_english(judge_errors([timeout, RECOVERED]), before)
+    assert "New: " in render_in_english(judge_errors([SWALLOWED]), judge_errors([RECOVERED], omitted_trials=1))
     assert "Now low: " in render_in_english(judge_errors([make_low(REPEATED_MAIL)]), judge_errors([REPEATED_MAIL]))
 
 
