@@ -77,7 +77,7 @@ def command(
 ) -> Exit:
     numbers = _parse_numbers(words)
     if bool(numbers) == takes_all:
-        raise click.UsageError(_("Indique los números de los hallazgos o --all, pero no las dos cosas."))
+        raise click.UsageError(_("Indique una de dos: los números de los hallazgos o --all."))
     reason = " ".join(reason.encode(errors="replace").decode().split())
     if not reason:
         raise click.BadParameter(_("no puede quedar en blanco"), param_hint="--reason")
@@ -111,7 +111,9 @@ def _parse_numbers(words: Sequence[str]) -> set[int]:
     for word in " ".join(words).replace(",", " ").split():
         match = re.fullmatch(r"#?([0-9]{1,6})\.?", word)
         if not match:
-            raise click.UsageError(_("«{word}» no es el número de un hallazgo.", word=clean(word)))
+            raise click.UsageError(
+                _("«{word}» no es el número de un hallazgo. Un motivo va entre comillas.", word=clean(word))
+            )
         numbers.add(int(match[1]))
     return numbers
 
@@ -121,7 +123,7 @@ def _find_last_folder(out: Path, file: Path) -> Path:
         return folder
     raise ConfigurationError(
         _(
-            "{out} no tiene ningún diagnóstico de {file}. Ejecute «diagnose», o indique uno con --from.",
+            "{out} no tiene ningún diagnóstico de {file}. Vaya a la carpeta donde ejecutó «diagnose», o use --from.",
             out=out,
             file=file,
         )

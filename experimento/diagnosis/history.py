@@ -77,6 +77,8 @@ def find_earlier_report(out: Path, report: DiagnosisReport) -> DiagnosisReport |
     previous_settings = next((other.settings for other in reports if other.settings != report.settings), None)
     if previous_settings is None or (report.is_high_only and report.is_proved):
         candidates = [other for other in reports if _shares_faults(report, other)]
+        if report.is_high_only:
+            candidates = [other for other in candidates if other.with_errors == report.with_errors] or candidates
     else:
         candidates = [other for other in reports if other.settings == previous_settings]
     return max(

@@ -27,8 +27,13 @@ def list_changed_findings(
 ) -> Iterator[Text]:
     """Yield a line for each finding that has been fixed, wholly or partly, and for each new one."""
     present = _Search(report, before)
+    gone = _list_effect_names(before) - _list_effect_names(report)
     for finding in rank_findings(before):
-        if label := _name_progress(finding, present):
+        label = _name_progress(finding, present)
+        # Code that never sends its mail has no error to swallow either.
+        if label and (absent := gone & {name_effect(effect.kind, effect.target) for effect in finding.effects}):
+            yield Marked(Tone.UNSURE, label_texts([(_("Ya no ocurre en ninguna petición"), ", ".join(sorted(absent)))]))
+        elif label:
             yield Marked(Tone.GOOD, label_texts([(label, summarize_finding(finding))]))
     # A fault that the earlier proof left out could give no high finding then.
     past = {Severity.LOW: _Search(before, report), Severity.HIGH: _Search(replace(before, omitted_trials=0), report)}
@@ -36,6 +41,10 @@ def list_changed_findings(
         if all(past[finding.severity].check_absent(finding, finding.severity)):
             tone = Tone.BAD if finding.severity is Severity.HIGH else Tone.NEUTRAL
             yield Marked(tone, label_texts([(_("Nuevo"), f"{number}. {name_finding(finding)}")]))
+
+
+def _list_effect_names(report: DiagnosisReport) -> set[str]:
+    return {name_effect(effect.kind, effect.target) for effect in report.request_effects}
 
 
 def _name_progress(finding: RankedFinding, present: "_Search") -> str:
@@ -60,7 +69,7 @@ class _Search:
 
         With `by_trigger`, the same harm after another fault does not count.
         """
-        if any(note.code not in UNCRASHED for note in self._report.notes):
+        if any(note.code not in (*UNCRASHED, "restart_differs") for note in self._report.notes):
             return [False]
         risks = [verdict.risk for verdict in finding.verdicts if verdict.risk and not verdict.risk.is_tradeoff]
         if risks:

@@ -411,6 +411,8 @@ def _count_high_findings(report: DiagnosisReport) -> str:
         parts.append(ngettext("{n} resultado aceptado", "{n} resultados aceptados", used, n=count(used)))
     if omitted := report.omitted_trials:
         parts.append(ngettext("se omitió {n} fallo raro", "se omitieron {n} fallos raros", omitted, n=count(omitted)))
+    if not report.with_errors:
+        parts.append(_("no se probaron los errores") if report.is_proved else _("sin `--prove`, solo los ajustes"))
     return "; ".join(parts)
 
 

@@ -167,6 +167,19 @@ def test_a_view_that_is_no_longer_examined_is_not_called_fixed():
     assert "Fixed" not in render_in_english(judge_errors([RECOVERED], unexamined=(Fact("no_web_errors"),)), before)
 
 
+def test_an_effect_that_has_vanished_is_named_instead_of_being_called_fixed():
+    idle = replace(judge_errors([RECOVERED]), request_effects=tuple(BODY[:2]))
+    text = render_in_english(idle, judge_errors([SWALLOWED]))
+    assert "No longer happens in any request: http POST stats.test/ping" in text
+    assert "Fixed" not in text
+
+
+def test_the_headline_says_if_errors_or_the_whole_proof_were_left_out():
+    diagnosis = replace(judge_errors([], is_high_only=True), with_errors=False)
+    assert "No high finding; errors were not tried" in render_in_english(diagnosis)
+    assert "only the settings" in render_in_english(replace(diagnosis, is_proved=False))
+
+
 def test_a_crash_is_told_in_order():
     story = "`work` sends the mail (work.py:3). The worker dies before `work` calls `POST stats.test/ping` (work.py:4)."
     assert story in render_in_english(judge_errors([REPEATED_MAIL]))
