@@ -12,6 +12,7 @@ from experimento.diagnosis.risk_rating import rate_risk
 from experimento.diagnosis.risk_text import format_task_names
 from experimento.diagnosis.unmatched import check_effect_names
 from experimento.proof.compare.usual import UsualRequest
+from experimento.proof.model.points import name_effect
 from experimento.system.reading import System
 
 
@@ -22,13 +23,23 @@ def add_usual_effects(
     if usual is None:
         return report
     return replace(
-        report,
+        _note_failing_calls(report, usual),
         risks=tuple(replace(risk, rating=rate_risk(risk, deployment, usual)) for risk in report.risks),
         effects=usual.effect_count,
         request_effects=tuple(usual.list_effects()),
         bookkeeping=tuple(usual.bookkeeping),
         hanging_calls=tuple(usual.list_hanging_calls()) if has_errors else (),
     )
+
+
+def _note_failing_calls(report: DiagnosisReport, usual: UsualRequest) -> DiagnosisReport:
+    """No fault can be tried on a call that always fails. With `--severity high`, that is missing evidence."""
+    notes = [note for note in report.notes if note.code != "failing_call"]  # a replay has the old ones
+    unexamined = [fact for fact in report.unexamined if fact.code != "failing_call"]
+    facts = notes if report.is_high_only else unexamined
+    for call in usual.list_failing_calls():
+        facts.append(Fact.of("failing_call", effect=name_effect(call.kind, call.target), where=call.where))
+    return replace(report, notes=tuple(notes), unexamined=tuple(unexamined))
 
 
 def apply_experiment_file(

@@ -105,6 +105,10 @@ SENTENCES = {
         "Las claves que caducan durante una espera, los límites de tiempo, los cortes de conexión, y los errores de "
         "las lecturas y de los procesos hijos. Necesitan celery_accounting 1.9 o posterior."
     ),
+    "failing_call": N_(
+        "`{effect}` ({where}) falla en todas las peticiones, así que no se pudo probar. Arranque su servidor de "
+        "pruebas o, si ese rechazo es normal, póngalo en `[app] ignore_effects`."
+    ),
     "undecided_errors": N_("Lo que pasa si falla {effect} ({faults}): {why}."),
     "no_web_errors": N_(
         "Los errores del servidor web, que no registró ningún efecto. Necesita un `[[process]]` con su `start`, y "

@@ -81,6 +81,7 @@ NOTES = {
         "efectos. Instale el de esta versión y repita la prueba."
     ),
     "no_injection": SENTENCES["no_injection"],
+    "failing_call": SENTENCES["failing_call"],
     "proof_aborted": N_("La prueba no pudo seguir: {why}"),
     "interrupted": N_("La prueba se interrumpió antes de terminar, o aún sigue en marcha."),
 }

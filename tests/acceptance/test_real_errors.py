@@ -236,3 +236,9 @@ def test_severity_high_crashes_a_task_only_where_it_spends_its_time(jobs):
     assert calls_by_step.keys().isdisjoint(["reserved", "stored"])
     assert jobs.report.error_rows
     assert "high, because an effect is repeated, and a crash anywhere in a long stretch is enough" in jobs.text
+
+
+def test_a_mail_that_always_fails_silently_is_missing_evidence(jobs):
+    assert jobs.prove("mail_to_a_closed_port", "--errors", "--severity", "high") == Exit.INCONCLUSIVE
+
+    assert [note.values["effect"] for note in jobs.report.notes] == ["mail"]

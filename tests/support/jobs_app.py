@@ -3,6 +3,7 @@
 import json
 import os
 import smtplib
+import socket
 import sqlite3
 import subprocess
 import time
@@ -202,3 +203,11 @@ def spin(job):
 def call_then_work(job):
     call("POST", job)
     time.sleep(1.5)
+
+
+@app.task
+def mail_to_a_closed_port(job):
+    with socket.socket() as closed, suppress(OSError):
+        closed.bind(("127.0.0.1", 0))
+        smtplib.SMTP(*closed.getsockname(), "jobs").sendmail("a@example.org", "b@example.org", job)
+    become(job, "done")

@@ -12,7 +12,15 @@ from experimento.proof.compare.comparison import Reference
 from experimento.proof.compare.patterns import Patterns
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import RequestEffect, name_effect
-from experimento.proof.model.recording import WEB, OwnedEffect, Owner, Recording, list_effects, list_publications
+from experimento.proof.model.recording import (
+    WEB,
+    OwnedEffect,
+    Owner,
+    Recording,
+    is_ignored,
+    list_effects,
+    list_publications,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,6 +218,21 @@ class UsualRequest:
             if operation.task in tasks and not operation.has_ended:
                 calls += [OwnedEffect(operation.name, effect) for effect in operation.effects if effect.can_hang]
         return self.describe_effects(calls)
+
+    def list_failing_calls(self) -> list[RequestEffect]:
+        """Return the mails and calls that never succeed even without a fault, as when their mock is not running."""
+        effects = [effect for recording in self.reference.recordings for _owner, effect in recording.effects]
+        done = {name_effect(effect.kind, effect.target) for effect in effects}
+        failing = {}
+        owners: list[Owner] = [WEB, *sorted(self.recorded_tasks)]
+        for owner in owners:
+            for call in list_effects(self.last.list_calls(owner)):
+                name = name_effect(call.kind, call.target)
+                is_write = call.kind is EffectKind.HTTP and call.action in (Action.ADD, Action.SET)
+                if (is_write or call.kind is EffectKind.MAIL) and name not in done:
+                    failing[name] = OwnedEffect(owner, call)
+        calls = self.describe_effects(failing.values())
+        return [call for call in calls if not is_ignored(call.kind, call.target, self.ignored_effects)]
 
     def is_web_effect(self, effect: Effect) -> bool:
         """Return whether the web server has this effect equally often in every request."""
