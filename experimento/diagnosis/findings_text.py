@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from textwrap import dedent
 
+from celery_accounting.effects.record import EffectKind
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
@@ -19,7 +20,7 @@ from experimento.diagnosis.error_text import (
     name_faults,
 )
 from experimento.diagnosis.model import DiagnosisReport, RiskState
-from experimento.diagnosis.ranking import Priority, RankedFinding, list_leftovers
+from experimento.diagnosis.ranking import Priority, RankedFinding, list_leftovers, rank_effect
 from experimento.diagnosis.risk_text import STATES, explain_risk, format_task_names, is_patched, label_texts, quote
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.diagnosis.story import list_earlier_effects, tell_story
@@ -37,7 +38,7 @@ from experimento.output.document import (
     Tone,
 )
 from experimento.proof.model.harm import Harm, HarmKind
-from experimento.proof.model.points import EffectDifference, RequestEffect, list_lines, name_effect
+from experimento.proof.model.points import Deviation, EffectDifference, RequestEffect, list_lines, name_effect
 from experimento.proof.model.severity import Rating, Severity
 from experimento.proof.wording import (
     describe_difference,
@@ -49,11 +50,12 @@ from experimento.proof.wording import (
 
 _MAX_NAMES = 2  # of tasks or effects in a finding's summary
 _MAX_TRIGGERS = 4
+_MAX_EFFECTS = 6  # that get a line each in a terminal
 _ERROR_FACTS = ("row_missing", "rerun_failed", "later_failed")  # they quote the application's error
 
 
 def build_findings(report: DiagnosisReport, findings: Sequence[RankedFinding], *, is_brief: bool) -> Document:
-    """Return the findings and the notes. With `is_brief`, the text formats end with the findings, told briefly."""
+    """Return the findings and the notes. With `is_brief`, the text formats end with the findings."""
     writer = _FindingWriter(report)
     numbered = list(enumerate(findings, start=1))
     sections = [writer.build_section(number, finding) for number, finding in numbered]
@@ -91,14 +93,18 @@ class _FindingWriter:
         return Section(self._make_title(number, finding), blocks, _choose_tone(finding, self._report))
 
     def build_item(self, number: int, finding: RankedFinding, *, is_brief: bool) -> Item:
-        """Return a finding for the text formats. With `is_brief`, a proof's low finding takes one line."""
+        """Return a finding for the text formats. With `is_brief`, its lesser effects share a line.
+
+        Only `--severity high` leaves out the bullets and gives a low finding one line, since scripts may read those.
+        """
+        is_story_only = self._report.is_high_only
         title = self._make_title(number, finding)
-        if is_brief and self._report.is_proved and finding.severity is Severity.LOW:
+        if is_story_only and self._report.is_proved and finding.severity is Severity.LOW:
             return Item([title, " · ", quote(self._summarize(finding))], tone=_choose_tone(finding, self._report))
-        children: list[Text | Item | Listing] = [*self._tell(finding)]
-        if not (is_brief and children):
+        children: list[Text | Item | Listing] = [*self._tell(finding, with_facts=is_story_only)]
+        if not (is_story_only and children):
             children += _explain(finding, self._report)
-            children += [Item(line, tone=Tone.NEUTRAL) for line in _list_details(finding)]
+            children += [Item(line, tone=Tone.NEUTRAL) for line in _list_details(finding, is_brief=is_brief)]
         children += self._list_main_source(finding)
         # If no crash showed the harm, the remedy may cost more than it saves, as accepting pickle does.
         with_price = is_brief and bool(self._report.crashes) and not finding.harms
@@ -111,11 +117,13 @@ class _FindingWriter:
         parts = [*map(format_difference, effects), _explain_rating(finding.rating), self._suggest_ignoring(finding)]
         return " · ".join(part for part in parts if part)
 
-    def _tell(self, finding: RankedFinding) -> list[Text]:
-        """Return the story of a finding's main harm, with the facts that it needs; nothing if it has none."""
+    def _tell(self, finding: RankedFinding, *, with_facts: bool = True) -> list[Text]:
+        """Return the story of a finding's main harm; nothing if it has none. `_explain` gives the same facts."""
         harm = finding.main_harm
         if not (harm and (story := tell_story(harm, self._report))):
             return []
+        if not with_facts:
+            return [quote(story)]
         risk = finding.verdicts[0].risk
         cause = [explain_risk(risk)] if risk and not risk.is_tradeoff else []
         return [quote(" ".join([*cause, story, *_describe_keys(finding), *_list_evidence(finding, [harm])]))]
@@ -219,8 +227,9 @@ def _list_triggers(finding: RankedFinding) -> str:
     return f"{'; '.join(triggers)}." if len(points) > 1 else ""
 
 
-def _list_details(finding: RankedFinding) -> list[Text]:
-    return [*map(quote, (*map(_format_alike, _group_alike(finding.effects)), *list_error_lines(finding.harms)))]
+def _list_details(finding: RankedFinding, *, is_brief: bool = False) -> list[Text]:
+    effects = _summarize_effects(finding) if is_brief else map(_format_alike, _group_alike(finding.effects))
+    return [*map(quote, (*effects, *list_error_lines(finding.harms)))]
 
 
 def _describe_keys(finding: RankedFinding) -> Iterator[str]:
@@ -310,6 +319,29 @@ def _list_evidence(finding: RankedFinding, harms: Sequence[Harm]) -> list[str]:
             if fact.code in _ERROR_FACTS or not (has_risk or is_listed):
                 sentences.setdefault(fact.code, format_fact(fact))
     return [sentence for sentence in sentences.values() if sentence]
+
+
+def _summarize_effects(finding: RankedFinding) -> list[str]:
+    """Give a line to each of the worst targets of a task, and name the others without their source lines."""
+    direct = [effect for effect in finding.effects if not _is_only_a_consequence(effect, finding.harms)]
+    groups = _group_alike(direct or finding.effects)
+    worst = sorted(groups, key=lambda group: rank_effect(group[0]))[:_MAX_EFFECTS]
+    lines = [_format_alike(group) for group in groups if group in worst]
+    others = [effect for effect in finding.effects if not any(effect in group for group in worst)]
+    if names := dict.fromkeys(describe_effect(effect.kind, effect.target) for effect in others):
+        lines.append(_("también: {effects}", effects="; ".join(names)))
+    return lines
+
+
+def _is_only_a_consequence(effect: EffectDifference, harms: Sequence[Harm]) -> bool:
+    """Return whether an effect is missing only in crashes after which its task was never published."""
+    if effect.deviation is not Deviation.MISSING:
+        return False
+    for harm in harms:
+        unpublished = {other.target for other in harm.effects if other.kind is EffectKind.PUBLISH and not other.count}
+        if effect in harm.effects and effect.task not in unpublished:
+            return False
+    return True
 
 
 def _group_alike(effects: Sequence[EffectDifference]) -> list[list[EffectDifference]]:

@@ -119,6 +119,15 @@ def test_a_high_finding_is_told_in_order_and_a_low_one_takes_a_line():
     assert text.count("Remedy:") == 1
 
 
+@pytest.mark.parametrize("is_high_only", [False, True])
+def test_a_terminal_keeps_the_released_lines_of_a_finding_unless_the_option_is_given(is_high_only):
+    view = write_body("web", *(f"sql table_{number}" for number in range(8)))
+    unfinished = make_low(crash(view, 1, missing=view[1:]))
+    text = render_in_english(judge_errors([RETRIED_CHARGE, unfinished], is_high_only=is_high_only))
+    lines = ("After an error, a retry does", "· if this fails: ", "left unfinished in 1 crash", "· also: ")
+    assert [line in text for line in lines] == [not is_high_only] * len(lines)
+
+
 def test_a_view_with_two_gaps_has_two_findings_whatever_triggers_them():
     view = write_body("web", "sql events", SQL, PUBLISH)
     rows = crash_without_rerun(view)
