@@ -28,7 +28,7 @@ from experimento.system.reading import System
 
 _START_MARGIN = 5  # times the slowest start, since a proof keeps the machine busy
 _LATE_ACKNOWLEDGEMENT = 2.5  # seconds; older green pools send one up to 2 s late, and not at all when they stop
-_SURVIVAL = 5.0  # seconds for which a service must stay up to count as started: a relay gives no sign of being ready
+_SURVIVAL = 5.0  # seconds for which a process that has failed once must stay up to count as started
 _SETTINGS = (  # of a worker or its tasks' defaults, on which a crash's outcome depends
     *("broker_url", "broker_options", "visibility_timeout", "confirm_publish", "result_backend_url"),
     *("pool", "prefetch_multiplier", "acks_late", "reject_on_worker_lost", "time_limit", "soft_time_limit"),
@@ -57,6 +57,7 @@ class _Launch(NamedTuple):
     restart: Restart
     command: subprocess.Popen[bytes] | None  # None: a supervisor starts it
     errors: IO[bytes] | None  # of an engine's client. A worker would write to it as long as it lives
+    output: StartOutput | None = None  # a container has none: its error is in its engine's logs
 
 
 class Restarter:
@@ -74,6 +75,8 @@ class Restarter:
         self._pausable_workers: set[str] = set()  # the keys of the workers that got the pause variable here
         self._pausable_services: set[str] = set()  # the names of the other processes that got it
         self._service_launches: dict[str, _Launch] = {}  # the latest of each of those
+        self._worker_launches: dict[str, _Launch] = {}  # the latest of each local worker, until it is ended here
+        self._has_worker_exited = False  # by itself, after a start here
         self._logs: dict[str, list[Path]] = {}  # of each `[[process]]`, when it was first ended
         self._tried_with_pauses: set[str] = set()  # the processes that got the pause variable, or were killed
         self._first_outputs: dict[str, StartOutput] = {}  # of each first start with the recorder, until it has worked
@@ -106,6 +109,9 @@ class Restarter:
         if instance.process.name not in self._logs:
             self._logs[instance.process.name] = find_logs(instance)
         self._slowest_start = max(self._slowest_start, instance.measure_start())
+        launch = self._worker_launches.pop(instance.process.name, None)
+        if launch and launch.command and launch.command.poll():
+            self._has_worker_exited = True
         self._keep_undo_record(restart)
         self._down[instance.key] = restart
         try:
@@ -128,7 +134,7 @@ class Restarter:
 
     def kill(self, instance: Instance) -> None:
         """Kill an instance. Raises SuiteError."""
-        self._forget_first_starts()  # whatever fails from now on may be a result of this crash
+        self._first_outputs.clear()  # whatever fails from now on may be a result of this crash
         self._tried_with_pauses.add(instance.process.name)
         with self.ending(instance):
             instance.kill()
@@ -161,21 +167,33 @@ class Restarter:
             self._start(list(self._down.values()), can_pause=can_pause)
         except _StartFailed as exc:
             if can_pause:
-                self._retry_without_recorder(exc.names)
+                with suppress(_StartFailed):  # only the first attempt's output was captured
+                    self._retry_without_recorder(exc.names)
             raise
         if can_pause:  # if the suite is killed, these records turn the pauses off
             for instance in self._list_pausable():
                 self._keep_undo_record(self.plan(instance))
 
+    def check_workers(self) -> None:
+        """Raise SuiteError if a worker has ended by itself between its first restart and the first trial."""
+        if not self._first_outputs:
+            return
+        for launch in self._list_ended_workers():
+            if self._first_outputs.pop(launch.restart.instance.process.name, None):
+                self._has_worker_exited = True
+                self._abandon([launch])
+                raise SuiteError(_describe_exit(launch))
+
     def check_first_starts(self) -> None:
-        """Raise SuiteError if a service has ended since it got the recorder. A relay may fail after it seemed ready."""
+        """Raise SuiteError if a process has ended since it got the recorder. It may fail after it seemed ready."""
+        self.check_workers()
         for launch in self._list_ended_services():
             name = launch.restart.instance.process.name
             if name in self._first_outputs:
                 self._abandon([launch])
                 self._retry_without_recorder([name])
                 raise SuiteError(_describe_failure(launch))
-        self._forget_first_starts()
+        self._first_outputs.clear()
 
     def restore(self) -> None:
         """Start whatever is down, and restart without pauses whatever got them here. Raises SuiteError."""
@@ -185,6 +203,18 @@ class Restarter:
             self.check_first_starts()
         finally:
             self._restart_without_pauses()
+            self._warn_of_ended_workers()
+
+    def _warn_of_ended_workers(self) -> None:
+        if self._has_worker_exited:  # it may do so again
+            wait_until(lambda: bool(self._list_ended_workers()), _SURVIVAL)
+        for launch in self._list_ended_workers():
+            self._warn(_describe_exit(launch))
+
+    def _list_ended_workers(self) -> list[_Launch]:
+        """Return the launches of the workers that started here, and then ended by themselves."""
+        launches = self._worker_launches.items()
+        return [launch for name, launch in launches if not list_workers(find_instances(self._system, name))]
 
     def _restart_without_pauses(self) -> None:
         try:
@@ -213,19 +243,13 @@ class Restarter:
         Raises RecorderBreaksStart if that works, and another SuiteError if it fails too.
         """
         errors = {name: self._first_outputs[name].read_error() for name in names if name in self._first_outputs}
-        self._forget_first_starts()
+        self._first_outputs.clear()
         if not errors:
             return
-        services = self._pausable_services & errors.keys()
         self.start_all(can_pause=False)
-        if services and wait_until(lambda: not all(find_instances(self._system, name) for name in services), _SURVIVAL):
+        if wait_until(lambda: not all(find_instances(self._system, name) for name in errors), _SURVIVAL):
             return
         raise RecorderBreaksStart(_describe_recorder_failure(errors))
-
-    def _forget_first_starts(self) -> None:
-        for output in self._first_outputs.values():
-            output.close()
-        self._first_outputs.clear()
 
     def _keep_undo_record(self, restart: Restart) -> None:
         """Store the steps that end an instance and start it again."""
@@ -274,13 +298,16 @@ class Restarter:
         name = restart.instance.process.name
         gains_pauses = can_pause and PAUSES_VARIABLE not in restart.environment
         streams = {"stderr": errors or subprocess.DEVNULL}
+        output = StartOutput(self._logs.get(name, ()))
+        if gains_pauses and not errors:  # any other process outlives the proof, and would fill a file that nobody sees
+            streams = {"stdout": output.stream, "stderr": output.stream}
         if gains_pauses and self._is_new_to_recorder(restart):
             self._tried_with_pauses.add(name)
-            output = self._first_outputs[name] = StartOutput(self._logs.get(name, ()))
-            if not errors:  # a container's error is in its engine's logs, not in the client's output
-                streams = {"stdout": output.stream, "stderr": output.stream}
+            self._first_outputs[name] = output
         command = start_command(restart.command, self._system.folder, detached=True, env=environment, **streams)
-        launch = _Launch(restart, command, errors)
+        launch = _Launch(restart, command, errors, None if errors else output)
+        if restart.instance.workers and not errors:
+            self._worker_launches[name] = launch
         if gains_pauses and not restart.instance.workers:
             self._pausable_services.add(name)
             self._service_launches[name] = launch
@@ -319,6 +346,8 @@ class Restarter:
         self._starting = []
         if failure:
             failed_names = startup.list_failed_names()
+            for name in failed_names:
+                self._worker_launches.pop(name, None)
             if can_pause:
                 self._abandon(startup.launches)
             raise _StartFailed(failure, failed_names)
@@ -356,10 +385,22 @@ class _Startup:
     def wait(self, default_timeout: float) -> str:
         """Wait until the instances are ready. Return why they are not, or "" if they are."""
         timeout = max(instance.process.start_timeout or default_timeout for instance in self._instances)
+        began = time.monotonic()
         is_in_time = wait_until(lambda: bool(self._list_failures()) or self._is_ready(), timeout)
-        if failures := self._list_failures():
-            return "" if self._is_ready() else _describe_failure(failures[0])
-        return "" if is_in_time else _describe_delay(self._instances[0], timeout)
+        if not self._list_failures():
+            if is_in_time:
+                return ""
+            late_launches = [launch for launch in self.launches if not self._has_started(launch.restart.instance)]
+            return " ".join(_describe_delay(launch, timeout) for launch in late_launches or self.launches[:1])
+        if self._is_ready():
+            return ""
+        # One broken module ends every process that imports it. The slower ones must not pass for running.
+        wait_until(self._has_settled, min(timeout, _SURVIVAL + _START_MARGIN * (time.monotonic() - began)))
+        return " ".join(map(_describe_failure, self._list_failures()))
+
+    def _has_settled(self) -> bool:
+        failures = self._list_failures()
+        return all(launch in failures or self._has_started(launch.restart.instance) for launch in self.launches)
 
     def list_failed_names(self) -> list[str]:
         """Return the processes whose command failed, or else those that are not ready."""
@@ -435,7 +476,7 @@ def _describe_failure(launch: _Launch) -> str:
     code = launch.command.returncode if launch.command else None
     message = _("«start» de «{name}» terminó con el código {code}.", name=name, code=code)
     if launch.errors is None or launch.errors.closed:
-        return message
+        return _add_output(message, launch)
     reason = quote_last_line(read_output(launch.errors))
     return message.removesuffix(".") + reason if reason else message
 
@@ -455,12 +496,23 @@ def _describe_recorder_failure(errors: Mapping[str, str]) -> str:
     return " ".join([*sentences, advice])
 
 
-def _describe_delay(instance: Instance, timeout: float) -> str:
-    return _(
+def _describe_delay(launch: _Launch, timeout: float) -> str:
+    message = _(
         "«{name}» no volvió a arrancar en {time}. Si necesita más, ponga start_timeout en su [[process]].",
-        name=instance.process.name,
+        name=launch.restart.instance.process.name,
         time=spoken(timeout),
     )
+    return _add_output(message, launch)
+
+
+def _describe_exit(launch: _Launch) -> str:
+    return _add_output(
+        _("«{name}» arrancó, y luego terminó por sí solo.", name=launch.restart.instance.process.name), launch
+    )
+
+
+def _add_output(message: str, launch: _Launch) -> str:
+    return f"{message} {launch.output.describe()}" if launch.output else message
 
 
 def _name_record(instance: Instance) -> str:

@@ -3,6 +3,7 @@
 import os
 import re
 import tempfile
+import weakref
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 import psutil
 
 from comun import files
+from comun.i18n.language import _
 from comun.secrets import mask
 from comun.text import clean
 from experimento.processes.instance import Instance
@@ -40,7 +42,8 @@ class StartOutput:
     """What a command writes from now on, to `stream` or to some logs."""
 
     def __init__(self, logs: Iterable[Path]) -> None:
-        self.stream = tempfile.TemporaryFile("a+b")  # noqa: SIM115 - `close` closes it
+        self.stream = tempfile.TemporaryFile("a+b")  # noqa: SIM115 - it lives as long as this object
+        weakref.finalize(self, self.stream.close)
         self._old_endings = {log: _read_ending(log) for log in logs}
 
     def read_error(self) -> str:
@@ -52,8 +55,14 @@ class StartOutput:
         lines = _EXCEPTION.findall(text) or text.strip().splitlines()
         return clean(lines[-1], _MAX_ERROR) if lines else ""
 
-    def close(self) -> None:
-        self.stream.close()
+    def describe(self) -> str:
+        """Quote the error and name the logs, or else say how to see the error."""
+        sentences = []
+        if error := self.read_error():
+            sentences.append(_("Su último error o mensaje: {error}.", error=error.removesuffix(".")))
+        if logs := dict.fromkeys(str(log.resolve()) for log in self._old_endings if _read_ending(log)[0]):
+            sentences.append(_("Su registro: {logs}.", logs=", ".join(logs)))
+        return " ".join(sentences) or _("Para ver su error, ejecute su «start» a mano.")
 
     def _read_addition(self, log: Path) -> bytes:
         old_size, old_ending = self._old_endings[log]

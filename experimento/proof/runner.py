@@ -76,7 +76,7 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
             restarter = Restarter(system, history_folder, warn=echo)
             restarter.note_containers()
             line = GrowingLine()
-            follower = Follower(system, settings, on_wait=partial(_announce_wait, line))
+            follower = Follower(system, settings, on_wait=partial(_announce_wait, restarter, line))
             on_request = partial(_check_after_request, restarter, request)
             session = ProofSession(follower, restarter, request._replace(on_request=on_request), results, line)
             effects = EffectTail(system.journals)
@@ -121,7 +121,8 @@ def list_named_effects(system: System) -> list[str]:
     return [*ignored, *accepted]
 
 
-def _announce_wait(line: GrowingLine, tasks: Collection[str], seconds: float) -> None:
+def _announce_wait(restarter: Restarter, line: GrowingLine, tasks: Collection[str], seconds: float) -> None:
+    restarter.check_workers()  # there is no point in waiting for a dead one
     names = clean(", ".join(tasks), 200) or _("la aplicación")
     announce = line.add if line.is_open else echo
     announce(_("(esperando a {tasks}, hasta {time})", tasks=names, time=spoken(seconds)))

@@ -93,6 +93,7 @@ class ProofSession:
         """Enable pauses, record the effects and make the crashes. Return False to fall back on kills under load."""
         self._enable_pauses()
         workers = list_workers(self._follower.list_instances())
+        self._restarter.check_workers()
         incapable = [worker for worker in workers if not worker.injects_errors]
         if incapable and self._request.with_errors:
             # Errors alone then leave no result, which a note makes inconclusive.

@@ -40,3 +40,31 @@ def test_a_process_that_the_recorder_breaks_is_named_and_put_back(tmp_path, name
             assert "DJANGO_SETTINGS_MODULE" in environment
             assert PAUSES_VARIABLE not in environment
         assert not list(shop.folder.glob("**/undo-*.json"))
+
+
+BROKEN_IMPORT = """
+import sys, time
+time.sleep(2 if "worker" in sys.orig_argv else 0)  # it is still starting when the web server has failed
+import no_such_module
+"""
+EXIT_WHEN_READY = """
+import os, threading
+from celery.signals import worker_ready
+def leave():
+    os.write(2, b"no_such_module\\n")
+    os._exit(3)
+worker_ready.connect(lambda **_: threading.Timer(0.5, leave).start(), weak=False)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("edit", [BROKEN_IMPORT, EXIT_WHEN_READY], ids=["import", "exit"])
+def test_a_worker_that_an_edit_broke_is_reported_with_its_error_and_its_log(tmp_path, edit):
+    with manual_shop(tmp_path) as shop:
+        shop.start(read_examples("An outbox") | write_task("order.save()"), relay="shop.relay")
+        with (shop.folder / "shop" / "__init__.py").open("a") as package:
+            package.write(edit)
+        done, _report = shop.prove()
+        assert "«worker» se ejecuta ahora" not in done.stdout
+        assert "no_such_module" in done.stdout
+        assert "worker.log" in done.stdout

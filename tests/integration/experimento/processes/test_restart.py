@@ -130,3 +130,16 @@ def test_an_undo_record_ends_a_process_that_was_never_signalled_and_starts_no_se
         (message,) = rollback.replay(app.folder, f"worker-{worker.pid}-crash")
         assert (worker.wait(10), "Se ha deshecho" in message) == (-signal.SIGTERM, True)
     assert wait_until((app.folder / "started").exists, 10) if not is_replaced else not (app.folder / "started").exists()
+
+
+@pytest.mark.parametrize(
+    ("redirection", "ending"), [("", "Boom.$"), (">>worker.log", "Boom. Su registro: .*worker.log")]
+)
+def test_a_start_that_fails_is_reported_with_its_error_and_its_log(app, redirection, ending):
+    system = describe(app, "worker", f"sh -c 'echo Boom; exit 3' {redirection}")
+    restarter = Restarter(system, app.folder)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as worker:
+        (app.folder / "worker.pid").write_text(str(worker.pid))
+        restarter.stop(find_instances(system, "worker"))
+    with pytest.raises(SuiteError, match=f"código 3.*{ending}"):
+        restarter.start_all()
