@@ -257,15 +257,21 @@ class TypedFile:
             cause = context["error"]
             return ((*key_path, cause.key) if isinstance(cause, BadKeyError) else key_path), str(cause)
         if kind == "extra_forbidden":
-            return key_path, self._suggest_key(str(key_path[-1]), list(_list_keys(model, key_path[:-1])))
+            return key_path, self._suggest_key(model, key_path)
         if kind == "less_than_equal":
             return key_path, _("puede ser {most} como máximo", most=context["le"])
         if kind == "literal_error":
             return key_path, _("debe ser {allowed}", allowed=context["expected"].replace(" or ", ", "))
         return key_path, _explain_brackets(error, model, key_path) or _(_REASONS.get(kind, _WRONG_TYPE))
 
-    def _suggest_key(self, key: str, known: list[str]) -> str:
+    def _suggest_key(self, model: type[BaseModel], key_path: KeyPath) -> str:
+        key = str(key_path[-1])
+        known = list(_list_keys(model, key_path[:-1]))
         synonym = self.synonyms.get(key.lower())
+        # A line that is pasted at the end of a file lands in its last table.
+        is_typo = synonym in known or get_close_matches(key.lower(), known, cutoff=0.85)
+        if not is_typo and (headers := _list_tables_with(key, model)):
+            return _("no se conoce aquí; esa clave va en {tables}", tables=_(" o ").join(headers))
         near = [synonym] if synonym in known else get_close_matches(key.lower(), known, n=1, cutoff=0.5)
         if near:
             return _("no se conoce; ¿será «{near}»?", near=near[0])
@@ -322,6 +328,15 @@ def _drop_type_labels(error: ErrorDetails, data: Any) -> KeyPath:
 @cache  # a file may have many unknown keys
 def _build_schema(model: type[BaseModel]) -> dict[str, Any]:
     return model.model_json_schema()
+
+
+def _list_tables_with(key: str, model: type[BaseModel]) -> list[str]:
+    """Return the headers of the top-level tables that have a key, such as `[app]` or `[[process]]`."""
+    headers = []
+    for name, node in _build_schema(model)["properties"].items():
+        if key in _list_keys(model, (name, 0)):
+            headers.append(f"[[{name}]]" if "items" in node else f"[{name}]")
+    return headers
 
 
 def _list_keys(model: type[BaseModel], key_path: KeyPath) -> Iterator[str]:

@@ -56,6 +56,12 @@ def test_the_published_schema_is_that_of_the_program() -> None:
     [
         (LEAST + "metod = 'GET'\n", 5, "put.metod: no se conoce; ¿será «method»?"),
         (LEAST + "method = 'FETCH'\n", 5, "put.method: debe ser 'GET', 'POST', 'PUT', 'PATCH', 'DELETE'"),
+        (
+            LEAST + WITNESS + "ignore_effects = []",
+            7,
+            "witness.0.ignore_effects: no se conoce aquí; esa clave va en [app]",
+        ),
+        (LEAST + "pid_file = 'a'", 5, "put.pid_file: no se conoce aquí; esa clave va en [[process]]"),
         (LEAST + "[witnes]\nsql = 1\n", 5, "witnes: no se conoce; ¿será «witness»?"),
         (LEAST + "[load-test]\nrate = 1\n", 5, "load-test: no se conoce; ¿será «load»?"),
         (LEAST + "[[process]]\nname = 'a'\npid-file = 'a'\n", 7, "process.0.pid-file: no se conoce; ¿será «pid_file»?"),
