@@ -140,7 +140,7 @@ def command(
     report, deployment = _inspect(described, workers, with_crashes=prove, with_errors=with_errors)
     report = replace(report, is_high_only=is_high_only)
     earlier = history.read_report(before) if before else history.find_earlier_report(out, report)
-    folder = make_diagnosis_folder(out)
+    folder = make_diagnosis_folder(out, report)
     if not report.is_proved:
         report = _add_sources(described, apply_acceptances(report))
         save_diagnosis(report, earlier, folder)
@@ -190,9 +190,10 @@ def _prove(
     def inspect_again() -> None:
         """Rebuild the report, since the request may have revealed an ETA, a publisher or an open transaction."""
         nonlocal report, deployment
-        report, deployment = _inspect(
+        updated, deployment = _inspect(
             system, deployment.workers, with_crashes=request.with_crashes, with_errors=request.with_errors, since=began
         )
+        report = replace(updated, time=report.time)  # that of the folder's name
 
     def add_results(*notes: Fact) -> DiagnosisReport:
         notes = (*report.notes, *results.list_notes(), *notes)

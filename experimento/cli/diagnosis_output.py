@@ -37,19 +37,22 @@ def run_replay(
         echo(_("Hacen falta ensayos nuevos: repita «diagnose» con --prove o --errors. No se ejecutó ningún código."))
         return Exit.INCONCLUSIVE
     earlier = history.read_report(before) if before else None
-    folder = make_diagnosis_folder(out)
+    report = replace(report, time=time.time())
+    folder = make_diagnosis_folder(out, report)
     link = source.resolve().as_posix()
     with suppress(ValueError):  # it is on another drive
         link = Path(os.path.relpath(link, folder)).as_posix()
     proofs = [replace(proof, report=proof.report and f"{link}/{proof.report}") for proof in report.proofs]
-    report = replace(report, time=time.time(), replay_of=link, proofs=tuple(proofs))
+    report = replace(report, replay_of=link, proofs=tuple(proofs))
     save_diagnosis(report, earlier, folder)
     print_diagnosis(report, earlier, folder)
     return choose_command_exit_code(report)
 
 
-def make_diagnosis_folder(out: Path) -> Path:
-    return records.make_folder(out.resolve(), _("diagnostico"), datetime.now().astimezone(), is_run=False)
+def make_diagnosis_folder(out: Path, report: DiagnosisReport) -> Path:
+    """Create a folder that is named after the time by which other reports refer to this one."""
+    began = datetime.fromtimestamp(report.time).astimezone()
+    return records.make_folder(out.resolve(), _("diagnostico"), began, is_run=False)
 
 
 def save_diagnosis(report: DiagnosisReport, earlier: DiagnosisReport | None, folder: Path) -> None:

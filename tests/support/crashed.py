@@ -6,6 +6,7 @@ import shlex
 import sqlite3
 import subprocess
 import sys
+import time
 from collections import Counter
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
@@ -110,6 +111,7 @@ class CrashedApp:
         if not (folder and (folder / EVIDENCE).exists()):
             return
         report = history.read_report(folder)
+        assert folder.name.startswith(time.strftime("%Y%m%d-%H%M%S", time.localtime(report.time)))
         system = read_system(Path(report.file), self.environment.get)
         replayed = replay_proof(report, read_proof(folder, report), system)
         assert json.loads(history.render_json(replace(replayed, proved_at=0))) == json.loads(
