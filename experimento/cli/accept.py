@@ -183,12 +183,20 @@ def _classify_findings(
         elif is_chosen:
             yield _ALREADY_ACCEPTED, line
     numbered_parts = collect_parts(findings.values())
-    for finding in adoption.offered:
-        if (collect_parts([finding]) - numbered_parts) & accepted_parts:
-            yield _ALSO_COVERED if numbers else _ACCEPTED, f"- {summarize_finding(finding)}"
+    # Without numbers, only their lines tell findings apart. So each line goes under one heading.
+    covered = [finding for finding in adoption.offered if (collect_parts([finding]) - numbered_parts) & accepted_parts]
+    covered_lines = [f"- {summarize_finding(finding)}" for finding in covered]
+    open_lines = set()
     for finding in remaining:
         if collect_parts([finding]) - numbered_parts:
-            yield _UNNUMBERED if finding.offers else _UNACCEPTABLE, f"- {summarize_finding(finding)}"
+            line = f"- {summarize_finding(finding)}"
+            open_lines.add(line)
+            if line in covered_lines:
+                line += " · " + _("las tablas cubren solo una parte")
+            yield _UNNUMBERED if finding.offers else _UNACCEPTABLE, line
+    for line in covered_lines:
+        if line not in open_lines:
+            yield _ALSO_COVERED if numbers else _ACCEPTED, line
 
 
 def _list_missing_evidence(report: DiagnosisReport) -> list[str]:

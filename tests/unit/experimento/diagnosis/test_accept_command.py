@@ -15,10 +15,10 @@ from celery_accounting.effects.record import EffectKind
 from comun.errors import ConfigurationError
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Fact
-from experimento.cli.accept import command
+from experimento.cli.accept import _print_findings, command
 from experimento.diagnosis import history
 from experimento.diagnosis.acceptance import apply_acceptances
-from experimento.diagnosis.adoption import collect_parts, plan_adoption
+from experimento.diagnosis.adoption import Adoption, collect_parts, plan_adoption
 from experimento.diagnosis.harms import list_harms
 from experimento.diagnosis.inspection import list_tables
 from experimento.diagnosis.model import choose_exit_code
@@ -26,9 +26,11 @@ from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.replay import replay_proof
 from experimento.exits import Exit
 from experimento.proof.model.harm import LOSSES_AFTER_ERROR
+from experimento.proof.model.row import ErrorOutcome
 from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating
 from experimento.system.reading import read_system
 from tests.support.shops.recordings import list_recordings, load_recording
+from tests.unit.experimento.diagnosis.test_errors import BODY, fail, judge_errors
 from tests.unit.experimento.diagnosis.test_replay import edit_file, replay
 
 QUICK = ("crashes-0", "errors-88")
@@ -231,3 +233,10 @@ def test_the_file_keeps_its_mode_and_its_link(file):
     accept(link, 1)
     assert (link.is_symlink(), stat.S_IMODE(file.stat().st_mode)) == (True, 0o640)
     assert "[[accept]]" in file.read_text()
+
+
+def test_an_unnumbered_finding_that_is_partly_covered_is_listed_once(capsys):
+    rows = [fail(position, ErrorOutcome.REPEATED, repeated=BODY[:1]) for position in (1, 2)]
+    _print_findings({}, [1], Adoption([], rank_findings(judge_errors(rows)), after=judge_errors(rows[:1])))
+    output = capsys.readouterr().out
+    assert (output.count("  - "), "solo una parte" in output) == (1, True)
