@@ -75,6 +75,14 @@ SURFACE_ERROR = Advice(
     ),
     N_("El error interrumpe lo que sigue, y un reintento repite lo anterior."),
 )
+MOVE_OUT_OF_RECEIVER = Advice(
+    "move_out_of_receiver",
+    N_(
+        "Celery solo anota en su registro el error de un receptor de señales, y sigue adelante. Lleve ese efecto a una "
+        "tarea, que puede reintentarlo. Si es opcional, póngalo en `ignore_effects`, o acéptelo con `accept`."
+    ),
+    SURFACE_ERROR.price,
+)
 RELEASE_ON_FAILURE = Advice(
     "release_on_failure",
     N_(
@@ -133,7 +141,9 @@ RETRY_REPEATS = Cause(
     Trial.TASK_ERROR,
     evidence={"error_injected": N_("Se hizo fallar `{where}` ({kind} `{target}`).")},
 )
-ERROR_SWALLOWED = Cause("error_swallowed", N_("un error se silencia"), _RETRYING, [SURFACE_ERROR], Trial.TASK_ERROR)
+ERROR_SWALLOWED = Cause(
+    "error_swallowed", N_("un error se silencia"), _RETRYING, [SURFACE_ERROR, MOVE_OUT_OF_RECEIVER], Trial.TASK_ERROR
+)
 RETRY_SKIPS = Cause(
     "retry_skips",
     N_("el reintento omite el trabajo pendiente"),

@@ -100,6 +100,8 @@ def check_experiment(file: Path, wait: float) -> Exit:
                 file=name,
             )
         )
+        command = f"python -m experimento diagnose --experiment {name} --prove --severity high"
+        echo(_("Después, en un entorno de pruebas, vea qué hay que corregir: {command}", command=command))
     elif not faults:
         echo(_("El archivo funciona. Para medirlo: python -m experimento load --experiment {file}", file=name))
     else:

@@ -19,7 +19,7 @@ from experimento.diagnosis.error_text import (
     list_error_notes,
     name_faults,
 )
-from experimento.diagnosis.model import DiagnosisReport, RiskState
+from experimento.diagnosis.model import ENDED_EARLY, DiagnosisReport, RiskState
 from experimento.diagnosis.ranking import Priority, RankedFinding, list_leftovers, rank_effect
 from experimento.diagnosis.risk_text import STATES, explain_risk, format_task_names, is_patched, label_texts, quote
 from experimento.diagnosis.source import SourceExcerpt
@@ -78,14 +78,15 @@ class _FindingWriter:
     def build_section(self, number: int, finding: RankedFinding) -> Section:
         """Return a finding for the page, with all its source lines, its price and its table."""
         lines_of_effects = [line for effect in finding.effects for line in list_lines(effect)]
-        listings = self._list_source(finding.places)
-        other_listings = self._list_source([line for line in lines_of_effects if line not in finding.places])
+        places = [*self._choose_main_path(finding), *finding.places] if finding.paths else []
+        listings = self._list_source(places)
+        other_listings = self._list_source([line for line in lines_of_effects if line not in places])
         story = self._tell(finding)
         details: Document = [Paragraph(_explain(finding, self._report)), Bullets(_list_details(finding))]
         blocks: Document = [
             *([Paragraph(story)] if story else details),
             *listings[:2],
-            Paragraph(self._advise(finding, with_price=True)),
+            Paragraph(self._advise(number, finding, with_price=True)),
             Details(_("Cada efecto y cada fallo"), details if story else []),
             Details(_("Código de cada efecto"), [*listings[2:], *other_listings]),
             Details(_("Aceptar solo este resultado"), build_offers(number, finding.offers)),
@@ -108,7 +109,7 @@ class _FindingWriter:
         children += self._list_main_source(finding)
         # If no crash showed the harm, the remedy may cost more than it saves, as accepting pickle does.
         with_price = is_brief and bool(self._report.crashes) and not finding.harms
-        children += self._advise(finding, with_price=with_price and finding.priority is Priority.PREDICTED)
+        children += self._advise(number, finding, with_price=with_price and finding.priority is Priority.PREDICTED)
         return Item(title, children, _choose_tone(finding, self._report))
 
     def _summarize(self, finding: RankedFinding) -> str:
@@ -128,7 +129,7 @@ class _FindingWriter:
         cause = [explain_risk(risk)] if risk and not risk.is_tradeoff else []
         return [quote(" ".join([*cause, story, *_describe_keys(finding), *_list_evidence(finding, [harm])]))]
 
-    def _advise(self, finding: RankedFinding, *, with_price: bool) -> list[Text]:
+    def _advise(self, number: int, finding: RankedFinding, *, with_price: bool) -> list[Text]:
         """Return what triggers a finding, how severe it is, and its one remedy."""
         rows = [(_("Lo provoca"), _list_triggers(finding)), (_("Gravedad"), f"{_explain_rating(finding.rating)}.")]
         if not self._is_patched(finding):
@@ -137,8 +138,18 @@ class _FindingWriter:
             rows.append((_("Precio"), remedy.price if with_price else ""))
         elif self._report.is_proved or with_price:
             rows.append((_("Remedio"), _("Pegue las líneas de «Qué cambiar».")))
+        if self._needs_accept_command(finding):
+            rows.append((_("Para aceptarlo"), _("`accept {number} --reason MOTIVO`", number=number)))
         rows.append((_("Nota"), self._suggest_ignoring(finding)))
         return label_texts((label, text) for label, text in rows if text)
+
+    def _needs_accept_command(self, finding: RankedFinding) -> bool:
+        """Without a proof, the released title has no number. For an undecided finding, there may be nothing to fix."""
+        if not finding.offers or any(note.code in ENDED_EARLY for note in self._report.notes):
+            return False
+        return (
+            not self._report.is_proved or finding.state is RiskState.UNDECIDED or finding.priority is Priority.UNDECIDED
+        )
 
     def _suggest_ignoring(self, finding: RankedFinding) -> str:
         """Offer to ignore the bookkeeping that is all that a finding lost or repeated, or all that it left behind."""
@@ -166,8 +177,24 @@ class _FindingWriter:
         """Return the code around a finding's first line. If that only calls a helper, add the helper's line."""
         if not finding.paths:
             return []
-        *callers, line = finding.paths[0]
+        *callers, line = self._choose_main_path(finding)
         return self._list_source(callers[:1], context=0) + self._list_source([line], context=1)
+
+    def _choose_main_path(self, finding: RankedFinding) -> list[str]:
+        """Return the first call that is no progress message or other bookkeeping. A lock file may be the cause."""
+        bookkeeping_paths = [
+            list_lines(effect)
+            for effect in self._report.request_effects
+            if effect.kind is not EffectKind.FILE
+            and name_effect(effect.kind, effect.target) in self._report.bookkeeping
+        ]
+        harm = finding.main_harm
+        paths = finding.paths
+        if harm and not harm.is_error:  # a line that fails is the one to fix, whatever it does
+            paths += map(list_lines, harm.effects)
+        elif harm and harm.gap and paths[0] == list_lines(harm.gap):
+            return paths[0]
+        return next((path for path in paths if path and path not in bookkeeping_paths), paths[0])
 
     def _is_patched(self, finding: RankedFinding) -> bool:
         return all(is_patched(self._report, verdict) for verdict in finding.verdicts)

@@ -25,7 +25,7 @@ _ALWAYS_TRIED = (Occasion.OUTSIDE_CALL, Occasion.TIME_LIMIT)
 def list_changed_findings(
     before: DiagnosisReport, report: DiagnosisReport, findings: Sequence[RankedFinding]
 ) -> Iterator[Text]:
-    """Yield a line for each finding that has been fixed, wholly or partly, and for each new one."""
+    """Yield a line for each finding that has been fixed or is new, wholly or partly."""
     present = _Search(report, before)
     gone = _list_effect_names(before) - _list_effect_names(report)
     for finding in rank_findings(before):
@@ -38,9 +38,12 @@ def list_changed_findings(
     # A fault that the earlier proof left out could give no high finding then.
     past = {Severity.LOW: _Search(before, report), Severity.HIGH: _Search(replace(before, omitted_trials=0), report)}
     for number, finding in enumerate(findings, start=1):
-        if all(past[finding.severity].check_absent(finding, finding.severity)):
+        # A finding joins several harms. One that has come back may have joined an older or an untried one.
+        are_new = past[finding.severity].check_absent(finding, finding.severity)
+        if any(are_new):
+            label = _("Nuevo") if all(are_new) else _("Nuevo en parte")
             tone = Tone.BAD if finding.severity is Severity.HIGH else Tone.NEUTRAL
-            yield Marked(tone, label_texts([(_("Nuevo"), f"{number}. {name_finding(finding)}")]))
+            yield Marked(tone, label_texts([(label, f"{number}. {name_finding(finding)}")]))
 
 
 def _list_effect_names(report: DiagnosisReport) -> set[str]:
@@ -62,7 +65,7 @@ class _Search:
         self._report = report
         self._harms = [*list_harms(report), *list_accepted_harms(report)]
         ignored = [[fact for fact in side.unexamined if fact.code == "ignored_effects"] for side in (report, other)]
-        self._ignores_the_same = ignored[0] == ignored[1]
+        self._ignores_no_more = ignored[0] in ([], ignored[1])
 
     def check_absent(self, finding: RankedFinding, lowest: Severity, *, by_trigger: bool = False) -> list[bool]:
         """Return for each risk of a finding, or else each worst harm, whether the report rules it out.
@@ -73,7 +76,7 @@ class _Search:
             return [False]
         risks = [verdict.risk for verdict in finding.verdicts if verdict.risk and not verdict.risk.is_tradeoff]
         if risks:
-            return [self._lacks_risk(risk.diagnosis) for risk in risks]
+            return [self._lacks_risk(risk.diagnosis, lowest) for risk in risks]
 
         def identify(harm: Harm) -> set[Hashable]:
             trigger = _identify_fault(harm.trigger) if by_trigger else None
@@ -82,16 +85,18 @@ class _Search:
         found = {key for harm in self._harms if harm.severity in (Severity.HIGH, lowest) for key in identify(harm)}
         return [self._has_tried(harm) and found.isdisjoint(identify(harm)) for harm in finding.worst_harms]
 
-    def _lacks_risk(self, cause: Diagnosis) -> bool:
+    def _lacks_risk(self, cause: Diagnosis, lowest: Severity) -> bool:
         report = self._report
-        remaining = {risk.diagnosis for risk in report.risks if not risk.is_tradeoff} | report.accepted_causes
+        risks = [risk for risk in report.risks if risk.rating.severity in (Severity.HIGH, lowest)]
+        remaining = {risk.diagnosis for risk in risks if not risk.is_tradeoff} | report.accepted_causes
+        remaining |= {harm.cause for harm in self._harms if harm.severity is Severity.HIGH}
         return cause not in remaining and (report.is_proved or not cause.cause.is_observed)
 
     def _has_tried(self, harm: Harm) -> bool:
         """Return whether the proof made and decided a harm's fault, or its code has no place for that fault."""
         report = self._report
         point = harm.trigger
-        if not (harm.row and self._ignores_the_same):
+        if not (harm.row and self._ignores_no_more):
             return False
         if rows := [row for row in report.crashes if _identify_fault(row.point) == _identify_fault(point)]:
             return not any(row.is_undecided or row.is_unexamined for row in rows)

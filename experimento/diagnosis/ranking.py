@@ -270,6 +270,8 @@ def _merge_pieces(pieces: Sequence[_Piece], coverage: Coverage, report: Diagnosi
     distinct_verdicts = {id(piece.verdict): piece.verdict for piece in pieces}
     verdicts = sorted(distinct_verdicts.values(), key=lambda verdict: list(Diagnosis).index(verdict.diagnosis))
     harms = [piece.harm for piece in pieces if piece.harm]
+    # Of harms that rank alike, tell one whose fault hit the work rather than a progress message.
+    harms.sort(key=lambda harm: bool(harm.gap and name_effect(harm.gap.kind, harm.gap.target) in report.bookkeeping))
     lock = _find_lock(min(harms, key=_rank_harm), report) if harms else None
     return RankedFinding(verdicts, harms, coverage.make_offers(harms, verdicts), lock)
 

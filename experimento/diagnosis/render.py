@@ -187,7 +187,7 @@ def _needs_other_settings(report: DiagnosisReport) -> bool:
 def _choose_next_step(report: DiagnosisReport) -> str:
     code = choose_exit_code(report)
     if not report.is_proved and code is not Exit.INCONCLUSIVE:
-        return _advise_proof(code)
+        return _advise_proof(code) + " " + _("Empiece por `--prove --severity high`.")
     command = _spell_command(report)
     if code is Exit.MET:
         return _(

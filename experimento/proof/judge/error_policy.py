@@ -115,11 +115,7 @@ def _judge_false_success(analysis: Analysis) -> HarmKind:
     handling = analysis.handling
     has_retry_in_log = any(map(analysis.evidence.count_in_log, (FaultEventKind.PASSED, FaultEventKind.HURRIED)))
     # A receiver runs for every task of the request, which is no retry.
-    site = cast("NextEffect", analysis.point.effect).site
-    is_receiver = any(
-        effect.site == site and effect.is_in_receiver for _owner, effect in analysis.baselines[-1].effects
-    )
-    was_retried = (handling.has_started_over or has_retry_in_log) and not is_receiver
+    was_retried = (handling.has_started_over or has_retry_in_log) and not _has_failed_in_receiver(analysis)
     has_cached_mark = any(owner == analysis.victim and effect.expiry for owner, effect in analysis.effects)
     has_mark = bool(handling.left) or (has_cached_mark and not (handling.records or handling.calls))
     is_skipped = was_retried and has_mark and analysis.evidence.is_single_error
@@ -129,6 +125,12 @@ def _judge_false_success(analysis: Analysis) -> HarmKind:
         return _judge_recorded_failure(analysis)
     # A handler's call may be an alert, or another way to do the work.
     return HarmKind.UNDECIDED if handling.calls else HarmKind.SWALLOWED
+
+
+def _has_failed_in_receiver(analysis: Analysis) -> bool:
+    """Return whether the error hit a receiver of one of Celery's signals."""
+    site = cast("NextEffect", analysis.point.effect).site
+    return any(effect.site == site and effect.is_in_receiver for _owner, effect in analysis.baselines[-1].effects)
 
 
 def _judge_recorded_failure(analysis: Analysis) -> HarmKind:
@@ -238,7 +240,7 @@ def _advise_on_repeat(repeat: EffectDifference, point: CrashPoint) -> Advice:
 def _advise_on_loss(outcome: HarmKind, analysis: Analysis) -> Advice:
     failed = cast("NextEffect", analysis.point.effect)
     if outcome is HarmKind.SWALLOWED:
-        return errors.SURFACE_ERROR
+        return errors.MOVE_OUT_OF_RECEIVER if _has_failed_in_receiver(analysis) else errors.SURFACE_ERROR
     if analysis.evidence.failure and analysis.evidence.count_in_log(FaultEventKind.LIMIT_REACHED):
         return errors.END_BEFORE_LIMIT
     if analysis.evidence.failed_handler:

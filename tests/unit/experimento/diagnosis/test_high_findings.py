@@ -9,19 +9,22 @@ from celery_accounting.effects.record import EffectKind
 from celery_accounting.faults import Fault
 from comun.i18n.language import use_language
 from experimento.causes.model import Deployment, Expected, Fact
+from experimento.causes.trials import Trial
 from experimento.diagnosis import history, render
 from experimento.diagnosis.model import Acceptance, choose_exit_code
 from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.replay import NeedsNewTrials, choose_severity, replay_proof
 from experimento.diagnosis.risk_rating import rate_risk
+from experimento.diagnosis.source import SourceExcerpt
 from experimento.exits import Exit
+from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.harm import HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference
 from experimento.proof.model.row import ErrorOutcome
 from experimento.proof.model.severity import Occasion, Rating, Severity
 from experimento.system.reading import read_system
 from tests.support.shops.recordings import list_recordings, load_recording
-from tests.support.trials import judge_differences
+from tests.support.trials import call, judge_differences, make_trial
 from tests.unit.experimento.diagnosis.test_acceptance import SQL
 from tests.unit.experimento.diagnosis.test_errors import (
     BODY,
@@ -168,6 +171,46 @@ def test_a_report_opens_with_what_was_fixed_and_what_is_new():
 )
 def test_what_was_accepted_ignored_or_not_decided_is_not_called_fixed(diagnosis):
     assert "Fixed" not in render_in_english(diagnosis, before=judge_errors([RETRIED_CHARGE]))
+
+
+def test_a_finding_that_comes_back_is_new_after_other_changes_too():
+    ignoring = judge_errors([RETRIED_CHARGE], unexamined=(Fact.of("ignored_effects", effects="redis"),))
+    assert "New: 1." in render_in_english(ignoring, before=judge_errors([RECOVERED]))
+    brief = replace(EARLY, rating=Rating(Occasion.BRIEF_CRASH))
+    assert "New: 1." in render_in_english(judge_errors([], risks=(EARLY,)), before=judge_errors([], risks=(brief,)))
+    losses = [fail(gap, ErrorOutcome.HALF_DONE, missing=BODY[gap:]) for gap in (1, 2)]
+    assert "Partly new: 1." in render_in_english(judge_errors(losses), before=judge_errors(losses[:1]))
+
+
+@pytest.mark.parametrize(
+    ("gaps", "is_error", "line"),
+    [
+        ((1,), False, 3),
+        ((1, 2), True, 3),
+        ((1,), True, 2),  # only the message's own error stops the work
+    ],
+)
+def test_the_source_points_at_the_work_rather_than_at_a_progress_message(gaps, is_error, line):
+    body = write_body("work", SQL, "redis PUBLISH progress", "sql reports")
+    errors = [fail(gap, ErrorOutcome.HALF_DONE, body=body, missing=body[gap:]) for gap in gaps]
+    rows = errors if is_error else [crash(body, gap, missing=body[gap:]) for gap in gaps]
+    sources = tuple(SourceExcerpt(effect.where, 1, ("claim()", "progress()", "save()")) for effect in body)
+    diagnosis = judge_errors(rows, bookkeeping=("redis PUBLISH progress",), sources=sources)
+    assert f"> {line} |" in flatten(replace(diagnosis, request_effects=tuple(body)))
+
+
+@pytest.mark.parametrize(("is_in_receiver", "remedy"), [(False, "surface_error"), (True, "move_out_of_receiver")])
+def test_a_signal_receiver_is_not_told_to_raise(is_in_receiver, remedy):
+    row = judge_trial(*make_trial([call("mail", "", is_in_receiver=is_in_receiver)], [], Trial.TASK_ERROR))
+    assert [finding.remedy.value for finding in row.findings] == [remedy]
+
+
+def test_an_undecided_finding_and_a_risk_without_a_proof_give_their_accept_command():
+    child = EffectDifference(Deviation.UNSEEN, "work", EffectKind.PROCESS, "ffmpeg", "work.py:9")
+    assert "`accept 1 --reason" in flatten(judge_errors([judge_differences(REPEATED_MAIL.point, [child])]))
+    text = flatten(replace(judge_errors([], risks=(EARLY,)), is_proved=False))
+    assert "`accept 1 --reason" in text
+    assert "`--prove --severity high`" in text
 
 
 def test_a_view_that_is_no_longer_examined_is_not_called_fixed():
