@@ -1,0 +1,70 @@
+"""A crash is not blamed for what a skipped wait for a relay might have repaired."""
+
+from dataclasses import replace
+from unittest.mock import MagicMock
+
+import pytest
+
+from experimento.proof.inject.crasher import CrashContext, Crasher
+from experimento.proof.judge.verdict import judge_trial
+from experimento.proof.model.points import BASELINE
+from experimento.proof.model.row import CrashOutcome, CrashRow
+from experimento.proof.observe.relays import RelaySearch
+from experimento.proof.observe.uncrashed import UncrashedRequest
+from experimento.proof.results import ProofResults
+from experimento.proof.trial_loop import TrialLoop
+from tests.support.trials import call, insert, make_trial
+
+_TRIAL, USUAL = make_trial([insert("orders", "1"), call("mail", "smtp", line=2)], [insert("orders", "1")])
+POINT = replace(_TRIAL.point, process="worker")
+LOST_MAIL = replace(_TRIAL, crash=replace(_TRIAL.crash, point=POINT))
+
+
+class MailLoser(Crasher):
+    def crash(self, point):
+        return self._crash_with_retries(point, lambda _probe: lambda: LOST_MAIL)
+
+
+@pytest.fixture
+def context():
+    follower = MagicMock(usual=USUAL)
+    follower.uncrashed.has_seen.return_value = False
+    relays = MagicMock(RelaySearch, unawaited=set(), wasted_seconds=0.0)
+    return CrashContext(follower, MagicMock(), MagicMock(), [POINT], 0.0, relays=relays)
+
+
+@pytest.mark.parametrize(("was_awaited", "outcome"), [(True, CrashOutcome.LOST), (False, CrashOutcome.UNKNOWN)])
+def test_an_interrupted_proof_keeps_only_the_losses_that_it_waited_for(context, was_awaited, outcome):
+    context.follower.run_request.return_value = LOST_MAIL
+    context.relays.finish.side_effect = KeyboardInterrupt
+    if not was_awaited:
+        context.relays.unawaited.add(POINT)
+    results = ProofResults()
+
+    with pytest.raises(KeyboardInterrupt):
+        TrialLoop(context, results, MagicMock(), lambda: None).run(MagicMock())
+
+    assert [row.outcome for row in results.rows] == [outcome]
+    assert judge_trial(results.trials[POINT], USUAL).outcome is outcome  # as a replay would
+
+
+@pytest.mark.parametrize(
+    ("skipped_seconds", "lock_seconds", "later_failure"),
+    [
+        (20, 10, ""),  # the lock expires during the wait
+        (20, 60, "locked"),  # it outlasts the wait
+        (0, 10, "locked"),  # no wait was skipped
+    ],
+)
+def test_a_lock_gets_the_skipped_wait_to_expire(context, skipped_seconds, lock_seconds, later_failure):
+    waits = []
+    probe = MagicMock(follow=lambda seconds, **_options: waits.append(seconds))
+    locked_out = UncrashedRequest(CrashRow(BASELINE, CrashOutcome.FAILED, "r2", why="locked"))
+    context.follower.run_request = lambda send: send(probe)
+    context.follower.check_next_request = lambda: [locked_out] if sum(waits) < lock_seconds else []
+    context.relays.seconds_left = skipped_seconds
+
+    evidence = MailLoser(context).crash(POINT)
+
+    assert evidence.later_failure == later_failure
+    context.follower.uncrashed.dismiss_similar.assert_called_with(locked_out)  # it is no finding of its own
