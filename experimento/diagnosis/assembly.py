@@ -7,13 +7,16 @@ from celery_accounting.effects.record import EffectKind
 from experimento.causes.model import Deployment, Fact
 from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.error_text import list_unexamined_errors
+from experimento.diagnosis.harms import drop_isolation_doubts
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.diagnosis.risk_rating import rate_risk
 from experimento.diagnosis.risk_text import format_task_names
 from experimento.diagnosis.unmatched import check_effect_names
 from experimento.proof.compare.usual import UsualRequest
-from experimento.proof.model.points import name_effect
+from experimento.proof.model.points import Doubt, name_effect
 from experimento.system.reading import System
+
+_DOUBTS = ("undecided_errors", "unread_repeat")
 
 
 def add_usual_effects(
@@ -47,10 +50,22 @@ def apply_experiment_file(
 ) -> DiagnosisReport:
     """Set aside the harm that the file accepts, and name the file's entries that match nothing."""
     rows = [replace(row, needs_result=report.is_high_only) for row in report.crashes]
-    report = apply_acceptances(replace(report, crashes=tuple(rows)))
-    unexamined = [fact for fact in report.unexamined if fact.code != "undecided_errors"]  # a replay has the old ones
-    report = replace(report, unexamined=(*unexamined, *list_unexamined_errors(report.error_rows)))
+    report = set_aside_unexamined(apply_acceptances(replace(report, crashes=tuple(rows))))
     return replace(report, unmatched=(*report.unmatched, *check_effect_names(system, report, seen_effects)))
+
+
+def set_aside_unexamined(report: DiagnosisReport) -> DiagnosisReport:
+    """List under "Not examined" the doubts that count only with `--severity high`."""
+    unexamined = [fact for fact in report.unexamined if fact.code not in _DOUBTS]  # a replay has the old ones
+    unexamined += [*list_unexamined_errors(report.error_rows), *_list_unread_repeats(report)]
+    rows = report.crashes if report.is_high_only else tuple(map(drop_isolation_doubts, report.crashes))
+    return replace(report, crashes=rows, unexamined=tuple(unexamined))
+
+
+def _list_unread_repeats(report: DiagnosisReport) -> list[Fact]:
+    effects = [effect for row in report.crashes for effect in row.effects if effect.doubt is Doubt.ISOLATION]
+    places = dict.fromkeys((effect.target, effect.where) for effect in effects)
+    return [Fact.of("unread_repeat", table=table, where=where) for table, where in places]
 
 
 def note_ignored_effects(ignored: Sequence[str]) -> list[Fact]:

@@ -9,7 +9,15 @@ from experimento.causes.findings import RETRIED
 from experimento.causes.model import UNDECIDED, Fact
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
-from experimento.proof.model.points import BASELINE, CrashPoint, Deviation, EffectDifference, NextEffect, RequestEffect
+from experimento.proof.model.points import (
+    BASELINE,
+    CrashPoint,
+    Deviation,
+    Doubt,
+    EffectDifference,
+    NextEffect,
+    RequestEffect,
+)
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.severity import Severity
 from experimento.proof.model.steps import CrashStep
@@ -94,6 +102,24 @@ def list_hidden_doubts(
         return []
     evidence = Fact.of(fact, subjects=", ".join(dict.fromkeys(subjects)))
     return [_make_doubt(row, evidence, doubts)]
+
+
+def drop_isolation_doubts(row: CrashRow) -> CrashRow:
+    """Release 1.5 read rows under SERIALIZABLE. A file that passed then must not become inconclusive without them."""
+
+    def is_isolation_doubt(harm: Harm) -> bool:
+        doubts = {effect.doubt for effect in harm.effects if not effect.deviation.is_harm}
+        return harm.kind is HarmKind.UNDECIDED and doubts == {Doubt.ISOLATION}
+
+    harms = list_row_harms(row, ())
+    rest = [harm for harm in harms if not is_isolation_doubt(harm)]
+    if len(rest) == len(harms) or has_unknown_task(row):
+        return row
+    return replace(
+        row,
+        diagnoses=tuple(harm.to_document(row.effects) for harm in rest),
+        are_doubts_accepted=all(harm.kind is not HarmKind.UNDECIDED for harm in rest),
+    )
 
 
 def has_unknown_task(row: CrashRow) -> bool:

@@ -109,6 +109,10 @@ SENTENCES = {
         "`{effect}` ({where}) falla en todas las peticiones, así que no se pudo probar. Arranque su servidor de "
         "pruebas o, si ese rechazo es normal, póngalo en `[app] ignore_effects`."
     ),
+    "unread_repeat": N_(
+        "Los valores que deja en `{table}` la repetición de {where}. Para leerlos, repita la prueba con un aislamiento "
+        "menor que `SERIALIZABLE`."
+    ),
     "undecided_errors": N_("Lo que pasa si falla {effect} ({faults}): {why}."),
     "no_web_errors": N_(
         "Los errores del servidor web, que no registró ningún efecto. Necesita un `[[process]]` con su `start`, y "

@@ -39,6 +39,7 @@ class Write:
         self._parameter_sets: list[Any] = []
         self._changes: Sequence[RowChange] = ()
         self._unread = {statement.name or "*": Obstacle.STATEMENT}  # until its rows have been observed
+        self._growth: dict[str, int] = {}
         self._may_write = True
         self._given_row: GivenRow | None = None
         if not is_many:
@@ -81,7 +82,7 @@ class Write:
         if self._given_row:
             effect = describe_given_row(effect, self._given_row, self._caller.digests)
         elif _are_rows_wanted(self._caller):
-            effect = effect._replace(changes=self._changes, unread=self._unread)
+            effect = effect._replace(changes=self._changes, unread=self._unread, growth=self._growth)
         elif self._caller.digests and effect.action is Action.SET:  # an older suite would take it for harmless
             return mark_unsure([effect])
         may_have_changed_nothing = rows < 0 and statement.may_skip and statement.name in self._unread
@@ -99,6 +100,7 @@ class Write:
     def _finish_observation(self, observation: Observation, count_rows: Callable[[], int]) -> None:
         self._changes = observation.finish(count_rows(), self._caller.digests)
         self._unread = observation.unread
+        self._growth = observation.growth
         self._may_write = observation.may_write
         self._given_row = observation.given_row
 

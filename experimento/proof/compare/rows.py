@@ -1,12 +1,13 @@
 """Judge a request's SQL by the rows that it left: how many of them here, and their values in `row_values`.
 
-Where the agent could not read a table, only a plain insert or an increment is certain harm.
+Where the agent could not read a table, only a plain insert or an increment is certain harm, or a repeat
+after which the database counts more rows.
 """
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
-from celery_accounting.effects.record import Action, Effect, Obstacle
+from celery_accounting.effects.record import Action, Effect
 from experimento.proof.compare.row_history import Execution, RequestRows, RowHistory, describe_new_row
 from experimento.proof.compare.row_values import RowFinding, UsualValues, ValueComparison
 from experimento.proof.model.points import Deviation, Doubt
@@ -39,6 +40,7 @@ class RowComparison:
     ) -> None:
         self._repeated_sites = repeated_sites
         self._statements = _list_statements(recording)
+        self._usual_statements = [_list_statements(baseline) for baseline in baselines]
         self._unread = _find_unread([recording, *baselines])
         usual_rows = [RequestRows(baseline.effects, self._unread) for baseline in baselines]
         rows = RequestRows(recording.effects, self._unread)
@@ -155,23 +157,33 @@ class RowComparison:
     def _doubt_if_partly_read(self, finding: RowFinding) -> RowFinding:
         """Leave a finding undecided if an unread write to its table may have made up for it."""
         for write in self._list_possible_repairs(finding.site):
-            obstacle = self._unread.get((write.site, finding.table))
+            doubt = self._unread.get((write.site, finding.table))
             is_plain_addition = write.effect.action is Action.ADD and write.site not in self._repeated_sites
-            if obstacle and not is_plain_addition:
-                return finding._replace(deviation=Deviation.UNSEEN, doubt=Doubt(obstacle))
+            if doubt and not is_plain_addition:
+                return finding._replace(deviation=Deviation.UNSEEN, doubt=doubt)
         return finding
 
     def _list_unread_repeats(self) -> Iterator[RowFinding]:
         effects = {write.site: write.effect for write in self._statements}
-        for (site, table), obstacle in self._unread.items():
+        for (site, table), doubt in self._unread.items():
             if site not in self._repeated_sites or site not in effects:
                 continue
             effect = effects[site]
-            if table == effect.target and self._is_certain_addition(site, effect):
+            is_addition = table == effect.target and self._is_certain_addition(site, effect)
+            if is_addition or self._has_grown_table(site, table):
                 yield RowFinding(Deviation.REPEATED, site, table)
             else:
                 name = effect.target if table == "*" else table
-                yield RowFinding(Deviation.UNSEEN, site, name, doubt=Doubt(obstacle))
+                yield RowFinding(Deviation.UNSEEN, site, name, doubt=doubt)
+
+    def _has_grown_table(self, site: Site, table: str) -> bool:
+        """Return whether a repeat added unread rows, as a trigger does to `audit`, and nothing removed as many."""
+        repeats = [write for write in self._statements if write.site == site][self._repeated_sites[site] :]
+        growth = _sum_growth(self._statements, table)
+        usual, *others = {_sum_growth(statements, table) for statements in self._usual_statements}
+        if growth is None or usual is None or others:
+            return False
+        return growth > usual and (_sum_growth(repeats, table) or 0) > 0
 
     def _is_certain_addition(self, site: Site, effect: Effect) -> bool:
         """Return whether a usual site inserted or incremented again, and no other statement can have undone that."""
@@ -195,17 +207,31 @@ def _list_statements(recording: Recording) -> list[OwnedEffect]:
     return [write for write in writes if write.owner != RELAY and write.effect.action is not Action.CACHE]
 
 
-def _find_unread(recordings: Iterable[Recording]) -> dict[tuple[Site, str], Obstacle]:
+def _sum_growth(statements: Iterable[OwnedEffect], table: str) -> int | None:
+    """Return the rows that some statements added to a table, less those that they removed; None if it is unknown."""
+    growth = 0
+    for _owner, effect in statements:
+        is_counted = table in effect.growth and effect.action in (Action.ADD, Action.SET)  # `TRUNCATE` is not
+        if "*" in effect.unread or (table in effect.unread and not is_counted):
+            return None
+        rows = [row for row in effect.changes or () if row.table == table]
+        growth += effect.growth.get(table, 0)
+        growth += sum(row.before is None for row in rows)
+        growth -= sum(row.after is None for row in rows)
+    return growth
+
+
+def _find_unread(recordings: Iterable[Recording]) -> dict[tuple[Site, str], Doubt]:
     """Return why a site's rows in a table are not known in every one of these requests."""
-    unread: dict[tuple[Site, str], Obstacle] = {}
+    unread: dict[tuple[Site, str], Doubt] = {}
     for recording in recordings:
         for write in _list_statements(recording):
             effect = write.effect
             for table, obstacle in effect.unread.items():
-                unread.setdefault((write.site, table), obstacle)
+                unread.setdefault((write.site, table), Doubt.ISOLATION if table in effect.growth else Doubt(obstacle))
             if effect.action is Action.UNSURE:  # its commit may have failed
                 for table in {effect.target, *(change.table for change in effect.changes or ())}:
-                    unread.setdefault((write.site, table), Obstacle.STATEMENT)
+                    unread.setdefault((write.site, table), Doubt.STATEMENT)
     return unread
 
 

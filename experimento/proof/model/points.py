@@ -36,6 +36,7 @@ class Doubt(StrEnum):
     SIZE = "size"
     OTHER_WRITERS = "other_writers"
     STATEMENT = "statement"
+    ISOLATION = "isolation"  # a read could have aborted a SERIALIZABLE transaction
     VALUE = "value"  # a value cannot be read, or may be a time or a generated key
     OVERWRITTEN = "overwritten"  # a later write replaced the repeat's value, and may have used it
     SHARED = "shared"  # a task worked for several requests, and nothing shows which part was this one's
@@ -49,6 +50,7 @@ DOUBTS = {
     Doubt.SIZE: N_("demasiadas filas para leerlas"),
     Doubt.OTHER_WRITERS: N_("el cambio puede venir de otra conexión"),
     Doubt.STATEMENT: N_("las filas no muestran todo lo que hizo"),
+    Doubt.ISOLATION: N_("sus filas solo se pueden leer con un aislamiento menor que SERIALIZABLE"),
     Doubt.VALUE: N_("cambió un valor que puede ser una hora o una clave generada"),
     Doubt.SHARED: N_("no se sabe para qué petición se hizo"),
     Doubt.OVERWRITTEN: N_("una escritura posterior pudo usar el valor de la repetición"),

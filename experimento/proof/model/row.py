@@ -104,7 +104,7 @@ class CrashRow:
     is_compared: bool = False  # its effects were recorded, and compared with those of the request without a crash
     sent_at: float = 0.0  # when its request was sent, in epoch seconds
     accepted: tuple[Mapping[str, Any], ...] = ()  # the findings that `[[accept]]` covers, each with its `reason`
-    are_doubts_accepted: bool = False  # those include everything that left it undecided
+    are_doubts_accepted: bool = False  # all that left it undecided is among those, or under "Not examined"
     is_void: bool = False  # the web server died without answering, and nothing had happened
     breaks_later_requests: bool = False  # the requests that followed it went wrong without any crash
     uncrashed_requests: int = 0  # in the row of BASELINE: how many requests were followed without a crash

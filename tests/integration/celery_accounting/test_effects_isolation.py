@@ -87,9 +87,10 @@ def test_an_updated_row_is_read_again_without_locking_its_primary_key(call):
     assert list_changed_columns(call("overlap", UPDATE, INSERT)) == [["n"]] * 2
 
 
-def test_the_table_of_a_trigger_is_not_read(call):
+def test_the_table_of_a_trigger_is_counted_and_not_read(call):
     call("run_alone", *TRIGGER)
-    assert [effect.unread for effect in call("overlap", UPDATE)] == [{"audit": Obstacle.DATABASE}] * 2
+    effects = call("overlap", UPDATE)
+    assert [(effect.unread, effect.growth) for effect in effects] == [({"audit": Obstacle.DATABASE}, {"audit": 1})] * 2
 
 
 def test_autocommit_with_a_serializable_default_is_observed_in_full(call):

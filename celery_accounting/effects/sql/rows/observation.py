@@ -68,6 +68,7 @@ class Observation:
 
     def __init__(self, statement: Statement, parameter_sets: Sequence[Any], reader: Reader, memory: RequestMemory):
         self.unread: dict[str, Obstacle] = {}
+        self.growth: dict[str, int] = {}  # as in `Effect`
         self.may_write = True  # false if it can write no lasting table
         self._statement = statement
         self._parameter_sets = parameter_sets
@@ -214,11 +215,13 @@ class Observation:
 
     def _keep_written_tables(self) -> None:
         """If the database names the tables that were written, forget the others, and report any that was not read."""
-        written = self._reader.list_written_tables()
+        written = self._reader.measure_growth()
         if written is None:
             return
         self._snapshots = [snapshot for snapshot in self._snapshots if snapshot.table.name in written]
         self.unread = {name: obstacle for name, obstacle in self.unread.items() if name in written or name == "*"}
+        if self._reader.locks_reads:
+            self.growth = {name: rows for name, rows in written.items() if self.unread.get(name) is Obstacle.DATABASE}
         read_names = {self._direct_name, *(snapshot.table.name for snapshot in self._snapshots)}
         for name in set(written) - read_names:
             self.unread.setdefault(name, Obstacle.STATEMENT)

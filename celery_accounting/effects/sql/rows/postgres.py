@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from decimal import Decimal
 from typing import Any, NamedTuple
@@ -173,8 +173,10 @@ class PostgresReader(Reader):
         if self.fetch("SELECT to_regproc('pg_stat_force_next_flush') IS NOT NULL")[0][0]:
             self.fetch("SELECT pg_stat_force_next_flush()::text")
 
-    def list_written_tables(self) -> Collection[str] | None:
-        return self._counts
+    def measure_growth(self) -> Mapping[str, int] | None:
+        if self._counts is None:
+            return None
+        return {table: counts.inserted - counts.deleted for table, counts in self._counts.items()}
 
     def select_own(self, table: Table, differences: list[Difference], direct: Sequence[Difference]) -> list[Difference]:
         counts = self._counts[table.name] if self._counts else None

@@ -135,8 +135,8 @@ class Reader(ABC):
     def _run(self, query: Query) -> Sequence[Any]:
         """Send a query, and return its rows."""
 
-    def list_written_tables(self) -> Collection[str] | None:
-        """Return the names of the tables that the statement wrote; None if the database does not say."""
+    def measure_growth(self) -> Mapping[str, int] | None:
+        """Return by how many rows each table that the statement wrote has grown; None if the database does not say."""
         return None
 
     def close(self) -> None:  # noqa: B027 - only some readers open a connection

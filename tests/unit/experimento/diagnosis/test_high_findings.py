@@ -11,6 +11,7 @@ from comun.i18n.language import use_language
 from experimento.causes.model import Deployment, Expected, Fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis import history, render
+from experimento.diagnosis.assembly import set_aside_unexamined
 from experimento.diagnosis.model import Acceptance, choose_exit_code
 from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.replay import NeedsNewTrials, choose_severity, replay_proof
@@ -19,7 +20,7 @@ from experimento.diagnosis.source import SourceExcerpt
 from experimento.exits import Exit
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.harm import HarmKind
-from experimento.proof.model.points import Deviation, EffectDifference
+from experimento.proof.model.points import Deviation, Doubt, EffectDifference
 from experimento.proof.model.row import ErrorOutcome
 from experimento.proof.model.severity import Occasion, Rating, Severity
 from experimento.system.reading import read_system
@@ -97,6 +98,24 @@ def test_a_low_harm_hides_no_doubt_that_could_be_high(is_error):
     diagnosis = judge_errors([row], is_high_only=True)
     assert choose_exit_code(diagnosis) is Exit.INCONCLUSIVE
     assert choose_exit_code(judge_errors([row], *rank_findings(diagnosis)[0].offers, is_high_only=True)) is Exit.MET
+
+
+def test_rows_that_serializable_hides_are_not_examined_unless_the_option_asks_for_a_result():
+    unread = EffectDifference(Deviation.UNSEEN, "work", EffectKind.SQL, "plans", "work.py:9", doubt=Doubt.ISOLATION)
+    too_large = replace(unread, doubt=Doubt.SIZE)
+    mail_tables = rank_findings(judge_errors([REPEATED_MAIL]))[0].offers
+
+    def judge(differences, *tables, **more):
+        row = judge_differences(REPEATED_MAIL.point, differences)
+        return set_aside_unexamined(judge_errors([row], *tables, **more))
+
+    assert choose_exit_code(judge([unread], is_high_only=True)) is Exit.INCONCLUSIVE
+    assert choose_exit_code(judge([unread, too_large])) is Exit.INCONCLUSIVE
+    assert choose_exit_code(judge([unread, *REPEATED_MAIL.effects])) is Exit.NOT_MET
+    assert choose_exit_code(judge([unread, *REPEATED_MAIL.effects], *mail_tables)) is Exit.MET
+    assert choose_exit_code(set_aside_unexamined(judge_errors([replace(UNDECIDED, effects=(unread,))]))) is Exit.MET
+    assert choose_exit_code(judge([unread])) is Exit.MET
+    assert "The values that the repeat of work.py:9 leaves in `plans`" in render_in_english(judge([unread]))
 
 
 def test_an_accepted_early_publication_covers_a_rollback_that_only_a_later_proof_tries():
