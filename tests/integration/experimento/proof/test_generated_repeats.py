@@ -8,6 +8,7 @@ from functools import cache
 
 import pytest
 
+from experimento.proof.model.points import Doubt
 from tests.support.mariadb import mariadb
 from tests.support.postgres import postgres
 from tests.support.repeats.cases import STACKS, Stack, Variant, list_single_steps, make_case
@@ -32,12 +33,14 @@ def try_cases(tmp_path_factory):
             return start_server(mariadb).create_database()
         return start_server(postgres).create_database().replace("postgresql", f"postgresql+{stack.driver}")
 
-    def try_all(cases, *, is_recorded=True):
+    def try_all(cases, *, is_recorded=True, **variables):
         trials = []
         for stack in dict.fromkeys(case.stack for case in cases):
             folder = tmp_path_factory.mktemp(f"{stack}-")
             url = create_database(stack, folder)
-            with open_shop(folder, stack, url, CELERY_ACCOUNTING_EFFECTS="1" if is_recorded else "0") as shop:
+            with open_shop(
+                folder, stack, url, CELERY_ACCOUNTING_EFFECTS="1" if is_recorded else "0", **variables
+            ) as shop:
                 for trial in (shop.try_case(case) for case in cases if case.stack == stack):
                     trials.append(trial)
                     if is_recorded and trial.verdict != trial.truth:
@@ -85,6 +88,18 @@ def test_generated_repeats_on_every_stack_are_judged_as_their_dumps_are(try_case
 
     check_trials(trials)
     assert all(trial.is_decided for trial in trials if trial.case in samples)
+
+
+def test_under_serializable_a_repeat_is_judged_right_or_names_the_isolation(try_cases):
+    cases = [case for case in select_seeds("0-149") if case.variant is not Variant.COLLEAGUE]
+    cases = [case for case in cases if case.stack.driver == "psycopg"]
+    trials = try_cases(cases, PGOPTIONS="-c default_transaction_isolation=serializable")
+    undecided = [trial for trial in trials if trial.truth == "safe" and not trial.is_decided]
+    unexplained = [trial for trial in undecided if {change.doubt for change in trial.differences} != {Doubt.ISOLATION}]
+
+    assert undecided
+    assert [str(trial) for trial in trials if trial.is_wrong] == []
+    assert [trial.case.name for trial in try_cases([trial.case for trial in unexplained]) if trial.is_decided] == []
 
 
 @pytest.mark.slow
