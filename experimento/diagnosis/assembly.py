@@ -9,6 +9,7 @@ from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.error_text import list_unexamined_errors
 from experimento.diagnosis.harms import drop_isolation_doubts
 from experimento.diagnosis.model import DiagnosisReport
+from experimento.diagnosis.patch_text import WEAK_BASELINES
 from experimento.diagnosis.risk_rating import rate_risk
 from experimento.diagnosis.risk_text import format_task_names
 from experimento.diagnosis.unmatched import check_effect_names
@@ -26,7 +27,7 @@ def add_usual_effects(
     if usual is None:
         return report
     return replace(
-        _note_failing_calls(report, usual),
+        _note_weak_baselines(report, usual),
         risks=tuple(replace(risk, rating=rate_risk(risk, deployment, usual)) for risk in report.risks),
         effects=usual.effect_count,
         request_effects=tuple(usual.list_effects()),
@@ -35,13 +36,16 @@ def add_usual_effects(
     )
 
 
-def _note_failing_calls(report: DiagnosisReport, usual: UsualRequest) -> DiagnosisReport:
-    """No fault can be tried on a call that always fails. With `--severity high`, that is missing evidence."""
-    notes = [note for note in report.notes if note.code != "failing_call"]  # a replay has the old ones
-    unexamined = [fact for fact in report.unexamined if fact.code != "failing_call"]
-    facts = notes if report.is_high_only else unexamined
-    for call in usual.list_failing_calls():
-        facts.append(Fact.of("failing_call", effect=name_effect(call.kind, call.target), where=call.where))
+def _note_weak_baselines(report: DiagnosisReport, usual: UsualRequest) -> DiagnosisReport:
+    """Any fault looks harmless if the request never does its work. With `--severity high`, that is missing evidence."""
+    notes = [note for note in report.notes if note.code not in WEAK_BASELINES]  # a replay has the old ones
+    unexamined = [fact for fact in report.unexamined if fact.code not in WEAK_BASELINES]
+    facts = []
+    for code, calls in (("failing_call", usual.list_failing_calls()), ("fixed_key", usual.list_calls_with_fixed_key())):
+        facts += [Fact.of(code, effect=name_effect(call.kind, call.target), where=call.where) for call in calls]
+    if usual.is_idle and not (facts or usual.has_witness):
+        facts.append(Fact.of("idle_tasks", tasks=format_task_names(list(usual.runs))))
+    (notes if report.is_high_only else unexamined).extend(facts)
     return replace(report, notes=tuple(notes), unexamined=tuple(unexamined))
 
 

@@ -8,6 +8,20 @@ from experimento.causes.catalogue import SETTINGS, respell_settings
 from experimento.causes.model import Fact
 from experimento.diagnosis.model import ENDED_UNCOMMITTED, DiagnosisReport
 
+WEAK_BASELINES = {  # with `--severity high`, these are notes
+    "failing_call": N_(
+        "`{effect}` ({where}) falla en todas las peticiones, así que no se pudo probar. Arranque su servidor de "
+        "pruebas y haga que la acepte o, si ese rechazo es normal, póngalo en `[app] ignore_effects`."
+    ),
+    "fixed_key": N_(
+        "`{effect}` ({where}) lleva la misma clave de idempotencia en peticiones distintas, así que el servicio solo "
+        "atendería la primera. Derive la clave del id del trabajo o, si viene de la petición, varíela en el archivo."
+    ),
+    "idle_tasks": N_(
+        "Ninguna tarea tuvo efectos ({tasks}), así que no se probó su trabajo. Envíe una petición que les dé algo que "
+        "hacer. Si solo devuelven un resultado, declare su backend como `[[witness]]`."
+    ),
+}
 SENTENCES = {
     "in_module": N_(
         "Pegue esto al final del módulo `{module}`, y reinicie los trabajadores y todo proceso que publica:"
@@ -105,10 +119,7 @@ SENTENCES = {
         "Las claves que caducan durante una espera, los límites de tiempo, los cortes de conexión, y los errores de "
         "las lecturas y de los procesos hijos. Necesitan celery_accounting 1.9 o posterior."
     ),
-    "failing_call": N_(
-        "`{effect}` ({where}) falla en todas las peticiones, así que no se pudo probar. Arranque su servidor de "
-        "pruebas o, si ese rechazo es normal, póngalo en `[app] ignore_effects`."
-    ),
+    **WEAK_BASELINES,
     "unread_repeat": N_(
         "Los valores que deja en `{table}` la repetición de {where}. Para leerlos, repita la prueba con un aislamiento "
         "menor que `SERIALIZABLE`."

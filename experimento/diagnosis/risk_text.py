@@ -14,7 +14,7 @@ from experimento.diagnosis.model import (
     RiskState,
     RiskVerdict,
 )
-from experimento.diagnosis.patch_text import SENTENCES
+from experimento.diagnosis.patch_text import SENTENCES, WEAK_BASELINES
 from experimento.output.document import (
     Styled,
     Text,
@@ -81,7 +81,7 @@ NOTES = {
         "efectos. Instale el de esta versión y repita la prueba."
     ),
     "no_injection": SENTENCES["no_injection"],
-    "failing_call": SENTENCES["failing_call"],
+    **WEAK_BASELINES,
     "proof_aborted": N_("La prueba no pudo seguir: {why}"),
     "interrupted": N_("La prueba se interrumpió antes de terminar, o aún sigue en marcha."),
 }

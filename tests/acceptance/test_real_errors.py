@@ -238,7 +238,15 @@ def test_severity_high_crashes_a_task_only_where_it_spends_its_time(jobs):
     assert "high, because an effect is repeated, and a crash anywhere in a long stretch is enough" in jobs.text
 
 
-def test_a_mail_that_always_fails_silently_is_missing_evidence(jobs):
-    assert jobs.prove("mail_to_a_closed_port", "--errors", "--severity", "high") == Exit.INCONCLUSIVE
+@pytest.mark.parametrize(
+    ("task", "code"),
+    [
+        ("mail_to_a_closed_port", "failing_call"),
+        ("bill_with_a_fixed_key", "fixed_key"),
+        ("find_nothing_to_do", "idle_tasks"),
+    ],
+)
+def test_a_request_that_never_does_its_work_is_missing_evidence(jobs, task, code):
+    assert jobs.prove(task, "--errors", "--severity", "high") == Exit.INCONCLUSIVE
 
-    assert [note.values["effect"] for note in jobs.report.notes] == ["mail"]
+    assert [note.code for note in jobs.report.notes] == [code]

@@ -211,3 +211,13 @@ def mail_to_a_closed_port(job):
         closed.bind(("127.0.0.1", 0))
         smtplib.SMTP(*closed.getsockname(), "jobs").sendmail("a@example.org", "b@example.org", job)
     become(job, "done")
+
+
+@app.task
+def bill_with_a_fixed_key(job):
+    call("POST", job, headers={"Idempotency-Key": "job-{job}"})
+
+
+@app.task
+def find_nothing_to_do(job):
+    execute("UPDATE jobs SET state = 'done' WHERE id = ?", job)

@@ -11,12 +11,13 @@ from experimento.proof.compare.bookkeeping import find_bookkeeping
 from experimento.proof.compare.comparison import Reference
 from experimento.proof.compare.patterns import Patterns
 from experimento.proof.model.evidence import Observation
-from experimento.proof.model.points import RequestEffect, name_effect
+from experimento.proof.model.points import RequestEffect, is_payment, name_effect
 from experimento.proof.model.recording import (
     WEB,
     OwnedEffect,
     Owner,
     Recording,
+    has_idempotency_key,
     is_ignored,
     list_effects,
     list_publications,
@@ -116,6 +117,7 @@ class UsualRequest:
     ignored_tasks: Sequence[str] = ()
     ignored_effects: Sequence[str] = ()
     postponed_tasks: frozenset[str] = frozenset()  # the names of those that are due after the deadline
+    has_witness: bool = False
 
     @property
     def last(self) -> Baseline:
@@ -222,7 +224,7 @@ class UsualRequest:
     def list_failing_calls(self) -> list[RequestEffect]:
         """Return the mails and calls that never succeed even without a fault, as when their mock is not running."""
         effects = [effect for recording in self.reference.recordings for _owner, effect in recording.effects]
-        done = {name_effect(effect.kind, effect.target) for effect in effects}
+        done = {name_effect(effect.kind, effect.target) for effect in effects if effect.action is not Action.UNSURE}
         failing = {}
         owners: list[Owner] = [WEB, *sorted(self.recorded_tasks)]
         for owner in owners:
@@ -234,6 +236,35 @@ class UsualRequest:
         calls = self.describe_effects(failing.values())
         return [call for call in calls if not is_ignored(call.kind, call.target, self.ignored_effects)]
 
+    def list_calls_with_fixed_key(self) -> list[RequestEffect]:
+        """Return the calls that have one idempotency key for different work. A service would do only the first.
+
+        Equal calls may rightly share a key, as when each order creates the same customer. Two orders' payments may not.
+        """
+        first = self.reference.recordings[0]
+        last = self.reference.recordings[-1]
+        has_other_arguments = _list_arguments(first) != _list_arguments(last)
+        uploads = {effect.target for _owner, effect in last.effects if effect.is_new}
+        calls = []
+        for owned in last.effects:
+            effect = owned.effect
+            if not has_idempotency_key(effect) or effect.target.startswith("PUT ") or effect.target in uploads:
+                continue
+            same_key = [other for other in first.select_site(owned.site) if other.item == effect.item]
+            is_other_payment = has_other_arguments and is_payment(effect.kind, effect.target)
+            if any(is_other_payment or other.content != effect.content for other in same_key):
+                calls.append(owned)
+        return self.describe_effects(calls)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether its tasks do no more than publish each other, apart from what signal receivers do."""
+        if not self.recorded_tasks.issuperset(self.runs):
+            return False
+        calls = [call for task in self.runs for call in self.last.list_calls(task) if call.has_ended or call.is_read]
+        own_effects = [effect for effect in list_effects(calls) if not effect.is_in_receiver]
+        return all(effect.kind is EffectKind.PUBLISH and effect.target in self.runs for effect in own_effects)
+
     def is_web_effect(self, effect: Effect) -> bool:
         """Return whether the web server has this effect equally often in every request."""
         return effect.site in self.web_sites and self.reference.is_stable(WEB, effect.site)
@@ -242,3 +273,7 @@ class UsualRequest:
         """Remove from a recording's counts the tasks whose workers record no effects."""
         counts = {name: count for name, count in recording.tasks.items() if name in self.recorded_tasks}
         return recording._replace(tasks=counts)
+
+
+def _list_arguments(recording: Recording) -> set[str]:
+    return {effect.item for _owner, effect in recording.effects if effect.kind is EffectKind.PUBLISH}

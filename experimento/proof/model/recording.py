@@ -55,8 +55,7 @@ class Recording(NamedTuple):
         effects = []
         used_keys = set()
         for effect in self.select_site(site):
-            has_key = effect.kind is EffectKind.HTTP and effect.action is Action.SET and not effect.values
-            if has_key:
+            if has_idempotency_key(effect):
                 if effect.item in used_keys:
                     continue
                 used_keys.add(effect.item)
@@ -66,6 +65,11 @@ class Recording(NamedTuple):
     def count_sites(self) -> Counter[Site]:
         """Count the effects of each site, without the writes to a cache."""
         return Counter(owned.site for owned in self.effects if owned.effect.action is not Action.CACHE)
+
+
+def has_idempotency_key(effect: Effect) -> bool:
+    """Return whether an HTTP call is identified by its key alone. So is an upload, by its address."""
+    return effect.kind is EffectKind.HTTP and effect.action is Action.SET and not effect.values
 
 
 def list_effects(operations: Iterable[Operation]) -> list[Effect]:

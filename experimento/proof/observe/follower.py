@@ -346,6 +346,7 @@ class Follower:
             ignored_tasks=app.ignore if app else (),
             ignored_effects=app.ignore_effects if app else (),
             postponed_tasks=frozenset(self.postponed.names),
+            has_witness=bool(self.system.tables.witness),
         )
         self.watcher = EffectWatcher(self.system, usual, requests[-1].probe)
         self._expects_late_effects = any(baseline.late_sites for baseline in usual.baselines)
