@@ -139,6 +139,8 @@ class RowComparison:
         lacks_old_rows = actual.old_rows_removed > max(counts.old_rows_removed for counts in usual)
         if not lacks_own_rows and not lacks_old_rows:
             return
+        if self._count_surplus_rows(table) == 0:  # it replaced its own rows, which look old because they were not read
+            return
         is_steady = len({counts.old_rows_removed for counts in usual}) == 1
         for site in self._select_grown_sites(actual.removed, [counts.removed for counts in usual]):
             rows = [row for row in self._rows.histories if row.table == table and self._is_extra(row.removal, site)]
@@ -179,11 +181,19 @@ class RowComparison:
     def _has_grown_table(self, site: Site, table: str) -> bool:
         """Return whether a repeat added unread rows, as a trigger does to `audit`, and nothing removed as many."""
         repeats = [write for write in self._statements if write.site == site][self._repeated_sites[site] :]
+        surplus = self._count_surplus_rows(table) or 0
+        added_by_repeats = _sum_growth(repeats, table) or 0
+        return surplus > 0 and added_by_repeats > 0
+
+    def _count_surplus_rows(self, table: str) -> int | None:
+        """Return how many more rows than usual a table gained, if SERIALIZABLE let the agent only count them."""
+        if not any(table in write.effect.growth for write in self._statements):
+            return None
         growth = _sum_growth(self._statements, table)
         usual, *others = {_sum_growth(statements, table) for statements in self._usual_statements}
         if growth is None or usual is None or others:
-            return False
-        return growth > usual and (_sum_growth(repeats, table) or 0) > 0
+            return None
+        return growth - usual
 
     def _is_certain_addition(self, site: Site, effect: Effect) -> bool:
         """Return whether a usual site inserted or incremented again, and no other statement can have undone that."""

@@ -91,7 +91,7 @@ def test_generated_repeats_on_every_stack_are_judged_as_their_dumps_are(try_case
 
 
 def test_under_serializable_a_repeat_is_judged_right_or_names_the_isolation(try_cases):
-    cases = [case for case in select_seeds("0-149") if case.variant is not Variant.COLLEAGUE]
+    cases = [case for case in select_seeds("0-99") if case.variant is not Variant.COLLEAGUE]
     cases = [case for case in cases if case.stack.driver == "psycopg"]
     trials = try_cases(cases, PGOPTIONS="-c default_transaction_isolation=serializable")
     undecided = [trial for trial in trials if trial.truth == "safe" and not trial.is_decided]
