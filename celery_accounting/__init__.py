@@ -35,7 +35,7 @@ def install(
     segments: int | None = None,
     segment_size: int | None = None,
 ) -> None:
-    """Start recording task events, without starting any thread or process.
+    """Start recording task events. Outside a test environment, it starts no thread or process.
 
     `folder` holds the journal (default: `celery-accounting` in the working directory). It must be on a local disk, and
     the same for all processes of one user. Each host keeps at most `segments` files (8) of `segment_size` bytes (32
@@ -57,8 +57,10 @@ def install(
         watch_publications(RECEIVERS)
     if allows_pauses():
         from celery_accounting.pause import PAUSES  # noqa: PLC0415 - only in a test environment
+        from celery_accounting.ticks import TICKS  # noqa: PLC0415
 
         PAUSES.listen(journal)
+        TICKS.listen(journal)
     if records_effects():
         from celery_accounting.effects.hooks import install_hooks  # noqa: PLC0415 - as above
 

@@ -16,6 +16,7 @@ from celery.utils.time import rate
 from celery_accounting.configuration import describe_configuration, list_overrides
 from celery_accounting.masking import without_secrets
 from celery_accounting.retries import describe_retries
+from celery_accounting.schedule import read_intervals
 from celery_accounting.settings import allows_pauses, records_effects
 from celery_accounting.sources import name_module
 
@@ -42,6 +43,7 @@ def describe(consumer: Any) -> dict[str, Any]:
     return {
         "node": consumer.hostname,
         "can_pause": allows_pauses(),
+        "publishes_tasks": allows_pauses(),
         "records_effects": records_effects(),
         "injects_errors": records_effects(),
         "expires_keys": records_effects(),
@@ -61,6 +63,7 @@ def describe(consumer: Any) -> dict[str, Any]:
         "chord_expires": _to_seconds(getattr(app.backend, "chord_expires", app.conf.result_expires)),
         "accept_content": sorted(map(str, app.conf.accept_content or ())),
         **_describe_recovery(consumer),
+        "intervals": read_intervals(app),
         "defaults": defaults,
         "tasks": {
             name: {key: value for key, value in _read_task_settings(task, worker).items() if value != defaults[key]}

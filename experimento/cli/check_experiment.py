@@ -38,7 +38,7 @@ from experimento.faults.confirmation import Confirmation
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.tasks import SECOND, Stage, Task, find_request
 from experimento.journal.trace import Trace
-from experimento.journal.worker_records import read_beats
+from experimento.journal.worker_records import read_beats, read_workers
 from experimento.judgement.wording import explain_status_only
 from experimento.output.terminal import echo, make_painter
 from experimento.processes.pids import find_pids
@@ -121,6 +121,10 @@ def _list_declared_faults(system: System) -> list[str]:
 
 def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[CheckResult]:
     yield True, _("{path}: válido", path=system.file)
+    if system.tables.put.in_worker:
+        yield _check_registered(system)
+        yield from _check_fault_tables(system, settings)
+        return
     _wait_until_reachable(system, wait)
     for number, step in enumerate(system.tables.setup, 1):
         label = f"[[setup]] {number} ({step.method} {clean(urlsplit(step.url).path) or '/'})"
@@ -148,6 +152,17 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
     if system.checks_status_only:
         checks_work = bool(system.tables.app or system.tables.witness)
         yield True, f"[request] {explain_status_only(suggest_where(body), checks_work=checks_work)}"
+    yield from _check_fault_tables(system, settings)
+
+
+def _check_registered(system: System) -> CheckResult:
+    task = system.tables.put.task
+    if any(task in worker.tasks and worker.is_alive is not False for worker in read_workers(system.journals)):
+        return True, _("[put] {task}: un trabajador la tiene. Solo la prueba la ejecuta.", task=task)
+    return False, _("[put] {task}: ningún trabajador en marcha la tiene", task=task)
+
+
+def _check_fault_tables(system: System, settings: Settings) -> Iterator[CheckResult]:
     for process in system.tables.process:
         try:
             yield from _check_process(system, process)

@@ -235,7 +235,7 @@ def _read_expectations(system: System) -> Expected:
         deadline=system.tables.require.deadline,
         longest=get_declared_longest(system),
         tasks=list(dict.fromkeys(filter(None, tasks))),
-        queues=[put.queue] if put.task else [],
+        queues=put.known_queues,
         consumer_timeout=app.consumer_timeout if app else CONSUMER_TIMEOUT,
         ignored=app.ignore if app else (),
     )

@@ -99,6 +99,8 @@ class Worker:
     records_effects: bool = False
     injects_errors: bool = False  # false also for an agent before 1.8
     expires_keys: bool = False  # since 1.9, which also fails reads and child processes, and expires time limits
+    publishes_tasks: bool = False  # for `[put] in_worker`; since 1.9
+    intervals: Mapping[Text, Number | None] = field(default_factory=dict)  # of the tasks in `beat_schedule`, if known
     # Recorded from celery_accounting 1.6 on. The defaults predict no risk, so check `configuration` first.
     configuration: Configuration | None = None
     has_event_loop: bool | None = None

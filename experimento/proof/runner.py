@@ -33,6 +33,7 @@ from experimento.proof.session import ProofSession
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.fault_events import lock_faults
 from experimento.system.reading import System
+from experimento.workload.client import check_sendable
 
 _SPAWN = 10.0  # seconds in which the process of a `start` command appears
 
@@ -70,9 +71,12 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
     settings = Settings.load()
     settings = replace(settings, var_dir=settings.var_dir.resolve())  # child processes start in another folder
     history_folder = fault_history.create(settings.var_dir, system.file)
+    in_worker = system.tables.put.in_worker  # no load can send such a request
     with interrupt_on_signals(), lock_faults(history_folder):
         try:
             _check_running(system)
+            if request.is_explicit:
+                check_sendable(system)
             restarter = Restarter(system, history_folder, warn=echo)
             restarter.note_containers()
             line = GrowingLine()
@@ -81,14 +85,14 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
             session = ProofSession(follower, restarter, request._replace(on_request=on_request), results, line)
             effects = EffectTail(system.journals)
             with publish_named_effects(system.journals, list_named_effects(system)):
-                has_table = session.run() if find_instances(system) else False
+                has_table = session.run() if find_instances(system) or in_worker else False
             effects.read()
             if effects.is_damaged:
                 results.add_note_once(Fact("damaged_effects"))
         except (SuiteError, OSError) as exc:
             results.add_note_once(Fact.of("proof_aborted", why=str(exc)))  # restoring may have added this note
             return
-        if request.with_crashes and (request.is_explicit or not has_table):
+        if request.with_crashes and (request.is_explicit or not has_table) and not in_worker:
             runner = under_load.LoadRunner(system, settings, history_folder, folder)
             _kill_under_load(system, request, runner, results)
 

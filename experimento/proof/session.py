@@ -50,6 +50,7 @@ class ProofSession:
             raise
         finally:
             self._update_baseline()
+            self._restore_processes()
 
     def _update_baseline(self) -> None:
         """Make the first row sum up the requests without a crash. Without a table, add it only if one was harmed."""
@@ -65,7 +66,7 @@ class ProofSession:
             if self._request.with_crashes
             else _("Siguiendo una petición normal…")
         )
-        plan = self._follower.follow_request()
+        plan = self._follow_first_request()
         self._request.on_request()
         services = list_service_names(self._system)
         # A task that fails may have been published before its commit, which only the recorded effects can show.
@@ -87,7 +88,14 @@ class ProofSession:
             self._results.task_names = self._follower.task_names | trailing_tasks
             self._results.note_postponed_tasks(self._follower.postponed.names)
             note_trailing_effects(self._follower, self._results)
-            self._restore_processes()
+
+    def _follow_first_request(self) -> CrashPlan:
+        """A worker publishes a task only with pauses and under the lease, so `in_worker` needs both from the start."""
+        if not self._system.tables.put.in_worker:
+            return self._follower.follow_request()
+        self._enable_pauses()
+        with PauseControl(self._system.journals, list_workers(self._follower.list_instances())):
+            return self._follower.follow_request()
 
     def _run_with_pauses(self, plan: CrashPlan) -> bool:
         """Enable pauses, record the effects and make the crashes. Return False to fall back on kills under load."""

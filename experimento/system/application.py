@@ -158,7 +158,7 @@ class ApplicationEvidence:
             return Journals(()), AccountQuery(witness=witness, accepted=accepted, wait=wait, results=results)
         return Journals(self.system.journals, app.ignore), AccountQuery(
             broker.url, app.prefix, witness, accepted, app.longest, wait, self.system.parts,
-            app.transport_options, broker.tls, [put.queue] if put.task else [], results,
+            app.transport_options, broker.tls, put.known_queues, results,
             partial(list_containers, self.system),
         )  # fmt: skip
 

@@ -45,19 +45,21 @@ def run_fault_command(
     *,
     key: str,
     detached: bool = False,
+    only_stdout: bool = False,
     timeout: float = COMMAND_TIMEOUT,
     meanwhile: Callable[[subprocess.Popen[bytes]], object] = lambda _process: None,
 ) -> str:
     """Run a shell command to completion, and return its output. Raises SuiteError, which names only the table's `key`.
 
     With `detached`, the programs that it leaves in the background outlive the experiment. The `timeout` begins when
-    `meanwhile` has returned.
+    `meanwhile` has returned. With `only_stdout`, its standard error appears only in a failure's message.
     """
     label = f"{key} ({mask(shell.get_program_name(command))})"
     # The output goes to a file: a pipe would stay open as long as a program that the command started.
-    with tempfile.TemporaryFile() as output:
+    with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
+        stderr = errors if only_stdout else output
         try:
-            with running_command(command, folder, detached=detached, stdout=output, stderr=output) as process:
+            with running_command(command, folder, detached=detached, stdout=output, stderr=stderr) as process:
                 meanwhile(process)
                 code = process.wait(timeout)
         except subprocess.TimeoutExpired:
@@ -71,9 +73,10 @@ def run_fault_command(
         except OSError as exc:
             raise SuiteError(f"{label}: {reason(exc)}") from exc
         text = read_output(output)
+        error_text = read_output(errors)
     if code:
         message = _("«{program}» terminó con el código {code}", program=label, code=code)
-        raise CommandFailed(message + _quote_first_and_last_line(text))
+        raise CommandFailed(message + _quote_first_and_last_line(error_text or text))
     return text
 
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from comun.inputs.variables import Escape, Lookup, choose_body_escape, escape_for_url, substitute
 from experimento.system import shell
 
-SHELL_KEYS = {("put", "command"), ("witness", "command")}
+SHELL_KEYS = {("put", "command"), ("put", "prepare"), ("witness", "command")}
 SHELL_KEYS |= {("process", key) for key in ("start", "stop", "kill", "exec")}
 SHELL_KEYS |= {("fault", "inject"), ("fault", "undo"), ("fault", "confirm_command"), ("monitor", "command")}
 BODIES = (("put", "body"), ("setup", "body"))
@@ -27,7 +27,7 @@ def expand(text: str, keys: tuple[str, ...], lookup: Lookup, content_type: str =
 
 def _takes_placeholders(keys: tuple[str, ...]) -> bool:
     match keys:
-        case ("put", "command" | "args" | "kwargs", *_rest):
+        case ("put", "command" | "prepare" | "args" | "kwargs", *_rest):
             return True
         case ("put" | "setup", "files" | "parts", _name, *_rest, "content" | "filename"):
             return True

@@ -180,6 +180,7 @@ class _ExperimentFile(TypedFile):
     private_keys = frozenset(
         ("url", "headers", "token", "cookies", "body", "form", "files", "args", "kwargs", "where", "text", "down", "up")
     ) | {"command", "inject", "undo", "confirm_url", "confirm_command", "database", "redis", "result_backend", "sql"}
+    private_keys |= {"prepare"}
     stored: Mapping[str, str] = {}  # the variables of `env_file`
     lacks_env_file = False
 

@@ -45,6 +45,7 @@ from experimento.system.values import (
 )
 
 MARK = "{id}"  # placeholder for the request id in requests and witness queries
+PREPARED = "prepared"  # the name of the placeholder for what `[put] prepare` prints
 ANY_CRASH = "*"  # in the `before` of an `[[accept]]` table
 DEFAULT_BROKER = "${BROKER_URL:-redis://127.0.0.1:6379/0}"
 WITNESS_KINDS = ("command", "file", "sql", "redis", "url", "ledger", "result_backend")
@@ -126,6 +127,12 @@ class Put(HttpRequest):
     args: list[Any] = []
     kwargs: dict[str, Any] = {}
     queue: str = "celery"
+    in_worker: Boolean = False
+    """Whether a worker publishes `task` with its `apply_async`. Omitted arguments then come from `beat_schedule`."""
+    every: Time = 0.0
+    """Interval of a periodic task. The proof then takes the next tick for its retry."""
+    prepare: Command = ""
+    """Shell command that creates the work of each request. The last line that it prints replaces `{prepared}`."""
     command: Command = ""
     """Shell command that makes one request."""
     vary: tuple[str, ...] = ()
@@ -136,7 +143,15 @@ class Put(HttpRequest):
         self._one_of("url", "task", "command")
         if self.vary and not self.url:
             raise ValueError(_("«{one}» necesita «{other}»", one="vary", other="url"))
+        if self.in_worker and not self.task:
+            raise ValueError(_("«{one}» necesita «{other}»", one="in_worker", other="task"))
         return self
+
+    @property
+    def known_queues(self) -> list[str]:
+        """The queue of `task`, unless the application's routes choose it."""
+        is_routed = self.in_worker and "queue" not in self.model_fields_set
+        return [self.queue] if self.task and not is_routed else []
 
     @property
     def sends_id(self) -> bool:
@@ -501,7 +516,7 @@ class Experiment(Table):
 
     def _find_uncaptured(self) -> Iterator[str]:
         """Yield an error for each placeholder that no earlier set-up step captures."""
-        known = {"id"}
+        known = {"id", PREPARED} if self.put.prepare else {"id"}
         witnesses = [
             text for witness in self.witness for text in (witness.url, witness.token, *witness.headers.values())
         ]

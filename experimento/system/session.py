@@ -100,9 +100,9 @@ class Credentials:
     jar: cookies.CookieJar = field(default_factory=cookies.CookieJar)
     has_worked: bool = False  # a request with them was let in
 
-    def build(self, template: RequestTemplate, request_id: str = "") -> BuiltRequest:
+    def build(self, template: RequestTemplate, request_id: str = "", prepared: Mapping[str, str] = {}) -> BuiltRequest:
         """Return a request with the captured values and the cookies."""
-        values = {**self.values, "id": request_id}
+        values = {**self.values, **prepared, "id": request_id}
         built = template.build(values)
         configured_cookies = {name: fill_placeholders(value, values) for name, value in template.table.cookies.items()}
         return built._replace(headers=self.with_cookies(built.headers, built.url, configured_cookies))

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from comun.i18n.language import _
 from comun.inputs.variables import LITERAL, VARIABLE, Lookup
 
-_PLAIN = re.compile(r"[\w@%+:,./-]+", re.ASCII).fullmatch  # means the same in every context
+is_plain_word = re.compile(r"[\w@%+:,./-]+", re.ASCII).fullmatch  # means the same in every context
 _HERE_DOCUMENT = re.compile(r"""<<(-?)[ \t]*((?:[\w.-]|\\\w|'[^'\n]*'|"[^"\n]*")+)""")
 _SCRIPT = re.compile(  # `sh -c '…'`: another shell parses the argument again
     r"""((?:ba|da|a|k|z)?sh(?:[ \t]+(?:-\w+|pipefail))*?[ \t]+-\w*c[ \t]+)"""
@@ -149,11 +149,13 @@ class _Expansion:
             words = shlex.split(value)
         except ValueError:  # an open quote
             words = [value]
-        return " ".join(word if _PLAIN(word.replace("=", "")) else self._store_value(word, '"${%s}"') for word in words)
+        return " ".join(
+            word if is_plain_word(word.replace("=", "")) else self._store_value(word, '"${%s}"') for word in words
+        )
 
     def _make_reference(self, variable: re.Match[str], form: str) -> str:
         value = self._lookup(variable)
-        if value is None or _PLAIN(value):
+        if value is None or is_plain_word(value):
             return value or variable[2]
         return self._store_value(value, form)
 

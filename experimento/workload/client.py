@@ -4,13 +4,14 @@ import asyncio
 import time
 import uuid
 from bisect import bisect_left
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from types import TracebackType
 from typing import Protocol, Self, cast
 
 from celery_accounting.event import Kind
 from comun.clock import Clock
+from comun.errors import ConfigurationError
 from comun.http.errors import ClientLimit, HttpError, describe, is_exhausted
 from comun.i18n.language import _
 from comun.secrets import mask
@@ -20,6 +21,7 @@ from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.formatting import format_duration
 from experimento.system import answers
 from experimento.system.answers import REASON_KEPT, Answer, describe_client_limit
+from experimento.system.preparation import prepare_request
 from experimento.system.reading import System
 from experimento.workload.transports.http import HttpTransport, HttpTransportFactory
 
@@ -98,8 +100,11 @@ class RequestTransport(Protocol):
     def reached(self) -> bool:
         """Whether the latest request may have reached the system."""
 
-    async def ask(self, request_id: str) -> Answer:
-        """Send one request. `request_id` is the client-generated id, or empty if the system assigns it."""
+    async def ask(self, request_id: str, values: Mapping[str, str] = {}) -> Answer:
+        """Send one request. `request_id` is the client-generated id, or empty if the system assigns it.
+
+        `values` are those of `prepare_request`.
+        """
 
     async def close(self) -> None:
         """Release the connection's resources."""
@@ -116,6 +121,7 @@ class LoadClient:
 
         Raises ConfigurationError for an invalid address.
         """
+        self._system = system
         self._make_transport = make_transport_factory(system)
         self._request_table = system.tables.request
         self._makes_id = self._request_table.id is None
@@ -148,10 +154,27 @@ class LoadClient:
         """Send the request scheduled for `intended` (microseconds). Failures are recorded, not raised.
 
         Return None without sending if the load was stopped while waiting for a free connection. Raises SetupFailed if
-        the first login is refused.
+        the first login is refused, and ConfigurationError if `[put] prepare` fails.
         """
+        if not self._system.tables.put.prepare:
+            return await self.send(intended, now, is_stopped)
+        began = now()
+        values = await asyncio.to_thread(lambda: {} if is_stopped() else prepare_request(self._system))
+        intended += now() - began  # that time is not the system's latency
+        return await self.send(intended, now, is_stopped, values.get("id", ""), values)
+
+    async def send(
+        self,
+        intended: int,
+        now: Callable[[], int],
+        is_stopped: Callable[[], bool],
+        unique_id: str = "",
+        values: Mapping[str, str] = {},
+    ) -> Record | None:
+        """Like `attempt`, for a request that is already prepared."""
         transport = await self._idle_transports.get()
-        unique_id = uuid.uuid4().hex if self._needs_id else ""  # 32 hex digits, like a `traceparent` trace id
+        if self._needs_id and not unique_id:
+            unique_id = uuid.uuid4().hex  # 32 hex digits, like a `traceparent` trace id
         generated_id = unique_id if self._makes_id else ""
         try:
             if is_stopped():
@@ -161,7 +184,7 @@ class LoadClient:
             stalled = self._stalls.total()
             try:
                 async with asyncio.timeout(self._timeout):
-                    answer = self.latest = await transport.ask(unique_id)
+                    answer = self.latest = await transport.ask(unique_id, values)
             except _ERRORS as exc:
                 stalled = self._stalls.total() - stalled
                 error = _attribute_to_stall(exc, stalled, self._timeout)
@@ -207,19 +230,34 @@ def send_one_request(system: System, timeout: float = 10.0) -> tuple[Record, byt
     return record, answer.body
 
 
-def fetch_one_answer(system: System, timeout: float = 10.0) -> tuple[Record, Answer]:
-    """Like `send_one_request`, but return the whole response."""
+def fetch_one_answer(
+    system: System, timeout: float = 10.0, request_id: str = "", values: Mapping[str, str] = {}
+) -> tuple[Record, Answer]:
+    """Like `send_one_request`, but return the whole response. With `values`, the request is already prepared."""
 
     async def ask() -> tuple[Record | None, Answer]:
         async with LoadClient(system, timeout=timeout, lines=make_fifo_pool(), count=1) as client:
+            if values:
+                return await client.send(clock.now(), clock.now, lambda: False, request_id, values), client.latest
             return await client.attempt(clock.now(), clock.now, lambda: False), client.latest
 
     clock = Clock()
     return cast("tuple[Record, Answer]", asyncio.run(ask()))
 
 
+def check_sendable(system: System) -> None:
+    """Raise ConfigurationError if only the proof can send the file's request."""
+    if system.tables.put.in_worker:
+        message = _(
+            "Con «in_worker», solo las pruebas de `diagnose` publican la tarea, y sin carga. Para enviarla desde aquí, "
+            "quite esa clave de [put] e indique «queue» y «args»."
+        )
+        raise ConfigurationError(message)
+
+
 def make_transport_factory(system: System) -> Callable[[], RequestTransport]:
     """Return a connection factory for the transport in the system's `[put]` table. Raises ConfigurationError."""
+    check_sendable(system)
     if system.tables.put.url:
         session = None if system.is_suite else system.session  # the suite's token does not expire
         request = system.tables.request

@@ -33,7 +33,7 @@ def note_run_end(run: Run) -> None:
 def find_overdue_keys(run: Run, parent_id: str) -> None:
     """Give a starting run the keys that would be gone by now, if it or an ancestor had waited."""
     events = read_clock(RECORDER.folder) if RECORDER.read_digests() else []
-    early_tasks = {task for event in events for task in event.tasks}
+    early_tasks = {task for event in events for task in event.tasks if task}
     if early_tasks.isdisjoint((run.task, parent_id)):
         return
     append_event(RECORDER.folder / CLOCK_LOG, ClockEvent(ClockEventKind.SKIPPED, tasks=[run.task]))  # for its children

@@ -16,8 +16,8 @@ from celery_accounting.effects.digests import Digests
 from celery_accounting.effects.record import SUFFIX as EFFECTS_SUFFIX
 from celery_accounting.effects.targets import hash_effect_name
 from celery_accounting.publisher_record import SUFFIX as PUBLISHER_SUFFIX
-from celery_accounting.worker_record import SUFFIX
 from comun import files
+from experimento.journal.agent_files import find_worker_folders, write_for_agent
 from experimento.journal.containers import find_record_files
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import Worker
@@ -25,7 +25,6 @@ from experimento.proof.model.points import CrashPoint, NextEffect
 from experimento.proof.model.row import ExpiredKey
 
 _RENEWAL = pause.LEASE_SECONDS / 10
-_READABLE = 0o644  # pause requests only name a task; only the application's user can enter the lease's folder
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +150,7 @@ class PauseControl:
         self._remove("pause-*")
 
     def _write(self, path: Path, text: str) -> None:
-        _write_for_agent(path, text, self._folders[path.parent])
+        write_for_agent(path, text, self._folders[path.parent])
 
     def _renew_lease(self) -> None:
         while not self._is_over.wait(_RENEWAL):
@@ -173,7 +172,7 @@ def publish_named_effects(journals: Sequence[Path], names: Sequence[str]) -> Ite
     try:
         for folder, agent_file in folders.items():
             with suppress(OSError):  # `PauseControl` reports a folder that it needs and cannot write to
-                _write_for_agent(folder / pause.NAMED_EFFECTS, text, agent_file)
+                write_for_agent(folder / pause.NAMED_EFFECTS, text, agent_file)
         yield
     finally:
         for folder in folders:
@@ -181,27 +180,9 @@ def publish_named_effects(journals: Sequence[Path], names: Sequence[str]) -> Ite
                 (folder / pause.NAMED_EFFECTS).unlink()
 
 
-def _write_for_agent(path: Path, text: str, agent_file: Path) -> None:
-    """Write a file atomically, in such a way that the owner of `agent_file` can read it and rename it."""
-    draft = path.with_name(f"pause-{path.name}.draft")
-    draft.unlink(missing_ok=True)
-    with files.open_bytes(draft, "xb") as file:
-        file.write(text.encode())
-        # The worker may be another user. It reads the file, and in a sticky folder renames only its own.
-        os.fchmod(file.fileno(), _READABLE)
-        with suppress(OSError):  # only root can give a file away
-            agent_uid = agent_file.stat().st_uid
-            os.fchown(file.fileno(), agent_uid, -1)
-    draft.replace(path)
-
-
 def _find_agent_folders(journals: Sequence[Path], workers: Iterable[Worker]) -> dict[Path, Path]:
     """Return the journal folders of these workers and of all publishers, each with a file that an agent wrote there."""
-    endings = tuple(f".{worker.process}{SUFFIX}" for worker in workers)
-    folders = {}
-    for record in find_record_files(journals, SUFFIX):
-        if record.name.endswith(endings):
-            folders[record.parent] = record
+    folders = find_worker_folders(journals, workers)
     for suffix in (PUBLISHER_SUFFIX, EFFECTS_SUFFIX):
         for record in find_record_files(journals, suffix):
             if os.access(record.parent, os.W_OK):  # not a copy of another host's journal

@@ -31,6 +31,7 @@ from experimento.proof.observe.trailing import TrailingWork
 from experimento.proof.observe.uncrashed import UncrashedRequest, UncrashedRequests
 from experimento.proof.planning import plan_crashes, plan_web_crashes, plan_web_errors
 from experimento.system.application import ApplicationEvidence
+from experimento.system.preparation import prepare_request
 from experimento.system.reading import System
 
 _MAX_BASELINES = 8  # the most requests to send in search of two with the same effects
@@ -133,8 +134,10 @@ class Follower:
         waits = 0
         while True:
             self.check_lockout()
+            values = prepare_request(self.system)  # before the probe exists, so that its effects are not the request's
             try:
                 with self.make_probe() as probe:
+                    probe.values = values
                     return send(probe)
             except LockedOut as exc:
                 seconds = exc.seconds if isinstance(exc, RateLimited) else math.inf
@@ -169,10 +172,15 @@ class Follower:
 
     def list_instances(self) -> list[Instance]:
         """Return the instances that may get one of the request's tasks."""
+        put = self.system.tables.put
         instances = []
         for instance in find_instances(self.system):
             shares_queue = any(self.queues.intersection(worker.queues) for worker in instance.workers)
-            if shares_queue or instance.process.name in self._worker_table_names:
+            # Until the first request, it is unknown to which queue the application routes the task.
+            may_publish = (
+                put.in_worker and not self.queues and any(put.task in worker.tasks for worker in instance.workers)
+            )
+            if shares_queue or may_publish or instance.process.name in self._worker_table_names:
                 instances.append(instance)
         return instances
 

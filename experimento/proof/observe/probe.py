@@ -2,6 +2,7 @@
 
 import sys
 import time
+import uuid
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
@@ -56,6 +57,7 @@ class Probe(RequestLog):
         self._answered_at = 0.0  # monotonic time
         self.sent_at = 0.0  # in epoch seconds
         self.reply: Reply | None = None
+        self.values: Mapping[str, str] = {}  # of the request's placeholders, once it is prepared
 
     def send(self) -> None:
         """Send the request, and begin to follow it. Raises Missed or LockedOut if it is not accepted."""
@@ -76,7 +78,18 @@ class Probe(RequestLog):
     def send_untracked(self, headers: Mapping[str, str] | None = None) -> Reply:
         """Send the request and wait for its response, without reading any journal. Any thread may call this."""
         self.sent_at = time.time()
-        return Reply.fetch(self._system.with_headers(headers) if headers else self._system)
+        return Reply.fetch(self._system.with_headers(headers) if headers else self._system, self.values)
+
+    def tick_again(self, tick_id: str = "") -> bool:
+        """Send the request once more, with a new id and without `prepare`, and follow both as one.
+
+        Return as soon as it is published; False if the application declines to. Raises as `send` does.
+        """
+        reply = Reply.fetch(self._system, self.values, tick_id or uuid.uuid4().hex)
+        if reply.is_declined:
+            return False
+        self.add_tick(reply.read_id())
+        return True
 
     def discover_siblings(self) -> None:
         """Wait for siblings that are not expected yet, and exclude those that do not end."""
@@ -135,6 +148,8 @@ class Probe(RequestLog):
     @property
     def is_complete(self) -> bool:
         """Whether every expected task has appeared, or has been waited for long enough."""
+        if len(self.list_ticks()) < len(self._tick_ids):
+            return False
         awaited_from_relay = self._siblings.late - self.trace.hops
         if awaited_from_relay:
             return self.silence > self._system.tables.require.deadline - _DEADLINE_MARGIN

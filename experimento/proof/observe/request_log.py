@@ -40,6 +40,7 @@ class RequestLog:
         self._entries_before_response = 0
         self._discovery_end = 0  # an index into `entries`; from there on, only expected tasks count as siblings
         self.journal_id = ""  # the request's id as the journals spell it
+        self._tick_ids: set[str] = set()  # the canonical ids of the request's repetitions
 
         # Monotonic times.
         self._created_at = time.monotonic()
@@ -71,6 +72,20 @@ class RequestLog:
         self._changed_at = time.monotonic()
         self._find_journal_id()
         self._select_events()
+
+    def add_tick(self, request_id: str) -> None:
+        """Count the tasks of another request as this one's."""
+        self._tick_ids.add(canonical(self.sources.known_as([request_id])[request_id]))
+        self._changed_at = time.monotonic()
+        self._read_new_records()
+        self._select_events()
+
+    def list_ticks(self) -> set[str]:
+        """Return the ids of the added requests that have appeared, as the journals spell them."""
+        if not self._tick_ids:
+            return set()
+        ids = {name for entry in self.entries for name in (entry.event.request, entry.event.task)}
+        return {name for name in ids if canonical(name) in self._tick_ids}
 
     def observe(self) -> Observation:
         """Return what has been read so far."""
@@ -210,7 +225,7 @@ class RequestLog:
         if not (self.has_id or can_do_without_id):
             return
         all_events = [entry.event for entry in self.entries]
-        with_id = Trace.of(self.journal_id, self.entries).tasks
+        with_id = Trace.of(self.journal_id, self.entries, *self.list_ticks()).tasks
         beats = set()
         if any(event.task and event.task not in with_id for event in all_events):
             beats = {beat.process for beat in read_beats(self._system.journals)}
@@ -230,7 +245,7 @@ class RequestLog:
 
     def _rebuild_trace(self) -> None:
         sibling_ids = [sibling.task for sibling in self.siblings]
-        self.trace = Trace.of(self.journal_id, self.entries, *sibling_ids)
+        self.trace = Trace.of(self.journal_id, self.entries, *sibling_ids, *self.list_ticks())
         events = [entry.event for entry in self.trace.entries]
         events.sort(key=lambda event: int(event.time))
         added = set(events) - set(self.events)

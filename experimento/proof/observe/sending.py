@@ -1,12 +1,15 @@
 """The ways in which a request of the proof can fail to be accepted, and what each means for the proof."""
 
 import time
+from collections.abc import Mapping
 from http import HTTPStatus
 
 from comun.errors import SuiteError
 from comun.i18n.language import _
+from experimento.proof.observe.in_worker import publish_in_worker
 from experimento.runs.records import Record, RequestOutcome
 from experimento.system.answers import Answer, is_accepting
+from experimento.system.preparation import prepare_request
 from experimento.system.reading import System
 from experimento.system.refusal_reason import RefusalKind, RefusalReason, read_refusal
 from experimento.system.session import SetupFailed
@@ -50,10 +53,17 @@ class Reply:
         self._step_refusal = system.session.refusal if record.code is None else None
 
     @classmethod
-    def fetch(cls, system: System) -> "Reply":
-        """Send the experiment file's request, and wait for its response. Raises LockedOut if it cannot log in."""
+    def fetch(cls, system: System, values: Mapping[str, str] = {}, request_id: str = "") -> "Reply":
+        """Send the experiment file's request, and wait for its response. Raises LockedOut if it cannot log in.
+
+        `values` are those of `prepare_request`, if it has run. A `request_id` replaces theirs, except in arguments.
+        """
+        values = values or prepare_request(system)
+        request_id = request_id or values["id"]
+        if system.tables.put.in_worker:
+            return cls(system, _publish(system, request_id, values), Answer(None))
         try:
-            return cls(system, *fetch_one_answer(system, system.tables.require.deadline))
+            return cls(system, *fetch_one_answer(system, system.tables.require.deadline, request_id, values))
         except SetupFailed as exc:
             if refusal := system.session.refusal:
                 raise _make_lockout(refusal.message, refusal.reason) from exc
@@ -66,6 +76,12 @@ class Reply:
     @property
     def is_accepted(self) -> bool:
         return self._record.outcome is RequestOutcome.ACCEPTED and self._record.id is not None
+
+    @property
+    def is_declined(self) -> bool:
+        """Whether the application chose to publish no task, as under a lock."""
+        has_no_error = self._tables.put.in_worker or self.looks_successful
+        return has_no_error and self._record.outcome is RequestOutcome.REFUSED
 
     @property
     def looks_successful(self) -> bool:
@@ -104,7 +120,7 @@ class Reply:
             raise LockedOut(_("{why}. Revise la sesión, los permisos y los límites de peticiones.", why=message))
         if record.client_limit:  # such as a login that could not be renewed
             raise LockedOut(message)
-        if record.code is None or record.code in _GATEWAY_ERRORS:
+        if (record.code is None and not self.is_declined) or record.code in _GATEWAY_ERRORS:
             raise Unreachable(message)
         if reason and reason.is_unexplained_error:
             message = f"{message}. {reason.advise()}"
@@ -134,6 +150,13 @@ class Reply:
         if not self._tables.put.url or self._record.code is None:
             return None
         return read_refusal(self._answer, time.time(), usual_redirect=self._tables.request.redirect)
+
+
+def _publish(system: System, task_id: str, values: Mapping[str, str]) -> Record:
+    if publish_in_worker(system, task_id, values):
+        return Record(task_id, 0, 0, 0, RequestOutcome.ACCEPTED, None, None)
+    why = _("`apply_async` no envió ningún mensaje, quizá por un bloqueo que sigue tomado")
+    return Record(task_id, 0, 0, 0, RequestOutcome.REFUSED, None, why)
 
 
 def _make_lockout(message: str, reason: RefusalReason) -> LockedOut:

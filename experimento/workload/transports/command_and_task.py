@@ -1,9 +1,8 @@
 """Non-HTTP transports: run a command or publish a Celery task for each request."""
 
 import asyncio
-import json
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -13,6 +12,7 @@ from comun.errors import SuiteError
 from comun.shell import read_output_async, start_command_async
 from experimento.system.answers import Answer
 from experimento.system.http_request import fill_placeholders
+from experimento.system.preparation import fill_arguments
 from experimento.system.reading import System
 from experimento.workload.transports.publisher import TaskPublisher
 
@@ -39,10 +39,11 @@ class CommandTransport:
         self._command = command
         self._folder = folder
 
-    async def ask(self, request_id: str) -> Answer:
+    async def ask(self, request_id: str, values: Mapping[str, str] = {}) -> Answer:
         """Return the command's exit code and output. On timeout or cancellation, kill its process group."""
         self.reached = False
-        process = await start_command_async(fill_placeholders(self._command, {"id": request_id}), self._folder)
+        command = fill_placeholders(self._command, {**values, "id": request_id})
+        process = await start_command_async(command, self._folder)
         self.reached = True
         output = await read_output_async(process)
         return Answer(process.returncode, output[:_MAX_OUTPUT])
@@ -63,16 +64,19 @@ class TaskTransportFactory:
     def __call__(self) -> "TaskTransport":
         return TaskTransport(self)
 
-    def send(self, request_id: str, connected: Callable[[], object] = lambda: None) -> None:
+    def send(
+        self, request_id: str, connected: Callable[[], object] = lambda: None, values: Mapping[str, str] = {}
+    ) -> None:
         """Publish a task whose id is `request_id`, calling `connected` just before. Raises SuiteError."""
-        arguments = json.dumps([self._put.args, self._put.kwargs], default=str)
-        args, kwargs = json.loads(fill_placeholders(arguments, {"id": request_id}))
+        args, kwargs = fill_arguments([self._put.args, self._put.kwargs], {"id": request_id, **values})
         producer = self._publisher.acquire()
         connected()
         self._publisher.publish(producer, self._put.task, request_id, args, kwargs)
 
-    async def in_thread(self, request_id: str, connected: Callable[[], object] = lambda: None) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._threads, self.send, request_id, connected)
+    async def in_thread(
+        self, request_id: str, connected: Callable[[], object] = lambda: None, values: Mapping[str, str] = {}
+    ) -> None:
+        await asyncio.get_running_loop().run_in_executor(self._threads, self.send, request_id, connected, values)
 
     def close(self) -> None:
         self._publisher.close()
@@ -86,12 +90,12 @@ class TaskTransport:
     def __init__(self, lines: TaskTransportFactory) -> None:
         self._factory = lines
 
-    async def ask(self, request_id: str) -> Answer:
+    async def ask(self, request_id: str, values: Mapping[str, str] = {}) -> Answer:
         """Publish the task and return an answer with no status code."""
         self.reached = True  # after a timeout the thread keeps running and may still publish
         connected = threading.Event()
         try:
-            await self._factory.in_thread(request_id, connected.set)
+            await self._factory.in_thread(request_id, connected.set, values)
         except SuiteError as exc:
             self.reached = connected.is_set()
             if isinstance(exc.__cause__, TimeoutError | RedisTimeout):

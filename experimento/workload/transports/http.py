@@ -2,6 +2,7 @@
 
 import re
 import time
+from collections.abc import Mapping
 from http import HTTPStatus
 from pathlib import Path
 
@@ -83,7 +84,7 @@ class HttpTransport:
     def reached(self) -> bool:
         return self._connection.reached
 
-    async def ask(self, request_id: str) -> Answer:
+    async def ask(self, request_id: str, values: Mapping[str, str] = {}) -> Answer:
         """Return the final response. If the session has expired, log in and send the request again.
 
         Raises HttpError, or SetupFailed if the first login is refused.
@@ -93,14 +94,14 @@ class HttpTransport:
         started = time.monotonic()
         self.delay = 0.0
         credentials = session.credentials or await session.renew(None)
-        response = await self._send(credentials, request_id)
+        response = await self._send(credentials, request_id, values)
         self.is_signed_out = self._is_denied(response)
         may_repeat = self.is_signed_out and not (response.diverted and response.status >= HTTPStatus.BAD_REQUEST)
         if may_repeat and session.steps and (renewed := await session.renew(credentials)) is not credentials:
             # The service did not process the request, as it may have if only the redirect's target was denied.
             credentials = renewed
             self.delay = time.monotonic() - started
-            response = await self._send(credentials, request_id)
+            response = await self._send(credentials, request_id, values)
             self.is_signed_out = self._is_denied(response)
         credentials.has_worked |= not self.is_signed_out
         status, headers, body, unread, diverted = response[:5]
@@ -109,8 +110,8 @@ class HttpTransport:
     async def close(self) -> None:
         await self._connection.close()
 
-    async def _send(self, credentials: Credentials, request_id: str) -> Response:
-        url, headers, body = credentials.build(self._template, request_id)
+    async def _send(self, credentials: Credentials, request_id: str, values: Mapping[str, str]) -> Response:
+        url, headers, body = credentials.build(self._template, request_id, values)
         target = self._url or prepare(url)
         return await request(self._connection, self._put.method, target, headers, body=body, final=self._accepted)
 

@@ -1,0 +1,68 @@
+"""Ask a worker to publish the task of `[put]`. `celery_accounting.ticks` describes the files."""
+
+import json
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from celery_accounting import pause
+from celery_accounting.ticks import TICK, TickOutcome
+from comun import files
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from comun.text import clean
+from experimento.journal.agent_files import find_worker_folders, write_for_agent
+from experimento.journal.worker_records import read_workers
+from experimento.processes.waiting import wait_until
+from experimento.system.preparation import fill_arguments
+from experimento.system.reading import System
+
+
+def publish_in_worker(system: System, task_id: str, values: Mapping[str, str]) -> bool:
+    """Return whether the task was published; False if its `apply_async` refused. Raises SuiteError or OSError."""
+    put = system.tables.put
+    given = put.model_dump(include={"args", "kwargs", "queue"}, exclude_unset=True)
+    request = {"name": put.task, "id": task_id, **fill_arguments(given, values)}
+    folder, record = _choose_folder(system)
+    path = pause.get_path(folder, TICK, "request")
+    write_for_agent(path, json.dumps(request), record)
+    try:
+        wait_until(lambda: bool(_read_status(folder, task_id)), system.tables.require.deadline)
+    finally:
+        path.unlink(missing_ok=True)
+    status = _read_status(folder, task_id)
+    if not status:
+        raise SuiteError(_("ningún trabajador publicó «{task}» dentro de [require] deadline", task=put.task))
+    if status["outcome"] == TickOutcome.FAILED:
+        message = _(
+            "`apply_async` de «{task}» lanzó {error} en el trabajador. Revise «args» y «kwargs» en [put].",
+            task=put.task,
+            error=clean(status["error"]),
+        )
+        raise SuiteError(message)
+    return bool(status["outcome"] == TickOutcome.PUBLISHED)
+
+
+def _choose_folder(system: System) -> tuple[Path, Path]:
+    """Return the journal folder and the record of the newest worker that can publish the task."""
+    task = system.tables.put.task
+    for worker in reversed(read_workers(system.journals)):
+        if worker.publishes_tasks and worker.is_alive is not False and task in worker.tasks:
+            for folder, record in find_worker_folders(system.journals, [worker]).items():
+                if pause.is_leased(folder):
+                    return folder, record
+    message = _(
+        "«in_worker» necesita un [[process]] con la tarea «{task}», celery_accounting 1.9 o posterior, y «start» o "
+        "CELERY_ACCOUNTING_PAUSES=1",
+        task=task,
+    )
+    raise SuiteError(message)
+
+
+def _read_status(folder: Path, task_id: str) -> Any:
+    with suppress(OSError, ValueError):
+        status = json.loads(files.read_text(pause.get_path(folder, TICK, "status")))
+        if status["id"] == task_id:
+            return status
+    return None
