@@ -216,6 +216,11 @@ class Operation(NamedTuple):
     def is_read(self) -> bool:
         return bool(self.effects) and self.effects[0].is_read
 
+    @property
+    def is_lock_attempt(self) -> bool:
+        """Whether it is a query such as `SELECT … SKIP LOCKED`. No other query is recorded."""
+        return self.is_read and self.effects[0].kind is EffectKind.SQL
+
 
 def compose(operation: Operation, *, version: int = 1) -> bytes:
     """Encode a record as one line of JSON, with its newline. `version` is the newest that the suite can read.

@@ -20,6 +20,7 @@ from experimento.causes import (
     misconfigured,
     model,
     no_consumer,
+    overlaps,
     redelivery,
     stalled,
     task_error,
@@ -72,6 +73,7 @@ class Diagnosis(Enum):
     RETRY_SKIPS = errors.RETRY_SKIPS
     STUCK_AFTER_ERROR = errors.STUCK_AFTER_ERROR
     ERROR_HALF_DONE = errors.ERROR_HALF_DONE
+    RACE = overlaps.RACE
     UNCOUNTED_REPEAT = crashed.UNCOUNTED_REPEAT
     OTHER_CONTENT = crashed.OTHER_CONTENT
     PUBLISHED_TWICE = duplicates.PUBLISHED_TWICE

@@ -64,6 +64,14 @@ class Trial(Enum):
     _spec: TrialSpec
 
     BASELINE = TrialSpec(code="baseline", title="", victim=Victim.NOTHING, fault_name="nothing", steps=())
+    OVERLAP = TrialSpec(  # a second run starts while the first is held
+        code="overlap",
+        title=N_("solape"),
+        victim=Victim.TASK,
+        fault_name="{process}-overlaps",
+        steps=("reserved", "effect"),
+        cost=Cost(seconds=1.0),
+    )
     WEB_ERROR = TrialSpec(
         code="web_error",
         title=N_("error"),
@@ -157,7 +165,7 @@ class Trial(Enum):
 
     @property
     def is_crash(self) -> bool:
-        return self.is_fault and not self.spec.is_error
+        return self.is_fault and not self.spec.is_error and self is not Trial.OVERLAP
 
     @property
     def hits_web(self) -> bool:

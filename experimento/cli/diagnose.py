@@ -67,6 +67,14 @@ from experimento.system.reading import System
     help=N_("Hace fallar cada efecto de una petición. Con --prove, por omisión decide «errors» en [app]."),
 )
 @localized.option(
+    "--overlaps/--no-overlaps",
+    default=None,
+    help=N_(
+        "Ejecuta cada tarea dos veces a la vez; nunca en producción. Con --prove, por omisión decide «overlaps» en "
+        "[app]."
+    ),
+)
+@localized.option(
     "--severity",
     type=click.Choice([severity.value for severity in Severity], case_sensitive=False),
     help=N_("Con high, solo prueba lo que puede dar un hallazgo grave, errores incluidos, y solo esos dan código 1."),
@@ -76,7 +84,7 @@ from experimento.system.reading import System
     "tasks",
     multiple=True,
     metavar=N_("NOMBRE"),
-    help=N_("Con --prove o --errors: prueba solo esta tarea. Puede repetirse."),
+    help=N_("Con --prove, --errors o --overlaps: prueba solo esta tarea. Puede repetirse."),
 )
 @localized.option(
     "--rate",
@@ -119,25 +127,30 @@ def command(
     out: Path,
     replay: Path | None = None,
     severity: str | None = None,
+    overlaps: bool | None = None,
 ) -> Exit:
     is_high_only = severity == Severity.HIGH
     if replay:
-        if select_typed_options(ctx, ("prove", "errors", "tasks", "rate", "seconds")):
+        if select_typed_options(ctx, ("prove", "errors", "overlaps", "tasks", "rate", "seconds")):
             raise click.UsageError(
-                _("--replay no ejecuta nada: no admite --prove, --errors, --task, --rate ni --duration.")
+                _("--replay no ejecuta nada: no admite --prove, --errors, --overlaps, --task, --rate ni --duration.")
             )
         return run_replay(described, replay, before, out, severity=severity)
     if described is None or described.is_suite:
         raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init --curl» lo escribe."))
     if not prove:
-        _refuse_proof_options(ctx, with_errors=bool(errors))
-    if prove or errors:
+        _refuse_proof_options(ctx, has_trials=bool(errors or overlaps))
+    if prove or errors or overlaps:
         recover(described)
         described = offer_to_vary(described) or described
         warn_of_fixed_addresses(described, make_reporter())
     workers = read_current_workers(described)
     with_errors = (prove and _has_errors_by_default(described, is_high_only=is_high_only)) if errors is None else errors
-    report, deployment = _inspect(described, workers, with_crashes=prove, with_errors=with_errors)
+    if overlaps is None:
+        overlaps = bool(prove and described.tables.app and described.tables.app.overlaps)
+    report, deployment = _inspect(
+        described, workers, with_crashes=prove, with_errors=with_errors, with_overlaps=overlaps
+    )
     report = replace(report, is_high_only=is_high_only)
     earlier = history.read_report(before) if before else history.find_earlier_report(out, report)
     folder = make_diagnosis_folder(out, report)
@@ -165,6 +178,7 @@ def command(
         with_crashes=prove,
         with_errors=with_errors,
         is_high_only=is_high_only,
+        with_overlaps=overlaps,
     )
     report = _prove(described, request, report, deployment, earlier=earlier, folder=folder)
     echo()
@@ -191,7 +205,12 @@ def _prove(
         """Rebuild the report, since the request may have revealed an ETA, a publisher or an open transaction."""
         nonlocal report, deployment
         updated, deployment = _inspect(
-            system, deployment.workers, with_crashes=request.with_crashes, with_errors=request.with_errors, since=began
+            system,
+            deployment.workers,
+            with_crashes=request.with_crashes,
+            with_errors=request.with_errors,
+            with_overlaps=request.with_overlaps,
+            since=began,
         )
         report = replace(updated, time=report.time)  # that of the folder's name
 
@@ -253,31 +272,43 @@ def _has_errors_by_default(system: System, *, is_high_only: bool) -> bool:
     return app.errors if app and "errors" in app.model_fields_set else is_high_only
 
 
-def _refuse_proof_options(ctx: click.Context, *, with_errors: bool) -> None:
+def _refuse_proof_options(ctx: click.Context, *, has_trials: bool) -> None:
     """Raise UsageError for an option that would do nothing without `--prove`."""
-    if select_typed_options(ctx, ("tasks",)) and not with_errors:
+    if select_typed_options(ctx, ("tasks",)) and not has_trials:
         raise click.UsageError(_("--task requiere --prove o --errors."))
     for name in select_typed_options(ctx, ("rate", "seconds")):
         raise click.UsageError(_("--{option} requiere --prove.", option="duration" if name == "seconds" else name))
 
 
 def _inspect(
-    system: System, workers: Sequence[Worker], *, with_crashes: bool, with_errors: bool, since: float = inf
+    system: System,
+    workers: Sequence[Worker],
+    *,
+    with_crashes: bool,
+    with_errors: bool,
+    with_overlaps: bool,
+    since: float = inf,
 ) -> tuple[DiagnosisReport, Deployment]:
     report, deployment = inspect_deployment(system, workers, since=since)
-    if not (with_crashes or with_errors):
+    if not (with_crashes or with_errors or with_overlaps):
         return report, deployment
     unexamined = list(report.unexamined)
     if not with_crashes:
         unexamined.append(Fact("no_crashes"))
     if not with_errors:
         unexamined.append(Fact("no_errors"))
+    unexamined.append(Fact("other_races" if with_overlaps else "no_overlaps"))
     app = system.tables.app
     if app and app.ignore:
         unexamined.append(Fact.of("ignored_tasks", tasks=format_task_names(app.ignore)))
     unexamined += note_ignored_effects(app.ignore_effects if app else ())
     report = replace(
-        report, is_proved=True, with_errors=with_errors, is_errors_only=not with_crashes, unexamined=tuple(unexamined)
+        report,
+        is_proved=True,
+        with_errors=with_errors,
+        with_overlaps=with_overlaps,
+        is_errors_only=not with_crashes,
+        unexamined=tuple(unexamined),
     )
     return report, deployment
 

@@ -1,7 +1,7 @@
 """Set aside the harm that the experiment file's `[[accept]]` tables cover, and write the table that would cover more.
 
 An accepted finding moves from its row's `diagnoses` to its `accepted`, so no verdict counts it.
-A table with `errors` covers only injected errors, and any other table for a harm only crashes.
+A table with `errors` covers only injected errors, one with `overlaps` only overlaps, and any other only crashes.
 
 An exact table, as `accept` writes it, stands alone and covers only what it lists. With `risk`, it covers a risk of the
 settings and the harm that this causes. Without, it covers a harm in the code, or a doubt.
@@ -118,7 +118,7 @@ class Coverage:
         if outline.risk:
             tasks = {harm.finding.task for harm in harms}
             return replace(outline, tasks=tuple(sorted(tasks)) if all(tasks) else ())
-        gaps = _list_gaps(harms)
+        gaps = () if outline.overlaps else _list_gaps(harms)  # a race shows at several holds
         table = replace(outline, errors=gaps or outline.errors) if outline.errors else replace(outline, before=gaps)
         wanted = {_shorten(spell_item(effect.kind, effect.target)) for harm in harms for effect in harm.effects}
         items = map(_shorten, self._count_needed_items((table,)).elements())
@@ -175,7 +175,7 @@ def concerns(table: Acceptance, harm: Harm) -> bool:
             Diagnosis.PUBLISHED_BEFORE_COMMIT in table.risks and harm.rating.damage is Damage.EARLY_PUBLICATION
         )
         return is_rollback or (_is_caused_by_risk(table, harm) and _names_task(table, harm.finding.task))
-    if table.task != harm.task or bool(table.errors) != harm.is_error:
+    if table.task != harm.task or not table.matches_fault(harm):
         return False
     has_outcome = table.outcome in ("", harm.finding.outcome) or (
         table.outcome == Outcome.LOST.value and harm.is_dropped
@@ -252,7 +252,9 @@ def _outline_table(harm: Harm) -> Offer | None:
     if not _needs_own_table(harm):
         return None
     outcome = harm.finding.outcome if harm.is_crash_outcome else ""
-    return replace(table, task=harm.task, outcome=outcome, errors=(ANY_CRASH,) if harm.is_error else ())
+    return replace(
+        table, task=harm.task, outcome=outcome, errors=(ANY_CRASH,) if harm.is_error else (), overlaps=harm.is_overlap
+    )
 
 
 def _list_gaps(harms: Sequence[Harm]) -> tuple[str, ...]:

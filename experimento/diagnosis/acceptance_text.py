@@ -22,6 +22,7 @@ _KEYS = (
     "changes",
     "before",
     "errors",
+    "overlaps",
     "kind",
     "severity",
     "reason",
@@ -48,7 +49,9 @@ def write_table(table: Acceptance) -> str:
     lines = ["[[accept]]"]
     for key in _KEYS:
         value = getattr(table, key)
-        if value or key == "reason":
+        if value is True:
+            lines.append(f"{key} = true")
+        elif value or key == "reason":
             escaped = escape_literal(value) if isinstance(value, str) else [*map(escape_literal, value)]
             lines.append(f"{key} = {format_toml_value(escaped)}")
     return "\n".join(lines)
@@ -56,7 +59,17 @@ def write_table(table: Acceptance) -> str:
 
 def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]:
     effects = f" ({clean(', '.join(table.effects), 500)})" if table.effects else ""
-    words = filter(None, (table.risk, table.detail, table.task, table.kind or table.outcome, table.severity))
+    words = filter(
+        None,
+        (
+            table.risk,
+            table.detail,
+            table.task,
+            table.kind or table.outcome,
+            table.severity,
+            "overlaps" if table.overlaps else "",
+        ),
+    )
     title = " · ".join(f"`{clean(word, 200)}`" for word in words)
     yield f"{title}{effects}: {clean(table.reason, 500).rstrip('.')}."
     if table.tasks:
@@ -75,7 +88,7 @@ def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]
     }
     if risks := [risk for risk in table.risks if risk not in left]:
         yield _("Para esta tarea no cuentan: {risks}.", risks="; ".join(risk.title for risk in risks))
-    if report.is_errors_only and not table.errors:
+    if report.is_errors_only and report.with_errors and not (table.errors or table.overlaps):
         yield _("No cubre ningún error, porque no tiene `errors`.")
     if table.has_occurred or table.risks:
         return
@@ -83,5 +96,7 @@ def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]
         yield _("Ningún trabajador tiene esa tarea, ni es un `[[process]]`: escriba su nombre completo.")
     elif report.has_tried_all(table) and table.errors:
         yield _("Ningún error tuvo ese resultado: quizá la tabla ya sobra.")
+    elif report.has_tried_all(table) and table.overlaps:
+        yield _("Ningún solape tuvo ese resultado: quizá la tabla ya sobra.")
     elif report.has_tried_all(table):
         yield _("Ninguna caída tuvo ese resultado: quizá la tabla ya sobra.")

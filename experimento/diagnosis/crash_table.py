@@ -1,7 +1,7 @@
 """Present the crashes of a proof: as a table, as a drawing of the request, beside an earlier proof, and as JUnit."""
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import groupby
 
@@ -62,12 +62,15 @@ def describe_coverage(rows: Sequence[CrashRow], effects: int, unexamined: Sequen
     if not made:
         return ""
     parts = []
-    if crashes := [point for point in made if not point.fault]:
+    if crashes := [point for point in made if point.trial.is_crash]:
         values = {"n": count(len(crashes)), "where": _name_places(crashes)}
         parts.append(ngettext("{n} caída en {where}", "{n} caídas en {where}", len(crashes), **values))
     if errors := [point for point in made if point.fault]:
         values = {"n": count(len(errors)), "where": _name_places(errors)}
         parts.append(ngettext("{n} error en {where}", "{n} errores en {where}", len(errors), **values))
+    if overlaps := [point for point in made if point.rival]:
+        values = {"n": count(len(overlaps)), "where": _name_places(overlaps)}
+        parts.append(ngettext("{n} solape en {where}", "{n} solapes en {where}", len(overlaps), **values))
     parts.append(ngettext("{n} efecto comparado", "{n} efectos comparados", effects, n=count(effects)))
     codes = {fact.code for fact in unexamined}
     if codes & {"no_web", "silent_web"}:
@@ -157,6 +160,23 @@ def tabulate_notable_crashes(rows: Sequence[CrashRow]) -> Document:
     summary = ngettext("{n} caída no causó daño.", "{n} caídas no causaron daño.", harmless, n=count(harmless))
     table = Table((*_list_point_titles(), _("Resultado")), cells, is_prose=True)
     return [*([table] if cells else []), Paragraph([Marked(Tone.GOOD, summary)] if harmless else [])]
+
+
+def build_overlaps(rows: Sequence[CrashRow], *, is_brief: bool) -> Document:
+    """Return the section of the overlaps. With `is_brief`, the text formats only count the harmless ones."""
+    if not rows:
+        return []
+
+    def tabulate(shown: Sequence[CrashRow], list_cells: Callable[[CrashPoint], Iterable[Text]]) -> Document:
+        cells = [[*list_cells(row.point), Marked(choose_tone(row), describe_outcome(row))] for row in shown]
+        titles = (_("Tarea"), _("Pausa"), _("Segunda ejecución"), _("Resultado"))
+        return [Table(titles, cells, is_prose=True, is_boxed=not is_brief)] if cells else []
+
+    notable = [row for row in rows if choose_tone(row) is not Tone.GOOD]
+    counts = {"n": count(len(rows)), "harmless": count(len(rows) - len(notable))}
+    title = ngettext("{n} solape (sin daño: {harmless})", "{n} solapes (sin daño: {harmless})", len(rows), **counts)
+    whole = tabulate(rows, lambda point: map(Untrusted, list_point_cells(point)))
+    return [Section(title, [OnPage(whole, tabulate(notable, _list_short_cells) if is_brief else whole)])]
 
 
 def _list_short_cells(point: CrashPoint) -> list[Text]:

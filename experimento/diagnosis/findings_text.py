@@ -39,11 +39,14 @@ from experimento.output.document import (
 )
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference, RequestEffect, list_lines, name_effect
+from experimento.proof.model.row import CrashOutcome
 from experimento.proof.model.severity import Rating, Severity
 from experimento.proof.wording import (
     describe_difference,
     describe_effect,
     describe_expired_key,
+    describe_failed_rival,
+    describe_overlap_occasion,
     format_difference,
     suggest_ignoring,
 )
@@ -115,7 +118,13 @@ class _FindingWriter:
     def _summarize(self, finding: RankedFinding) -> str:
         """Return a finding's first effect and its severity, for a single line."""
         effects = finding.main_harm.effects[:1] if finding.main_harm else ()
-        parts = [*map(format_difference, effects), _explain_rating(finding.rating), self._suggest_ignoring(finding)]
+        occasions = dict.fromkeys(describe_overlap_occasion(harm.trigger) for harm in finding.harms if harm.is_overlap)
+        parts = [
+            *map(format_difference, effects),
+            *occasions,
+            _explain_rating(finding.rating),
+            self._suggest_ignoring(finding),
+        ]
         return " · ".join(part for part in parts if part)
 
     def _tell(self, finding: RankedFinding, *, with_facts: bool = True) -> list[Text]:
@@ -251,7 +260,7 @@ def _list_triggers(finding: RankedFinding) -> str:
         victims = ", ".join(dict.fromkeys(_(point.trial.spec.title) for point in crashes))
         total = ngettext("{n} caída", "{n} caídas", len(crashes), n=count(len(crashes)))
         triggers.append(f"{total} ({victims})")
-    return f"{'; '.join(triggers)}." if len(points) > 1 else ""
+    return f"{'; '.join(triggers)}." if len(points) > 1 and triggers else ""
 
 
 def _list_details(finding: RankedFinding, *, is_brief: bool = False) -> list[Text]:
@@ -285,7 +294,7 @@ def _explain(finding: RankedFinding, report: DiagnosisReport) -> list[Text]:
         sentences.append(explain_risk(risk))
     sentences += _describe_consequences(crashed)
     sentences += describe_error_consequences(failed)
-    sentences += [] if failed else _describe_gaps(finding)
+    sentences += _describe_gaps(finding) if crashed and not failed else []
     sentences += _describe_keys(finding)
     sentences += _list_evidence(finding, crashed + failed)
     return [quote(" ".join(dict.fromkeys(sentences)))] if sentences else []
@@ -415,6 +424,9 @@ def _list_harmless_items(report: DiagnosisReport) -> Iterator[Item]:
             n=count(waits),
         )
         yield Item(title, [advice], Tone.NEUTRAL)
+    noted = [row for row in report.overlap_rows if row.outcome is CrashOutcome.NOTED]
+    for task, note in {row.point.task: describe_failed_rival(row.overlap) for row in noted if row.overlap}.items():
+        yield Item([Styled(_("Nota"), bold=True), " · ", quote(note)], [quote(f"`{clean(task, 200)}`")], Tone.NEUTRAL)
     if leftovers := list_leftovers(report):
         yield _describe_leftovers(leftovers)
 

@@ -94,8 +94,9 @@ def _is_empty_proof(report: DiagnosisReport) -> bool:
 
 
 def _shares_faults(report: DiagnosisReport, earlier: DiagnosisReport) -> bool:
-    """Return whether both have crashes, or both have errors."""
+    """Return whether both have crashes, errors or overlaps."""
     is_shared = (report.with_crashes and earlier.with_crashes) or (report.with_errors and earlier.with_errors)
+    is_shared |= report.with_overlaps and earlier.with_overlaps
     return is_shared and _has_faults(earlier)
 
 

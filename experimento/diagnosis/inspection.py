@@ -176,7 +176,7 @@ def list_tables(system: System) -> list[Acceptance]:
 
 def _list_accepted_outcomes(tables: Sequence[Acceptance]) -> list[tuple[str, str]]:
     """Return the task and outcome of the tables whose outcome also accepts a risk of the settings."""
-    return [(table.task, table.outcome) for table in tables if not (table.gaps or table.is_exact)]
+    return [(table.task, table.outcome) for table in tables if not (table.gaps or table.is_exact or table.overlaps)]
 
 
 def _examine_queues(system: System, workers: Sequence[Worker]) -> Mapping[str, QueueWait]:

@@ -11,6 +11,7 @@ from experimento.causes.trials import Trial
 from experimento.diagnosis.patch import Patch
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.exits import Exit
+from experimento.proof.model.harm import Harm
 from experimento.proof.model.points import RequestEffect
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.severity import UNRATED, Rating, Severity
@@ -56,6 +57,7 @@ class Acceptance:
     risk: str = ""
     tasks: tuple[str, ...] = ()
     detail: str = ""
+    overlaps: bool = False  # it is about overlaps, and neither crashes nor errors
 
     @property
     def is_exact(self) -> bool:
@@ -65,6 +67,10 @@ class Acceptance:
     @property
     def named_tasks(self) -> tuple[str, ...]:
         return (self.task, *self.tasks) if self.task else self.tasks
+
+    def matches_fault(self, harm: Harm) -> bool:
+        """Return whether it is about a harm's kind of fault: a crash, an error or an overlap."""
+        return bool(self.errors) == harm.is_error and self.overlaps == harm.is_overlap
 
     @property
     def gaps(self) -> tuple[str, ...]:
@@ -96,13 +102,14 @@ class DiagnosisReport:
     sources: tuple[SourceExcerpt, ...] = ()  # the application's code around the lines of the findings
     unmatched: tuple[Fact, ...] = ()  # the file's entries that match nothing; `unmatched.SENTENCES` has the sentences
     with_errors: bool = False  # its proof was asked to make effects fail
-    is_errors_only: bool = False  # made with `--errors` and without `--prove`
+    is_errors_only: bool = False  # made with `--errors` or `--overlaps`, and without `--prove`
     hanging_calls: tuple[RequestEffect, ...] = ()  # the calls with no timeout, in tasks with no time limit
     replay_of: str = ""  # after `--replay`, the folder of the proof, relative to this diagnosis's
     proved_at: float = 0.0  # and the time of that proof
     is_high_only: bool = False  # made with `--severity high`
     omitted_trials: int = 0  # those that it left out, because they can give no high finding
     bookkeeping: tuple[str, ...] = ()  # the entries of `ignore_effects` for the effects that look like it
+    with_overlaps: bool = False
 
     @property
     def with_crashes(self) -> bool:
@@ -111,16 +118,22 @@ class DiagnosisReport:
     @property
     def crash_rows(self) -> list[CrashRow]:
         """The crashes, and the request without a fault."""
-        return [row for row in self.crashes if not row.point.fault]
+        return [row for row in self.crashes if not (row.point.fault or row.point.rival)]
 
     @property
     def error_rows(self) -> list[CrashRow]:
         return [row for row in self.crashes if row.point.fault]
 
+    @property
+    def overlap_rows(self) -> list[CrashRow]:
+        return [row for row in self.crashes if row.point.rival]
+
     def has_tried_all(self, table: Acceptance) -> bool:
         """Return whether the proof made every fault that a table could cover."""
         if self.is_partial or self.omitted_trials:
             return False
+        if table.overlaps:
+            return bool(self.overlap_rows)
         if not table.errors:
             return len(self.crash_rows) > 1
         has_omissions = any(fact.code in (*NO_WEB_ERRORS, "uninjectable") for fact in self.unexamined)

@@ -80,7 +80,7 @@ class _Search:
 
         def identify(harm: Harm) -> set[Hashable]:
             trigger = _identify_fault(harm.trigger) if by_trigger else None
-            return {(trigger, key) for key in _identify_harm(harm)}
+            return {(trigger, harm.is_overlap, key) for key in _identify_harm(harm)}
 
         found = {key for harm in self._harms if harm.severity in (Severity.HIGH, lowest) for key in identify(harm)}
         return [self._has_tried(harm) and found.isdisjoint(identify(harm)) for harm in finding.worst_harms]
@@ -101,6 +101,8 @@ class _Search:
         if rows := [row for row in report.crashes if _identify_fault(row.point) == _identify_fault(point)]:
             return not any(row.is_undecided or row.is_unexamined for row in rows)
         has_kind = bool(report.error_rows) if harm.is_error else report.with_crashes
+        if harm.is_overlap:  # a fix moves the holds
+            return self._has_overlapped(point)
         own = {(effect.kind, effect.target) for effect in report.request_effects if effect.task == point.task}
         is_unexamined = any(fact.code in _OMISSIONS for fact in report.unexamined)
         if not has_kind or report.is_partial or (is_unexamined and (point.trial.hits_web or not own)):
@@ -109,11 +111,17 @@ class _Search:
             return True
         return not own or (point.effect is not None and (point.effect.kind, point.effect.target) not in own)
 
+    def _has_overlapped(self, point: CrashPoint) -> bool:
+        rows = [
+            row for row in self._report.overlap_rows if (row.point.task, row.point.rival) == (point.task, point.rival)
+        ]
+        return bool(rows) and not any(row.is_undecided for row in rows)
+
 
 def _identify_fault(point: CrashPoint) -> Hashable:
     """Identify a fault without its line, which a fix moves."""
     effect = point.effect and name_effect(point.effect.kind, point.effect.target)
-    return point.task, point.trial, point.step, point.fault, effect
+    return point.task, point.trial, point.step, point.fault, point.rival, effect
 
 
 def _identify_harm(harm: Harm) -> set[Hashable]:

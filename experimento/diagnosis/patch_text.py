@@ -103,6 +103,8 @@ SENTENCES = {
         "Lo que hace el código cuando un efecto falla, como un reintento tras un timeout. Añada `--errors`, o ponga "
         "`errors = true` en `[app]`."
     ),
+    "no_overlaps": N_("Dos ejecuciones de una tarea a la vez. Añada `--overlaps`."),
+    "other_races": N_("Las carreras entre peticiones o tareas distintas, y las que necesitan más de una pausa."),
     "no_injection": N_(
         "No se han examinado los errores, porque {node} no puede hacer fallar sus efectos. Necesita celery_accounting "
         "1.8 o posterior, sin `CELERY_ACCOUNTING_EFFECTS=0`, y `CELERY_ACCOUNTING_PAUSES=1` o un `start` en su "

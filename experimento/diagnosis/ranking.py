@@ -210,7 +210,10 @@ def _choose_keys(harm: Harm, verdict: RiskVerdict, harms: Sequence[Harm], covera
     outcome = coverage.choose_offered_outcome(harm)
     if not outcome or verdict.diagnosis.cause.is_observed:
         return {_identify_setting(verdict)}
+    if harm.is_overlap:  # one lock ends all the races of a task, and those of the tick that publishes it
+        return {(harm.trial, task) for task in (harm.task, *(effect.task for effect in harm.effects))}
     peers = [peer for peer in harms if peer.task == harm.task and peer.finding.outcome == harm.finding.outcome]
+    peers = [peer for peer in peers if not peer.is_overlap]
     keys = _list_repeat_keys(harm, peers) if harm.is_repeat else _list_loss_keys(harm, peers)
     return {(harm.task, outcome, key) for key in keys}
 
@@ -290,7 +293,8 @@ def _rank_harm(harm: Harm) -> tuple[int, ...]:
     occasion = list(Occasion).index(harm.rating.occasion)
     damage = list(Damage).index(harm.rating.damage)
     repeats_file = harm.is_repeat and any(effect.kind is EffectKind.FILE for effect in harm.effects)
-    return is_low, not harm.failed_handler, occasion, damage, _rate_harm(harm), not repeats_file
+    race_cost = min(map(rank_effect, harm.effects), default=0) if harm.is_overlap else 0
+    return is_low, not harm.failed_handler, occasion, damage, _rate_harm(harm), race_cost, not repeats_file
 
 
 def _rate_harm(harm: Harm) -> Priority:

@@ -104,6 +104,7 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
         _build_answer(report, [Paragraph(news), *advice]),
         *_build_crashes(report, is_brief=is_brief),
         *error_text.build_errors(report.error_rows, is_brief=is_brief),
+        *crash_table.build_overlaps(report.overlap_rows, is_brief=is_brief),
         *([build_comparison(before, report, is_brief=is_brief)] if before else []),
         OnPage([faults], [] if before else [faults]),  # the comparison has the same figures
         *([] if ends_with_findings else background),
@@ -214,11 +215,15 @@ def _suggest_accepting(report: DiagnosisReport) -> list[Text]:
 
 
 def _spell_command(report: DiagnosisReport) -> str:
-    if report.is_errors_only:
-        return "diagnose --errors --severity high" if report.is_high_only else "diagnose --errors"
-    if report.is_high_only:
-        return f"diagnose --prove {'' if report.with_errors else '--no-errors '}--severity high"
-    return "diagnose --prove --errors" if report.with_errors else "diagnose --prove"
+    implies_errors = report.with_crashes and report.is_high_only
+    options = {
+        "--prove": report.with_crashes,
+        "--errors": report.with_errors and not implies_errors,
+        "--no-errors": implies_errors and not report.with_errors,
+        "--overlaps": report.with_overlaps,
+        "--severity high": report.is_high_only,
+    }
+    return " ".join(["diagnose", *(option for option, is_used in options.items() if is_used)])
 
 
 def _advise_proof(code: Exit) -> str:
@@ -424,7 +429,8 @@ def _count_risks(report: DiagnosisReport) -> str:
         return f"{verdict}; {altered}" if altered else verdict
     used_tables = [acceptance for acceptance in report.acceptances if acceptance.count or acceptance.risks]
     accepted = {
-        (table.task, table.outcome, table.before, table.errors, table.kind, table.risk) for table in used_tables
+        (table.task, table.outcome, table.before, table.errors, table.overlaps, table.kind, table.risk)
+        for table in used_tables
     }
     if accepted and not verdicts:
         return ngettext(

@@ -127,6 +127,8 @@ def _check_file(report: DiagnosisReport, proof: StoredProof, system: System) -> 
     digests = hash_trial_keys(system)
     if system.tables.app and system.tables.app.errors == report.with_errors:  # as after `--errors`
         del digests["app.errors"]
+    if system.tables.app and system.tables.app.overlaps == report.with_overlaps:
+        del digests["app.overlaps"]
     if changed := [key for key, digest in digests.items() if proof.file_digests.get(key, digest) != digest]:
         raise NeedsNewTrials(
             _("{file} difiere del archivo de la prueba en: {keys}.", file=system.file, keys=", ".join(changed))
@@ -173,6 +175,9 @@ def _select_trials(
     for stored in trials:
         evidence = stored.ignore([*usual.ignored_effects, *ALWAYS_IGNORED])
         point = evidence.point
+        if point.rival:  # an ignored effect may be a lock, so runs are held before those too
+            yield evidence
+            continue
         place = point.effect and _Place(point.task, bool(point.fault), point.effect.site, point.effect.occurrence)
         if place in places_then and place not in places:
             if evidence.later_failure:  # the proof ended there

@@ -81,6 +81,14 @@ NOTES = {
         "efectos. Instale el de esta versión y repita la prueba."
     ),
     "no_injection": SENTENCES["no_injection"],
+    "no_holds": N_(
+        "No se probaron los solapes: {node} necesita celery_accounting 1.9 o posterior, sin "
+        "`CELERY_ACCOUNTING_EFFECTS=0`, y `CELERY_ACCOUNTING_PAUSES=1` o un `start` en su `[[process]]`."
+    ),
+    "one_slot": N_(
+        "Un solape necesita dos tareas a la vez, y `{name}` solo ejecuta una. Arránquelo con `--concurrency 2` y un "
+        "pool que no sea `solo`, y ponga lo mismo en su `start`."
+    ),
     **WEAK_BASELINES,
     "proof_aborted": N_("La prueba no pudo seguir: {why}"),
     "interrupted": N_("La prueba se interrumpió antes de terminar, o aún sigue en marcha."),
@@ -107,6 +115,15 @@ _NOTES_WITHOUT_CRASHES = {
         "`{where}` hace algo que el agente no ve ({effect}) mucho después de cada respuesta. Páselo a una tarea."
     ),
 }
+_NOTES_OF_OVERLAPS = {
+    "response_waits": N_("La respuesta espera a sus tareas, así que no se pueden pausar para solaparlas."),
+    "request_failed": N_("La petición sale mal por sí sola, así que no se ha provocado ningún solape."),
+    "not_crashed": N_("No se probaron los solapes de {tasks}."),
+}
+_BROKEN_BY_OVERLAP = N_(
+    "Tras un solape, las peticiones salen mal por sí solas, así que la prueba no siguió. Repare los datos que dejó, y "
+    "repita la prueba."
+)
 _BROKEN_BY_ERROR = N_(
     "Tras un error, las peticiones salen mal por sí solas, así que la prueba no siguió. Repare los datos que dejó, y "
     "repita la prueba."
@@ -155,6 +172,10 @@ def format_note(report: DiagnosisReport, note: Fact) -> str:
     sentences = NOTES | (_NOTES_WITHOUT_CRASHES if report.is_errors_only else {})
     if report.is_errors_only or any(row.breaks_later_requests and row.point.fault for row in report.crashes):
         sentences["application_broken"] = _BROKEN_BY_ERROR
+    if any(row.breaks_later_requests for row in report.overlap_rows):
+        sentences["application_broken"] = _BROKEN_BY_OVERLAP
+    if report.is_errors_only and not report.with_errors:
+        sentences |= _NOTES_OF_OVERLAPS
     return format_setting(note, sentences)
 
 

@@ -35,7 +35,7 @@ EVIDENCE = "evidence.json"
 # What the trials depend on, in the experiment file.
 _TRIAL_KEYS = (
     *("setup", "put", "request", "hop", "witness", "process", "require.deadline"),
-    *("app.ignore", "app.errors", "app.longest", "app.consumer_timeout"),
+    *("app.ignore", "app.errors", "app.overlaps", "app.longest", "app.consumer_timeout"),
 )
 _MESSAGE_KEYS = ("events", "evidence", "failure", "later_failure", "why")  # their texts may be `Type: message`
 _VALUE_KEYS = ("file_paths",)

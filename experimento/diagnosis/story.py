@@ -8,10 +8,12 @@ from celery_accounting.faults import Fault
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
+from experimento.causes.overlaps import UPDATE_IN_PLACE
 from experimento.causes.trials import Trial
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import EffectDifference, NextEffect, RequestEffect, list_lines, name_effect
+from experimento.proof.wording import describe_overlap_occasion
 
 _MAX_RESULTS = 2  # the missing or repeated effects that a story names
 _ACTIONS = {
@@ -59,6 +61,10 @@ def tell_story(harm: Harm, report: DiagnosisReport) -> str:
     """Return a few sentences about a loss or a repeat; "" unless a trial recorded its effects."""
     if not (harm.row and harm.effects and harm.is_crash_outcome):
         return ""
+    if harm.is_overlap:
+        told_lines = [list_lines(harm.gap)] if harm.gap else []
+        occasion = _("Ocurre {occasion}.", occasion=describe_overlap_occasion(harm.trigger))
+        return " ".join([_tell_overlap(harm), *_tell_result(harm, report, told_lines), occasion])
     sentences = []
     if earlier := _find_earlier_effect(harm, report):
         sentences.append(f"{_name_task(earlier.task)} {_describe_action(earlier)}.")
@@ -112,6 +118,17 @@ def _tell_error(harm: Harm, failed: NextEffect | RequestEffect) -> Iterator[str]
         yield _(_REACTIONS[harm.kind])
 
 
+def _tell_overlap(harm: Harm) -> str:
+    task = _name_task(harm.trigger.task)
+    if not harm.gap:
+        return _("Mientras {task} espera su turno, el tic siguiente encuentra el mismo trabajo pendiente.", task=task)
+    return _(
+        "Justo antes del paso en que {task} {action}, empieza otra ejecución, y encuentra los mismos datos.",
+        task=task,
+        action=_describe_action(harm.gap),
+    )
+
+
 def _tell_crash(harm: Harm) -> Iterator[str]:
     point = harm.trigger
     values = {"crash": _(_CRASHES.get(point.trial, _WORKER_CRASH)), "task": _name_task(point.task)}
@@ -142,6 +159,8 @@ def _tell_result(harm: Harm, report: DiagnosisReport, told_lines: Sequence[list[
         yield _("Así que {task} {action} de nuevo.", task=_name_task(task), action=conjunction.join(actions))
         if columns := [name for effect in told for name in effect.changed if name != effect.target]:
             yield _("Esa repetición dejó otros datos en `{changed}`.", changed=clean(", ".join(columns), 300))
+    elif harm.remedy.value == UPDATE_IN_PLACE.code:
+        yield _("Así que una ejecución sobrescribe el cambio de la otra.")
     elif any(effect.count for effect in told):
         yield _("Así que {task} {action} solo en parte.", task=_name_task(task), action=conjunction.join(actions))
     else:
@@ -158,6 +177,8 @@ def _drop_namesakes(effects: Sequence[EffectDifference]) -> list[EffectDifferenc
 def _describe_action(effect: EffectDifference | NextEffect | RequestEffect, *, with_lines: bool = True) -> str:
     """Return what the code does and its own line, such as "writes to `orders` (store.py:79)"."""
     action = _(_ACTIONS.get(effect.kind, _OTHER_ACTION), target=clean(effect.target, 120))
+    if effect.kind is EffectKind.SQL and not effect.target:
+        action = _("toma su bloqueo")
     lines = list_lines(effect) if with_lines else []
     return f"{action} ({clean(' → '.join(dict.fromkeys([lines[0], lines[-1]])), 300)})" if lines else action
 

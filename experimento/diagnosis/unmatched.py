@@ -78,7 +78,7 @@ def _check_table(table: Acceptance, report: DiagnosisReport, coverage: Coverage,
     harms = coverage.list_concerned_harms(table)
     gaps = [item for item in table.gaps if item != ANY_CRASH]
     if is_whole and not harms and not table.risks:
-        same_kind = [harm for harm in list_harms(report) if harm.is_error == bool(table.errors)]
+        same_kind = [harm for harm in list_harms(report) if table.matches_fault(harm)]
         open_harms = [harm for harm in same_kind if table.is_exact or coverage.is_acceptable(harm)]
         entry = ", ".join(filter(None, [table.task, table.kind or table.outcome, table.severity, *gaps]))
         yield _describe("`[[accept]]`", entry, {_name_harm(harm, table, with_gap=bool(gaps)) for harm in open_harms})

@@ -38,6 +38,7 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
     selected = [point for point in select_points(plan.points, request.tasks) if _is_wanted(point, request)]
     results.points = [point for point in selected if point not in omitted]
     results.omitted_trials = len(selected) - len(results.points)
+    _drop_impossible_overlaps(follower, results)
     if request.is_high_only:
         results.points = list(_add_worker_kills(results.points, follower))
     results.task_names = follower.task_names
@@ -58,6 +59,18 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
         results.unexamined.append(Fact("relay"))
 
 
+def _drop_impossible_overlaps(follower: Follower, results: ProofResults) -> None:
+    """Leave out the overlaps of the workers that have one slot for their queues, and say how to get two."""
+    instances = follower.list_instances()
+    for name in dict.fromkeys(point.process for point in results.points if point.rival and point.process):
+        own_workers = list_workers([instance for instance in instances if instance.process.name == name])
+        queues = {queue for worker in own_workers for queue in worker.queues}
+        workers = [worker for worker in list_workers(instances) if queues.intersection(worker.queues)]
+        if len(workers) == 1 and (workers[0].pool == "solo" or workers[0].concurrency == 1):
+            results.notes.append(Fact.of("one_slot", name=name))
+            results.points = [point for point in results.points if not (point.rival and point.process == name)]
+
+
 def _add_worker_kills(points: Sequence[CrashPoint], follower: Follower) -> Iterator[CrashPoint]:
     """Also kill the worker between two effects, if only that makes the task run again.
 
@@ -73,6 +86,8 @@ def _add_worker_kills(points: Sequence[CrashPoint], follower: Follower) -> Itera
 
 
 def _is_wanted(point: CrashPoint, request: ProofRequest) -> bool:
+    if point.rival:
+        return request.with_overlaps
     return request.with_errors if point.fault else request.with_crashes
 
 

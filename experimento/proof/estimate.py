@@ -76,13 +76,18 @@ class Forecast:
 
 
 def describe_plan(points: Sequence[CrashPoint], seconds: float) -> str:
-    """Count the crashes and the errors apart. The errors' number is rough, since a retry adds a permanent one."""
-    crashes = [point for point in points if not point.fault]
-    errors = [point for point in points if point.fault]
+    """Count the overlaps, errors and crashes. The errors' number is rough, since a retry adds a permanent one."""
+    crashes = [point for point in points if point.trial.is_crash]
     duration = spoken(ceil(seconds))
-    error_line = _("Errores: unos {n}, en los efectos de {tasks}.", n=count(len(errors)), tasks=_name_tasks(errors))
+    lines = []
+    if overlaps := [point for point in points if point.rival]:
+        lines.append(_("Solapes: {n}, en {tasks}.", n=count(len(overlaps)), tasks=_name_tasks(overlaps)))
+    if errors := [point for point in points if point.fault]:
+        lines.append(
+            _("Errores: unos {n}, en los efectos de {tasks}.", n=count(len(errors)), tasks=_name_tasks(errors))
+        )
     if not crashes:
-        return _("{errors} Duración estimada: {time}.", errors=error_line, time=duration)
+        return _("{errors} Duración estimada: {time}.", errors="\n".join(lines), time=duration)
     crash_line = _(
         "Caídas: {n}, en los pasos de {tasks}. Reinicios: {restarts}. Duración estimada: {time}.",
         n=count(len(crashes)),
@@ -90,7 +95,7 @@ def describe_plan(points: Sequence[CrashPoint], seconds: float) -> str:
         restarts=count(sum(point.trial.spec.needs_restart for point in crashes)),
         time=duration,
     )
-    return f"{error_line}\n{crash_line}" if errors else crash_line
+    return "\n".join([*lines, crash_line])
 
 
 def _name_tasks(points: Sequence[CrashPoint]) -> str:

@@ -13,7 +13,7 @@ from experimento.journal.tasks import SECOND
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import NextEffect
-from experimento.proof.model.recording import WEB, Owner, is_cache, is_ignored, list_effects, select_outside_tasks
+from experimento.proof.model.recording import WEB, Owner, Site, is_cache, is_ignored, list_effects, select_outside_tasks
 from experimento.proof.model.steps import CrashStep
 
 
@@ -57,6 +57,31 @@ class GapFinder:
             return is_after_response or not all(map(_is_exempt, earlier))
 
         return self._list_gaps(WEB, self._baseline.web_operations, is_gap)
+
+    def list_holds(self, run: Delivery) -> list[NextEffect]:
+        """Return where to hold a run for an overlap: before each effect and each attempt at a lock.
+
+        A write to a cache counts, since it may be the lock. If a loop's length varies, only its first turn does.
+        """
+        observation = self._baseline.observation
+        records = _select_run_operations(replace(observation, reads=observation.lock_attempts), run)
+        places = list(_pair_starts_with_ends(records))
+        places += [
+            _CompletedOperation(start, start, number) for start, number in _number_starts(records) if start.is_read
+        ]
+        places.sort(key=lambda place: place.start.time)
+        sites = [place.start.effects[0].site for place in places]
+        holds = []
+        for index in _list_first_and_last_indexes(sites):
+            place = places[index]
+            site = Site(run.name, place.end.effects[0].site)
+            is_always_there = place.start.is_read or all(
+                usual.select_site(site) for usual in self._reference.recordings
+            )
+            is_steady = not place.start.is_read and self._is_stable(*site)
+            if place.start.effects[0].where and is_always_there and (is_steady or index == sites.index(sites[index])):
+                holds.append(self._describe_gap(place, [earlier.end for earlier in places[:index]]))
+        return holds
 
     def list_error_targets(self, run: Delivery | None) -> list[NextEffect]:
         """Return the effects and reads to fail in a run, or else in the web server. In a loop, the last turn fails."""

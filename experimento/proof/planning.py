@@ -1,7 +1,7 @@
 """Choose the crashes to make, and their order, from a request without a crash."""
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -11,7 +11,9 @@ from celery_accounting.faults import Fault
 from experimento.causes.trials import Situation, Trial, Victim
 from experimento.journal.deliveries import Deliveries, Delivery
 from experimento.journal.workers import Worker
-from experimento.proof.model.points import CrashPoint, NextEffect
+from experimento.proof.compare.usual import UsualRequest
+from experimento.proof.gaps import GapFinder
+from experimento.proof.model.points import CrashPoint, NextEffect, Rival
 from experimento.proof.model.steps import CrashStep, RunShape, list_steps
 
 _MAX_CALLS = 3
@@ -32,6 +34,7 @@ def plan_crashes(
     has_broker: bool,
     list_gaps: Callable[[Delivery], Sequence[NextEffect]] = lambda _run: (),
     list_error_targets: Callable[[Delivery], Sequence[NextEffect]] = lambda _run: (),
+    list_overlaps: Callable[[CrashPoint, Delivery], Iterable[CrashPoint]] | None = None,
 ) -> list[CrashPoint]:
     """Return the crashes for a request with these events, in the order of its tasks and their steps.
 
@@ -47,7 +50,23 @@ def plan_crashes(
                 points += [CrashPoint(name, step, trial, attempt, process, call, effect) for trial in trials]
             place = CrashPoint(name, CrashStep.EFFECT, Trial.TASK_ERROR, attempt, process, call)
             points += _plan_errors(place, list_error_targets(run))
+            if list_overlaps:
+                points += list_overlaps(replace(place, trial=Trial.OVERLAP), run)
     return points
+
+
+def plan_overlaps(usual: UsualRequest, interval: float, place: CrashPoint, run: Delivery) -> Iterator[CrashPoint]:
+    """Yield the overlaps of a run. `interval` is 0 unless the request is a tick of a periodic task."""
+    holds = [replace(place, effect=hold) for hold in GapFinder(usual).list_holds(run)]
+    if not interval:
+        rival = Rival.REQUEST if usual.has_fixed_arguments(run.name) else Rival.REDELIVERY
+        yield from (replace(hold, rival=rival) for hold in holds)
+        return
+    is_child = run.receipt is not None and run.receipt.parent not in ("", run.task)
+    if is_child and holds:
+        yield from (replace(hold, rival=Rival.REDELIVERY) for hold in holds)
+        holds.insert(0, replace(place, step=CrashStep.RESERVED))
+    yield from (replace(hold, rival=Rival.TICK, interval=interval) for hold in holds)
 
 
 def plan_web_crashes(process: str, gaps: Sequence[NextEffect]) -> list[CrashPoint]:
@@ -83,12 +102,15 @@ def order_crashes(points: Sequence[CrashPoint], usual_operations: Sequence[Opera
     A fault between two effects may break the application, which ends the proof. So it follows the restarts, unless
     its task's data cannot be half written. The kinds marked `goes_last` come at the very end.
     Among errors, those of Redis come last: one may leave a lock that every request needs.
+    Overlaps precede everything, since a lock or unfinished work that a fault leaves would change their result.
     """
     trials = list(Trial)
     has_restarts = any(map(is_plain_restart, points))
     atomic_tasks = _list_atomic_tasks(usual_operations) if has_restarts else set()
 
     def rank(point: CrashPoint) -> tuple[int, ...]:
+        if point.rival:
+            return ()
         spec = point.trial.spec
         may_leave_lock = bool(point.fault and point.effect and point.effect.kind is EffectKind.REDIS)
         is_between_effects = point.step is CrashStep.EFFECT

@@ -30,6 +30,7 @@ class ProofRequest(NamedTuple):
     with_crashes: bool = True
     with_errors: bool = False
     is_high_only: bool = False  # only the faults that can give a finding of high severity
+    with_overlaps: bool = False
 
 
 @dataclass

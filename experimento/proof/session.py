@@ -102,6 +102,12 @@ class ProofSession:
         self._enable_pauses()
         workers = list_workers(self._follower.list_instances())
         self._restarter.check_workers()
+        outdated = [worker for worker in workers if not (worker.injects_errors and worker.expires_keys)]
+        if outdated and self._request.with_overlaps:
+            self._results.notes += [Fact.of("no_holds", node=worker.node) for worker in outdated]
+            self._request = self._request._replace(with_overlaps=False)
+            if not (self._request.with_crashes or self._request.with_errors):
+                return True
         incapable = [worker for worker in workers if not worker.injects_errors]
         if incapable and self._request.with_errors:
             # Errors alone then leave no result, which a note makes inconclusive.

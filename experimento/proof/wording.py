@@ -20,8 +20,17 @@ from experimento.proof.model.points import (
     EffectDifference,
     NextEffect,
     RequestEffect,
+    Rival,
 )
-from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorOutcome, ErrorResult, ExpiredKey
+from experimento.proof.model.row import (
+    CrashOutcome,
+    CrashRow,
+    ErrorOutcome,
+    ErrorResult,
+    ExpiredKey,
+    OverlapResult,
+    SecondRun,
+)
 
 ABSENT = "—"
 _MAX_DIFFERENCES = 3  # the most differences that a progress line names
@@ -62,6 +71,16 @@ _FAULTS = {
     Fault.TIMEOUT: N_("tiempo agotado"),
 }
 _REFUSALS = {EffectKind.FILE: N_("disco lleno"), EffectKind.PROCESS: N_("código de salida 1")}
+_RIVALS = {
+    Rival.TICK: N_("el tic siguiente"),
+    Rival.REQUEST: N_("la de otra petición"),
+    Rival.REDELIVERY: N_("una reentrega"),
+}
+_SECOND_RUNS = {
+    SecondRun.WAITED: N_("la segunda ejecución espera"),
+    SecondRun.RETRIED: N_("la segunda ejecución se reintenta más tarde"),
+    SecondRun.REFUSED: N_("la aplicación no publica la segunda ejecución"),
+}
 _ERROR_TITLES = {
     Diagnosis.RETRY_REPEATS: N_("efecto doble"),
     Diagnosis.ERROR_SWALLOWED: N_("error silenciado"),
@@ -86,11 +105,36 @@ def format_outcome(row: CrashRow, *, is_whole: bool = False) -> str:
         return _("sin respuesta; solo sobra un archivo: {files}", files="; ".join(file.rstrip(", ") for file in files))
     if row.is_void and row.outcome is CrashOutcome.ONCE and not row.error:
         return _("sin respuesta ni efectos")
+    if row.overlap and row.outcome in (CrashOutcome.ONCE, CrashOutcome.NOTED):
+        return _describe_harmless_overlap(row.overlap)
     details = _format_error_details(row.error, is_whole=is_whole) if row.error else ""
     if row.error and row.outcome is CrashOutcome.NOTED:
         return f"{name_error_outcome(row)}: {describe_noted_error(row)}{details}"
     text = ", ".join(_list_outcome_phrases(row))
     return text + details + _format_consequences(row, is_whole=is_whole)
+
+
+def _describe_harmless_overlap(overlap: OverlapResult) -> str:
+    if overlap.failure:
+        return f"{_('nota')}: {describe_failed_rival(overlap)}"
+    remarks = [_("sin carrera; se repite igual en secuencia") if overlap.repeats_in_sequence else _("sin daño")]
+    if overlap.second_run in _SECOND_RUNS:
+        remarks.append(_(_SECOND_RUNS[overlap.second_run]))
+    return "; ".join(remarks)
+
+
+def describe_failed_rival(overlap: OverlapResult) -> str:
+    error = clean(overlap.failure.partition(": ")[0], 120)
+    return _("de dos ejecuciones a la vez, una falla con `{error}`, y el trabajo se hace bien", error=error)
+
+
+def describe_overlap_occasion(point: CrashPoint) -> str:
+    """Say when two runs of a task overlap in production."""
+    if point.rival is Rival.TICK:
+        return _("si una ejecución dura más que su intervalo de {time}", time=spoken(point.interval))
+    if point.rival is Rival.REQUEST:
+        return _("si otra petición publica la tarea mientras se ejecuta")
+    return _("si el mensaje se entrega otra vez mientras la tarea se ejecuta")
 
 
 def _format_consequences(row: CrashRow, *, is_whole: bool) -> str:
@@ -234,7 +278,7 @@ def describe_difference(difference: EffectDifference, *, is_error: bool = False)
         effect = f"{effect} ({reason})"
     doubtful = _DOUBTFUL_AFTER_ERROR if is_error else _DOUBTFUL_DEVIATIONS
     if difference.deviation in doubtful:
-        was_seen = difference.doubt in (Doubt.SAME_PATCH, Doubt.LEASE)
+        was_seen = difference.doubt in (Doubt.SAME_PATCH, Doubt.LEASE, Doubt.OVERLAP)
         return effect if was_seen else _(doubtful[difference.deviation], effect=effect)
     if not difference.count:
         return _("falta {effect}", effect=effect)
@@ -263,6 +307,8 @@ def _format_source_line(where: str, caller: str) -> str:
 
 def describe_effect(kind: EffectKind, target: str) -> str:
     """Name an effect without its source line, such as "write to orders"."""
+    if kind is EffectKind.SQL and not target:
+        return _("bloqueo SQL")
     if kind is EffectKind.SQL and target == "*":  # such as `SELECT credit(17)`
         return _("escritura SQL")
     if kind not in _EFFECTS:  # a new kind needs no text of its own
@@ -301,5 +347,7 @@ def list_point_cells(point: CrashPoint) -> PointCells:
     step = _(point.step.spec.title)
     if effect := point.effect:
         step = _("antes del efecto {n}: {effect}", n=effect.number, effect=format_effect(effect))
+    if point.rival:
+        return PointCells(task, step, _("solape con {rival}", rival=_(_RIVALS[point.rival])))
     victim = _(point.trial.spec.title) if point.trial.is_fault else ABSENT
     return PointCells(task or ABSENT, step, victim)

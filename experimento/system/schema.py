@@ -107,6 +107,8 @@ class Application(Table):
     """Effects that the proof does not compare, each as a kind and a target (`sql audit`), or a whole kind."""
     errors: bool = False
     """Whether `diagnose --prove` also makes each effect fail, as `--errors` does."""
+    overlaps: bool = False
+    """Whether `diagnose --prove` also runs each task twice at once, as `--overlaps` does."""
     longest: Time = 600.0
     """Maximum duration of a task."""
     consumer_timeout: Time = 1800.0
@@ -405,17 +407,21 @@ class Accept(Table):
     """Limits a repeated SQL write to these columns (`shop_order.note`), or to extra rows in these tables."""
     errors: Annotated[tuple[str, ...], AfterValidator(_spell_gaps)] = ()
     """Makes it cover the errors of these effects, or `["*"]` for any, and no crash. It adds up with no other table."""
+    overlaps: bool = False
+    """Makes it cover two runs at once, and no crash or error."""
 
     @model_validator(mode="after")
     def _has_one_kind_of_fault(self) -> "Accept":
         if self.before and self.errors:
             raise ValueError(_("«before» es para caídas y «errors» para errores: escriba una tabla para cada uno"))
+        if self.overlaps and self.errors:
+            raise ValueError(_("«overlaps» es para solapes y «errors» para errores: escriba una tabla para cada uno"))
         return self
 
     @model_validator(mode="after")
     def _names_a_harm_or_a_risk(self) -> "Accept":
         if self.risk:
-            for key in ("outcome", "effects", "before", "changes", "errors"):
+            for key in ("outcome", "effects", "before", "changes", "errors", "overlaps"):
                 if getattr(self, key):
                     raise ValueError(_("una tabla con «risk» no admite «{key}»", key=key))
             if "tasks" in self.model_fields_set and not self.tasks:

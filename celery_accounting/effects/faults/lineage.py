@@ -1,7 +1,11 @@
-"""Follow the task of a requested fault through its retries and descendants, and bring their retries forward."""
+"""Follow the task of a requested fault through its retries and descendants, and bring their retries forward.
+
+Two copies of a task take turns, so that no result depends on chance. Only `--overlaps` runs them at once.
+"""
 
 from __future__ import annotations
 
+import math
 import sys
 import time
 from collections.abc import Callable
@@ -14,10 +18,12 @@ from celery_accounting.effects.injection import DESCENDANT, FAILED_RUN, ActiveFa
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.recorder import RECORDER, guard
 from celery_accounting.effects.runs import Run, current_run
-from celery_accounting.faults import MAX_HURRIED, FaultEventKind
+from celery_accounting.faults import MAX_HURRIED, Fault, FaultEventKind
 
 _HURRIED = "hurried"  # the markers: one for each retry that was brought forward
 _ENDING = "ending"  # a run has published such a retry, and has not ended yet
+_RETRIED = "retried"  # a task has published such a retry
+_RUNNING = "running"  # a task with this name and these arguments has its turn
 _MAX_ENDING = 10.0  # seconds that a retry waits for that run
 _POLL = 0.005  # seconds
 
@@ -43,6 +49,7 @@ def adopt_task(task_id: str) -> None:
 
 def _send_prerun(send: Callable[..., Any], /, **signal: Any) -> Any:
     guard(_join_lineage, signal["task"])
+    guard(_take_turn, signal["task"])
     return send(**signal)
 
 
@@ -50,7 +57,7 @@ def _send_postrun(send: Callable[..., Any], /, **signal: Any) -> Any:
     try:
         return send(**signal)
     finally:
-        guard(_release_retry, signal["task"])
+        guard(_release_waiting_runs, signal["task"])
 
 
 def _join_lineage(task: Any) -> None:
@@ -73,9 +80,33 @@ def _join_lineage(task: Any) -> None:
             time.sleep(_POLL)
 
 
-def _release_retry(task: Any) -> None:
+def _take_turn(task: Any) -> None:
+    """Wait until no copy of a task is running. In an overlap, which has no site to fail, only a retry waits."""
+    active = RECORDER.read_fault()
+    request = task.request
+    if not active or request.is_eager or active.request.fault is Fault.TIME_LIMIT:  # a killed run would keep its turn
+        return
+    task_id = str(request.id)
+    turn = (task.name, RECORDER.read_digests().identify_content((request.args, request.kwargs)))
+    if not active.request.site and active.has_marker(_RUNNING, turn):
+        active.add_marker(DESCENDANT, task_id)
+    if not active.covers(task_id):
+        return
+    is_retry = any(active.has_marker(_RETRIED, (previous, task.name)) for previous in (task_id, request.parent_id))
+    must_wait = is_retry or bool(active.request.site)
+    limits = filter(None, (*(request.timelimit or ()), task.time_limit, task.soft_time_limit))
+    deadline = time.monotonic() + min(limits, default=math.inf) / 2  # the wait counts towards the limit
+    while not active.add_marker(_RUNNING, turn):
+        if not (must_wait and time.monotonic() < deadline and active.is_in_force()):
+            return
+        time.sleep(_POLL)
+    request.accounting_turn = turn
+
+
+def _release_waiting_runs(task: Any) -> None:
     if active := RECORDER.read_fault():
         active.remove_marker(_ENDING, (str(task.request.id), task.name))
+        active.remove_marker(_RUNNING, getattr(task.request, "accounting_turn", None))
 
 
 def _log_failure(_info: Any, task: Any, *_args: Any, **_kwargs: Any) -> None:
@@ -117,6 +148,7 @@ def _hurry_retry(
     if not active.claim_slot(_HURRIED, MAX_HURRIED):
         run.is_busy_loop = not delay and call.arguments.get("task_id") != run.task  # `retry` has its own limit
         return None
+    active.add_marker(_RETRIED, (run.task, run.name))
     if delay:
         active.add_marker(_ENDING, (run.task, run.name))
     active.log(FaultEventKind.HURRIED, RECORDER.process, seconds=delay)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
@@ -12,8 +13,9 @@ from celery_accounting.effects.faults.cuts import conclude_attempts
 from celery_accounting.effects.faults.sql_faults import Cutter
 from celery_accounting.effects.patching import call_watched
 from celery_accounting.effects.queries import note_statement
-from celery_accounting.effects.record import Effect, Obstacle
+from celery_accounting.effects.record import Action, Effect, EffectKind, Obstacle
 from celery_accounting.effects.recorder import (
+    RECORDER,
     Intent,
     guard,
     in_watched_call,
@@ -26,6 +28,7 @@ from celery_accounting.effects.sql.statements import PLAIN_READ, Statement, Verb
 from celery_accounting.effects.sql.writes import UNKNOWN_ROWS, prepare_statement
 
 _FAILED_TRANSACTION = 3  # libpq's PQTRANS_INERROR: a commit then rolls back
+_LOCK_ATTEMPT = re.compile(r"(?i)\b(?:skip\s+locked|nowait|pg_try_advisory\w+|get_lock)\b")
 
 open_writes: ContextVar[tuple[Callable[[], Effect | None], ...]] = ContextVar("open_writes", default=())
 """For each transaction that wrote in this context, a function that returns its first write until it ends."""
@@ -166,6 +169,7 @@ class Connection:
         if statement.verb is Verb.COMMIT:
             return self.commit(lambda: send(parameters), getattr(cursor, "connection", None), backend.translation)
         if not write:
+            RECORDER.record(guard(_describe_lock_attempt, text))
             result = call_watched(None, send, parameters)
             if statement.verb not in (Verb.READ, Verb.WRITE):
                 self.transaction.apply_control(statement)
@@ -253,6 +257,16 @@ def is_watched(raw_connection: Any) -> bool:
     async_connection = getattr(raw_connection, "_connection", None)
     innermost = getattr(async_connection, "_connection", None) or raw_connection
     return in_watched_call.get() or hasattr(innermost, "_accounting_transaction")
+
+
+def _describe_lock_attempt(text: object) -> Intent | None:
+    """Describe a query that takes a lock without waiting. It is no effect, but `--overlaps` holds a run before it."""
+    if not _LOCK_ATTEMPT.search(str(text)) or RECORDER.read_version() < 3:
+        return None
+    caller = RECORDER.find_caller()
+    if not caller:
+        return None
+    return Intent(caller.make_effect(EffectKind.SQL, "", Action.CACHE)._replace(is_read=True))
 
 
 def _count_rows(statement: Statement, cursor: Any) -> int:

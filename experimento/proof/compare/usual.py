@@ -236,6 +236,11 @@ class UsualRequest:
         calls = self.describe_effects(failing.values())
         return [call for call in calls if not is_ignored(call.kind, call.target, self.ignored_effects)]
 
+    def has_fixed_arguments(self, task: str) -> bool:
+        """Return whether every request publishes a task with the same arguments, as with `send_queued_mail()`."""
+        first, *others = map(_list_arguments, self.reference.recordings)
+        return bool(others) and any(name == task for name, _arguments in first.intersection(*others))
+
     def list_calls_with_fixed_key(self) -> list[RequestEffect]:
         """Return the calls that have one idempotency key for different work. A service would do only the first.
 
@@ -275,5 +280,5 @@ class UsualRequest:
         return recording._replace(tasks=counts)
 
 
-def _list_arguments(recording: Recording) -> set[str]:
-    return {effect.item for _owner, effect in recording.effects if effect.kind is EffectKind.PUBLISH}
+def _list_arguments(recording: Recording) -> set[tuple[str, str]]:
+    return {(effect.target, effect.item) for _owner, effect in recording.effects if effect.kind is EffectKind.PUBLISH}

@@ -181,7 +181,7 @@ class Crasher(ABC):
         """
         watcher = self._follower.watcher
         row = judge_trial(evidence, self._follower.usual)
-        has_recovered = row.error is not None and row.outcome is CrashOutcome.ONCE
+        has_recovered = bool(row.error or row.overlap) and row.outcome is CrashOutcome.ONCE
         if has_recovered or not (watcher and row.was_made):
             return evidence
         has_left_work = has_missing(row.effects)

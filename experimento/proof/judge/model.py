@@ -47,6 +47,7 @@ class Analysis:
     excused: Sequence[ExcusedEffect] = ()  # the differences that a rule has taken out of `differences`
     excused_names: Collection[str] = ()  # the targets and the `table.column`s whose repeats are all excused
     rerun: "Analysis | None" = None  # the same request, after its task ran once more
+    repeats_in_sequence: bool = False  # a second run repeats some effect even without an overlap
 
     @property
     def point(self) -> CrashPoint:
@@ -105,3 +106,4 @@ class Verdict:
     worst_case: "Verdict | None" = None  # without the rules of `doubts`, if one of them applies
     excused: Sequence[ExcusedEffect] = ()
     doubt_rating: Rating = UNRATED  # as in `CrashRow`
+    repeats_in_sequence: bool = False

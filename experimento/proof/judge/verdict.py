@@ -11,7 +11,7 @@ from experimento.causes.findings import Finding
 from experimento.causes.model import Fact
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.usual import UsualRequest
-from experimento.proof.judge import crash_policy, error_policy
+from experimento.proof.judge import crash_policy, error_policy, overlap_policy
 from experimento.proof.judge.doubts import add_doubts
 from experimento.proof.judge.excuses import excuse_differences, list_excused
 from experimento.proof.judge.handling import separate_handlers
@@ -20,7 +20,7 @@ from experimento.proof.judge.rating import rate_verdict
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
 from experimento.proof.model.points import EffectDifference
-from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorResult, choose_worst
+from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorResult, OverlapResult, choose_worst
 from experimento.proof.model.severity import Occasion, Rating
 
 
@@ -33,10 +33,13 @@ class Policy(NamedTuple):
 
 CRASH_POLICY = Policy(crash_policy.compare_whole_request, crash_policy.decide)
 ERROR_POLICY = Policy(separate_handlers, error_policy.decide)
+OVERLAP_POLICY = Policy(overlap_policy.compare_with_sequence, overlap_policy.decide)
 
 
 def choose_policy(evidence: Evidence) -> Policy:
     """Return the policy for a trial's kind of fault. A request without a fault is judged like a crashed one."""
+    if evidence.overlap:
+        return OVERLAP_POLICY
     return ERROR_POLICY if evidence.point.trial.spec.is_error else CRASH_POLICY
 
 
@@ -93,6 +96,7 @@ def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -
         outcome = choose_worst([outcome, CrashOutcome.FAILED])
     files = usual.describe_effects(verdict.stray_files or ()) if usual and outcome is CrashOutcome.ONCE else []
     requests = [evidence.request] if evidence.request else []
+    overlap = evidence.overlap
     return CrashRow(
         evidence.point,
         outcome,
@@ -116,6 +120,7 @@ def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -
         expired_keys=tuple(evidence.expired_keys),
         worst_case=make_row(verdict.worst_case, evidence, usual) if verdict.worst_case else None,
         doubt_rating=verdict.doubt_rating,
+        overlap=overlap and OverlapResult(overlap.second_run, evidence.failure, verdict.repeats_in_sequence),
     )
 
 

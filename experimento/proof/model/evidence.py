@@ -24,7 +24,7 @@ from experimento.journal.workers import Worker
 from experimento.proof.model.harm import HarmKind
 from experimento.proof.model.points import BASELINE, CrashPoint
 from experimento.proof.model.recording import mask_ignored
-from experimento.proof.model.row import ExpiredKey
+from experimento.proof.model.row import ExpiredKey, SecondRun
 
 # An operation is stored as its line in the agent's file.
 _StoredOperation = Annotated[
@@ -146,6 +146,7 @@ class Observation:
     beats: frozenset[str] = frozenset()  # the ids of the beat processes
     includes_relayed: bool = False  # a new task that is named like one of the request's may be a relay's, for it
     reads: Sequence[_StoredOperation] = ()  # the calls that changed nothing, and can fail
+    lock_attempts: Sequence[_StoredOperation] = ()
 
     @property
     def calls(self) -> list[Operation]:
@@ -176,6 +177,16 @@ class Observation:
 
 
 @dataclass(frozen=True, slots=True)
+class Overlap:
+    """How the two runs of an overlap were made, and what they are compared with."""
+
+    sequence: Observation  # another request, whose second run began after the first had ended
+    second_run: SecondRun
+    operations_before_release: int = 0
+    limit: str = ""  # names the expiry or the timeout that the hold may have reached
+
+
+@dataclass(frozen=True, slots=True)
 class Evidence:
     """One trial: a request, its fault, and what followed."""
 
@@ -195,6 +206,8 @@ class Evidence:
     fault_log: Sequence[FaultEvent] = ()
     failure: str = ""  # the task's final exception, or the status of the view's error; empty after a success
 
+    overlap: Overlap | None = None
+
     # Further observations, which only some trials need.
     rerun: Observation | None = None  # after the task ran once more, to see whether it was stuck
     rerun_at: float = 0.0
@@ -209,7 +222,8 @@ class Evidence:
     def ignore(self, entries: Collection[str]) -> Self:
         """Return the trial as it would have been observed with these entries in `ignore_effects`."""
         observation = self.observation and self.observation.ignore(entries)
-        return replace(self, observation=observation, rerun=self.rerun and self.rerun.ignore(entries))
+        overlap = self.overlap and replace(self.overlap, sequence=self.overlap.sequence.ignore(entries))
+        return replace(self, observation=observation, overlap=overlap, rerun=self.rerun and self.rerun.ignore(entries))
 
     def count_in_log(self, kind: FaultEventKind) -> int:
         return sum(event.kind is kind for event in self.fault_log)

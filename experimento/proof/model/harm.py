@@ -39,6 +39,7 @@ _IN_CODE = (
     Diagnosis.RETRY_SKIPS,
     Diagnosis.STUCK_AFTER_ERROR,
     Diagnosis.ERROR_HALF_DONE,
+    Diagnosis.RACE,
 )
 
 
@@ -155,6 +156,10 @@ class Harm:
     @property
     def is_error(self) -> bool:
         return self.trial.spec.is_error
+
+    @property
+    def is_overlap(self) -> bool:
+        return self.trial is Trial.OVERLAP
 
     @property
     def is_supplementary(self) -> bool:

@@ -41,6 +41,7 @@ class Doubt(StrEnum):
     OVERWRITTEN = "overwritten"  # a later write replaced the repeat's value, and may have used it
     SHARED = "shared"  # a task worked for several requests, and nothing shows which part was this one's
     SAME_PATCH = "same_patch"  # an identical PATCH may set a value again, or add something again
+    OVERLAP = "overlap"  # only two runs at once have it, and it may just record that one was turned away
     LEASE = "lease"  # a time in a row may have turned away a run that the proof did not let wait
 
 
@@ -55,6 +56,7 @@ DOUBTS = {
     Doubt.SHARED: N_("no se sabe para qué petición se hizo"),
     Doubt.OVERWRITTEN: N_("una escritura posterior pudo usar el valor de la repetición"),
     Doubt.SAME_PATCH: N_("se envió otra vez el mismo PATCH, y solo el servicio sabe si eso cambia algo"),
+    Doubt.OVERLAP: N_("solo ocurre con dos ejecuciones a la vez"),
     Doubt.LEASE: N_("una fila tiene una reserva que pudo caducar durante la espera omitida"),
 }
 
@@ -113,9 +115,17 @@ class RequestEffect:
     own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
 
 
+class Rival(StrEnum):
+    """What starts the second run of an overlap."""
+
+    TICK = "tick"  # the next tick of a periodic task
+    REQUEST = "request"  # another request, since every request gives the task the same arguments
+    REDELIVERY = "redelivery"  # a second copy of its message, with the same id
+
+
 @dataclass(frozen=True, slots=True)
 class CrashPoint:
-    """One crash to make, or one error to inject."""
+    """One crash to make, one error to inject, or one overlap."""
 
     task: str  # the task's name; in a crash of the web server, the name of that `[[process]]`
     step: CrashStep
@@ -126,6 +136,8 @@ class CrashPoint:
     effect: NextEffect | None = None  # the effect to crash before, or to fail; set only at the step EFFECT
     fault: Fault | None = None  # how that effect fails; None for a crash
     is_permanent: bool = False  # it fails on every attempt
+    rival: Rival | None = None  # set only in an overlap
+    interval: float = 0.0  # the seconds between two ticks, if the rival is one
 
     @property
     def lets_effect_happen(self) -> bool:

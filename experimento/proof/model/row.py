@@ -65,6 +65,25 @@ class ErrorResult:
         return self.failure.partition(": ")[0]
 
 
+class SecondRun(StrEnum):
+    """What the second run of an overlap did while the first was held."""
+
+    ENDED = "ended"
+    WAITED = "waited"  # for a lock, presumably
+    RETRIED = "retried"
+    REFUSED = "refused"  # the application did not publish it
+    CUT_SHORT = "cut_short"  # the hold had to end before it could get as far as the first
+
+
+@dataclass(frozen=True, slots=True)
+class OverlapResult:
+    """How two runs at once went."""
+
+    second_run: SecondRun
+    failure: str = ""  # the exception with which one of them ended, unless it does so in sequence too
+    repeats_in_sequence: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class ExpiredKey:
     """A key in Redis that the agent removed, because it would not have outlasted a wait that the proof skipped."""
@@ -116,6 +135,7 @@ class CrashRow:
     worst_case: "CrashRow | None" = None  # the row if its doubts are harm, which an `[[accept]]` table may cover
     doubt_rating: Rating = UNRATED  # of the worst that it may hide, if it is undecided
     needs_result: bool = False  # with `--severity high`, a supplementary error has to be decided too
+    overlap: OverlapResult | None = None
 
     @property
     def findings(self) -> list[Finding]:

@@ -33,6 +33,8 @@ class Occasion(_Column):
     NO_FAULT = "no_fault", Severity.HIGH, N_("no hace falta ningún fallo")
     OUTSIDE_CALL = "outside_call", Severity.HIGH, N_("basta con que falle o tarde una llamada o un proceso hijo")
     TIME_LIMIT = "time_limit", Severity.HIGH, N_("basta con que venza un límite de tiempo")
+    SHORT_INTERVAL = "short_interval", Severity.HIGH, N_("basta con que el trabajo dure más que un intervalo corto")
+    TWO_REQUESTS = "two_requests", Severity.HIGH, N_("bastan dos peticiones seguidas")
     DEPLOY = "deploy", Severity.HIGH, N_("basta un despliegue")
     OUTAGE = "outage", Severity.HIGH, N_("basta con que no esté disponible una base de datos, el broker o el disco")
     LONG_CRASH = "long_crash", Severity.HIGH, N_("basta una caída en cualquier punto de un tramo largo")
@@ -42,6 +44,8 @@ class Occasion(_Column):
     OWN_ANSWER = "own_answer", Severity.LOW, N_("debe perderse una respuesta de la propia base de datos o del broker")
     BRIEF_CRASH = "brief_crash", Severity.LOW, N_("la caída debe llegar en una fracción de segundo concreta")
     BROKER_CRASH = "broker_crash", Severity.LOW, N_("el broker debe morir mientras el mensaje espera en su cola")
+    LONG_INTERVAL = "long_interval", Severity.LOW, N_("el intervalo es mucho más largo que el trabajo")
+    REDELIVERY = "redelivery", Severity.LOW, N_("la tarea se publica una sola vez")
     SLOW_RUNS = "slow_runs", Severity.LOW, N_("varias tareas seguidas deben tardar mucho más de lo medido")
 
 

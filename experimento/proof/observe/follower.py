@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple, TypeVar
 
 from comun.config.settings import Settings
@@ -29,7 +30,7 @@ from experimento.proof.observe.sending import LockedOut, Missed, RateLimited, Re
 from experimento.proof.observe.siblings import Siblings
 from experimento.proof.observe.trailing import TrailingWork
 from experimento.proof.observe.uncrashed import UncrashedRequest, UncrashedRequests
-from experimento.proof.planning import plan_crashes, plan_web_crashes, plan_web_errors
+from experimento.proof.planning import plan_crashes, plan_overlaps, plan_web_crashes, plan_web_errors
 from experimento.system.application import ApplicationEvidence
 from experimento.system.preparation import prepare_request
 from experimento.system.reading import System
@@ -411,8 +412,14 @@ class Follower:
         has_broker = any(process.name == BROKER for process in self.system.tables.process)
         list_gaps = self.watcher.gaps.list_task_gaps if self.watcher else lambda _run: ()
         list_targets = self.watcher.gaps.list_error_targets if self.watcher else lambda _run: ()
+        list_overlaps = partial(plan_overlaps, self.usual, self.system.tables.put.every) if self.usual else None
         points = plan_crashes(
-            events, workers, has_broker=has_broker, list_gaps=list_gaps, list_error_targets=list_targets
+            events,
+            workers,
+            has_broker=has_broker,
+            list_gaps=list_gaps,
+            list_error_targets=list_targets,
+            list_overlaps=list_overlaps,
         )
         self._worker_table_names = {point.process for point in points}
         return points

@@ -93,7 +93,8 @@ class RequestLog:
             tuple(self.operations),
             [_drop_values(event) for event in self.new_events],
             self.own_tasks,
-            reads=tuple(self.reads),
+            reads=tuple(read for read in self.reads if not read.is_lock_attempt),
+            lock_attempts=tuple(read for read in self.reads if read.is_lock_attempt),
             has_id=bool(self.id),
             operations_before_response=self.operations_before_response,
             operations_before_fault=self.operations_before_fault,
@@ -193,6 +194,11 @@ class RequestLog:
         starts = [start for start in self._run_boundaries.values() if not start.has_ended and start.task in tasks]
         processes = {start.process for start in starts if start.time > crash.time}
         return bool(processes) and not processes <= self.list_dead_processes()
+
+    def count_open_runs(self) -> int:
+        """Count the runs of the request's tasks that have begun and not ended."""
+        tasks = self.trace.tasks
+        return sum(not boundary.has_ended and boundary.task in tasks for boundary in self._run_boundaries.values())
 
     def read(self) -> None:
         """Read the journals' new lines, and update what is known about the request."""

@@ -1,0 +1,31 @@
+"""What an overlap reveals: two runs at once do something that they do not do in sequence."""
+
+from comun.i18n.language import N_
+from experimento.causes.effects import UNIQUE_KEY
+from experimento.causes.model import Advice, Cause
+from experimento.causes.trials import Trial
+
+LOCK_BEFORE_CHECK = Advice(
+    "lock_before_check",
+    N_(
+        "En la tarea que hace el trabajo, bloquee la fila con `SELECT … FOR UPDATE`, o tome un bloqueo, y compruebe "
+        "después si está hecho. O reclámelo con un `UPDATE` condicional, y siga solo si cambió una fila "
+        "(docs/es/periodic-tasks.md)."
+    ),
+    N_("Un bloqueo debe durar todo el trabajo. Si la tarea muere tras reclamarlo, el trabajo se pierde."),
+)
+UPDATE_IN_PLACE = Advice(
+    "update_in_place",
+    N_(
+        "Las dos ejecuciones leen el mismo valor, y una sobrescribe a la otra. Calcule el valor en el servidor, como "
+        "en `SET n = n + 1` o `INCR`, o bloquee la fila antes de leerla."
+    ),
+    N_("La segunda ejecución espera a que termine la transacción de la primera."),
+)
+RACE = Cause(
+    "race",
+    N_("dos ejecuciones a la vez compiten"),
+    "tutorials/task-cookbook.html#ensuring-a-task-is-only-executed-one-at-a-time",
+    [LOCK_BEFORE_CHECK, UNIQUE_KEY, UPDATE_IN_PLACE],
+    Trial.OVERLAP,
+)

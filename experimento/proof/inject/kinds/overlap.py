@@ -1,0 +1,203 @@
+"""Hold a run before an effect, start a second run, and release the first when the second has ended or is waiting."""
+
+import math
+import re
+import time
+import uuid
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple, cast
+
+from celery_accounting import pause
+from celery_accounting.event import Event, Kind
+from celery_accounting.faults import FaultEventKind
+from comun.config.durations import spoken
+from comun.i18n.language import _
+from comun.secrets import mask
+from experimento.journal.deliveries import is_final_failure
+from experimento.journal.tasks import SECOND
+from experimento.processes.instance import list_workers
+from experimento.proof.inject.crasher import CrashContext
+from experimento.proof.inject.task_crasher import TaskHolder
+from experimento.proof.model.evidence import Crash, Evidence, Observation, Overlap
+from experimento.proof.model.points import CrashPoint, Rival
+from experimento.proof.model.row import SecondRun
+from experimento.proof.model.steps import CrashStep
+from experimento.proof.observe.effects import EffectWatcher
+from experimento.proof.observe.probe import CONFIRMATION, Probe
+from experimento.proof.observe.sending import Missed
+
+# The second run counts as waiting once it has had this much time to get as far as the first, plus a margin.
+_SLOWDOWN = 1.5
+_MARGIN = 1.5  # seconds; well within SQLite's default timeout of 5
+_MIN_MARGIN = 0.3  # seconds, if a limit allows no more
+_TIMEOUT_ERROR = re.compile(r"(?i)is locked|timeout|timed out|TimeLimit")
+
+
+class _Limit(NamedTuple):
+    """An expiry or a time limit that the hold must not reach."""
+
+    time: float  # in epoch seconds
+    name: str
+
+
+class Overlapper(TaskHolder):
+    def __init__(self, context: CrashContext) -> None:
+        super().__init__(context)
+        self._watcher = cast("EffectWatcher", context.follower.watcher)  # overlaps are planned from its effects
+        self._sequences: dict[CrashPoint, Evidence] = {}
+
+    def crash(self, point: CrashPoint) -> Evidence:
+        """Make an overlap. Before a task's first one, observe two of its runs in sequence."""
+        unheld = _drop_hold(point)
+        if unheld not in self._sequences:
+            self._sequences[unheld] = super().crash(unheld)
+        if self._sequences[unheld].observation is None:
+            return replace(self._sequences[unheld], crash=Crash(point))
+        return super().crash(point)
+
+    def _describe_reservation(self, point: CrashPoint) -> dict[str, object]:
+        wanted = super()._describe_reservation(point)
+        if point.rival is not Rival.TICK:
+            wanted[pause.COPY] = str(uuid.uuid4()) if point.rival is Rival.REQUEST else ""
+        return wanted
+
+    def _crash_request(self, point: CrashPoint, probe: Probe) -> Callable[[], Evidence]:
+        try:
+            task = self._pause_at_reservation(point, probe).task
+            # Nothing fails, but the retry of a run that was turned away is brought forward.
+            token = self._control.request_fault(task, _drop_hold(point), self._watcher.usual.list_polling_tasks())
+            run = self._run_in_sequence if point == _drop_hold(point) else partial(self._run_at_once, token=token)
+            evidence = run(Crash(point, task, has_begun=True, has_returned=True), probe)
+        finally:
+            self._control.clear()
+        return lambda: evidence
+
+    def _run_in_sequence(self, crash: Crash, probe: Probe) -> Evidence:
+        self._control.release(pause.RESERVED)
+        probe.wait(probe.has_settled)
+        self._start_second_run(crash, probe)
+        return self._collect_evidence(crash, probe)
+
+    def _run_at_once(self, crash: Crash, probe: Probe, token: str) -> Evidence:
+        step = crash.point.step.spec.pause
+        if crash.point.effect:
+            self._control.request_effect(crash.task, crash.point.effect)
+            self._control.release(pause.RESERVED)
+            self._wait_for_pause(step, probe)
+        probe.read()
+        held_at = time.time()
+        starts = [_get_time(start) for start in probe.trace.events(Kind.STARTED) if start.task == crash.task]
+        started_at = max(starts, default=held_at)
+        limits = [limit for limit in self._list_limits(crash, probe, started_at) if limit.time > held_at]
+        limit = min(limits, default=_Limit(math.inf, ""))
+        lead = self._follower.request_seconds if crash.point.rival is Rival.TICK else held_at - started_at
+
+        second_run = self._follow_second_run(crash, probe, token, lead, deadline=(held_at + limit.time) / 2)
+        released_at = len(probe.operations)
+        release_time = time.time()
+        self._control.release(step)
+        evidence = self._collect_evidence(crash, probe)
+
+        sequence = cast("Observation", self._sequences[_drop_hold(crash.point)].observation)
+        usual_failures = {event.name for event in sequence.events if is_final_failure(event)}
+        failures = [event for event in self._list_failures(probe) if event.name not in usual_failures]
+        failure = mask(failures[0].detail or failures[0].kind) if failures else ""
+        overlap_end = release_time if second_run is SecondRun.ENDED else _get_time(probe.events[-1])
+        reached = limit.name if limit.time <= overlap_end else ""
+        overlap = Overlap(sequence, second_run, released_at, reached or _name_timeout(probe, lead))
+        return replace(evidence, overlap=overlap, failure=failure)
+
+    def _follow_second_run(self, crash: Crash, probe: Probe, token: str, lead: float, *, deadline: float) -> SecondRun:
+        """Start the second run, and wait for it until an epoch `deadline`. The first is `lead` seconds ahead."""
+
+        def is_other_running() -> bool:
+            held_runs = 1 if crash.point.effect else 0
+            return probe.count_open_runs() > held_runs
+
+        def have_others_ended() -> bool:
+            return len(probe.unended_deliveries) <= 1 and not is_other_running()
+
+        def has_retried() -> bool:
+            return any(event.kind is FaultEventKind.HURRIED for event in self._control.read_fault_log(token))
+
+        def has_been_silent(margin: float) -> bool:
+            return probe.silence > _SLOWDOWN * lead + margin
+
+        probe.wait(have_others_ended, min(self._follower.request_seconds + _MARGIN, (deadline - time.time()) / 2))
+        if not self._start_second_run(crash, probe):
+            return SecondRun.REFUSED
+        probe.wait(lambda: have_others_ended() or has_retried() or has_been_silent(_MARGIN) or time.time() > deadline)
+        if has_retried():
+            return SecondRun.RETRIED
+        if have_others_ended():
+            return SecondRun.ENDED
+        if not is_other_running() and time.time() < deadline:  # the tick ran, and its child is still queued
+            raise _make_slot_error()
+        return SecondRun.WAITED if has_been_silent(_MIN_MARGIN) else SecondRun.CUT_SHORT
+
+    def _start_second_run(self, crash: Crash, probe: Probe) -> bool:
+        """Publish the second run, and wait for its start. Return False if the application refuses. Raises Missed."""
+        self._check_no_failure(probe)
+        probe.mark_crash()
+        starts = len(probe.trace.events(Kind.STARTED))
+        if not (probe.tick_again() if crash.point.rival is Rival.TICK else self._publish_copy(crash.task, probe)):
+            return False
+        if not probe.wait(lambda: len(probe.trace.events(Kind.STARTED)) > starts, 2 * CONFIRMATION):
+            raise _make_slot_error()
+        return True
+
+    def _publish_copy(self, task: str, probe: Probe) -> bool:
+        self._control.request(pause.COPY, task=task)
+        probe.wait(self._control.read_copy_status, 2 * CONFIRMATION)
+        status = self._control.read_copy_status()
+        if not status or status.get("error"):
+            raise Missed(_("el trabajador no pudo publicar la segunda ejecución: {why}", why=status.get("error", "?")))
+        return bool(status["is_published"])
+
+    def _collect_evidence(self, crash: Crash, probe: Probe) -> Evidence:
+        if not probe.wait(probe.has_settled):
+            return Evidence(crash, probe.id, has_ended=False)
+        return Evidence(crash, probe.id, observation=self._watcher.observe(probe, with_relayed=False))
+
+    def _list_limits(self, crash: Crash, probe: Probe, started_at: float) -> Iterator[_Limit]:
+        """Yield when each key and each lease of the request expires, and each time limit of the held run."""
+        limits = []
+        for operation in probe.operations:
+            for effect in operation.effects:
+                expiries = {effect.target.partition(" ")[2]: effect.expiry}
+                for row in effect.changes or ():
+                    expiries |= {f"{row.table}.{column}": seconds for column, seconds in row.leases.items()}
+                limits += [(name, operation.time / SECOND, seconds) for name, seconds in expiries.items()]
+        for worker in list_workers(self._follower.list_instances()) if crash.point.effect else ():
+            settings = worker.task(crash.point.task)
+            limits += [(name, started_at, getattr(settings, name)) for name in ("soft_time_limit", "time_limit")]
+        for name, since, seconds in limits:
+            if seconds:
+                yield _Limit(since + seconds, f"`{name}` ({spoken(seconds)})")
+
+
+def _drop_hold(point: CrashPoint) -> CrashPoint:
+    return replace(point, step=CrashStep.NONE, effect=None)
+
+
+def _name_timeout(probe: Probe, lead: float) -> str:
+    """Name the timeout that ended a run which had been waiting, or return "". SQLite may also refuse at once."""
+    for run in probe.deliveries:
+        if run.start and run.end and _TIMEOUT_ERROR.search(run.end.detail):
+            has_waited = _get_time(run.end) - _get_time(run.start) > lead + _MIN_MARGIN
+            if has_waited:
+                return f"`timeout` ({run.end.detail.partition(':')[0]})"
+    return ""
+
+
+def _make_slot_error() -> Missed:
+    return Missed(_("la segunda ejecución no empezó. Use `--concurrency 2` en su trabajador, y ningún `rate_limit`"))
+
+
+def _get_time(event: Event) -> float:
+    return int(event.time) / SECOND
+
+
+CRASHER = Overlapper
