@@ -90,8 +90,11 @@ def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]
         yield _("Para esta tarea no cuentan: {risks}.", risks="; ".join(risk.title for risk in risks))
     if report.is_errors_only and report.with_errors and not (table.errors or table.overlaps):
         yield _("No cubre ningún error, porque no tiene `errors`.")
-    if table.has_occurred or table.risks:
-        return
+    if not (table.has_occurred or table.risks):
+        yield from _explain_unused(report, table)
+
+
+def _explain_unused(report: DiagnosisReport, table: Acceptance) -> Iterator[str]:
     if not table.is_known:
         yield _("Ningún trabajador tiene esa tarea, ni es un `[[process]]`: escriba su nombre completo.")
     elif report.has_tried_all(table) and table.errors:

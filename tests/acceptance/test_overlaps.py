@@ -1,0 +1,107 @@
+"""`diagnose --overlaps` on generated tasks, against their rows and their sinks. See docs/testing.md."""
+
+import os
+from collections import Counter
+
+import pytest
+
+from experimento.diagnosis.ranking import rank_findings
+from experimento.exits import Exit
+from tests.support.races.cases import Case, make_case
+from tests.support.races.deployment import deploy_races
+from tests.support.seeds import read_seeds
+
+REMINDER = Case("reminder", "check_work_mark", trigger="tick")
+EXAMPLES = {  # each with a text of its report
+    REMINDER: "sends the mail again. It happens if a run outlasts its 1 min interval",
+    Case("fan_out", "check_mark_work", trigger="child"): "Just before `fan_out_child` writes to `jobs`",
+    Case("late_lock", "check_work_mark", "skip_locked", True, database="postgresql"): "takes its lock",
+    Case("points", "check_mark_work", work=("increment",), database="postgresql", is_atomic=True): "jobs.points",
+    Case("lost_update", "read_and_write", database="postgresql", is_atomic=True): "overwrites the other's change",
+    Case("claim", "conditional_update", is_atomic=True): "the second run waits",
+    Case("queued_once", "check_work_mark", "publication"): "does not publish the second run",
+    Case("retry", "check_work_mark", "redis_retry", trigger="tick"): "the second run retries later",
+    Case("unique", "unique_key"): "one fails with `IntegrityError`",
+    Case("always", "none"): "it repeats in sequence too",
+}
+BRIEF_LOCK = Case("brief_lock", "check_work_mark", "redis_skip")
+
+
+@pytest.fixture(scope="module")
+def races(tmp_path_factory):
+    sources = [case.source for case in EXAMPLES]
+    sources.append(BRIEF_LOCK.source.replace("try_lock(job)", "try_lock(job, 0.05)"))
+    with deploy_races(tmp_path_factory.mktemp("races"), sources) as races:
+        yield races
+
+
+def compare_with_truth(races, case):
+    """Count the overlaps of the last proof by their truth and their verdict."""
+    results = Counter()
+    for row in races.report.overlap_rows:
+        truth = "harm" if races.is_harmed(case, row.request) else "safe"
+        verdict = "harm" if row.findings else "safe"
+        results[truth, "undecided" if row.is_undecided else verdict] += 1
+    return results
+
+
+@pytest.mark.parametrize("case", EXAMPLES, ids=lambda case: case.name)
+def test_an_overlap_is_judged_as_its_data_is(races, case):
+    assert races.overlap(case) == (Exit.NOT_MET if case.has_race else Exit.MET), races.output
+
+    assert all(truth == verdict for truth, verdict in compare_with_truth(races, case)), races.output
+    assert len(rank_findings(races.report)) == case.has_race
+    assert EXAMPLES[case] in " ".join(races.output.split())
+
+
+def test_only_a_table_with_overlaps_accepts_a_race(races):
+    assert races.overlap(REMINDER, "--severity", "high") == Exit.NOT_MET
+    (proof,) = races.folder.glob("runs/*")
+    assert races.call("accept", "1", "--reason", "rare") == Exit.MET
+    file = races.folder / "experiment.toml"
+    text = file.read_text()
+
+    for key, code in (("overlaps = true", Exit.MET), ("", Exit.NOT_MET), ('errors = ["*"]', Exit.NOT_MET)):
+        file.write_text(text.replace("overlaps = true", key))
+        assert races.call("diagnose", "--replay", str(proof)) == code
+
+
+def test_the_race_of_a_daily_task_is_low(races):
+    assert races.overlap(REMINDER, every="24h") == Exit.NOT_MET
+    assert [finding.severity for finding in rank_findings(races.report)] == ["low"]
+
+
+def test_a_lock_that_expires_during_the_hold_is_undecided(races):
+    assert races.overlap(BRIEF_LOCK) == Exit.INCONCLUSIVE, races.output
+    assert "the hold may have used up `lock:*`" in races.output
+
+
+def test_one_slot_is_missing_evidence(tmp_path):
+    with deploy_races(tmp_path, [REMINDER.source], "-P solo") as races:
+        assert races.overlap(REMINDER) == Exit.INCONCLUSIVE
+    assert "`--concurrency 2`" in races.output
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(0)  # each proof has its own
+def test_a_range_of_seeds_has_no_missed_race_and_few_false_ones(tmp_path):
+    cases = list(map(make_case, read_seeds("0-59")))
+    totals = Counter()
+    wrong_cases = []
+    with deploy_races(tmp_path, [case.source for case in cases], os.environ.get("POOL", "-c 2")) as races:
+        for case in cases:
+            outcomes = set()
+            for _run in range(int(os.environ.get("RUNS", "1"))):
+                code = races.overlap(case)
+                results = compare_with_truth(races, case)
+                totals += results
+                outcomes.add((code, *(row.outcome for row in races.report.overlap_rows)))
+                if code != case.has_race or any(truth != verdict for truth, verdict in results):
+                    print("DIFFERS", case, results, case.source, races.output)  # noqa: T201
+            if len(outcomes) > 1 or (case.has_race and code == Exit.MET):
+                wrong_cases.append((case, outcomes))
+    print(totals)  # noqa: T201
+
+    assert wrong_cases == []
+    assert totals["harm", "safe"] == 0
+    assert totals["safe", "harm"] <= totals["harm", "harm"] / 19

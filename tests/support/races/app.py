@@ -1,0 +1,91 @@
+"""What the generated tasks are made of. Each works on a job, and leaves marks that count its work."""
+
+import os
+import smtplib
+import threading
+from contextlib import contextmanager
+
+import redis
+import requests
+import sqlalchemy
+from celery import Celery, Task
+
+app = Celery("races", broker=os.environ["BROKER"], include=["generated"])
+app.conf.update(
+    task_acks_late=True, task_reject_on_worker_lost=True, broker_transport_options={"visibility_timeout": 600}
+)
+store = redis.Redis.from_url(os.environ["BROKER"])
+
+
+class Database(threading.local):
+    """Runs each statement by itself, or in the thread's open transaction."""
+
+    def __init__(self, url):
+        self._engine = sqlalchemy.create_engine(url)
+        self._connection = None
+
+    def __call__(self, text, job=None, **values):
+        """Return a query's first column, or the number of changed rows."""
+        if self._connection:
+            return _execute(self._connection, text, job=job, **values)
+        with self._engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+            return _execute(connection, text, job=job, **values)
+
+    @contextmanager
+    def transaction(self):
+        if self._connection:
+            yield
+            return
+        try:
+            with self._engine.begin() as self._connection:
+                yield
+        finally:
+            self._connection = None
+
+
+def _execute(connection, text, **values):
+    result = connection.execute(sqlalchemy.text(text), values)
+    return result.scalars().all() if result.returns_rows else result.rowcount
+
+
+class AlreadyQueued(Exception):
+    """Raised when a task's earlier message has not ended."""
+
+
+class QueuedOnce(Task):
+    """Takes a lock when it is published, and releases it after its run."""
+
+    def apply_async(self, args=(), kwargs=None, **options):
+        if not (options.get("retries") or store.set(self._name_lock(args), 1, nx=True, ex=600)):
+            raise AlreadyQueued
+        return super().apply_async(args, kwargs, **options)
+
+    def after_return(self, _status, _result, _task_id, args, *_others):
+        store.delete(self._name_lock(args))
+
+    def _name_lock(self, args):
+        return ":".join(["once", self.name, *args])
+
+
+@contextmanager
+def try_lock(job, seconds=60):
+    """Yield whether the lock was free."""
+    is_taken = store.set(f"lock:{job}", 1, nx=True, px=int(seconds * 1000))
+    try:
+        yield is_taken
+    finally:
+        if is_taken:
+            store.delete(f"lock:{job}")
+
+
+def send_mail(job):
+    with smtplib.SMTP("127.0.0.1", int(os.environ["SMTP"]), "races", timeout=30) as server:
+        server.sendmail("a@example.org", "b@example.org", f"Subject: {job} mail")
+
+
+def post(job, label, **options):
+    requests.post(f"http://127.0.0.1:{os.environ['API']}/hooks/{job}/{label}", timeout=30, **options).raise_for_status()
+
+
+postgresql = Database(os.environ["POSTGRESQL"])
+sqlite = Database("sqlite:///app.db")

@@ -1,0 +1,131 @@
+"""Run generated tasks in one worker, prove each, and count what each job really got."""
+
+import json
+import shlex
+import shutil
+import sys
+from collections import Counter
+from contextlib import ExitStack, contextmanager
+
+import redis
+import sqlalchemy
+
+from comun.i18n.language import use_language
+from tests.support import forks
+from tests.support.crashed import CrashedApp
+from tests.support.postgres import postgres
+from tests.support.shops.sinks import Sinks
+from tests.support.waiting import wait_until
+
+_TABLES = (
+    "jobs (id TEXT PRIMARY KEY, task TEXT, done BOOLEAN DEFAULT FALSE, points INTEGER DEFAULT 0)",
+    "notes (id {serial} PRIMARY KEY, job TEXT)",
+    "visits (id {serial} PRIMARY KEY, job TEXT)",
+    "claims (job TEXT PRIMARY KEY)",
+    "totals (job TEXT PRIMARY KEY, n INTEGER)",
+)
+_COUNTS = {
+    "insert": "SELECT count(*) FROM notes WHERE job = :job",
+    "visit": "SELECT count(*) FROM visits WHERE job = :job",
+    "increment": "SELECT points FROM jobs WHERE id = :job",
+    "upsert": "SELECT n FROM totals WHERE job = :job",
+}
+_SQLITE_CLIENT = "import sqlite3, sys; sqlite3.connect('app.db', 30).executescript(sys.argv[1])"
+_EXPERIMENT = """
+name = "races"
+[app]
+broker = "{broker}"
+journals = "journal"
+[put]
+task = "{task}"
+in_worker = true
+prepare = {prepare}
+{trigger}
+[[process]]
+name = "worker"
+pid_file = "worker.pid"
+"""
+
+
+class Races(CrashedApp):
+    def __init__(self, folder, sinks, url):
+        super().__init__(folder)
+        self._sinks = sinks
+        urls = {"sqlite": f"sqlite:///{folder}/app.db", "postgresql": url.replace("postgresql", "postgresql+psycopg")}
+        self._engines = {
+            name: sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool) for name, url in urls.items()
+        }
+        self._clients = {
+            "sqlite": [sys.executable, "-S", "-c", _SQLITE_CLIENT],
+            "postgresql": [shutil.which("psql") or "psql", url, "-c"],
+        }
+        self._variables = {
+            "SMTP": str(sinks.smtp_port),
+            "API": str(sinks.api_port),
+            "POSTGRESQL": urls["postgresql"],
+            "CELERY_LOADER": "celery_accounting.loader:Loader",
+        }
+
+    def start(self, sources, pool):
+        for name, engine in self._engines.items():
+            with engine.begin() as connection:
+                for table in _TABLES:
+                    serial = "SERIAL" if name == "postgresql" else "INTEGER"
+                    connection.exec_driver_sql(f"CREATE TABLE {table.format(serial=serial)}")
+        imports = "import time\nfrom contextlib import suppress\nfrom tests.support.races.app import *\n"
+        (self.folder / "generated.py").write_text(imports + "".join(sources))
+        self.start_redis("--appendonly", "yes", "--appendfsync", "always")
+        self.run(
+            f"CELERY_ACCOUNTING_PAUSES=1 exec {shlex.quote(sys.executable)} -m celery -A tests.support.races.app "
+            f"worker {pool} --without-mingle --without-gossip --pidfile worker.pid >>log 2>&1"
+        )
+        wait_until(lambda: any(worker.queues for worker in self.list_workers()), 60, step=0.1)
+
+    def overlap(self, case, *options, every="60s"):
+        """Write a case's experiment file, and return the exit code of its overlaps."""
+        script = f"UPDATE jobs SET task = ''; INSERT INTO jobs (id, task) VALUES ('{{id}}', '{case.name}')"  # noqa: S608
+        text = _EXPERIMENT.format(
+            broker=self.broker,
+            task=case.name,
+            prepare=json.dumps(shlex.join([*self._clients[case.database], script])),
+            trigger='args = ["{id}"]' if case.trigger == "once" else f'every = "{every}"',
+        )
+        (self.folder / "experiment.toml").write_text(text)
+        shutil.rmtree(self.folder / "runs", ignore_errors=True)
+        code = self.call("diagnose", "--overlaps", *options)
+        with use_language("en"):
+            self.check_replay()
+        return code
+
+    def call(self, *words):
+        done = forks.run(self.make_command("--lang", "en", *words), cwd=self.folder, env=self.environment, timeout=600)
+        self.output = done.stdout + done.stderr
+        self.report = self.read_report()
+        return done.returncode
+
+    def count_work(self, case, job):
+        """Return how often each piece of a job's work was done, if at all."""
+        counts = Counter(label for marked_job, label in self._sinks.marks if marked_job == job)
+        with self._engines[case.database].connect() as connection:
+            for label, query in _COUNTS.items():
+                counts[label] = connection.scalar(sqlalchemy.text(query), {"job": job}) or 0
+        with redis.Redis.from_url(self.broker) as store:
+            counts["push"] = store.llen(f"feed:{job}")
+        return +counts
+
+    def is_harmed(self, case, job):
+        counts = self.count_work(case, job)
+        if case.guard == "read_and_write":  # a lock may turn the second run away
+            return counts["increment"] not in ([2] if case.lock == "none" else [1, 2])
+        in_sequence = 2 if case.guard == "none" else 1
+        return max(counts.values(), default=0) > in_sequence or not all(counts[label] for label in case.work)
+
+
+@contextmanager
+def deploy_races(folder, sources, pool="-c 2"):
+    with ExitStack() as stack:
+        cluster = stack.enter_context(postgres())
+        races = Races(folder, Sinks(stack), cluster.create_database())
+        stack.callback(races.close)
+        races.start(sources, pool)
+        yield races
