@@ -101,6 +101,10 @@ class Pauses:
         ):
             signal.connect(receiver, weak=False)
 
+    def find_held(self, task_id: str) -> Any:
+        """Return Celery's `Request` for a task, if this worker was the last to pause it as `reserved`."""
+        return self._held if self._held and self._held.id == task_id else None
+
     def pause_before_effect(self, task_id: str, site: str) -> None:
         """Block this thread, if the suite asked for that before this operation. It needs no Celery."""
         try:

@@ -4,6 +4,7 @@ The files are in the journal's folder, and count only under the opt-in and the l
 
 - `pause-tick.request` holds a task's `name` and `id`, and perhaps its `args`, `kwargs` and `queue`. What it omits comes
   from `beat_schedule`. One worker that has the task removes the file, and calls the task's `apply_async`.
+  With `copy_of`, the id of a task that was paused as `reserved`, its worker publishes that call again.
 - `pause-tick.status` then gets the `id`, the `outcome` and the `error`, if there was one.
 """
 
@@ -70,7 +71,8 @@ class Ticks:
     def _try_claim(self, app: Any) -> Any:
         with suppress(OSError, ValueError, LookupError, TypeError):
             request = json.loads(self._get_path("request").read_text("utf-8"))
-            if request["name"] in app.tasks:
+            can_serve = "copy_of" not in request or pause.PAUSES.find_held(request["copy_of"])
+            if can_serve and request["name"] in app.tasks:
                 self._get_path("request").unlink()  # only one process can
                 return request
         return None
@@ -101,7 +103,7 @@ TICKS = Ticks()
 
 def _publish(app: Any, request: Mapping[str, Any]) -> None:
     name = request["name"]
-    call = {**read_entries(app).get(name, {}), **request}
+    call = _copy_call(request) if "copy_of" in request else {**read_entries(app).get(name, {}), **request}
     args = [_evaluate(value) for value in call.get("args") or ()]
     kwargs = {key: _evaluate(value) for key, value in (call.get("kwargs") or {}).items()}
     options = {**(call.get("options") or {}), "task_id": request["id"]}
@@ -112,6 +114,18 @@ def _publish(app: Any, request: Mapping[str, Any]) -> None:
     with identity.request(request["id"]), app.connection_for_write() as connection:
         producer = app.amqp.Producer(connection, auto_declare=False)
         app.tasks[name].apply_async(args, kwargs, producer=producer, **options)
+
+
+def _copy_call(request: Mapping[str, Any]) -> Any:
+    """Return a held task's signature, as its retry would have it, but without the rest of its canvas."""
+    from celery.app.task import Context  # noqa: PLC0415 - as above
+    from kombu.serialization import registry  # noqa: PLC0415
+
+    held = pause.PAUSES.find_held(request["copy_of"])
+    call = held.task.signature_from_request(Context(held.request_dict), held.args, held.kwargs)
+    call.set(group_id=None, group_index=None, chord=None, chain=None, link=None, expires=None)
+    call.set(serializer=registry.type_to_name[held.content_type])
+    return call if request["id"] == held.id else call.set(parent_id=held.id)
 
 
 def _evaluate(argument: Any) -> Any:

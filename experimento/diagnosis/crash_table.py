@@ -1,6 +1,5 @@
 """Present the crashes of a proof: as a table, as a drawing of the request, beside an earlier proof, and as JUnit."""
 
-from experimento.output.document import OnPage
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -22,6 +21,7 @@ from experimento.output.document import (
     Emphasis,
     Item,
     Marked,
+    OnPage,
     Paragraph,
     Section,
     Steps,

@@ -174,7 +174,7 @@ class TaskCrasher(TaskHolder):
     def _pause_task(self, point: CrashPoint, probe: Probe, instances: Sequence[Instance]) -> PausedTask:
         """Send the request, and bring its task to the point of the crash. Raises Missed."""
         reserved = self._pause_at_reservation(point, probe)
-        instance, worker = _find_worker(instances, reserved.process)
+        instance, worker = find_worker(instances, reserved.process)
         crash = Crash(point, reserved.task, worker)
         self._wait_for_other_tasks(crash, probe, has_started=False)
         if probe.siblings or self.drops_queued_messages:
@@ -279,7 +279,7 @@ class TaskCrasher(TaskHolder):
         return state
 
 
-def _find_worker(instances: Sequence[Instance], process: str) -> tuple[Instance, Worker]:
+def find_worker(instances: Sequence[Instance], process: str) -> tuple[Instance, Worker]:
     """Return the instance and the worker that have this process id in the journals. Raises Missed."""
     for instance in instances:
         for worker in instance.workers:

@@ -1,4 +1,4 @@
-"""Ask a worker to publish the task of `[put]`. `celery_accounting.ticks` describes the files."""
+"""Ask a worker to publish the task of `[put]`, or a copy. `celery_accounting.ticks` describes the files."""
 
 import json
 from collections.abc import Mapping
@@ -15,6 +15,7 @@ from comun.text import clean
 from experimento.journal.agent_files import find_worker_folders, write_for_agent
 from experimento.journal.worker_records import read_workers
 from experimento.processes.waiting import wait_until
+from experimento.proof.model.evidence import Crash
 from experimento.system.preparation import fill_arguments
 from experimento.system.reading import System
 
@@ -24,8 +25,20 @@ def publish_in_worker(system: System, task_id: str, values: Mapping[str, str]) -
     put = system.tables.put
     given = put.model_dump(include={"args", "kwargs", "queue"}, exclude_unset=True)
     request = {"name": put.task, "id": task_id, **fill_arguments(given, values)}
-    folder, record = _choose_folder(system)
+    return _request_publication(system, request, *_choose_folder(system))
+
+
+def publish_copy(system: System, held: Crash, task_id: str) -> bool:
+    """Have the worker of a held task publish it again, with this id. Returns and raises as `publish_in_worker`."""
+    request = {"name": held.point.task, "id": task_id, "copy_of": held.task}
+    folders = find_worker_folders(system.journals, [held.worker] if held.worker else [])
+    return _request_publication(system, request, *folders.popitem())
+
+
+def _request_publication(system: System, request: Mapping[str, Any], folder: Path, record: Path) -> bool:
+    task_id = request["id"]
     path = pause.get_path(folder, TICK, "request")
+    pause.get_path(folder, TICK, "status").unlink(missing_ok=True)  # a copy may have the id of the last one
     write_for_agent(path, json.dumps(request), record)
     try:
         wait_until(lambda: bool(_read_status(folder, task_id)), system.tables.require.deadline)
@@ -33,11 +46,11 @@ def publish_in_worker(system: System, task_id: str, values: Mapping[str, str]) -
         path.unlink(missing_ok=True)
     status = _read_status(folder, task_id)
     if not status:
-        raise SuiteError(_("ningún trabajador publicó «{task}» dentro de [require] deadline", task=put.task))
+        raise SuiteError(_("ningún trabajador publicó «{task}» dentro de [require] deadline", task=request["name"]))
     if status["outcome"] == TickOutcome.FAILED:
         message = _(
             "`apply_async` de «{task}» lanzó {error} en el trabajador. Revise «args» y «kwargs» en [put].",
-            task=put.task,
+            task=request["name"],
             error=clean(status["error"]),
         )
         raise SuiteError(message)

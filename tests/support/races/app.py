@@ -12,7 +12,7 @@ from celery import Celery, Task
 
 app = Celery("races", broker=os.environ["BROKER"], include=["generated"])
 app.conf.update(
-    task_acks_late=True, task_reject_on_worker_lost=True, broker_transport_options={"visibility_timeout": 600}
+    task_acks_late=True, task_reject_on_worker_lost=True, broker_transport_options={"visibility_timeout": 200}
 )
 store = redis.Redis.from_url(os.environ["BROKER"])
 

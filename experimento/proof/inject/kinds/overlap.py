@@ -17,14 +17,14 @@ from comun.i18n.language import _
 from comun.secrets import mask
 from experimento.journal.deliveries import is_final_failure
 from experimento.journal.tasks import SECOND
-from experimento.processes.instance import list_workers
 from experimento.proof.inject.crasher import CrashContext
-from experimento.proof.inject.task_crasher import TaskHolder
+from experimento.proof.inject.task_crasher import TaskHolder, find_worker
 from experimento.proof.model.evidence import Crash, Evidence, Observation, Overlap
 from experimento.proof.model.points import CrashPoint, Rival
 from experimento.proof.model.row import SecondRun
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe.effects import EffectWatcher
+from experimento.proof.observe.in_worker import publish_copy
 from experimento.proof.observe.probe import CONFIRMATION, Probe
 from experimento.proof.observe.sending import Missed
 
@@ -57,19 +57,15 @@ class Overlapper(TaskHolder):
             return replace(self._sequences[unheld], crash=Crash(point))
         return super().crash(point)
 
-    def _describe_reservation(self, point: CrashPoint) -> dict[str, object]:
-        wanted = super()._describe_reservation(point)
-        if point.rival is not Rival.TICK:
-            wanted[pause.COPY] = str(uuid.uuid4()) if point.rival is Rival.REQUEST else ""
-        return wanted
-
     def _crash_request(self, point: CrashPoint, probe: Probe) -> Callable[[], Evidence]:
         try:
-            task = self._pause_at_reservation(point, probe).task
+            reserved = self._pause_at_reservation(point, probe)
+            task = reserved.task
+            _instance, worker = find_worker(self._follower.list_instances(), reserved.process)
             # Nothing fails, but the retry of a run that was turned away is brought forward.
             token = self._control.request_fault(task, _drop_hold(point), self._watcher.usual.list_polling_tasks())
             run = self._run_in_sequence if point == _drop_hold(point) else partial(self._run_at_once, token=token)
-            evidence = run(Crash(point, task, has_begun=True, has_returned=True), probe)
+            evidence = run(Crash(point, task, worker, has_begun=True, has_returned=True), probe)
         finally:
             self._control.clear()
         return lambda: evidence
@@ -142,19 +138,17 @@ class Overlapper(TaskHolder):
         self._check_no_failure(probe)
         probe.mark_crash()
         starts = len(probe.trace.events(Kind.STARTED))
-        if not (probe.tick_again() if crash.point.rival is Rival.TICK else self._publish_copy(crash.task, probe)):
+        if not self._publish_rival(crash, probe):
             return False
         if not probe.wait(lambda: len(probe.trace.events(Kind.STARTED)) > starts, 2 * CONFIRMATION):
             raise _make_slot_error()
         return True
 
-    def _publish_copy(self, task: str, probe: Probe) -> bool:
-        self._control.request(pause.COPY, task=task)
-        probe.wait(self._control.read_copy_status, 2 * CONFIRMATION)
-        status = self._control.read_copy_status()
-        if not status or status.get("error"):
-            raise Missed(_("el trabajador no pudo publicar la segunda ejecución: {why}", why=status.get("error", "?")))
-        return bool(status["is_published"])
+    def _publish_rival(self, crash: Crash, probe: Probe) -> bool:
+        if crash.point.rival is Rival.TICK:
+            return probe.tick_again()
+        task_id = crash.task if crash.point.rival is Rival.REDELIVERY else str(uuid.uuid4())
+        return publish_copy(self._system, crash, task_id)
 
     def _collect_evidence(self, crash: Crash, probe: Probe) -> Evidence:
         if not probe.wait(probe.has_settled):
@@ -170,8 +164,8 @@ class Overlapper(TaskHolder):
                 for row in effect.changes or ():
                     expiries |= {f"{row.table}.{column}": seconds for column, seconds in row.leases.items()}
                 limits += [(name, operation.time / SECOND, seconds) for name, seconds in expiries.items()]
-        for worker in list_workers(self._follower.list_instances()) if crash.point.effect else ():
-            settings = worker.task(crash.point.task)
+        if crash.worker and crash.point.effect:
+            settings = crash.worker.task(crash.point.task)
             limits += [(name, started_at, getattr(settings, name)) for name in ("soft_time_limit", "time_limit")]
         for name, since, seconds in limits:
             if seconds:
