@@ -14,7 +14,7 @@ from tests.support.seeds import read_seeds
 REMINDER = Case("reminder", "check_work_mark", trigger="tick")
 EXAMPLES = {  # each with a text of its report
     REMINDER: "sends the mail again. It happens if a run outlasts its 1 min interval",
-    Case("fan_out", "check_mark_work", trigger="child"): "Just before `fan_out_child` writes to `jobs`",
+    Case("fan_out", "tick_checks", trigger="child"): "So `fan_out_child` sends the mail",
     Case("late_lock", "check_work_mark", "skip_locked", True, database="postgresql"): "takes its lock",
     Case("points", "check_mark_work", work=("increment",), database="postgresql", is_atomic=True): "jobs.points",
     Case("lost_update", "read_and_write", database="postgresql", is_atomic=True): "overwrites the other's change",
@@ -39,7 +39,7 @@ def compare_with_truth(races, case):
     """Count the overlaps of the last proof by their truth and their verdict."""
     results = Counter()
     for row in races.report.overlap_rows:
-        truth = "harm" if races.is_harmed(case, row.request) else "safe"
+        truth = "harm" if races.is_harmed(case, row) else "safe"
         verdict = "harm" if row.findings else "safe"
         results[truth, "undecided" if row.is_undecided else verdict] += 1
     return results
@@ -51,7 +51,7 @@ def test_an_overlap_is_judged_as_its_data_is(races, case):
 
     assert all(truth == verdict for truth, verdict in compare_with_truth(races, case)), races.output
     assert len(rank_findings(races.report)) == case.has_race
-    assert EXAMPLES[case] in " ".join(races.output.split())
+    assert EXAMPLES[case] in " ".join(races.output.split()), races.output
 
 
 def test_only_a_table_with_overlaps_accepts_a_race(races):
@@ -97,7 +97,7 @@ def test_a_range_of_seeds_has_no_missed_race_and_few_false_ones(tmp_path):
                 totals += results
                 outcomes.add((code, *(row.outcome for row in races.report.overlap_rows)))
                 if code != case.has_race or any(truth != verdict for truth, verdict in results):
-                    print("DIFFERS", case, results, case.source, races.output)  # noqa: T201
+                    print("DIFFERS", case, results, case.source, races.output.partition("\n\n")[0])  # noqa: T201
             if len(outcomes) > 1 or (case.has_race and code == Exit.MET):
                 wrong_cases.append((case, outcomes))
     print(totals)  # noqa: T201

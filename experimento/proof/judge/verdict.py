@@ -120,7 +120,7 @@ def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -
         expired_keys=tuple(evidence.expired_keys),
         worst_case=make_row(verdict.worst_case, evidence, usual) if verdict.worst_case else None,
         doubt_rating=verdict.doubt_rating,
-        overlap=overlap and OverlapResult(overlap.second_run, evidence.failure, verdict.repeats_in_sequence),
+        overlap=OverlapResult(overlap.second_run, evidence.failure, verdict.repeats_in_sequence) if overlap else None,
     )
 
 

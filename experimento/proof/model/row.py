@@ -80,7 +80,7 @@ class OverlapResult:
     """How two runs at once went."""
 
     second_run: SecondRun
-    failure: str = ""  # the exception with which one of them ended, unless it does so in sequence too
+    failure: str = ""  # the exception with which one of them ended
     repeats_in_sequence: bool = False
 
 

@@ -33,6 +33,7 @@ GUARDS = {
     ),
     "conditional_update": ('if sql("UPDATE jobs SET done = TRUE WHERE id = :job AND NOT done", job):', "{work}"),
     "insert_or_skip": ('if sql("INSERT INTO claims VALUES (:job) ON CONFLICT DO NOTHING", job):', "{work}"),
+    "tick_checks": ("if job:", f"{{work}}\n{_MARK}"),
     "none": ("if job:", "{work}"),
     "read_and_write": ("if job:", _READ_AND_WRITE),
 }
@@ -68,6 +69,8 @@ class Case(NamedTuple):
     def has_race(self):
         if self.guard == "read_and_write":
             return self.lock == "none"
+        if self.guard == "tick_checks":  # every lock comes too late, except that of the tick's own publication
+            return (self.lock, self.trigger) != ("publication", "tick") and self.work != ("keyed_call",)
         is_locked = self.lock == "publication" or (self.lock != "none" and not self.is_lock_late)
         is_idempotent = self.work == ("keyed_call",) and self.guard != "get_or_create"
         return self.guard in _CHECKING_GUARDS and not (is_locked or is_idempotent)
@@ -79,7 +82,8 @@ class Case(NamedTuple):
         if self.is_atomic:  # inside a lock, which would otherwise be released before the commit
             blocks.insert(0 if self.is_lock_late else -1, _TRANSACTION)
         body = _nest(blocks, statements.replace("{work}", "\n".join(WORK[name] for name in self.work)))
-        loop = f"for job in sql(\"SELECT id FROM jobs WHERE task = '{self.name}'\"):"  # noqa: S608
+        pending = " AND NOT done" if self.guard == "tick_checks" else ""
+        loop = f"for job in sql(\"SELECT id FROM jobs WHERE task = '{self.name}'{pending}\"):"  # noqa: S608
         base = "QueuedOnce" if self.lock == "publication" else "Task"
         if self.trigger == "once":
             return self._define(self.name, "self, job", body, base)
@@ -104,7 +108,7 @@ def _nest(blocks, body):
 def make_case(seed):
     choices = random.Random(seed)
     database = choices.choice(["sqlite", "postgresql"])
-    guard = choices.choice([*GUARDS, *_CHECKING_GUARDS])
+    guard = choices.choice([*GUARDS, "tick_checks", *_CHECKING_GUARDS])
     locks = [name for name in LOCKS if database == "postgresql" or name not in _POSTGRESQL_LOCKS]
     return Case(
         f"seed_{seed}",
@@ -112,7 +116,7 @@ def make_case(seed):
         lock=choices.choice([*locks, "none", "none", "none"]),
         is_lock_late=guard in _CHECKING_GUARDS and choices.random() < 0.4,
         work=tuple(choices.sample(list(WORK), choices.randint(1, 2))),
-        trigger=choices.choice(["once", "tick", "child"]),
+        trigger=choices.choice(["tick", "child"] if guard == "tick_checks" else ["once", "tick", "child"]),
         database=database,
         is_atomic=choices.random() < 0.4,
     )

@@ -113,11 +113,12 @@ class Races(CrashedApp):
             counts["push"] = store.llen(f"feed:{job}")
         return +counts
 
-    def is_harmed(self, case, job):
-        counts = self.count_work(case, job)
+    def is_harmed(self, case, row):
+        counts = self.count_work(case, row.request)
         if case.guard == "read_and_write":  # a lock may turn the second run away
             return counts["increment"] not in ([2] if case.lock == "none" else [1, 2])
-        in_sequence = 2 if case.guard == "none" else 1
+        is_unchecked = case.guard == "none" or (case.guard == "tick_checks" and row.point.rival != "tick")
+        in_sequence = 2 if is_unchecked else 1
         return max(counts.values(), default=0) > in_sequence or not all(counts[label] for label in case.work)
 
 

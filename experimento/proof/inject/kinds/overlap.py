@@ -97,8 +97,7 @@ class Overlapper(TaskHolder):
         evidence = self._collect_evidence(crash, probe)
 
         sequence = cast("Observation", self._sequences[_drop_hold(crash.point)].observation)
-        usual_failures = {event.name for event in sequence.events if is_final_failure(event)}
-        failures = [event for event in self._list_failures(probe) if event.name not in usual_failures]
+        failures = self._follower.uncrashed.select_unusual(filter(is_final_failure, probe.events))
         failure = mask(failures[0].detail or failures[0].kind) if failures else ""
         overlap_end = release_time if second_run is SecondRun.ENDED else _get_time(probe.events[-1])
         reached = limit.name if limit.time <= overlap_end else ""
