@@ -447,10 +447,11 @@ class _Startup:
     def _is_ready(self) -> bool:
         if self._instances[0].process.name == BROKER:
             return self._restore_broker()
+        if self._replaced_workers and len(self.list_new_workers()) < len(self._replaced_workers):
+            return False
+        # Finding a service scans every process, which takes processor time from those that are starting.
         services = [instance.process.name for instance in self._instances if not instance.workers]
         if not all(find_instances(self._system, name) for name in services):
-            return False
-        if self._replaced_workers and len(self.list_new_workers()) < len(self._replaced_workers):
             return False
         return not services or is_serving(self._system)
 
