@@ -25,6 +25,7 @@ FAULT = "fault"  # these two name files, as the steps of a pause do
 RERUN = "rerun"
 CLOCK = "pause.clock"
 CLOCK_LOG = "pause.clock.log"
+ANY_TASK = "*"  # among the `tasks` of a `ClockEvent`: the id of a tick may be unknown until it runs
 HEADER = "X-Celery-Accounting-Fault"
 MAX_ATTEMPTS = 25  # a permanent fault ends after this many runs, or this many attempts in one run
 MAX_HURRIED = MAX_ATTEMPTS + 5  # the retries of one request that are brought forward

@@ -110,7 +110,7 @@ def _publish(app: Any, request: Mapping[str, Any]) -> None:
     if "queue" in request:
         options["queue"] = request["queue"]
     if records_effects():
-        _begin_own_run(name, request["id"])
+        _begin_own_run(name)
     with identity.request(request["id"]), app.connection_for_write() as connection:
         producer = app.amqp.Producer(connection, auto_declare=False)
         app.tasks[name].apply_async(args, kwargs, producer=producer, **options)
@@ -134,11 +134,11 @@ def _evaluate(argument: Any) -> Any:
     return argument() if isinstance(argument, BeatLazyFunc) else argument
 
 
-def _begin_own_run(name: str, task_id: str) -> None:
+def _begin_own_run(name: str) -> None:
     """Keep this thread's effects, such as taking a lock, apart from those of the tasks that the process is running."""
     from celery_accounting.effects.faults import clock  # noqa: PLC0415 - only if effects are recorded
     from celery_accounting.effects.runs import Run, current_run  # noqa: PLC0415
 
     run = Run(name=name)
     current_run.set(run)
-    clock.find_overdue_keys(run, task_id)
+    clock.find_overdue_keys(run, parent_id="")

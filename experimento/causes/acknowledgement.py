@@ -97,7 +97,7 @@ KILLED_CHILD = Cause(
 @EARLY_ACK.predicts
 def _predict_early_ack(deployment: Deployment) -> Iterator[Prediction]:
     for worker, name, task in deployment.list_tasks():
-        if not task.acks_late:
+        if not task.acks_late and name != deployment.expected.periodic_task:
             yield Prediction(
                 Fact("early_ack"), worker, name, changes=_list_changes(worker, name), outcomes=(Outcome.LOST,)
             )
@@ -107,7 +107,7 @@ def _predict_early_ack(deployment: Deployment) -> Iterator[Prediction]:
 def _predict_killed_child(deployment: Deployment) -> Iterator[Prediction]:
     for worker, name, task in deployment.list_tasks():
         is_requeued = task.retry_on_worker_lost or (task.acks_late and task.reject_on_worker_lost)
-        if worker.pool == "prefork" and not is_requeued:
+        if worker.pool == "prefork" and not is_requeued and name != deployment.expected.periodic_task:
             changes = _list_changes(worker, name)
             outcomes = (Outcome.LOST, Outcome.FAILED)
             yield Prediction(Fact("not_requeued"), worker, name, changes=changes, outcomes=outcomes)

@@ -138,7 +138,7 @@ def _detect_discarded(context: Context, ending: Ending, task: Task) -> Case | No
     worker = context.worker_of(task)
     error = Fact.of("error", error=task.why)
     if task.why == "not registered":
-        name = _find_similar_name(task.name, tuple(worker.own_tasks)) if worker else ""
+        name = find_similar_name(task.name, tuple(worker.own_tasks)) if worker else ""
         hints = [Fact.of("similar_name", name=name)] if name else []
         return UNREGISTERED.blame(Fact.of("unregistered", task=task.name), *hints)
     if task.error_type == "ContentDisallowed" and not task.started:
@@ -156,8 +156,8 @@ def _blame_expiry(task: Task, code: str) -> Case:
 
 
 @lru_cache(maxsize=256)
-def _find_similar_name(name: str, registered: tuple[str, ...]) -> str:
+def find_similar_name(name: str, registered: tuple[str, ...], cutoff: float = 0.9) -> str:
     """Return the task that was probably meant: the same function under another module, or a near spelling."""
     function = name.rpartition(".")[2]
     namesakes = [other for other in registered if other.rpartition(".")[2] == function]
-    return next(iter(namesakes or get_close_matches(name, registered, 1, cutoff=0.9)), "")
+    return next(iter(namesakes or get_close_matches(name, registered, 1, cutoff)), "")

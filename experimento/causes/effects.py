@@ -67,6 +67,14 @@ OUTLAST_LOCK = Advice(
     ),
     N_("La tarea espera a que caduque el bloqueo, y puede repetir lo que ya hizo."),
 )
+SHORTEN_LOCK = Advice(
+    "shorten_lock",
+    N_(
+        "Haga que el bloqueo caduque poco después de la ejecución más larga de la tarea, y libérelo en un `finally`. "
+        "O use uno que muera con su proceso, como un advisory lock de PostgreSQL."
+    ),
+    N_("Una ejecución que dure más que su bloqueo puede coincidir con la siguiente."),
+)
 REPAIR_LEFTOVERS = Advice(
     "repair_leftovers",
     N_(
@@ -97,6 +105,17 @@ SPLIT_REQUEST = Cause(
     "userguide/tasks.html#database-transactions",
     [OUTBOX, ONE_TRANSACTION, PUBLISH_ON_COMMIT],
     Trial.WEB_KILL,
+)
+STALE_LOCK = Cause(
+    "stale_lock",
+    N_("un bloqueo abandonado detiene una tarea periódica"),
+    "tutorials/task-cookbook.html",
+    [SHORTEN_LOCK],
+    Trial.WORKER_KILL,
+    evidence={
+        "lock_expires": N_("El bloqueo `{key}` (`{where}`) rechaza cada tic hasta que caduca, tras {seconds}."),
+        "lock_stays": N_("El bloqueo `{key}` (`{where}`) no caduca, y rechaza cada tic hasta que alguien lo borre."),
+    },
 )
 BREAKS_LATER_REQUESTS = Cause(
     "breaks_later_requests",

@@ -139,6 +139,7 @@ class Expected:
     long_hold: float = LONG_HOLD  # a delay after a crash that is acceptable whatever the deadline
     accepted: Sequence[tuple[str, str]] = ()  # the task and the outcome of each `[[accept]]`
     ignored: Sequence[str] = ()  # the tasks that belong to no request
+    periodic_task: str = ""  # its next tick makes up for a message that a crash drops
 
 
 class Deployment(NamedTuple):

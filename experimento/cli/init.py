@@ -25,7 +25,7 @@ from comun.http.client import HttpError, fetch
 from comun.http.conditions import parse_json
 from comun.i18n.language import N_, _
 from comun.inputs import text_reader
-from comun.installation import accounting_install_command
+from comun.installation import accounting_install_command, shell_join
 from comun.secrets import mask_url
 from experimento.account.brokers import snapshot as brokers
 from experimento.cli import localized
@@ -34,6 +34,7 @@ from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds
 from experimento.cli.vary_offer import offer_after_refusal, offer_to_vary
 from experimento.discovery.from_curl import DiscoveryRequest, MayBeDuplicate, discover
+from experimento.discovery.from_task import TaskRequest, discover_task
 from experimento.discovery.queue_targets import describe_queue_targets
 from experimento.discovery.redirects import read_redirect
 from experimento.discovery.repetition import AUTO
@@ -46,6 +47,7 @@ from experimento.system.scaffold import Operation, RunningWorker, pick_operation
 from experimento.system.suite import OWN, is_own_suite, split_url_option
 
 _TIMEOUT = 5.0  # seconds to wait for the application or its broker
+_YEAR = 31_536_000  # seconds
 _JOURNALS = "celery-accounting"
 
 
@@ -56,11 +58,14 @@ _JOURNALS = "celery-accounting"
     trabajadores y cómo reiniciarlos. Los secretos van a un archivo .env aparte. Con una URL no envía ninguna petición:
     lee su /openapi.json, consulta a sus trabajadores y marca con un comentario los valores supuestos.
 
+    Con --task, escribe el archivo de una tarea, periódica o no, a partir de sus trabajadores. No ejecuta nada.
+
     \b
     Ejemplos:
       python -m experimento init --curl "curl http://127.0.0.1:8000/orders -d item=lamp"
       python -m experimento init --curl -
       python -m experimento init --curl @login.txt --curl @upload.txt
+      python -m experimento init --task shop.send_reminders --prepare "python add_reminder.py"
       python -m experimento init http://127.0.0.1:8000 --broker redis://localhost:6379/0 --out tienda/experiment.toml
     """)
 )
@@ -84,12 +89,26 @@ _JOURNALS = "celery-accounting"
         "nombres de usuario, slugs y códigos. Sin --curl, modifica el archivo de --out."
     ),
 )
+@localized.option("--task", metavar=N_("NOMBRE"), help=N_("En vez de --curl: una tarea, que publicará su trabajador."))
+@localized.option(
+    "--prepare",
+    metavar=N_("COMANDO"),
+    help=N_(
+        "Con --task: crea el trabajo de cada ejecución. Corre en la carpeta del archivo, y su última línea "
+        "sustituye a {prepared}."
+    ),
+)
+@localized.option(
+    "--args", metavar="JSON", help=N_("Con --task: la lista de argumentos; por omisión, la de beat_schedule.")
+)
+@localized.option("--kwargs", metavar="JSON", help=N_("Con --task: los argumentos con nombre, como un objeto."))
+@localized.option("--every", type=Seconds(0, _YEAR), help=N_("Con --task: su intervalo, si no está en beat_schedule."))
 @localized.option(
     "--journals",
     multiple=True,
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     metavar=N_("CARPETA"),
-    help=N_("Con --curl: una carpeta de diarios que no se encuentra sola, como el volumen de un contenedor."),
+    help=N_("Con --curl o --task: una carpeta de diarios que no se encuentra sola, como el volumen de un contenedor."),
 )
 @localized.option(
     "--wait",
@@ -125,23 +144,30 @@ def command(
     wait: float = 60.0,
     force: bool = False,
     vary: Sequence[str] = (),
+    **task_options: Any,
 ) -> Exit:
     """Inspect the application, write the file and print the next step."""
+    task = _read_task_options(task_options)
+    if task and (url or curls or vary):
+        raise click.UsageError(_("--task no se combina con --curl, --vary ni una URL"))
     if url and curls:
         raise click.UsageError(
             _("sobra una palabra tras --curl: ponga el comando entre comillas, o péguelo tras «--curl -»")
         )
     if vary and not curls and (url or not out.is_file()):
         raise click.UsageError(_("--vary necesita --curl, o un archivo de experimento que ya exista (--out)"))
-    if not (url or curls or vary):
-        raise click.UsageError(_("falta --curl o una URL"))
+    if not (url or curls or vary or task):
+        raise click.UsageError(_("falta --curl o una URL, o --task"))
     name = re.sub(r"[^\w.-]", "-", out.resolve().parent.name, flags=re.ASCII)
     name = name if NAME.fullmatch(name) else "experiment"
     options = add_key_prefix(transport_options or {}, prefix)
     order = DiscoveryRequest((), out, name, wait, journals, broker or "", options, vary)
-    for path in (out, order.env_file) if curls else (out,):  # before any request is sent
-        if os.path.lexists(path) and (url or curls) and not force:
+    for path in (out, order.env_file) if curls or task else (out,):  # before any request is sent
+        if os.path.lexists(path) and (url or curls or task) and not force:
             raise ConfigurationError(_("{path}: ya existe; elija otro con --out, o reemplácelo con --force", path=path))
+    if task:
+        _write_from_task(order, task)
+        return Exit.MET
     if url:
         split_url_option(url, "init")
         write_file(out, files.read_text(OWN) if is_own_suite(url, Settings.load()) else _generate_from_url(url, order))
@@ -156,6 +182,33 @@ def command(
         command = f"python -m experimento diagnose --experiment {out} --prove --severity high"
         echo(_("Después, en un entorno de pruebas, vea qué hay que corregir: {command}", command=command))
     return Exit.MET
+
+
+def _read_task_options(options: dict[str, Any]) -> TaskRequest | None:
+    """Return None without `--task`. Raises click.UsageError."""
+    given = {name: value for name, value in options.items() if value is not None}
+    if not given:
+        return None
+    if "task" not in given:
+        option = f"--{next(iter(given))}"
+        raise click.UsageError(_("«{one}» necesita «{other}»", one=option, other="--task"))
+    for name, kind, example in (("args", list, '["{prepared}"]'), ("kwargs", dict, '{"days": 30}')):
+        if name in given:
+            given[name] = parse_json(os.fsencode(given[name]))
+            if not isinstance(given[name], kind):
+                raise click.BadParameter(_("se espera JSON como {example}", example=example), param_hint=f"--{name}")
+    return TaskRequest(**given)
+
+
+def _write_from_task(order: DiscoveryRequest, task: TaskRequest) -> None:
+    text, secrets = discover_task(order, task, make_reporter())
+    if secrets:
+        write_secrets(order.env_file, secrets)
+    write_file(order.file, text)
+    echo(_("Escrito: {path}. No se ha ejecutado nada.", path=order.file))
+    command = f"python -m experimento diagnose --experiment {shell_join(str(order.file))} --prove"
+    echo(_("Después, en un entorno de pruebas, vea qué hay que corregir: {command}", command=command))
+    echo(_("Añada --overlaps para probar también dos ejecuciones a la vez."))
 
 
 def _write_from_curl(order: DiscoveryRequest, curls: Sequence[str], *, force: bool) -> None:

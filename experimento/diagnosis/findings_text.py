@@ -271,7 +271,8 @@ def _list_details(finding: RankedFinding, *, is_brief: bool = False) -> list[Tex
 def _describe_keys(finding: RankedFinding) -> Iterator[str]:
     """Name the keys in Redis that expired too soon, or that stayed."""
     expired_keys = {key.name: key for harm in finding.harms if harm.row for key in harm.row.expired_keys}
-    yield from (f"{describe_expired_key(key)}." for key in expired_keys.values())
+    locks = {lock.name for harm in finding.harms if harm.row for lock in harm.row.stale_locks}
+    yield from (f"{describe_expired_key(key)}." for key in expired_keys.values() if key.name not in locks)
     if lock := finding.lock:
         yield _("Queda puesta la clave de `{target}`, {lines}.", target=lock.target, lines=_format_lines(lock))
 

@@ -137,6 +137,7 @@ def inspect_deployment(
             *_list_unexamined_commits(publications, uncommitted, now),
         ),
         names=collect_names(workers),
+        registered_tasks=tuple(sorted({task for worker in workers for task in worker.own_tasks})),
     )
     return add_risks(report, system, deployment), deployment
 
@@ -237,6 +238,7 @@ def _read_expectations(system: System) -> Expected:
         tasks=list(dict.fromkeys(filter(None, tasks))),
         queues=put.known_queues,
         consumer_timeout=app.consumer_timeout if app else CONSUMER_TIMEOUT,
+        periodic_task=system.tables.periodic_task,
         ignored=app.ignore if app else (),
     )
 

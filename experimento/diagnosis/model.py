@@ -18,7 +18,7 @@ from experimento.proof.model.severity import UNRATED, Rating, Severity
 from experimento.proof.under_load import Proof, summarize_crashes
 
 VERSION = 1
-ENDED_EARLY = ("interrupted", "proof_aborted", "application_broken")  # notes
+ENDED_EARLY = ("interrupted", "proof_aborted", "application_broken", "no_work")  # notes
 UNCRASHED = ("not_crashed", "not_planned")  # the notes that list tasks
 NO_WEB_ERRORS = frozenset({"unmarked_web", "no_web_errors"})  # in `unexamined`
 ENDED_UNCOMMITTED = "ended_uncommitted"  # in `unexamined`: only ended processes published a task before its commit
@@ -110,6 +110,7 @@ class DiagnosisReport:
     omitted_trials: int = 0  # those that it left out, because they can give no high finding
     bookkeeping: tuple[str, ...] = ()  # the entries of `ignore_effects` for the effects that look like it
     with_overlaps: bool = False
+    registered_tasks: tuple[str, ...] = ()  # all that the workers have, apart from Celery's own
 
     @property
     def with_crashes(self) -> bool:
@@ -149,6 +150,11 @@ class DiagnosisReport:
     def all_proofs(self) -> list[Proof]:
         """The crashes, summed up by fault, and the faults that ran under load."""
         return [*summarize_crashes(self.crashes), *self.proofs]
+
+    @property
+    def lacks_work(self) -> bool:
+        """Whether the task that it was to prove had nothing to do."""
+        return any(note.code == "no_work" for note in self.notes)
 
     @property
     def is_interrupted(self) -> bool:
@@ -234,6 +240,8 @@ def _drop_low_results(row: CrashRow) -> CrashRow:
 
 def choose_exit_code(report: DiagnosisReport) -> Exit:
     """Return NOT_MET while a risk remains. MET after `--prove` also needs every fault to have been decided."""
+    if report.lacks_work:
+        return Exit.INCONCLUSIVE
     report = drop_tolerated(report)
     verdicts = judge_risks(report)
     if any(verdict.counts for verdict in verdicts):

@@ -17,6 +17,11 @@ WEAK_BASELINES = {  # with `--severity high`, these are notes
         "`{effect}` ({where}) lleva la misma clave de idempotencia en peticiones distintas, así que el servicio solo "
         "atendería la primera. Derive la clave del id del trabajo o, si viene de la petición, varíela en el archivo."
     ),
+    "no_work": N_(
+        "No hubo efectos en {tasks}, así que no se provocó ningún fallo. `[put] prepare` debe crear en cada petición "
+        "algo que la tarea procese, como una fila con la antigüedad necesaria. Compruebe también que no queda tomado "
+        "ningún bloqueo."
+    ),
     "idle_tasks": N_(
         "Ninguna tarea tuvo efectos ({tasks}), así que no se probó su trabajo. Envíe una petición que les dé algo que "
         "hacer. Si solo devuelven un resultado, declare su backend como `[[witness]]`."

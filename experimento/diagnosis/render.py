@@ -42,6 +42,7 @@ from experimento.diagnosis.risk_text import (
     label_texts,
     quote,
 )
+from experimento.diagnosis.task_coverage import build_other_tasks, count_examined_tasks
 from experimento.exits import Exit
 from experimento.judgement.wording import capitalise_first
 from experimento.output import junit, markup_renderers, terminal
@@ -108,7 +109,7 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
         *([build_comparison(before, report, is_brief=is_brief)] if before else []),
         OnPage([faults], [] if before else [faults]),  # the comparison has the same figures
         *([] if ends_with_findings else background),
-        Section(_("No se examinó"), [unexamined]),
+        Section(_("No se examinó"), [unexamined, *build_other_tasks(report)]),
         build_excuses(report.crashes),
         _build_acceptances(report, findings),
         *(changes if ends_with_findings else []),
@@ -163,7 +164,10 @@ def _build_answer(report: DiagnosisReport, advice: Document) -> Answer:
             0, _("Se juzgó de nuevo la prueba del {time}. No se ejecutó ningún código de la aplicación.", time=made)
         )
     blocks: Document = [
-        Paragraph([*map(Untrusted, filter(None, (coverage, format_versions(report.versions))))], Emphasis.NOTE),
+        Paragraph(
+            [*map(Untrusted, filter(None, (coverage, count_examined_tasks(report), format_versions(report.versions))))],
+            Emphasis.NOTE,
+        ),
         Paragraph(notes, Emphasis.WARNING),
         *advice,
         Paragraph([*_suggest_accepting(report), *label_texts([(_("Siguiente paso"), _choose_next_step(report))])]),
@@ -396,6 +400,8 @@ def format_headline(report: DiagnosisReport) -> str:
 
 
 def _format_verdict(report: DiagnosisReport) -> str:
+    if report.lacks_work:
+        return _("Nada probado: la tarea no tuvo trabajo")
     return _count_high_findings(report) if report.is_high_only else _count_risks(report)
 
 

@@ -101,7 +101,9 @@ def replay_proof(report: DiagnosisReport, proof: StoredProof, system: System) ->
         baselines = [
             replace(baseline, observation=baseline.observation.ignore(entries)) for baseline in proof.usual.baselines
         ]
-        usual = replace(proof.usual, baselines=baselines, ignored_effects=ignored)
+        idle = proof.usual.idle_tick
+        idle = idle and replace(idle, observation=idle.observation.ignore(entries))
+        usual = replace(proof.usual, baselines=baselines, idle_tick=idle, ignored_effects=ignored)
         trials = list(_select_trials(report, proof.trials, proof.usual, usual))
     rows = [_drop_ignored_effects(row, ignored) for row in report.crashes if row.point == BASELINE]
     rows += [judge_trial(evidence, usual) for evidence in trials]
@@ -206,6 +208,8 @@ def _list_places(usual: UsualRequest) -> dict[_Place, NextEffect]:
 
 
 def _needs_rerun(evidence: Evidence, usual: UsualRequest) -> bool:
+    if evidence.was_retried_by_tick:
+        return False
     return bool(evidence.fault_log) and may_be_stuck(analyze(evidence, ERROR_POLICY, usual))
 
 

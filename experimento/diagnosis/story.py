@@ -13,6 +13,7 @@ from experimento.causes.trials import Trial
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import EffectDifference, NextEffect, RequestEffect, list_lines, name_effect
+from experimento.proof.model.row import NextTick
 from experimento.proof.wording import describe_overlap_occasion
 
 _MAX_RESULTS = 2  # the missing or repeated effects that a story names
@@ -114,6 +115,10 @@ def _tell_error(harm: Harm, failed: NextEffect | RequestEffect) -> Iterator[str]
             yield _("La tarea termina con {errors}.", errors=error)
     if harm.is_published_twice:
         yield _("Celery la publica de nuevo, y se ejecutan las dos copias.")
+    elif harm.row and harm.row.next_tick:
+        if harm.kind is HarmKind.SWALLOWED:
+            yield _(_REACTIONS[harm.kind])
+        yield _tell_next_tick(harm, harm.row.next_tick)
     elif harm.kind in _REACTIONS:
         yield _(_REACTIONS[harm.kind])
 
@@ -129,6 +134,16 @@ def _tell_overlap(harm: Harm) -> str:
     )
 
 
+def _tell_next_tick(harm: Harm, tick: NextTick) -> str:
+    if not harm.is_repeat:
+        return _("El siguiente tic no termina el trabajo.")
+    if tick.follows_repeat:
+        return _("El trabajo se ejecuta otra vez.")
+    if tick.locks:
+        return _("Cuando caduca el bloqueo, el siguiente tic hace el mismo trabajo.")
+    return _("El siguiente tic hace el mismo trabajo.")
+
+
 def _tell_crash(harm: Harm) -> Iterator[str]:
     point = harm.trigger
     values = {"crash": _(_CRASHES.get(point.trial, _WORKER_CRASH)), "task": _name_task(point.task)}
@@ -140,7 +155,9 @@ def _tell_crash(harm: Harm) -> Iterator[str]:
         yield _("{crash} mientras {task} se ejecuta.", **values)
     else:
         yield _("{crash} mientras {task} espera su turno.", **values)
-    if harm.is_repeat:
+    if harm.row and harm.row.next_tick:
+        yield _tell_next_tick(harm, harm.row.next_tick)
+    elif harm.is_repeat:
         yield _("El trabajo se ejecuta otra vez.")
     elif harm.is_in_code and not point.trial.hits_web:
         yield _("Celery entrega la tarea otra vez, pero esa ejecución no termina el trabajo.")

@@ -64,34 +64,15 @@ class Draft:
         by_directory = applications.group_workers(folders)
         workers = applications.find_serving_workers(whole, by_directory)
         workers.sort(key=lambda worker: (worker.host, worker.process) not in trace.receivers)
-        kin = {
-            directory: [other for other in group if applications.is_same_application(other, workers)]
-            for directory, group in by_directory.items()
-        }
-        foreign = [
-            directory
-            for directory, group in by_directory.items()
-            if workers and any(other.is_alive is not False and other not in kin[directory] for other in group)
-        ]
-        peers = [directory for directory, group in kin.items() if any(other.is_alive for other in group)]
-        paths = applications.choose_journals([*whole.folders, *peers, *given], foreign, folders)
-        journals = self._report_journals(paths, foreign)
-        local = {worker.key: LocalProcess.of(worker.pid) for worker in workers if worker.is_alive}
-        app = self._find_broker(workers, [*local.values(), *self.server], broker, options)
-        self.lines += toml_text.format_table(
-            "[app]",
-            {**app, "journals": journals[0] if len(journals) == 1 else journals, "errors": True},
-            {"errors": _("«diagnose --prove» también hace fallar cada efecto, salvo con --no-errors.")},
-        )
+        local = _find_local(workers)
+        paths, kin = self._add_app_table(workers, folders, [*whole.folders, *given], broker, options)
         self.add_hops(trace, whole)
         self._add_witness(trace, workers, local)
-        launches = {
-            pid: launch for launch in read_launches(paths) if (pid := machine.find_pid(launch.host, launch.process))
-        }
+        launches = _find_launches(paths)
         if whole.receivers or all(worker.is_alive is False for worker in workers):
             self._add_processes(workers, local, whole, launches)
         if whole.receivers:
-            members = [*workers, *(other for group in kin.values() for other in group)]
+            members = [*workers, *kin]
             self._add_broker_process(members, whole, paths, is_given=bool(broker))
             self._add_services(members, whole, paths, launches)
         else:
@@ -102,6 +83,47 @@ class Draft:
             self.missing(_("Un trabajador no registra su configuración, que «diagnose» necesita. Actualice "
                            "celery_accounting en su entorno y reinícielo: {command}",
                            command=accounting_install_command()))  # fmt: skip
+
+    def add_workers(
+        self, workers: Sequence[Worker], folders: Sequence[Path], broker: str, options: Mapping[str, Any]
+    ) -> None:
+        """Add the tables for some workers in the watched `folders`, without any request."""
+        keys = {worker.key for worker in workers}
+        by_directory = applications.group_workers(folders)
+        own = [directory for directory, group in by_directory.items() if any(worker.key in keys for worker in group)]
+        paths, kin = self._add_app_table(workers, folders, own, broker, options)
+        self._add_processes(workers, _find_local(workers), Trace(()), _find_launches(paths))
+        self._add_broker_process(kin, Trace(()), paths, is_given=bool(broker))
+
+    def _add_app_table(
+        self,
+        workers: Sequence[Worker],
+        folders: Sequence[Path],
+        own: Sequence[Path],
+        broker: str,
+        options: Mapping[str, Any],
+    ) -> tuple[list[Path], list[Worker]]:
+        """Add `[app]`. Return its journals, which cover the `own` folders, and all the workers of its application."""
+        by_directory = applications.group_workers(folders)
+        kin = {
+            directory: [other for other in group if applications.is_same_application(other, workers)]
+            for directory, group in by_directory.items()
+        }
+        foreign = [
+            directory
+            for directory, group in by_directory.items()
+            if workers and any(other.is_alive is not False and other not in kin[directory] for other in group)
+        ]
+        peers = [directory for directory, group in kin.items() if any(other.is_alive for other in group)]
+        paths = applications.choose_journals([*own, *peers], foreign, folders)
+        journals = self._report_journals(paths, foreign)
+        app = self._find_broker(workers, [*_find_local(workers).values(), *self.server], broker, options)
+        self.lines += toml_text.format_table(
+            "[app]",
+            {**app, "journals": journals[0] if len(journals) == 1 else journals, "errors": True},
+            {"errors": _("«diagnose --prove» también hace fallar cada efecto, salvo con --no-errors.")},
+        )
+        return paths, [worker for group in kin.values() for worker in group]
 
     def _report_journals(self, paths: Sequence[Path], foreign: Sequence[Path]) -> list[str]:
         """Return the journal folders as the file spells them, and warn if they include `foreign` ones."""
@@ -346,6 +368,14 @@ class Draft:
         )
         deadline = {"deadline": f"{ceil(4 * work)}s"} if 4 * work > DEADLINE else {}
         self.lines += toml_text.format_table("[require]", {"that": ["service>=99%", "lost==0"], **deadline})
+
+
+def _find_local(workers: Sequence[Worker]) -> dict[str, LocalProcess]:
+    return {worker.key: LocalProcess.of(worker.pid) for worker in workers if worker.is_alive}
+
+
+def _find_launches(paths: Sequence[Path]) -> dict[int, Launch]:
+    return {pid: launch for launch in read_launches(paths) if (pid := machine.find_pid(launch.host, launch.process))}
 
 
 def _comment_out(table: Iterable[str]) -> list[str]:

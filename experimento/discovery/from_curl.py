@@ -147,7 +147,7 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
     else:
         comments["status"] = capitalise_first(explain_status_only(example, checks_work=match is not None))
         (report.missing if match is None or example else report.found)(comments["status"])
-    lines = _format_header(order, vault)
+    lines = format_header(order, vault)
     for step in browser.steps:
         lines += toml_text.format_table("[[setup]]", step.table())
     lines += toml_text.format_table("[put]", put.table())
@@ -178,7 +178,7 @@ def describe_application(
     if all(event.parent for event in trace.events(Kind.PUBLISHED)):
         report.missing(_("El servidor no lleva diario, así que no se verá si un mensaje se pierde antes de llegar "
                          "a un trabajador. {how}",
-                         how=_explain_enabling_journals(observer.server[:1])))  # fmt: skip
+                         how=explain_enabling_journals(observer.server[:1])))  # fmt: skip
 
 
 def _send_request(
@@ -218,7 +218,7 @@ def _may_be_duplicate(reason: RefusalReason) -> bool:
     return reason.kind is RefusalKind.DUPLICATE or reason.is_sent_to_login  # as a sign-up does, new or not
 
 
-def _format_header(order: DiscoveryRequest, vault: Vault) -> list[str]:
+def format_header(order: DiscoveryRequest, vault: Vault) -> list[str]:
     """Return the lines of the experiment file that precede its tables."""
     lines = [_("# Este archivo lo escribió la orden «init». La orden «check» lo comprueba con una petición.")]
     lines.append(f"name = {toml_text.format_value(order.name)}")
@@ -353,7 +353,7 @@ def explain_missing_trace(observer: JournalObserver, status: int, *, may_be_dupl
         cause = _("No se encontró ningún diario; si están en otra carpeta, indíquela con --journals.")
     if has_journal:
         return f"{opening} {cause}"
-    return f"{opening} {cause} {_explain_enabling_journals([*observer.server[:1], *observer.nearby])}"
+    return f"{opening} {cause} {explain_enabling_journals([*observer.server[:1], *observer.nearby])}"
 
 
 def _spell_install_command(python: str) -> str:
@@ -372,7 +372,7 @@ def _spell_install_command(python: str) -> str:
     return f"{program} -m ensurepip && {with_pip}"
 
 
-def _explain_enabling_journals(processes: Sequence[machine.LocalProcess]) -> str:
+def explain_enabling_journals(processes: Sequence[machine.LocalProcess]) -> str:
     """Return the exact lines that enable the journal in these processes."""
     pythons = {
         str((process.cwd or Path()) / program)

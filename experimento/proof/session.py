@@ -12,6 +12,7 @@ from experimento.processes.services import find_services, has_pauses_enabled
 from experimento.proof.coverage import list_service_names, note_trailing_effects, record_plan, select_points
 from experimento.proof.estimate import Forecast
 from experimento.proof.inject.crasher import CrashContext
+from experimento.proof.inject.next_tick import record_idle_tick
 from experimento.proof.inject.pauses import PauseControl
 from experimento.proof.inject.task_crasher import ResponseWaits
 from experimento.proof.model.points import BASELINE
@@ -163,6 +164,8 @@ class ProofSession:
         else:
             echo(_("Registrando los efectos de unas peticiones normales…"))
         plan = self._follower.record_effects(control.mark_request)
+        if self._system.tables.put.every and self._follower.watcher:
+            record_idle_tick(self._follower, self._follower.watcher, control)
         self._request.on_request()
         return plan
 
@@ -170,6 +173,8 @@ class ProofSession:
         self._usual_row = plan.baseline
         self._update_baseline()
         record_plan(plan, self._follower, self._request, self._results)
+        if (usual := self._follower.usual) and usual.lacks_work:  # every trial would look harmless
+            self._results.points = []
 
     def _run_trials(self, control: PauseControl) -> None:
         def report_row() -> None:

@@ -30,6 +30,7 @@ from experimento.proof.model.row import (
     ExpiredKey,
     OverlapResult,
     SecondRun,
+    StaleLock,
 )
 
 ABSENT = "—"
@@ -87,6 +88,7 @@ _ERROR_TITLES = {
     Diagnosis.RETRY_SKIPS: N_("el reintento lo omite"),
     Diagnosis.STUCK_AFTER_ERROR: N_("atascada"),
     Diagnosis.ERROR_HALF_DONE: N_("a medias"),
+    Diagnosis.STALE_LOCK: N_("retenida"),
 }
 
 
@@ -138,7 +140,9 @@ def describe_overlap_occasion(point: CrashPoint) -> str:
 
 
 def _format_consequences(row: CrashRow, *, is_whole: bool) -> str:
-    text = "".join(f" ({describe_expired_key(key)})" for key in row.expired_keys)
+    keys = {key.name: describe_expired_key(key) for key in row.expired_keys}
+    keys |= {lock.name: _describe_lock(lock) for lock in row.stale_locks}
+    text = "".join(f" ({description})" for description in keys.values())
     if row.others:
         others = [f"{clean(name, 200)}: {_(OUTCOME_TITLES[outcome])}" for name, outcome in row.others.items()]
         text += f" ({'; '.join(others)})"
@@ -151,6 +155,14 @@ def _format_consequences(row: CrashRow, *, is_whole: bool) -> str:
     if omitted := len(differences) - len(shown):
         shown.append(_("y {n} más", n=count(omitted)))
     return text + ": " + "; ".join(shown)
+
+
+def _describe_lock(lock: StaleLock) -> str:
+    if lock.expiry:
+        return _(
+            "queda el bloqueo `{key}`, que caduca en {expiry}", key=clean(lock.name, 120), expiry=spoken(lock.expiry)
+        )
+    return _("queda el bloqueo `{key}`, que no caduca", key=clean(lock.name, 120))
 
 
 def describe_expired_key(key: ExpiredKey) -> str:
@@ -235,7 +247,7 @@ def describe_fault(point: CrashPoint) -> str:
 def _list_outcome_phrases(row: CrashRow) -> Iterator[str]:
     if row.error or row.is_unexamined:
         yield name_error_outcome(row)
-    elif row.outcome is not CrashOutcome.HELD:  # a hold is named below, with its duration
+    elif row.outcome is not CrashOutcome.HELD or not row.held:  # a hold is named below, with its duration
         yield _(OUTCOME_TITLES[row.outcome])
     if row.outcome is CrashOutcome.RAN_TWICE:
         yield _("un solo efecto") if row.is_counted else _("sin decidir")
@@ -261,6 +273,8 @@ def list_main_differences(row: CrashRow) -> list[str]:
     is_error = row.point.trial.spec.is_error
     if is_error:  # a task that gives up omits many effects, which would hide the one that it repeated
         main_harms.sort(key=lambda harm: harm.deviation is not Deviation.REPEATED)
+    if row.next_tick:  # a tick that loses a mail may also log twice
+        main_harms.sort(key=lambda harm: harm.kind.is_store)
     return list(dict.fromkeys(format_difference(effect, is_error=is_error) for effect in main_harms + doubts))
 
 

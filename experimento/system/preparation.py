@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from comun.errors import ConfigurationError, SuiteError
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.secrets import mask
 from experimento.system.commands import run_fault_command
 from experimento.system.http_request import fill_placeholders
@@ -14,6 +14,10 @@ from experimento.system.reading import System
 from experimento.system.schema import PREPARED
 from experimento.system.shell import is_plain_word
 
+TICK_WARNING = N_(
+    "Un tic actúa sobre todas las filas pendientes, y muchas tareas periódicas borran datos. Use una base de datos "
+    "de pruebas."
+)
 _MARK = "{" + PREPARED + "}"
 _INTEGER = re.compile(r"0|-?[1-9][0-9]{0,18}")
 

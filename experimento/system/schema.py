@@ -150,6 +150,11 @@ class Put(HttpRequest):
         return self
 
     @property
+    def needs_work(self) -> bool:
+        """Whether a proof is inconclusive if the request's tasks have no effect."""
+        return bool(self.in_worker or self.every or self.prepare)
+
+    @property
     def known_queues(self) -> list[str]:
         """The queue of `task`, unless the application's routes choose it."""
         is_routed = self.in_worker and "queue" not in self.model_fields_set
@@ -490,6 +495,12 @@ class Experiment(Table):
         for why in self._iter_errors():
             raise ValueError(why)
         return self
+
+    @property
+    def periodic_task(self) -> str:
+        """The name of the task whose interval is `[put] every`, if the file tells it."""
+        names = [self.put.task, self.request.id.task if self.request.id else "", *(hop.task for hop in self.hop)]
+        return next(filter(None, names), "") if self.put.every else ""
 
     def _iter_errors(self) -> Iterator[str]:
         if self.app is None and any(process.has_commands and not process.exec for process in self.process):

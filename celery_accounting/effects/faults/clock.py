@@ -13,7 +13,7 @@ from typing import Any
 from celery_accounting.effects.injection import append_event
 from celery_accounting.effects.recorder import RECORDER
 from celery_accounting.effects.runs import RUNS, Run
-from celery_accounting.faults import CLOCK_LOG, ClockEvent, ClockEventKind, read_clock
+from celery_accounting.faults import ANY_TASK, CLOCK_LOG, ClockEvent, ClockEventKind, read_clock
 
 _TOLERANCE = 2.0  # seconds by which a key's expiry may differ from the recorded one
 
@@ -34,7 +34,7 @@ def find_overdue_keys(run: Run, parent_id: str) -> None:
     """Give a starting run the keys that would be gone by now, if it or an ancestor had waited."""
     events = read_clock(RECORDER.folder) if RECORDER.read_digests() else []
     early_tasks = {task for event in events for task in event.tasks if task}
-    if early_tasks.isdisjoint((run.task, parent_id)):
+    if early_tasks.isdisjoint((run.task, parent_id, ANY_TASK)):
         return
     append_event(RECORDER.folder / CLOCK_LOG, ClockEvent(ClockEventKind.SKIPPED, tasks=[run.task]))  # for its children
     keys: dict[str, ClockEvent] = {}

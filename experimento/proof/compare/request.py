@@ -7,6 +7,7 @@ from functools import cached_property
 
 from experimento.proof.compare.actors import Actors
 from experimento.proof.compare.sharing import Act, Attribution, Share
+from experimento.proof.compare.ticks import TickRoutine
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.evidence import Crash, Observation
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference
@@ -41,7 +42,14 @@ class ObservedRequest:
         replaced_runs = Counter({name: self.usual.runs[name] for name in self.share.taken_over})
         task_counts = self.observation.count_started(self.actors.tasks) | replaced_runs
         interrupted = [*self._list_interrupted(), *self.share.doubts]
-        return self.usual.drop_unrecorded_tasks(Recording(self.share.effects, task_counts, interrupted))
+        effects = self._routine.drop_from(self.share.effects) if self._routine else self.share.effects
+        return self.usual.drop_unrecorded_tasks(Recording(effects, task_counts, interrupted))
+
+    @cached_property
+    def _routine(self) -> TickRoutine | None:
+        if not (self.usual.idle_tick and self.observation.next_ticks):
+            return None
+        return TickRoutine(self.usual.last.recording, self.usual.idle_tick.recording, self.observation.next_ticks)
 
     def list_taken_over(self) -> set[str]:
         """Return the names of its tasks whose work other tasks did, or may have done. A relay's copy is another."""
@@ -51,10 +59,13 @@ class ObservedRequest:
 
     def count_extra_runs(self, crash: Crash) -> Counter[str]:
         """Count, by name, how much more often than usual the body of each task began."""
+        return self._count_bodies(crash) - self.usual.runs
+
+    def _count_bodies(self, crash: Crash) -> Counter[str]:
         runs = self.observation.count_runs(self.actors.tasks)
         if crash.task and crash.point.step.is_in_pool and not crash.has_begun:
             runs[crash.point.task] -= 1  # the journal has its start, but its body never began
-        return runs - self.usual.runs
+        return runs
 
     def compare(
         self, crash: Crash, effects: Sequence[OwnedEffect] | None = None, *, excused: Collection[str] = ()
@@ -65,8 +76,12 @@ class ObservedRequest:
             disrupted.add(WEB)
         elif crash.has_begun and not crash.has_returned:
             disrupted.add(crash.point.task)
+        if self.observation.next_ticks:  # no tick made up for these runs, and their work may be unseen
+            disrupted.update(self.usual.runs - self._count_bodies(crash))
         recording = self.recording if effects is None else self.recording._replace(effects=effects)
         differences = self.usual.reference.compare(recording, disrupted=disrupted, excused=excused)
+        if routine := self._routine:
+            differences = [effect for effect in differences if not routine.explains(effect, recording.effects)]
         return list(map(self._explain_if_shared, differences))
 
     def _explain_if_shared(self, difference: EffectDifference) -> EffectDifference:

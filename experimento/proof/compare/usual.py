@@ -10,6 +10,7 @@ from experimento.proof.compare.actors import WebProfile
 from experimento.proof.compare.bookkeeping import find_bookkeeping
 from experimento.proof.compare.comparison import Reference
 from experimento.proof.compare.patterns import Patterns
+from experimento.proof.compare.ticks import list_lock_operations
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import RequestEffect, is_payment, name_effect
 from experimento.proof.model.recording import (
@@ -118,6 +119,12 @@ class UsualRequest:
     ignored_effects: Sequence[str] = ()
     postponed_tasks: frozenset[str] = frozenset()  # the names of those that are due after the deadline
     has_witness: bool = False
+    needs_work: bool = False  # `[put]` has `in_worker`, `every` or `prepare`, so idle tasks end the proof
+    idle_tick: Baseline | None = None  # of a periodic task, without new work
+
+    @property
+    def first_task(self) -> str:
+        return next(iter(self.last.observation.own_tasks.values()), "")
 
     @property
     def last(self) -> Baseline:
@@ -268,7 +275,14 @@ class UsualRequest:
             return False
         calls = [call for task in self.runs for call in self.last.list_calls(task) if call.has_ended or call.is_read]
         own_effects = [effect for effect in list_effects(calls) if not effect.is_in_receiver]
+        if self.needs_work:  # a tick takes its lock even if nothing is due
+            locks = list_lock_operations(self.last.observation.list_tick_effects())
+            own_effects = [effect for effect in own_effects if effect not in locks]
         return all(effect.kind is EffectKind.PUBLISH and effect.target in self.runs for effect in own_effects)
+
+    @property
+    def lacks_work(self) -> bool:
+        return self.needs_work and self.is_idle and not self.has_witness
 
     def is_web_effect(self, effect: Effect) -> bool:
         """Return whether the web server has this effect equally often in every request."""

@@ -15,6 +15,7 @@ from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Fact
 from experimento.processes.restarter import Restarter
+from experimento.proof.inject.next_tick import has_backlog
 from experimento.proof.inject.pauses import PauseControl
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import Crash, Evidence
@@ -141,6 +142,8 @@ class Crasher(ABC):
         evidence = replace(evidence, expired_keys=self._control.read_expired_keys())
         is_rolled_back = point.effect is not None and point.effect.follows_early_publication
         may_be_chance = not is_rolled_back and self._follower.uncrashed.has_seen(self._list_failures(probe))
+        if evidence.next_tick and self._follower.watcher:  # the work of other rows would look like a repeat
+            may_be_chance |= has_backlog(self._follower.watcher, probe)
         if may_be_chance and tries.repeats < _MAX_REPEATS:
             tries.repeats += 1
             return None
@@ -186,7 +189,8 @@ class Crasher(ABC):
             return evidence
         has_left_work = has_missing(row.effects)
         is_between_effects = row.point.step is CrashStep.EFFECT
-        if not (is_between_effects or (has_left_work and watcher.may_share_work)):
+        may_block_ticks = row.next_tick is not None and bool(row.effects or row.next_tick.locks)
+        if not (is_between_effects or may_block_ticks or (has_left_work and watcher.may_share_work)):
             return evidence
         self._follower.wait_for_late_effects(probe)
         try:

@@ -50,6 +50,7 @@ class PauseControl:
         self._folders = _find_agent_folders(tuple(journals), workers)
         self._salt = pause.COUNTERS_PREFIX + secrets.token_hex(16)
         self._earlier_tasks: set[str] = set()  # the ids of the tasks that have been paused before
+        self._expired_keys: list[ExpiredKey] = []  # this request's, from before its clock was restarted
         self._is_over = threading.Event()
         self._renewer = threading.Thread(target=self._renew_lease, daemon=True)
 
@@ -74,6 +75,7 @@ class PauseControl:
 
     def mark_request(self) -> None:
         """Tell the agents that a request begins. They leave timestamps from now on out of the comparison."""
+        self._expired_keys = []
         self._remove(f"{faults.CLOCK}*")
         for folder in self._folders:
             self._write(folder / pause.LEASE, f"{self._salt}\n{time.time():.0f}")
@@ -118,9 +120,15 @@ class PauseControl:
         for folder in self._folders:
             self._write(folder / faults.CLOCK, "\n".join(map(json.dumps, events)))
 
+    def restart_clock(self, events: Sequence[faults.ClockEvent]) -> None:
+        """Like `write_clock`, for a wait that follows everything that the agents have logged."""
+        self._expired_keys = self.read_expired_keys()
+        self._remove(faults.CLOCK_LOG)
+        self.write_clock(events)
+
     def read_expired_keys(self) -> list[ExpiredKey]:
         """Return the keys that the agents have removed during this request, each name once."""
-        keys: dict[str, ExpiredKey] = {}
+        keys = {key.name: key for key in self._expired_keys}
         for folder in self._folders:
             for event in faults.read_clock(folder):
                 if event.kind is faults.ClockEventKind.EXPIRED:

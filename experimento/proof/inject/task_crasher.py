@@ -16,11 +16,13 @@ from experimento.journal.tasks import Stage
 from experimento.journal.workers import Worker
 from experimento.processes.instance import Instance
 from experimento.proof.inject.crasher import Crasher
+from experimento.proof.inject.next_tick import send_next_tick
 from experimento.proof.inject.pauses import PauseStatus
 from experimento.proof.judge.crash_outcome import list_repeated_runs
 from experimento.proof.judge.crash_policy import may_be_relayed
 from experimento.proof.model.evidence import Crash, Evidence, RequestState
 from experimento.proof.model.points import CrashPoint
+from experimento.proof.model.row import NextTick
 from experimento.proof.observe.probe import CONFIRMATION, DueDeliveries, Probe
 from experimento.proof.observe.request_state import has_effect, wait_for_state
 from experimento.proof.observe.sending import Missed, Reply
@@ -64,6 +66,13 @@ class TaskHolder(Crasher):
     @abstractmethod
     def _crash_request(self, point: CrashPoint, probe: Probe) -> Callable[[], Evidence]:
         """Send one request and inject the fault. Return the function that observes it. Raises Missed."""
+
+    def _send_next_tick(self, probe: Probe, crash: Crash, has_settled: Callable[[], bool]) -> NextTick | None:
+        """Let a periodic task's request settle, and tick again. Only recorded effects can show what that finishes."""
+        watcher = self._follower.watcher
+        if not (self._system.tables.put.every and watcher and probe.wait(has_settled)):
+            return None
+        return send_next_tick(watcher, self._control, probe, crash, has_settled)
 
     def _pause_at_reservation(self, point: CrashPoint, probe: Probe) -> PauseStatus:
         """Send the request, and wait until a worker has the point's message but has not given it to its pool."""
@@ -149,21 +158,24 @@ class TaskCrasher(TaskHolder):
             self._control.clear()
         self._restarter.start_all()
         self._restart_dead_workers(instances)
-        return partial(self._collect_evidence, crash, due_deliveries, probe)
+        tick = self._send_next_tick(probe, crash, partial(probe.has_settled, crash, due_deliveries))
+        return partial(self._collect_evidence, crash, due_deliveries, probe, tick)
 
-    def _collect_evidence(self, crash: Crash, due_deliveries: DueDeliveries, probe: Probe) -> Evidence:
+    def _collect_evidence(
+        self, crash: Crash, due_deliveries: DueDeliveries, probe: Probe, tick: NextTick | None
+    ) -> Evidence:
         """Wait for a crashed request to settle. A relay gets time to make up for a missing effect."""
 
         def read_state() -> RequestState:
             return self._discount_witnesses(crash, probe, wait_for_state(probe, crash, due_deliveries))
 
-        evidence = Evidence(crash, probe.id, read_state(), tolerated_hold=self._context.tolerated_hold)
+        evidence = Evidence(crash, probe.id, read_state(), tolerated_hold=self._context.tolerated_hold, next_tick=tick)
         watcher = self._follower.watcher
         if watcher is None:
             return evidence
         evidence = replace(evidence, observation=watcher.observe(probe, with_relayed=False))
         analysis = self._follower.analyze(evidence)
-        if (analysis.missing and watcher.has_sweeper) or may_be_relayed(analysis):
+        if (analysis.missing and watcher.has_sweeper) or (may_be_relayed(analysis) and not tick):
             self._context.relays.wait(self._follower, watcher, probe, evidence)
             watcher.wait_for_tasks(probe)
             evidence = replace(evidence, observation=watcher.observe(probe, with_relayed=True))

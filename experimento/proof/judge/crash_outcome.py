@@ -35,6 +35,7 @@ class ComparedState(RequestState):
 
     differences: Sequence[EffectDifference] | None = None  # None if the agent's recordings were not compared
     taken_over: Collection[str] = ()  # the names of the tasks whose work other tasks did, or may have done
+    is_left_to_tick: bool = False  # a tick followed, so the effects decide, and not what Celery did with the task
 
     def list_differences(self, *deviations: Deviation) -> list[EffectDifference]:
         return [difference for difference in self.differences or () if difference.deviation in deviations]
@@ -110,6 +111,8 @@ def judge_branch(crash: Crash, state: ComparedState) -> HarmKind:
 
 def _was_replaced(crash: Crash, state: ComparedState) -> bool:
     """Return whether the crashed task never ran again, but other tasks left none of its work undone."""
+    if state.is_left_to_tick:
+        return True
     if not (crash.point.task in state.taken_over and _is_abandoned(crash, state.events)):
         return False
     is_incomplete = state.effects == 0 or state.list_differences(Deviation.MISSING)

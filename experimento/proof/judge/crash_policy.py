@@ -1,5 +1,6 @@
 """Judge a request after a crash of a task or of the web server, or without any fault. It owes all its effects, once."""
 
+import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
@@ -28,7 +29,7 @@ from experimento.proof.judge.crash_outcome import (
 )
 from experimento.proof.judge.excuses import has_left_work, list_changes
 from experimento.proof.judge.model import Analysis, Verdict
-from experimento.proof.model.evidence import Crash, RequestState
+from experimento.proof.model.evidence import Crash, Evidence, RequestState
 from experimento.proof.model.harm import Harm, HarmKind, describe_differences, share_missing_effects
 from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference
 from experimento.proof.model.recording import OwnedEffect
@@ -50,7 +51,7 @@ def decide(analysis: Analysis) -> Verdict:
     if evidence.state is None and analysis.extra_runs:
         branch_kind = HarmKind.RAN_TWICE
     kind = judge_request(branch_kind, state)
-    harms = _list_harms(crash, state, branch_kind, evidence.tolerated_hold)
+    harms = _list_harms(crash, state, branch_kind, _choose_tolerated_hold(evidence))
     return Verdict(
         kind,
         share_missing_effects(harms, analysis.differences),
@@ -73,7 +74,24 @@ def _combine_state(analysis: Analysis) -> ComparedState:
     evidence = analysis.evidence
     state = evidence.state or RequestState((), Ending(Outcome.DONE))
     differences = analysis.differences if evidence.observation else None
-    return ComparedState(**vars(state), differences=differences, taken_over=analysis.taken_over)
+    return ComparedState(
+        **vars(state),
+        differences=differences,
+        taken_over=analysis.taken_over,
+        is_left_to_tick=_is_left_to_tick(analysis, state),
+    )
+
+
+def _is_left_to_tick(analysis: Analysis, state: RequestState) -> bool:
+    """A tick marks a row and publishes its mail. If Celery drops that mail's task, its settings are still to blame."""
+    if analysis.missing:
+        return analysis.evidence.was_retried_by_tick
+    return analysis.evidence.next_tick is not None and state.effects != 0
+
+
+def _choose_tolerated_hold(evidence: Evidence) -> float:
+    """A tick's held message delays no work beyond the next tick."""
+    return math.inf if evidence.was_retried_by_tick else evidence.tolerated_hold
 
 
 def _list_stray_files(analysis: Analysis) -> list[OwnedEffect] | None:

@@ -1,5 +1,6 @@
 """The rules by which a missing or repeated effect is only undecided."""
 
+import math
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -48,7 +49,9 @@ def _has_outrun_lease(analysis: Analysis) -> bool:
     evidence = analysis.evidence
     wait = evidence.crash.held + evidence.skipped_wait
     has_got_past = evidence.count_in_log(FaultEventKind.PASSED) or (evidence.fault_log and not evidence.is_single_error)
-    if not wait or has_got_past:
+    if evidence.next_tick:  # some later tick comes after any lease
+        wait = math.inf
+    elif not wait or has_got_past:
         return False
     leases: dict[tuple[str, str], int | None] = {}  # by row and column; None once it is released
     for owner, effect in analysis.effects:

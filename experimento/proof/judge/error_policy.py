@@ -8,14 +8,14 @@ from celery_accounting.effects.record import EffectKind
 from celery_accounting.faults import FaultEventKind
 from comun.i18n.language import _
 from experimento.causes import errors
-from experimento.causes.effects import ONE_TRANSACTION, UNIQUE_KEY
+from experimento.causes.effects import ONE_TRANSACTION, UNIQUE_KEY, advise_on_repeat
 from experimento.causes.model import Advice, Fact
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.proof.judge.excuses import has_left_work, list_column_writes
 from experimento.proof.judge.handling import is_stored, may_undo
 from experimento.proof.judge.model import Analysis, Handling, Verdict
 from experimento.proof.model.harm import LOSSES_AFTER_ERROR, Harm, HarmKind, describe_differences
-from experimento.proof.model.points import DOUBTS, CrashPoint, Deviation, EffectDifference, NextEffect
+from experimento.proof.model.points import DOUBTS, Deviation, EffectDifference, NextEffect
 
 
 def decide(analysis: Analysis) -> Verdict:
@@ -64,7 +64,8 @@ def _judge_completion(analysis: Analysis) -> HarmKind:
     """Judge whether the work got done, whatever was repeated on the way."""
     if _has_outrun_expiry(analysis):
         return HarmKind.UNDECIDED
-    outcome = _judge_seen_effects(analysis)
+    is_done_by_next_tick = analysis.evidence.next_tick and not analysis.missing
+    outcome = HarmKind.NONE if is_done_by_next_tick else _judge_seen_effects(analysis)
     if outcome in LOSSES_AFTER_ERROR:
         return outcome
     is_altered = outcome is HarmKind.NONE and analysis.select(Deviation.ALTERED, Deviation.UNEXPECTED)
@@ -74,7 +75,8 @@ def _judge_completion(analysis: Analysis) -> HarmKind:
 def _judge_seen_effects(analysis: Analysis) -> HarmKind:
     if _lacks_only_lease_release(analysis):
         return HarmKind.LOCKED
-    if analysis.rerun and analysis.rerun.own_missing and may_be_stuck(analysis):
+    rerun = analysis if analysis.evidence.was_retried_by_tick else analysis.rerun
+    if rerun and rerun.own_missing and may_be_stuck(analysis):
         return HarmKind.STUCK
     if analysis.evidence.is_endless:
         waits_for_itself = not all(effect.expiry for _owner, effect in analysis.handling.locks)
@@ -197,7 +199,7 @@ def _list_harms(analysis: Analysis, completion: HarmKind) -> Iterator[Harm]:
     failed = cast("NextEffect", point.effect)
     injected = Fact.of("error_injected", where=failed.where, kind=failed.kind.value, target=failed.target)
     for repeat in analysis.select(Deviation.REPEATED):
-        remedy = errors.OUTLAST_WAIT if _has_expired_mark(repeat, analysis) else _advise_on_repeat(repeat, point)
+        remedy = errors.OUTLAST_WAIT if _has_expired_mark(repeat, analysis) else _advise_on_repeat(repeat, analysis)
         case = errors.RETRY_REPEATS.blame(injected, *describe_differences([repeat]), remedy=remedy)
         yield Harm.blame(HarmKind.REPEATED, point, case, [repeat])
     if diagnosis := LOSSES_AFTER_ERROR.get(completion):
@@ -226,7 +228,11 @@ def _has_expired_mark(repeat: EffectDifference, analysis: Analysis) -> bool:
     return any(key.name in marks for key in analysis.evidence.expired_keys)
 
 
-def _advise_on_repeat(repeat: EffectDifference, point: CrashPoint) -> Advice:
+def _advise_on_repeat(repeat: EffectDifference, analysis: Analysis) -> Advice:
+    point = analysis.point
+    tick = analysis.evidence.next_tick
+    if tick and not tick.follows_repeat:  # there is no retry to narrow
+        return advise_on_repeat(repeat.kind)
     if repeat.kind is EffectKind.HTTP:
         return errors.KEEP_ADDRESS if repeat.target.startswith("PUT ") else errors.KEEP_KEY
     if repeat.task != point.task:

@@ -29,7 +29,8 @@ def _find_damage(harm: Harm, analysis: Analysis, usual: UsualRequest | None) -> 
     if harm.remedy.value == PUBLISH_ON_COMMIT.code:
         return Damage.EARLY_PUBLICATION
     if harm.kind is HarmKind.DELAYED:
-        return Damage.LOSS if analysis.evidence.crash.is_stranded else Damage.DELAY
+        is_stuck = analysis.evidence.crash.is_stranded or harm.cause is Diagnosis.STALE_LOCK
+        return Damage.LOSS if is_stuck else Damage.DELAY
     if harm.cause is Diagnosis.BREAKS_LATER_REQUESTS:
         return Damage.UNKNOWN
     if harm.effects or not harm.is_loss:

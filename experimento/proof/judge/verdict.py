@@ -17,6 +17,7 @@ from experimento.proof.judge.excuses import excuse_differences, list_excused
 from experimento.proof.judge.handling import separate_handlers
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.rating import rate_verdict
+from experimento.proof.judge.stale_locks import add_stale_locks
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
 from experimento.proof.model.points import EffectDifference
@@ -46,7 +47,8 @@ def choose_policy(evidence: Evidence) -> Policy:
 def judge(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Verdict:
     """Return the harms of a trial. `usual` is None if the workers record no effects."""
     was_observed = evidence.state or (evidence.observation and usual)
-    if not (was_observed and evidence.has_ended):
+    has_tick_ended = evidence.next_tick is None or evidence.next_tick.has_ended
+    if not (was_observed and evidence.has_ended and has_tick_ended):
         analysis = Analysis(evidence)
         verdict = Verdict(HarmKind.UNDECIDED, why=evidence.why or _("alguna de sus tareas no terminó"))
     else:
@@ -56,6 +58,7 @@ def judge(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Ver
         seems_complete = not analysis.differences or verdict.kind is HarmKind.LOCKED
         if (verdict.harms or seems_complete) and doubted.differences != list(analysis.differences):
             verdict = replace(policy.decide(doubted), excused=verdict.excused, worst_case=verdict)
+    verdict = add_stale_locks(verdict, evidence)
     if evidence.later_failure:
         case = BREAKS_LATER_REQUESTS.blame(Fact.of("later_failed", why=evidence.later_failure))
         harms = [*verdict.harms, Harm.blame(HarmKind.FAILED, evidence.point, case)]
@@ -119,6 +122,7 @@ def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -
         excused=tuple(verdict.excused),
         expired_keys=tuple(evidence.expired_keys),
         worst_case=make_row(verdict.worst_case, evidence, usual) if verdict.worst_case else None,
+        next_tick=evidence.next_tick,
         doubt_rating=verdict.doubt_rating,
         overlap=OverlapResult(overlap.second_run, evidence.failure, verdict.repeats_in_sequence) if overlap else None,
     )

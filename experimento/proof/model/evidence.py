@@ -12,7 +12,7 @@ from typing import Annotated, Self
 from pydantic import PlainSerializer, PlainValidator
 
 from celery_accounting.effects import record
-from celery_accounting.effects.record import Operation
+from celery_accounting.effects.record import Effect, Operation
 from celery_accounting.event import Event, Kind
 from celery_accounting.faults import MAX_ATTEMPTS, MAX_HURRIED, Fault, FaultEvent, FaultEventKind
 from experimento.account.evidence import TaskState
@@ -24,7 +24,7 @@ from experimento.journal.workers import Worker
 from experimento.proof.model.harm import HarmKind
 from experimento.proof.model.points import BASELINE, CrashPoint
 from experimento.proof.model.recording import mask_ignored
-from experimento.proof.model.row import ExpiredKey, SecondRun
+from experimento.proof.model.row import ExpiredKey, NextTick, SecondRun
 
 # An operation is stored as its line in the agent's file.
 _StoredOperation = Annotated[
@@ -147,6 +147,7 @@ class Observation:
     includes_relayed: bool = False  # a new task that is named like one of the request's may be a relay's, for it
     reads: Sequence[_StoredOperation] = ()  # the calls that changed nothing, and can fail
     lock_attempts: Sequence[_StoredOperation] = ()
+    next_ticks: int = 0  # how many ticks followed the fault, and count as part of the request
 
     @property
     def calls(self) -> list[Operation]:
@@ -157,6 +158,12 @@ class Observation:
     def is_marked(self) -> bool:
         """Whether its web request was made to fail."""
         return any(operation.is_marked for operation in (*self.operations, *self.reads))
+
+    def list_tick_effects(self) -> list[Effect]:
+        """Return the effects of its own tasks, and those of a worker's `apply_async`, which has a name and no task."""
+        ended = [operation for operation in self.operations if operation.has_ended]
+        own = [record for record in ended if record.task in self.own_tasks or (record.name and not record.task)]
+        return [effect for operation in own for effect in operation.effects]
 
     def follows_fault(self, position: int) -> bool:
         """Return whether the operation at a position came after the fault."""
@@ -214,10 +221,16 @@ class Evidence:
     later_failure: str = ""  # how the requests after this one went wrong, without any fault
     awaited_later_request: bool = False  # it lacked effects until the next request was sent
     file_paths: Mapping[str, str] = field(default_factory=dict)  # where each site's stray file was found
+    next_tick: NextTick | None = None  # `observation` includes it
 
     @property
     def point(self) -> CrashPoint:
         return self.crash.point
+
+    @property
+    def was_retried_by_tick(self) -> bool:
+        """Whether the fault hit a periodic task itself, and not one that it published."""
+        return self.next_tick is not None and self.next_tick.task == self.point.task
 
     def ignore(self, entries: Collection[str]) -> Self:
         """Return the trial as it would have been observed with these entries in `ignore_effects`."""

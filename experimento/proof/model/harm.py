@@ -59,7 +59,7 @@ class HarmKind(Enum):
     HALF_DONE = CrashOutcome.LOST, ErrorOutcome.HALF_DONE, Outcome.LOST
     RAN_TWICE = CrashOutcome.RAN_TWICE, None, Outcome.STARTED_TWICE
     UNDECIDED = CrashOutcome.UNKNOWN, ErrorOutcome.UNDECIDED, Outcome.INCOMPLETE
-    DELAYED = CrashOutcome.HELD, None, Outcome.UNDER_WAY
+    DELAYED = CrashOutcome.HELD, ErrorOutcome.LOCKED, Outcome.UNDER_WAY
     RECORDED = CrashOutcome.NOTED, ErrorOutcome.RECORDED, None
     FAILED_VISIBLY = CrashOutcome.NOTED, ErrorOutcome.FAILED, None
     GAVE_UP = CrashOutcome.NOTED, ErrorOutcome.GAVE_UP, None

@@ -94,6 +94,26 @@ class ExpiredKey:
 
 
 @dataclass(frozen=True, slots=True)
+class StaleLock:
+    """A key in Redis that a run usually deletes, and that was still there after the next tick."""
+
+    name: str
+    expiry: float  # 0 if it never expires
+    where: str
+
+
+@dataclass(frozen=True, slots=True)
+class NextTick:
+    """The tick that followed a fault, as the retry of a periodic task."""
+
+    task: str
+    interval: float
+    locks: tuple[StaleLock, ...] = ()  # if one has an expiry, a further tick came after it
+    has_ended: bool = True
+    follows_repeat: bool = False  # a retry or a redelivery had already repeated an effect
+
+
+@dataclass(frozen=True, slots=True)
 class ExcusedEffect:
     """An effect that a rule of `judge.excuses` set aside."""
 
@@ -136,10 +156,15 @@ class CrashRow:
     doubt_rating: Rating = UNRATED  # of the worst that it may hide, if it is undecided
     needs_result: bool = False  # with `--severity high`, a supplementary error has to be decided too
     overlap: OverlapResult | None = None
+    next_tick: NextTick | None = None
 
     @property
     def findings(self) -> list[Finding]:
         return from_documents(self.diagnoses)
+
+    @property
+    def stale_locks(self) -> tuple[StaleLock, ...]:
+        return self.next_tick.locks if self.next_tick else ()
 
     @property
     def was_made(self) -> bool:

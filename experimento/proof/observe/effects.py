@@ -19,7 +19,7 @@ from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.gaps import GapFinder
 from experimento.proof.model.evidence import NO_CRASH, Crash, Observation
-from experimento.proof.model.points import has_missing
+from experimento.proof.model.points import Deviation, EffectDifference, has_missing
 from experimento.proof.model.recording import (
     list_effects,
     list_publications,
@@ -46,7 +46,8 @@ class EffectWatcher:
         self._journals = system.journals
         self._later_tasks: set[str] = set()  # the ids of the tasks of the requests that were sent after a crash
         self._answered_rows: set[str] = set()  # the rows that the compared requests added, if they got a response
-        self.may_share_work = usual.patterns.has_anonymous_task  # a request's tasks may do another request's work
+        # A request's tasks may do another request's work. What a periodic task leaves is done by its own next tick.
+        self.may_share_work = usual.patterns.has_anonymous_task and not system.tables.put.every
         self.has_sweeper = False  # something in the background was seen to do a request's work
         self.has_standby_relay = False  # something in the background publishes what a failed view did not
 
@@ -73,6 +74,10 @@ class EffectWatcher:
         """Return the names of a request's tasks whose work other tasks did, or may have done."""
         # A request without a response has no id, so even its own tasks can only be presumed.
         return self._learn_from(probe, with_relayed=not probe.id).share.taken_over
+
+    def list_differences(self, probe: Probe, crash: Crash, deviation: Deviation) -> list[EffectDifference]:
+        differences = self._select_request(probe, with_relayed=False).compare(crash)
+        return [difference for difference in differences if difference.deviation is deviation]
 
     def list_expiring_keys(self, probe: Probe) -> list[ClockEvent]:
         """Return the keys in Redis that a request has given an expiry so far."""

@@ -9,8 +9,10 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from comun.config.settings import Settings
+from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.journal.trace import Trace
+from experimento.journal.worker_records import read_beats
 from experimento.processes.find import find_instances
 from experimento.processes.instance import BROKER, Instance
 from experimento.processes.services import RELAY_PROCESS, WEB_PROCESS, find_services
@@ -139,7 +141,9 @@ class Follower:
             try:
                 with self.make_probe() as probe:
                     probe.values = values
-                    return send(probe)
+                    result = send(probe)
+                    self._check_no_beat(probe)
+                    return result
             except LockedOut as exc:
                 seconds = exc.seconds if isinstance(exc, RateLimited) else math.inf
                 if self._lockout or seconds > _LONGEST_RETRY_AFTER or waits == _MAX_REFUSALS:
@@ -148,6 +152,20 @@ class Follower:
             waits += 1
             self._on_wait([_("que pase el límite de peticiones")], math.ceil(seconds + _RETRY_AFTER_MARGIN))
             time.sleep(seconds + _RETRY_AFTER_MARGIN)
+
+    def _check_no_beat(self, probe: Probe) -> None:
+        """Raise SuiteError if the periodic task has had a tick that is not the proof's, which may take its work."""
+        if not (self.system.tables.put.every and probe.own_tasks):
+            return
+        task = next(iter(probe.own_tasks.values()))
+        ticks = {event.task for event in probe.new_events if event.name == task and not event.parent}
+        foreign_ticks = ticks - probe.own_tasks.keys() - self._siblings.earlier
+        # A probe misses a tick between two requests, and a beat without a journal has no record.
+        last_times = [beat.sent[task][-1] for beat in read_beats(self.system.journals) if task in beat.sent]
+        if foreign_ticks or max(last_times, default=0.0) > self._sources.started:
+            raise SuiteError(
+                _("beat u otro proceso también publica «{task}». Deténgalo y repita la prueba.", task=task)
+            )
 
     def check_lockout(self) -> None:
         """Raise LockedOut if the application has stopped letting the proof's requests in."""
@@ -254,6 +272,8 @@ class Follower:
 
     def is_refusal_temporary(self) -> bool:
         """Wait as long as for a rate limit, and return whether a request ends well then."""
+        if self.system.tables.put.in_worker:
+            return False
         seconds = _LONGEST_RETRY_AFTER + _RETRY_AFTER_MARGIN
         self._on_wait([_("que pase un posible límite de peticiones")], seconds)
         time.sleep(seconds)
@@ -352,6 +372,7 @@ class Follower:
             [replace(request.baseline, foreign_sites=foreign_sites) for request in requests],
             recorded_tasks=frozenset(point.task for point in points if point.process),
             web=self.web,
+            needs_work=self.system.tables.put.needs_work,
             ignored_tasks=app.ignore if app else (),
             ignored_effects=app.ignore_effects if app else (),
             postponed_tasks=frozenset(self.postponed.names),

@@ -80,12 +80,12 @@ class Probe(RequestLog):
         self.sent_at = time.time()
         return Reply.fetch(self._system.with_headers(headers) if headers else self._system, self.values)
 
-    def tick_again(self, tick_id: str = "") -> bool:
+    def tick_again(self) -> bool:
         """Send the request once more, with a new id and without `prepare`, and follow both as one.
 
         Return as soon as it is published; False if the application declines to. Raises as `send` does.
         """
-        reply = Reply.fetch(self._system, self.values, tick_id or uuid.uuid4().hex)
+        reply = Reply.fetch(self._system, self.values, uuid.uuid4().hex)
         if reply.is_declined:
             return False
         self.add_tick(reply.read_id())

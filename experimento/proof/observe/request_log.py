@@ -60,6 +60,7 @@ class RequestLog:
         self.reads: list[Operation] = []
         self.operations_before_response = 0
         self.operations_before_fault: int | None = None
+        self.next_ticks = 0  # as in `Observation`
         self.failed_runs: set[str] = set()  # the runs in which an error was injected
         self.marked_tasks: set[str] = set()  # the ids of those that its view published, if the view was made to fail
 
@@ -95,6 +96,7 @@ class RequestLog:
             self.own_tasks,
             reads=tuple(read for read in self.reads if not read.is_lock_attempt),
             lock_attempts=tuple(read for read in self.reads if read.is_lock_attempt),
+            next_ticks=self.next_ticks,
             has_id=bool(self.id),
             operations_before_response=self.operations_before_response,
             operations_before_fault=self.operations_before_fault,

@@ -98,7 +98,7 @@ def _take_snapshot(probe: Probe, crash: Crash) -> RequestState:
 def _build_query(probe: Probe, request_id: str, crash: Crash) -> AccountQuery:
     """Return the query for the request's account. The ids of its siblings' tasks are aliases of its own."""
     sibling_ids = [sibling.task for sibling in probe.siblings]
-    sibling_tasks = Trace.of("", probe.entries, *sibling_ids).tasks
+    sibling_tasks = Trace.of("", probe.entries, *sibling_ids, *probe.list_ticks()).tasks
     aliases = dict.fromkeys(sibling_tasks, request_id)
     sources = replace(probe.sources, aliases=aliases, has_baseline=crash.point != BASELINE)
     _journals, query = sources.question([request_id], 0.0)

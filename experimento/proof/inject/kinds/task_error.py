@@ -39,10 +39,16 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
             return partial(make_unended_evidence, point, probe)
         log = self._control.read_fault_log(token)
         self._check_injected(point, log)
-        collect_evidence = partial(self._collect_evidence, point, probe, log, _read_failure(point, probe, task))
+        failure = _read_failure(point, probe, task)
+        tick = self._send_next_tick(probe, Crash(point), probe.has_settled) if probe.has_settled() else None
+
+        def collect_evidence() -> Evidence:
+            evidence = self._collect_evidence(point, probe, log, failure)
+            return replace(evidence, next_tick=tick, tolerated_hold=self._context.tolerated_hold)
+
         self._wait_for_relay(probe, collect_evidence())
         evidence = collect_evidence()
-        if not may_be_stuck(self._follower.analyze(evidence)):
+        if evidence.was_retried_by_tick or not may_be_stuck(self._follower.analyze(evidence)):
             return collect_evidence
 
         rerun_at = time.time()

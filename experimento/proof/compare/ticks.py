@@ -1,0 +1,83 @@
+"""Tell a periodic task's work from what each of its ticks does anyway, such as taking a lock or logging its run."""
+
+from collections import Counter
+from collections.abc import Hashable, Iterable, Sequence
+
+from celery_accounting.effects.record import Action, Effect, EffectKind
+from experimento.proof.model.points import EffectDifference
+from experimento.proof.model.recording import OwnedEffect, Recording, Site
+
+
+class TickRoutine:
+    """The effects that a tick has even without any work."""
+
+    def __init__(self, usual: Recording, idle: Recording, ticks: int) -> None:
+        """`ticks` is how many followed the one that had the fault."""
+        self._usual = usual
+        self._usual_counts = _count_sites(usual.effects)
+        self._allowed = _count_sites(list(idle.effects) * ticks)
+        # One line may do both: `POST []` in an idle tick, and `POST [{"id": 7}]` for a due row.
+        self._work = set(map(_describe_shape, usual.effects)) - set(map(_describe_shape, idle.effects))
+
+    def drop_from(self, effects: Sequence[OwnedEffect]) -> list[OwnedEffect]:
+        """Return the effects of several ticks with the routine of only the last."""
+        spare = (_count_sites(effects) - self._usual_counts) & self._allowed
+        kept = []
+        for owned in effects:
+            if spare[owned.site] and _describe_shape(owned) not in self._work:
+                spare[owned.site] -= 1
+            else:
+                kept.append(owned)
+        return kept
+
+    def explains(self, difference: EffectDifference, effects: Sequence[OwnedEffect]) -> bool:
+        """Return whether a routine line ran as often as usual, and only says something else, such as `0 sent`."""
+        counts = _count_sites(effects)
+        line = (difference.kind, difference.where)
+        on_line = [
+            owned for owned in (*self._usual.effects, *effects) if (owned.effect.kind, owned.effect.where) == line
+        ]
+        if difference.caller:
+            on_line = [owned for owned in on_line if difference.caller in owned.effect.stack]
+        if not (on_line and difference.kind.is_seen) or not self._work.isdisjoint(map(_describe_shape, on_line)):
+            return False
+        return all(
+            counts[owned.site] == self._usual_counts[owned.site] <= self._allowed[owned.site] for owned in on_line
+        )
+
+
+def _count_sites(effects: Iterable[OwnedEffect]) -> Counter[Site]:
+    return Counter(owned.site for owned in effects)
+
+
+def _describe_shape(owned: OwnedEffect) -> Hashable:
+    """Return an effect's site and size, and the columns that it changes apart from timestamps."""
+    effect = owned.effect
+    columns = frozenset(name for row in effect.changes or () for name, value in (row.after or {}).items() if value)
+    return owned.site, effect.rows, len(effect.content), columns
+
+
+def list_standing_keys(effects: Iterable[Effect]) -> list[Effect]:
+    """Return the last write of each key in Redis that these effects did not delete afterwards."""
+    last_writes = {effect.key or effect.item: effect for effect in effects if effect.kind is EffectKind.REDIS}
+    return [effect for effect in last_writes.values() if not _is_deletion(effect)]
+
+
+def list_lock_operations(effects: Sequence[Effect]) -> list[Effect]:
+    """Return the effects on the keys in Redis that were both written and deleted."""
+    on_keys = [effect for effect in effects if effect.kind is EffectKind.REDIS]
+    written = {effect.item for effect in on_keys if not _is_deletion(effect)}
+    locks = written - {effect.key or effect.item for effect in list_standing_keys(on_keys)}
+    return [effect for effect in on_keys if (effect.key or effect.item) in locks]
+
+
+def _is_deletion(effect: Effect) -> bool:
+    return effect.action is Action.REMOVE or effect.target.startswith(("DEL ", "UNLINK "))
+
+
+def count_earlier_rows(effects: Iterable[Effect]) -> Counter[str]:
+    """Count, by table, the rows that these effects changed and did not add."""
+    changes = [change for effect in effects for change in effect.changes or ()]
+    added = {change.row for change in changes if change.before is None}
+    tables = {change.row: change.table for change in changes if change.row not in added}
+    return Counter(tables.values())
