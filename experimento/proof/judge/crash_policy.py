@@ -1,6 +1,5 @@
 """Judge a request after a crash of a task or of the web server, or without any fault. It owes all its effects, once."""
 
-import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
@@ -29,7 +28,7 @@ from experimento.proof.judge.crash_outcome import (
 )
 from experimento.proof.judge.excuses import has_left_work, list_changes
 from experimento.proof.judge.model import Analysis, Verdict
-from experimento.proof.model.evidence import Crash, Evidence, RequestState
+from experimento.proof.model.evidence import Crash, RequestState
 from experimento.proof.model.harm import Harm, HarmKind, describe_differences, share_missing_effects
 from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference
 from experimento.proof.model.recording import OwnedEffect
@@ -51,7 +50,9 @@ def decide(analysis: Analysis) -> Verdict:
     if evidence.state is None and analysis.extra_runs:
         branch_kind = HarmKind.RAN_TWICE
     kind = judge_request(branch_kind, state)
-    harms = _list_harms(crash, state, branch_kind, _choose_tolerated_hold(evidence))
+    harms = _list_harms(crash, state, branch_kind, evidence.tolerated_hold)
+    if evidence.was_retried_by_tick:  # a held tick delays no work beyond the next one
+        harms = [harm for harm in harms if harm.kind is not HarmKind.DELAYED]
     return Verdict(
         kind,
         share_missing_effects(harms, analysis.differences),
@@ -87,11 +88,6 @@ def _is_left_to_tick(analysis: Analysis, state: RequestState) -> bool:
     if analysis.missing:
         return analysis.evidence.was_retried_by_tick
     return analysis.evidence.next_tick is not None and state.effects != 0
-
-
-def _choose_tolerated_hold(evidence: Evidence) -> float:
-    """A tick's held message delays no work beyond the next tick."""
-    return math.inf if evidence.was_retried_by_tick else evidence.tolerated_hold
 
 
 def _list_stray_files(analysis: Analysis) -> list[OwnedEffect] | None:

@@ -1,0 +1,116 @@
+"""`init --task` and whole proofs of `reminders_app`, checked against its rows and its mail server."""
+
+import sqlite3
+import sys
+from collections import Counter
+from contextlib import closing
+
+import pytest
+
+from experimento.exits import Exit
+from tests.support import forks
+from tests.support.reminders import PREPARE, reminders
+
+
+def run(app, *words):
+    return forks.run([sys.executable, "-m", "experimento", *words], cwd=app.folder, env=app.environment, timeout=600)
+
+
+def write_file(app, task, *options):
+    done = run(app, "init", "--force", "--task", f"reminders.{task}", "--prepare", PREPARE, *options)
+    assert done.returncode == Exit.MET, done.stderr
+    return (app.folder / "experiment.toml").read_text()
+
+
+def read_rows(app):
+    with closing(sqlite3.connect(app.folder / "app.db")) as database:
+        return dict(database.execute("SELECT id, is_sent FROM reminders"))
+
+
+def check_mails(app, report, mails):
+    """Check that the report has one trial for each reminder that was lost, and for each that was sent twice."""
+    received = Counter(int(key) for (key,) in mails)
+    real_counts = [received[key] for key in read_rows(app) if received[key] != 1]
+    reported_counts = [effect.count for row in report.crashes for effect in row.effects if effect.kind == "mail"]
+    assert sorted(reported_counts) == sorted(real_counts)
+
+
+def list_causes(report):
+    return {finding.diagnosis.value for row in report.crashes for finding in row.findings}
+
+
+@pytest.mark.extended
+def test_a_task_is_proved_by_its_name_and_the_next_tick_repeats_its_mail(tmp_path):
+    with reminders(tmp_path) as (app, mails):
+        assert "«reminders.send_then_mark»" in run(app, "init", "--task", "send_than_mark").stderr
+        assert 'every = "300s"' in write_file(app, "send_then_mark")
+        assert run(app, "check", "experiment.toml").returncode == Exit.MET
+        assert "in_worker" in run(app, "load", "--experiment", "experiment.toml").stderr
+        assert not read_rows(app)
+
+        done = run(app, "diagnose", "--errors", "--experiment", "experiment.toml")
+        report = app.read_report()
+        assert list_causes(report) == {"retry_repeats"}
+        check_mails(app, report, mails)
+        app.check_replay()
+    assert "El siguiente tic hace el mismo trabajo." in done.stdout
+    assert "1 de 8 tareas examinadas" in done.stdout
+    assert "init --task reminders.fan_out" in next(tmp_path.glob("runs/*/diagnosis.html")).read_text()
+    (early_ack,) = (risk for risk in report.risks if risk.diagnosis.value == "early_ack")
+    assert "reminders.send_then_mark" not in early_ack.tasks
+    records = [*tmp_path.glob("journal/*.*"), *tmp_path.glob("runs/*/*.json"), tmp_path / "experiment.toml"]
+    assert not any(b"the-scheduled-argument" in path.read_bytes() for path in records)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("task", "options", "pool", "causes"),
+    [
+        ("mark_then_send", [], "solo", {"half_done", "stuck_after_error"}),
+        ("fan_out", [], "prefork", {"not_idempotent", "retry_repeats"}),
+        ("mark_and_count", [], "gevent", set()),
+        ("mark_under_lock", [], "prefork", {"stale_lock"}),
+        ("mark_under_lock", ["--args", "[60]"], "threads", set()),  # it expires before the next tick
+        ("mark_once", [], "prefork", {"stale_lock"}),
+    ],
+)
+def test_only_what_the_next_tick_leaves_or_repeats_is_harm(tmp_path, task, options, pool, causes):
+    with reminders(tmp_path, pool) as (app, mails):
+        write_file(app, task, *options)
+        done, report = app.prove()
+        assert list_causes(report) == causes, done.stdout
+        assert not report.notes
+        assert not any(row.is_undecided for row in report.crashes), done.stdout
+        assert all(read_rows(app).values())
+        if mails:
+            check_mails(app, report, mails)
+
+
+@pytest.mark.slow
+def test_a_lock_that_never_expires_ends_the_proof(tmp_path):
+    with reminders(tmp_path) as (app, _mails):
+        write_file(app, "mark_under_lock", "--args", "[0]")
+        _done, report = app.prove()
+    assert {"stale_lock", "breaks_later_requests"} <= list_causes(report)
+
+
+@pytest.mark.slow
+def test_a_proof_stops_if_its_task_has_no_work_or_cannot_be_ticked_alone(tmp_path):
+    with reminders(tmp_path) as (app, _mails):
+        write_file(app, "mark_under_lock", "--prepare", "true")
+        done, report = app.prove()
+        assert (done.returncode, report.lacks_work) == (Exit.INCONCLUSIVE, True)
+
+        write_file(app, "remind")
+        assert "TypeError" in app.prove()[0].stdout
+
+        write_file(app, "mark_quietly", "--prepare", "echo no such table >&2; false")
+        assert "no such table" in app.prove()[0].stdout
+
+        write_file(app, "mark_quietly")
+        (tmp_path / "often.py").write_text(
+            "from tests.support.reminders_app import app\n"
+            "app.conf.beat_schedule = {'often': {'task': 'reminders.mark_quietly', 'schedule': 1}}"
+        )
+        app.run(f"exec {sys.executable} -m celery -A often beat")
+        assert "beat u otro proceso" in app.prove()[0].stdout

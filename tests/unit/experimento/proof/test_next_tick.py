@@ -1,0 +1,54 @@
+"""A fault of a periodic task is judged together with the next tick."""
+
+from dataclasses import replace
+
+import pytest
+
+from experimento.causes.trials import Trial
+from experimento.proof.compare.usual import Baseline
+from experimento.proof.judge.verdict import judge_trial
+from experimento.proof.model.row import NextTick, StaleLock
+from experimento.proof.wording import list_main_differences
+from tests.support.trials import TASK, call, insert, make_trial, update
+
+MAIL = call("mail", "smtp", line=1)
+MARK = update("reminders", "is_sent", 0, 1, line=2)
+PING = call("http", "POST monitor.test/ping", line=3)
+BATCH = call("http", "POST crm.test/batch", line=4, content=["rows", "7"])
+EMPTY_BATCH = BATCH._replace(content=["rows"], item="empty")
+
+
+def judge_ticks(usual_effects, idle_effects, effects, trial=Trial.CHILD_KILL, locks=()):
+    evidence, usual = make_trial(usual_effects, effects, trial, next_tick=NextTick(TASK, 300, locks))
+    idle, _usual = make_trial(usual_effects, idle_effects)
+    evidence = replace(evidence, observation=replace(evidence.observation, next_ticks=1))
+    return judge_trial(evidence, replace(usual, idle_tick=Baseline(idle.observation, frozenset())))
+
+
+@pytest.mark.parametrize("trial", [Trial.CHILD_KILL, Trial.TASK_ERROR])
+@pytest.mark.parametrize(
+    ("usual", "idle", "effects", "outcome"),
+    [
+        ([MAIL, MARK], [], [MAIL, MARK], "once"),
+        ([MAIL, MARK], [], [MAIL, MAIL, MARK], "effect_twice"),
+        ([MARK, MAIL], [], [MARK], "lost"),
+        ([PING, MARK], [PING], [PING, PING, MARK], "once"),  # every tick pings
+        ([MAIL], [MAIL], [MAIL, MAIL, MAIL], "effect_twice"),  # two ticks explain only two digests
+        ([BATCH, MARK], [EMPTY_BATCH], [BATCH, MARK, EMPTY_BATCH], "once"),
+        ([BATCH, MARK], [EMPTY_BATCH], [BATCH, BATCH, MARK], "effect_twice"),  # the same line, but with work
+    ],
+)
+def test_two_ticks_owe_the_work_once_and_may_each_do_their_routine(usual, idle, effects, outcome, trial):
+    assert judge_ticks(usual, idle, effects, trial).outcome == outcome
+
+
+@pytest.mark.parametrize(("expiry", "causes"), [(600, []), (86_400, ["stale_lock"]), (0, ["stale_lock"])])
+def test_a_lock_is_harm_only_if_it_outlasts_a_few_ticks(expiry, causes):
+    row = judge_ticks([MARK], [], [MARK], locks=(StaleLock("lock", expiry, "tasks.py:1"),))
+    assert [finding.diagnosis.value for finding in row.findings] == causes
+
+
+def test_a_lost_mail_is_named_before_a_doubled_log():
+    logs = [insert("entries", key, line=5) for key in "ab"]
+    row = judge_ticks([logs[0], MARK, MAIL], [], [*logs, MARK], Trial.TASK_ERROR)
+    assert list_main_differences(row) == ["falta correo, tasks.py:1", "escritura en entries dos veces, tasks.py:5"]
