@@ -1,10 +1,10 @@
 """Time `diagnose --prove` on `examples/store`, against the worker restarts and task runs that it needs.
 
-    python -m benchmarks.crash_proof [--checkout FOLDER] [--rows N] [--saves N] [--errors] [-- OPTION…]
+    python -m benchmarks.crash_proof [--checkout FOLDER] [--rows N] [--saves N] [--errors] [--overlaps] [-- OPTION…]
 
 `--checkout` times the command of another version, on its own copy of the example. `--rows` first fills the example's
-table. `--saves` makes its first task save that many rows in a loop, each with its own commit. `--errors` times
-`diagnose --errors` instead of the crashes. Further options go to `diagnose`, such as `-- --severity high`.
+table. `--saves` makes its first task save that many rows in a loop, each with its own commit. `--errors` and
+`--overlaps` time those instead of the crashes. Further options go to `diagnose`, such as `-- --severity high`.
 """
 
 import argparse
@@ -121,7 +121,8 @@ def main() -> None:
     parser.add_argument("--checkout", type=Path, default=ROOT)
     parser.add_argument("--rows", type=int, default=0)
     parser.add_argument("--saves", type=int, default=0)
-    parser.add_argument("--errors", action="store_true")
+    for option in ("--errors", "--overlaps"):
+        parser.add_argument(option, dest="faults", action="append_const", const=option)
     parser.add_argument("more", nargs="*", metavar="OPTION")
     options = parser.parse_args()
     checkout = options.checkout.resolve()
@@ -142,7 +143,7 @@ def main() -> None:
         argv = [str(find_binary()), "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "yes"]
         with subprocess.Popen(argv, cwd=name, stdout=subprocess.DEVNULL) as redis:
             try:
-                measure(checkout, folder, options.rows, ["--errors" if options.errors else "--prove", *options.more])
+                measure(checkout, folder, options.rows, [*(options.faults or ["--prove"]), *options.more])
             finally:
                 redis.terminate()
 

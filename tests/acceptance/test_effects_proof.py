@@ -33,7 +33,7 @@ def test_a_flag_after_a_mail_mails_twice_and_a_publication_after_a_commit_is_los
         ("web", "lost"),
         ("shop.tasks.fulfil", "effect_twice"),
     ]
-    assert "correo enviado dos veces, shop/mails.py:7" in done.stdout
+    assert "correo enviado dos veces, shop/mails.py:12" in done.stdout
     assert all(row.is_compared and not row.is_undecided for row in report.crashes)
     mails = shop.count_marks("Order")
     (twice,) = (row for row in report.crashes if row.outcome == "effect_twice")
@@ -58,6 +58,50 @@ def test_the_manuals_outbox_and_keys_pass_without_a_witness(shop, request_id):
     charges = shop.count_marks("charges")
     assert set(charges.values()) == {1}
     assert shop.query("SELECT points FROM shop_customer") == [10 * len(charges)]
+
+
+def write_retrying_task(*lines):
+    options = "@shared_task(autoretry_for=[Exception], default_retry_delay=2, max_retries=4)"
+    return {"tasks": write_task(*lines)["tasks"].replace("@shared_task", options)}
+
+
+PROSE_RECIPES = (
+    "import redis, requests; from django.conf import settings; from django.db import transaction",
+    "from django.core.files.base import ContentFile; from django.core.files.storage import FileSystemStorage",
+    "with redis.Redis.from_url(settings.CELERY_BROKER_URL).lock(f'lock:{pk}', timeout=4, blocking=False):",
+    "    with transaction.atomic():",
+    "        if Order.objects.filter(pk=pk, is_confirmed=False).update(is_confirmed=True):",
+    "            Customer.objects.create(email=f'payee{pk}', points=50)",
+    "    amount = Customer.objects.get(email=f'payee{pk}').points",
+    "    options = dict(json=amount, headers={'Idempotency-Key': str(pk)}, timeout=10)",
+    "    requests.post(f'{settings.PAYMENTS}/charges/{pk}', **options).raise_for_status()",
+    "FileSystemStorage('media', allow_overwrite=True).save(f'{pk}.html', ContentFile('report'))",
+)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1_800)
+@pytest.mark.parametrize(
+    ("view", "body", "harms"),
+    [
+        (OUTBOX, (*AWARD, *CHARGE), set()),
+        (OUTBOX, PROSE_RECIPES, set()),
+        (
+            ON_COMMIT,
+            ("from shop.mails import confirm", "confirm(order)"),
+            {("web", "lost"), ("fulfil", "effect_twice")},
+        ),
+    ],
+    ids=["keys", "prose", "mail"],
+)
+def test_a_recipe_leaves_only_what_its_price_names(shop, view, body, harms):
+    shop.start(view | STEPS | write_retrying_task(*body), relay="shop.relay" if view is OUTBOX else "")
+    done, report = shop.prove("--errors", "--overlaps")
+
+    assert done.returncode == (Exit.NOT_MET if harms else Exit.MET), done.stdout + done.stderr
+    assert {(row.point.task.rpartition(".")[2], row.outcome) for row in report.crashes if row.findings} == harms
+    assert {row.outcome for row in report.overlap_rows} == {"once"}, done.stdout
+    assert set(shop.count_marks("charges").values()) <= {0, 1}
 
 
 RELAY_TASK = """

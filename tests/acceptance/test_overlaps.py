@@ -1,6 +1,7 @@
 """`diagnose --overlaps` on generated tasks, against their rows and their sinks. See docs/testing.md."""
 
 import os
+import re
 from collections import Counter
 
 import pytest
@@ -10,6 +11,7 @@ from experimento.exits import Exit
 from tests.support.races.cases import Case, make_case
 from tests.support.races.deployment import deploy_races
 from tests.support.seeds import read_seeds
+from tests.support.servers import redis_server
 
 REMINDER = Case("reminder", "check_work_mark", trigger="tick")
 EXAMPLES = {  # each with a text of its report
@@ -80,6 +82,31 @@ def test_one_slot_is_missing_evidence(tmp_path):
     with deploy_races(tmp_path, [REMINDER.source], "-P solo") as races:
         assert races.overlap(REMINDER) == Exit.INCONCLUSIVE
     assert "`--concurrency 2`" in races.output
+
+
+@pytest.mark.page("periodic-tasks", ports=[6379])
+def test_the_guides_reminder_is_sent_twice_until_it_is_claimed(page):
+    def count_most_copies():
+        mails = page.directory / "mails.txt"
+        copies = max(Counter(mails.read_text().splitlines()).values())
+        mails.unlink()
+        return copies
+
+    finding = (r"✕ 1\. ", r"\.md\)")
+    page.save("diary.py", "beat_schedule")
+    with redis_server(page.directory, "--appendonly", "yes", port=page.ports[6379]):
+        page.run("export")
+        page.run("--detach").keep()
+        page.run(" init ", until="diary.remind")
+        page.run("--overlaps", Exit.NOT_MET).keep(finding)
+        assert count_most_copies() == 2
+
+        source = re.sub(r"@app.task\n(?:.+\n)+", page.block("RETURNING"), page.block("beat_schedule"))
+        (page.directory / "diary.py").write_text(source)
+        page.run("--overlaps").keep(("(Corregido|Fixed): ", "^$"))
+        assert count_most_copies() == 1
+        page.run("--errors", Exit.NOT_MET).keep(finding)
+        page.run("kill")
 
 
 @pytest.mark.slow
