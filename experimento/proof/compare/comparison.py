@@ -315,7 +315,8 @@ class _Comparison:
                 continue
             same_target = [other for other, usual in self._reference.effects.items() if _is_same_target(usual, effect)]
             expected = sum(map(self._reference.get_lowest_count, same_target))
-            if expected and effect.action is Action.ADD:
+            is_retry = effect.kind is EffectKind.PUBLISH and effect.target == site.owner  # as when it waits for a lock
+            if is_retry or (expected and effect.action is Action.ADD):
                 yield from self._judge_surplus(site, effect, expected + tally.changes, expected)
             elif not self._publishes_ignored_task(effect):
                 yield self._describe(Deviation.UNEXPECTED, site, effect, tally.count)

@@ -84,9 +84,7 @@ def _advise(analysis: Analysis, effects: Sequence[EffectDifference]) -> Advice:
 
 def _needs_overlap(difference: EffectDifference, together: Analysis, sequence: Analysis) -> bool:
     effects = together.list_effects_of(difference)
-    is_cache = bool(effects) and all(effect.action is Action.CACHE for effect in effects)
-    is_retry = difference.kind is EffectKind.PUBLISH and difference.target == difference.task
-    if is_cache or is_retry:
+    if effects and all(effect.action is Action.CACHE for effect in effects):
         return False
     twins = _list_twins(difference, sequence)
     if not twins or not set(difference.changed) <= {name for twin in twins for name in twin.changed}:
