@@ -179,8 +179,7 @@ def command(
         click.echo(targets)
     echo(_("Escrito: {path}. Lo comprueba, con una petición: python -m experimento check {path}", path=out))
     if targets:
-        command = f"python -m experimento diagnose --experiment {out} --prove --severity high"
-        echo(_("Después, en un entorno de pruebas, vea qué hay que corregir: {command}", command=command))
+        _suggest_proof(out)
     return Exit.MET
 
 
@@ -206,7 +205,11 @@ def _write_from_task(order: DiscoveryRequest, task: TaskRequest) -> None:
         write_secrets(order.env_file, secrets)
     write_file(order.file, text)
     echo(_("Escrito: {path}. No se ha ejecutado nada.", path=order.file))
-    command = f"python -m experimento diagnose --experiment {shell_join(str(order.file))} --prove"
+    _suggest_proof(order.file)
+
+
+def _suggest_proof(file: Path) -> None:
+    command = f"python -m experimento diagnose --experiment {shell_join(str(file))} --prove --severity high"
     echo(_("Después, en un entorno de pruebas, vea qué hay que corregir: {command}", command=command))
     echo(_("Añada --overlaps para probar también dos ejecuciones a la vez."))
 
