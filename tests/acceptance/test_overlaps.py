@@ -27,12 +27,18 @@ EXAMPLES = {  # each with a text of its report
     Case("always", "none"): "it repeats in sequence too",
 }
 BRIEF_LOCK = Case("brief_lock", "check_work_mark", "redis_skip")
+SLOW_PUBLICATION = """
+from celery.signals import before_task_publish
+before_task_publish.connect(lambda **_: time.sleep(0.6), sender="brief_lock", weak=False)
+"""
+SLOW_CHILD = Case("slow", "check_work_mark", trigger="child")
 
 
 @pytest.fixture(scope="module")
 def races(tmp_path_factory):
     sources = [case.source for case in EXAMPLES]
-    sources.append(BRIEF_LOCK.source.replace("try_lock(job)", "try_lock(job, 0.05)"))
+    sources.append(BRIEF_LOCK.source.replace("try_lock(job)", "try_lock(job, 0.5)") + SLOW_PUBLICATION)
+    sources.append(SLOW_CHILD.source.replace("send_mail(job)", "time.sleep(0.3); send_mail(job)"))
     with deploy_races(tmp_path_factory.mktemp("races"), sources) as races:
         yield races
 
@@ -76,6 +82,15 @@ def test_the_race_of_a_daily_task_is_low(races):
 def test_a_lock_that_expires_during_the_hold_is_undecided(races):
     assert races.overlap(BRIEF_LOCK) == Exit.INCONCLUSIVE, races.output
     assert "the hold may have used up `lock:*`" in races.output
+
+
+def test_the_two_copies_after_a_lost_answer_from_the_broker_run_in_sequence(races):
+    races.diagnose_case(SLOW_CHILD, "--errors")
+
+    rows = [row for row in races.report.error_rows if (row.point.task, row.point.fault) == ("slow", "answer_lost")]
+    assert {races.count_work(SLOW_CHILD, row.request)["mail"] for row in rows} == {1}
+    assert not any(row.findings for row in rows), races.output
+    assert "--overlaps" in races.output
 
 
 def test_one_slot_is_missing_evidence(tmp_path):

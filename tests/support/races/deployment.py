@@ -82,7 +82,10 @@ class Races(CrashedApp):
         wait_until(lambda: any(worker.queues for worker in self.list_workers()), 60, step=0.1)
 
     def overlap(self, case, *options, every="60s"):
-        """Write a case's experiment file, and return the exit code of its overlaps."""
+        return self.diagnose_case(case, "--overlaps", *options, every=every)
+
+    def diagnose_case(self, case, *options, every="60s"):
+        """Write a case's experiment file, and return the exit code of its proof."""
         script = f"UPDATE jobs SET task = ''; INSERT INTO jobs (id, task) VALUES ('{{id}}', '{case.name}')"  # noqa: S608
         text = _EXPERIMENT.format(
             broker=self.broker,
@@ -92,7 +95,7 @@ class Races(CrashedApp):
         )
         (self.folder / "experiment.toml").write_text(text)
         shutil.rmtree(self.folder / "runs", ignore_errors=True)
-        code = self.call("diagnose", "--overlaps", *options)
+        code = self.call("diagnose", *options)
         with use_language("en"):
             self.check_replay()
         return code

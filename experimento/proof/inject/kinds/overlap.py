@@ -86,7 +86,8 @@ class Overlapper(TaskHolder):
         held_at = time.time()
         starts = [_get_time(start) for start in probe.trace.events(Kind.STARTED) if start.task == crash.task]
         started_at = max(starts, default=held_at)
-        limits = [limit for limit in self._list_limits(crash, probe, started_at) if limit.time > held_at]
+        earliest_hold = held_at - _MIN_MARGIN  # a pause is seen a little after it begins
+        limits = [limit for limit in self._list_limits(crash, probe, started_at) if limit.time > earliest_hold]
         limit = min(limits, default=_Limit(math.inf, ""))
         lead = self._follower.request_seconds if crash.point.rival is Rival.TICK else held_at - started_at
 
