@@ -67,7 +67,7 @@ def test_a_task_is_proved_by_its_name_and_the_next_tick_repeats_its_mail(tmp_pat
     ("task", "options", "pool", "causes"),
     [
         ("mark_then_send", [], "solo", {"half_done", "stuck_after_error"}),
-        ("fan_out", [], "prefork", {"not_idempotent", "retry_repeats"}),
+        ("fan_out", [], "prefork", {"not_idempotent", "retry_repeats", "held_until_visibility_timeout"}),
         ("mark_and_count", [], "gevent", set()),
         ("mark_under_lock", [], "prefork", {"stale_lock"}),
         ("mark_under_lock", ["--args", "[60]"], "threads", set()),  # it expires before the next tick

@@ -2,7 +2,9 @@
 
 import shlex
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+
+import redis
 
 from tests.support.crashed import crashed_app
 from tests.support.shops.sinks import Sinks
@@ -21,8 +23,15 @@ def reminders(folder, pool="prefork"):
     with ExitStack() as stack, crashed_app(folder) as app:
         sinks = Sinks(stack)
         app.start_redis()
+        stack.callback(_stop_redis, app.redis)
         app._variables = {"SMTP": str(sinks.smtp_port), "CELERY_LOADER": "celery_accounting.loader:Loader"}
         options = f"-Q reminders -P {pool} -c 2 --without-mingle --without-gossip --pidfile=worker.pid"
         app.run(f"exec {sys.executable} -m celery -A tests.support.reminders_app worker {options} >>worker.log 2>&1")
         wait_until(lambda: any(worker.queues for worker in app.list_workers()), 60, step=0.1)
         yield app, sinks.marks
+
+
+def _stop_redis(url):
+    """After the proof has restarted it, its PID file is out of date."""
+    with suppress(redis.ConnectionError), redis.Redis.from_url(url, retry=None) as client:
+        client.shutdown(nosave=True)
