@@ -81,7 +81,7 @@ class Ticks:
         outcome = TickOutcome.REFUSED
         error = ""
         try:
-            _publish(app, request)
+            _publish_tick(app, request)
         except Exception as exc:  # noqa: BLE001 - the suite reports it
             error = type(exc).__name__  # its text may quote the arguments
             if not _REFUSAL.search(error):
@@ -101,7 +101,8 @@ class Ticks:
 TICKS = Ticks()
 
 
-def _publish(app: Any, request: Mapping[str, Any]) -> None:
+def _publish_tick(app: Any, request: Mapping[str, Any]) -> None:
+    """Call `apply_async`. `effects.modules` knows this function by its name."""
     name = request["name"]
     call = _copy_call(request) if "copy_of" in request else {**read_entries(app).get(name, {}), **request}
     args = [_evaluate(value) for value in call.get("args") or ()]

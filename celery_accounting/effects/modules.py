@@ -139,6 +139,8 @@ def is_entry_point(frame: FrameType, role: Role) -> bool:
     """Return whether a task, a web request, an import or the worker's own work begins at a frame."""
     if role is Role.TRACER:
         return frame.f_code.co_name == "trace_task" and not _is_eager(frame)
+    if role is Role.PRIVATE:  # a lock that a library takes in `apply_async` is not the agent's own work
+        return frame.f_code.co_name == "_publish_tick"
     return role in _ENTRY_ROLES
 
 

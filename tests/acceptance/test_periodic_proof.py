@@ -114,3 +114,15 @@ def test_a_proof_stops_if_its_task_has_no_work_or_cannot_be_ticked_alone(tmp_pat
         )
         app.run(f"exec {sys.executable} -m celery -A often beat")
         assert "beat u otro proceso" in app.prove()[0].stdout
+
+
+@pytest.mark.slow
+def test_a_command_can_be_the_tick(tmp_path):
+    task = "reminders.mark_then_send"
+    with reminders(tmp_path) as (app, mails):
+        command = f'command = "{sys.executable} -m celery -A tests.support.reminders_app call {task}"'
+        text = write_file(app, "mark_then_send").replace(f'task = "{task}"', command).replace("in_worker = true", "")
+        (tmp_path / "experiment.toml").write_text(f'{text}\n[request]\nid.task = "{task}"\n')
+        done = run(app, "diagnose", "--errors", "--experiment", "experiment.toml")
+        assert list_causes(app.read_report()) == {"stuck_after_error"}, done.stdout
+        check_mails(app, app.read_report(), mails)
