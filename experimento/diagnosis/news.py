@@ -25,15 +25,15 @@ _ALWAYS_TRIED = (Occasion.OUTSIDE_CALL, Occasion.TIME_LIMIT)
 def list_changed_findings(
     before: DiagnosisReport, report: DiagnosisReport, findings: Sequence[RankedFinding]
 ) -> Iterator[Text]:
-    """Yield a line for each finding that has been fixed or is new, wholly or partly."""
+    """Yield a line for the effects that are gone, and one for each finding that is fixed or new, wholly or partly."""
     present = _Search(report, before)
     gone = _list_effect_names(before) - _list_effect_names(report)
+    if gone and report.request_effects and present.ignores_no_more:
+        yield Marked(Tone.UNSURE, label_texts([(_("Ya no ocurre en ninguna petición"), ", ".join(sorted(gone)))]))
     for finding in rank_findings(before):
         label = _name_progress(finding, present)
         # Code that never sends its mail has no error to swallow either.
-        if label and (absent := gone & {name_effect(effect.kind, effect.target) for effect in finding.effects}):
-            yield Marked(Tone.UNSURE, label_texts([(_("Ya no ocurre en ninguna petición"), ", ".join(sorted(absent)))]))
-        elif label:
+        if label and gone.isdisjoint(name_effect(effect.kind, effect.target) for effect in finding.effects):
             yield Marked(Tone.GOOD, label_texts([(label, summarize_finding(finding))]))
     # A fault that the earlier proof left out could give no high finding then.
     past = {Severity.LOW: _Search(before, report), Severity.HIGH: _Search(replace(before, omitted_trials=0), report)}
@@ -65,7 +65,7 @@ class _Search:
         self._report = report
         self._harms = [*list_harms(report), *list_accepted_harms(report)]
         ignored = [[fact for fact in side.unexamined if fact.code == "ignored_effects"] for side in (report, other)]
-        self._ignores_no_more = ignored[0] in ([], ignored[1])
+        self.ignores_no_more = ignored[0] in ([], ignored[1])
 
     def check_absent(self, finding: RankedFinding, lowest: Severity, *, by_trigger: bool = False) -> list[bool]:
         """Return for each risk of a finding, or else each worst harm, whether the report rules it out.
@@ -96,7 +96,7 @@ class _Search:
         """Return whether the proof made and decided a harm's fault, or its code has no place for that fault."""
         report = self._report
         point = harm.trigger
-        if not (harm.row and self._ignores_no_more):
+        if not (harm.row and self.ignores_no_more):
             return False
         if rows := [row for row in report.crashes if _identify_fault(row.point) == _identify_fault(point)]:
             return not any(row.is_undecided or row.is_unexamined for row in rows)

@@ -241,8 +241,9 @@ def test_a_view_that_is_no_longer_examined_is_not_called_fixed():
 def test_an_effect_that_has_vanished_is_named_instead_of_being_called_fixed():
     idle = replace(judge_errors([RECOVERED]), request_effects=tuple(BODY[:2]))
     text = render_in_english(idle, judge_errors([SWALLOWED]))
-    assert "No longer happens in any request: http POST stats.test/ping" in text
+    assert "http POST stats.test/ping, mail" in text.partition("No longer happens in any request: ")[2]
     assert "Fixed" not in text
+    assert "No longer happens in any request" in render_in_english(idle, judge_errors([RECOVERED]))
 
 
 def test_the_headline_says_if_errors_or_the_whole_proof_were_left_out():
