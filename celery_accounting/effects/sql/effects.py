@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from typing import Any
 
@@ -42,16 +42,28 @@ def _choose_action(statement: Statement, parameter_sets: Sequence[Any]) -> Actio
     if statement.inserts and not statement.overwrites:
         return Action.ADD
     for column, expression in statement.assignments.items():
-        if any(_is_increment(column, expression, parameters) for parameters in parameter_sets):
-            return Action.ADD
+        for terms in _fill_inserted_values(statement, simplify_expression(expression)):
+            if any(_is_increment(column, terms, parameters) for parameters in parameter_sets):
+                return Action.ADD
     if statement.first_word in ("delete", "truncate"):
         return Action.REMOVE
     return Action.SET
 
 
-def _is_increment(column: str, expression: Tokens, parameters: Any) -> bool:
+def _fill_inserted_values(statement: Statement, terms: Tokens) -> Iterator[Tokens]:
+    """Yield an assignment, and then the same with each inserted value in place of `excluded.n` or `VALUES(n)`."""
+    yield terms
+    for index, term in enumerate(terms[:-1]):
+        if term.text not in ("excluded", "values", "new"):
+            continue
+        for row in statement.rows:
+            named = [value for name, value in zip(statement.columns, row) if name == terms[index + 1].text]
+            for value in named if statement.columns else row:  # without a list of columns, it may be any
+                yield [*terms[:index], *simplify_expression(value), *terms[index + 2 :]]
+
+
+def _is_increment(column: str, terms: Tokens, parameters: Any) -> bool:
     """Return whether an assignment is `n = n + 1`, `n = 1 + n` or `n = n - 1`, with any number but 0."""
-    terms = simplify_expression(expression)
     if len(terms) != 3 or terms[1].word not in ("+", "-"):
         return False
     if terms[1].word == "+" and terms[0].is_value:
