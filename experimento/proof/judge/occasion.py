@@ -88,10 +88,14 @@ def list_payments(usual: UsualRequest) -> Iterator[Payment]:
     effects = [owned for owned in usual.reference.recordings[-1].effects if _is_work(owned.effect, usual)]
     for position, call in enumerate(effects):
         if is_payment(call.effect.kind, call.effect.target):
-            writes = [later for later in effects[position:] if is_stored(later.effect)]
+            writes = [later for later in effects[position:] if _may_store(later.effect)]
             writes = [write for write in writes if write.effect.action is not Action.REMOVE]  # such as a lock's release
             own_writes = [write for write in writes if write.owner == call.owner]
             yield Payment(call, next(iter(own_writes or writes), None))
+
+
+def _may_store(effect: Effect) -> bool:
+    return is_stored(effect) or effect.kind is EffectKind.DRIVER
 
 
 def is_near_payment(point: CrashPoint, usual: UsualRequest | None) -> bool:

@@ -130,6 +130,11 @@ def test_a_harm_is_rated_by_what_it_leaves(usual_effects, effects, trial, failur
     assert f"{harm['severity']} {harm['leaves']}" == rating
 
 
+def test_an_unseen_write_may_be_what_records_a_payment():
+    row = judge_trial(*make_trial([CHARGE, call("driver", "psycopg", line=9), MAIL], [CHARGE], Trial.CHILD_KILL))
+    assert "payment" in [harm["leaves"] for harm in row.diagnoses]
+
+
 @pytest.mark.parametrize(
     ("effects", "entries"),
     [
