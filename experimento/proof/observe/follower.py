@@ -40,6 +40,7 @@ from experimento.system.reading import System
 _MAX_BASELINES = 8  # the most requests to send in search of two with the same effects
 MAX_HARMED = 10  # requests in a row that may fail by themselves, once another has ended well
 _MAX_FIRST_HARMED = 4  # the same, while none has ended well
+_SLOW_FAILURE = 120.0  # seconds; a first request that takes longer to fail, as after retries, is the only one
 _MAX_FAILURES = 2  # the application counts as broken after this many requests go wrong for no known reason
 _MAX_REFUSALS = 3  # the proof ends after this many refusals in a row
 _LONGEST_RETRY_AFTER = 60.0  # seconds of a rate limit that the proof waits out
@@ -301,7 +302,8 @@ class Follower:
             request, probe = self._follow_once(discovers=discovers, start_timeout=start_timeout)
             if not request.is_harmed:
                 undecided += 1
-            if request.has_ended_well or undecided == max_undecided:
+            is_costly = not self.uncrashed.has_success and request.row.seconds > _SLOW_FAILURE
+            if request.has_ended_well or undecided == max_undecided or is_costly:
                 break
         return request.row, probe
 

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from celery_accounting import faults
 from celery_accounting.event import CHORD_UNLOCK, Kind
 from comun.i18n.language import _
+from comun.secrets import mask
 from experimento.journal.deliveries import DeliveryState
 from experimento.journal.reader import Journals
 from experimento.journal.trace import Trace
@@ -196,8 +197,13 @@ class Probe(RequestLog):
     def _announce_wait(self, seconds: float, *, is_relay: bool) -> None:
         if not self._has_announced_wait:
             self._has_announced_wait = True
-            awaited = [_("un posible outbox")] if is_relay else self.trace.unfinished
+            awaited = [_("un posible outbox")] if is_relay else self._describe_unfinished_tasks()
             self._on_wait(awaited, seconds)
+
+    def _describe_unfinished_tasks(self) -> list[str]:
+        """Name each task, and why it is being retried: `bill [HTTPError: 501]`."""
+        reasons = {event.name: f" [{mask(event.detail)}]" for event in self.trace.events(Kind.RETRIED) if event.detail}
+        return [name + reasons.get(name, "") for name in self.trace.unfinished]
 
     def has_settled(self, crash: Crash = NO_CRASH, due: DueDeliveries = NOTHING_DUE) -> bool:
         """Return whether every message since a crash has been received, and its task has ended."""
