@@ -9,14 +9,15 @@ from experimento.proof.model.points import name_effect
 from experimento.proof.model.recording import OwnedEffect
 
 _PROGRESS = re.compile(r"(?i)(?<!in[-_:])(?<!en[-_:])progres")  # `in_progress` names a lock
+_LOG_TABLE = re.compile(r"(?i)(?:^|[_.])(?:logs?|log_?entr(?:y|ies)|bitacora)$")
 _SERIAL = re.compile(r"(?i)^_?(?:last|next|ultim[oa]|siguiente)_(?:\w+_)?(?:id|number|numero)$|serial|se[qc]uenc")
 
 
 def find_bookkeeping(effects: Sequence[OwnedEffect]) -> list[str]:
     """Return the entries of `ignore_effects` that would cover likely bookkeeping, and nothing else."""
     compared = [owned for owned in effects if owned.effect.action is not Action.CACHE]
-    # One message may be the task's result. Several lines that publish to one channel report its progress.
-    channels = {owned.site: owned.effect.target for owned in compared if owned.effect.target.startswith("PUBLISH ")}
+    # One message may be the task's result. Several lines that write to one channel or log report its progress.
+    channels = {owned.site: owned.effect.target for owned in compared if _is_message(owned.effect)}
     line_counts = Counter((site.owner, channel) for site, channel in channels.items())
     verdicts: dict[str, bool] = {}
     for owner, effect in compared:
@@ -24,6 +25,12 @@ def find_bookkeeping(effects: Sequence[OwnedEffect]) -> list[str]:
         is_bookkeeping = line_counts[owner, effect.target] > 1 or _is_bookkeeping(effect)
         verdicts[entry] = verdicts.get(entry, True) and is_bookkeeping
     return [entry for entry, is_bookkeeping in verdicts.items() if is_bookkeeping]
+
+
+def _is_message(effect: Effect) -> bool:
+    if effect.kind is EffectKind.SQL:
+        return effect.action is Action.ADD and bool(_LOG_TABLE.search(effect.target))
+    return effect.target.startswith("PUBLISH ")
 
 
 def _is_bookkeeping(effect: Effect) -> bool:

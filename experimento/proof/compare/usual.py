@@ -278,6 +278,7 @@ class UsualRequest:
         if self.needs_work:  # a tick takes its lock even if nothing is due
             locks = list_lock_operations(self.last.observation.list_tick_effects())
             own_effects = [effect for effect in own_effects if effect not in locks]
+            own_effects = [effect for effect in own_effects if not self.is_bookkeeping(effect.kind, effect.target)]
         return all(effect.kind is EffectKind.PUBLISH and effect.target in self.runs for effect in own_effects)
 
     @property

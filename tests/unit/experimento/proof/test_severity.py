@@ -144,6 +144,9 @@ def test_an_unseen_write_may_be_what_records_a_payment():
         ([call("file", "data/media.lock"), call("file", "a.pdf", line=2)], ["file data/media.lock"]),
         ([call("redis", "PUBLISH jobs", line=line) for line in (1, 2)], ["redis PUBLISH jobs"]),
         ([call("redis", "PUBLISH jobs")], []),
+        ([insert("mail_log", str(line), line=line) for line in (1, 2)], ["sql mail_log"]),
+        ([insert("catalog", str(line), line=line) for line in (1, 2)], []),
+        ([insert("payment_log", "a")], []),
         ([call("redis", "SET progress:*"), call("redis", "SET in_progress:*", line=2)], ["redis SET progress:*"]),
         ([update("events", "last_ticket_id", 1, 2)], ["sql events"]),
         ([update("events", "tickets_sold", 1, 2)], []),
@@ -151,6 +154,12 @@ def test_an_unseen_write_may_be_what_records_a_payment():
 )
 def test_likely_bookkeeping_gets_its_entries_of_ignore_effects(effects, entries):
     assert make_usual(time_run(*effects)).bookkeeping == entries
+
+
+def test_a_tick_that_only_writes_its_lock_file_lacks_work():
+    lock = call("file", "mail.lock", line=9)
+    assert replace(make_usual(time_run(lock)), needs_work=True).lacks_work
+    assert not replace(make_usual(time_run(lock, MAIL)), needs_work=True).lacks_work
 
 
 def test_two_writes_without_a_lock_are_told_to_share_a_transaction():
