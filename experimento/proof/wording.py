@@ -126,6 +126,7 @@ def _describe_harmless_overlap(overlap: OverlapResult) -> str:
 
 
 def describe_failed_rival(overlap: OverlapResult) -> str:
+    """Say that one of two runs raised and did no harm, as when it hits a unique key."""
     error = clean(overlap.failure.partition(": ")[0], 120)
     return _("de dos ejecuciones a la vez, una falla con `{error}`, y el trabajo se hace bien", error=error)
 

@@ -110,7 +110,9 @@ class _HandlerFinder:
         ]
         if any(effect.kind.is_store for _owner, effect in left):
             records = [record for record in records if not self._is_alert(record)]
-        usual_states = _list_updated_columns(effect for effects in self._effects.values() for effect in effects)
+        usual_states = _list_updated_columns(
+            owned.effect for usual in self._analysis.baselines for owned in usual.effects
+        )
         result = Handling(
             left,
             locks=[owned for owned in left if owned.site in held_sites],

@@ -22,7 +22,7 @@ class Handling:
     effects: Sequence[Effect] = ()  # all that its handlers did
     records: Sequence[Effect] = ()  # those of them that store the failure
     compensated: Collection[str] = ()  # the lines that differ only if the handlers' effects are left out
-    is_marked_failed: bool = False  # a handler replaced a state that the usual work sets
+    is_marked_failed: bool = False  # a handler replaced a state that the usual work sets, in any task
     has_claim: bool = False  # it stored something before the error and any other work, as a claim does
     has_started_over: bool = False  # the failed run went back to an earlier line
 

@@ -184,7 +184,8 @@ def assert_names_no_crash(diagnosis):
 
 @pytest.mark.parametrize("code", sorted(NOTES.keys() - {"unexplained_wait"}))
 def test_the_notes_of_errors_alone_speak_of_no_crash(code):
-    note = Fact.of(code, **dict.fromkeys(["tasks", "why", "node", "faults", "settings", "where", "effect"], "a"))
+    fields = ["tasks", "why", "node", "name", "faults", "settings", "where", "effect"]
+    note = Fact.of(code, **dict.fromkeys(fields, "a"))
     assert_names_no_crash(judge_errors([RETRIED_CHARGE], notes=(note,), unexamined=(Fact("no_web"),)))
 
 

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from celery_accounting.effects.record import Operation
 from experimento.causes.trials import Trial
 from experimento.proof.compare.usual import Baseline
 from experimento.proof.judge.verdict import judge_trial
@@ -52,3 +53,16 @@ def test_a_lost_mail_is_named_before_a_doubled_log():
     logs = [insert("entries", key, line=5) for key in "ab"]
     row = judge_ticks([logs[0], MARK, MAIL], [], [*logs, MARK], Trial.TASK_ERROR)
     assert list_main_differences(row) == ["falta correo, tasks.py:1", "escritura en entries dos veces, tasks.py:5"]
+
+
+def test_work_is_not_stuck_if_its_failure_is_stored_where_another_task_stores_success():
+    failed = update("outgoing", "state", 0, 9, line=6)
+    evidence, usual = make_trial([MARK, MAIL], [MARK, failed], Trial.TASK_ERROR, next_tick=NextTick(TASK, 300))
+    evidence = replace(evidence, fault_log=[evidence.fault_log[0]._replace(process="p", number=1)])
+    sent = Operation("p", 3, 0, True, [update("outgoing", "state", 0, 5, line=7)], "child", "child")
+    first = usual.last.observation
+    with_child = replace(first, operations=[*first.operations, sent], own_tasks={TASK: TASK, "child": "child"})
+
+    assert judge_trial(evidence, usual).error.outcome == "stuck"
+    usual = replace(usual, baselines=[Baseline(with_child, frozenset())] * 2, recorded_tasks={TASK, "child"})
+    assert judge_trial(evidence, usual).error.outcome == "recorded"
