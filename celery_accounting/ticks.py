@@ -125,6 +125,8 @@ def _copy_call(request: Mapping[str, Any]) -> Any:
     held = pause.PAUSES.find_held(request["copy_of"])
     call = held.task.signature_from_request(Context(held.request_dict), held.args, held.kwargs)
     call.set(group_id=None, group_index=None, chord=None, chain=None, link=None, expires=None)
+    own_header = {identity.HEADER: identity.carried_by(held.message.headers)}  # Celery 5.2 leaves it out of a retry
+    call.set(headers={**(call.options.get("headers") or {}), **own_header})
     call.set(serializer=registry.type_to_name[held.content_type])
     return call if request["id"] == held.id else call.set(parent_id=held.id)
 
