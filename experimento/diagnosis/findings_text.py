@@ -39,15 +39,14 @@ from experimento.output.document import (
 )
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference, RequestEffect, list_lines, name_effect
-from experimento.proof.model.row import CrashOutcome
 from experimento.proof.model.severity import Rating, Severity
 from experimento.proof.wording import (
     describe_difference,
     describe_effect,
     describe_expired_key,
-    describe_failed_rival,
     describe_overlap_occasion,
     format_difference,
+    list_overlap_notes,
     suggest_ignoring,
 )
 
@@ -425,8 +424,8 @@ def _list_harmless_items(report: DiagnosisReport) -> Iterator[Item]:
             n=count(waits),
         )
         yield Item(title, [advice], Tone.NEUTRAL)
-    noted = [row for row in report.overlap_rows if row.outcome is CrashOutcome.NOTED]
-    for task, note in {row.point.task: describe_failed_rival(row.overlap) for row in noted if row.overlap}.items():
+    overlap_notes = [(row.point.task, note) for row in report.overlap_rows for note in list_overlap_notes(row)]
+    for task, note in dict.fromkeys(overlap_notes):
         yield Item([Styled(_("Nota"), bold=True), " · ", quote(note)], [quote(f"`{clean(task, 200)}`")], Tone.NEUTRAL)
     if leftovers := list_leftovers(report):
         yield _describe_leftovers(leftovers)

@@ -118,17 +118,27 @@ def format_outcome(row: CrashRow, *, is_whole: bool = False) -> str:
 
 def _describe_harmless_overlap(overlap: OverlapResult) -> str:
     if overlap.failure:
-        return f"{_('nota')}: {describe_failed_rival(overlap)}"
+        return f"{_('nota')}: {_describe_failed_rival(overlap)}"
     remarks = [_("sin carrera; se repite igual en secuencia") if overlap.repeats_in_sequence else _("sin daño")]
     if overlap.second_run in _SECOND_RUNS:
         remarks.append(_(_SECOND_RUNS[overlap.second_run]))
     return "; ".join(remarks)
 
 
-def describe_failed_rival(overlap: OverlapResult) -> str:
+def _describe_failed_rival(overlap: OverlapResult) -> str:
     """Say that one of two runs raised and did no harm, as when it hits a unique key."""
     error = clean(overlap.failure.partition(": ")[0], 120)
     return _("de dos ejecuciones a la vez, una falla con `{error}`, y el trabajo se hace bien", error=error)
+
+
+def list_overlap_notes(row: CrashRow) -> list[str]:
+    """Return what is worth knowing about an overlap that did no harm."""
+    if row.overlap and row.outcome is CrashOutcome.NOTED:
+        return [_describe_failed_rival(row.overlap)]
+    if row.overlap and row.outcome is CrashOutcome.ONCE and row.overlap.brief_expiry:
+        times = {"expiry": spoken(row.overlap.brief_expiry), "interval": spoken(row.point.interval)}
+        return [_("su bloqueo caduca en {expiry}: no protege una ejecución que dure más de {interval}", **times)]
+    return []
 
 
 def describe_overlap_occasion(point: CrashPoint) -> str:

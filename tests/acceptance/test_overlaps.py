@@ -23,6 +23,7 @@ EXAMPLES = {  # each with a text of its report
     Case("claim", "conditional_update", is_atomic=True): "the second run waits",
     Case("queued_once", "check_work_mark", "publication"): "does not publish the second run",
     Case("retry", "check_work_mark", "redis_retry", trigger="tick"): "the second run retries later",
+    Case("short_lock", "check_work_mark", "redis_skip", trigger="tick"): "its lock expires in 1 min",
     Case("unique", "unique_key"): "one fails with `IntegrityError`",
     Case("always", "none"): "it repeats in sequence too",
 }

@@ -12,11 +12,13 @@ from experimento.causes.effects import UNIQUE_KEY
 from experimento.causes.model import UNDECIDED, Advice
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.row_history import Value
+from experimento.proof.compare.ticks import list_lock_operations
 from experimento.proof.judge.model import Analysis, Verdict
-from experimento.proof.model.evidence import Observation, Overlap
+from experimento.proof.model.evidence import Evidence, Observation, Overlap
 from experimento.proof.model.harm import Harm, HarmKind, describe_differences
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference
-from experimento.proof.model.row import SecondRun
+from experimento.proof.model.recording import list_effects
+from experimento.proof.model.row import OverlapResult, SecondRun
 
 
 def compare_with_sequence(analysis: Analysis, request: ObservedRequest) -> Analysis:
@@ -32,10 +34,12 @@ def compare_with_sequence(analysis: Analysis, request: ObservedRequest) -> Analy
     together = compare(replace(request.observation, operations=list(_refresh_rows(operations))))
     sequence = compare(overlap.sequence)
     races = [difference for difference in together.differences if _needs_overlap(difference, together, sequence)]
+    # Two batches in sequence send more than one batch does, yet nothing twice.
+    surpluses = map(sequence.list_effects_of, sequence.select(Deviation.REPEATED))
     return replace(
         together,
         differences=races or list(_list_lost_updates(together, sequence)),
-        repeats_in_sequence=bool(sequence.select(Deviation.REPEATED)),
+        repeats_in_sequence=any(map(_has_copies, surpluses)),
     )
 
 
@@ -61,6 +65,17 @@ def decide(analysis: Analysis) -> Verdict:
         is_counted=all(effect.deviation.is_harm for effect in effects),
         repeats_in_sequence=analysis.repeats_in_sequence,
     )
+
+
+def summarize_overlap(verdict: Verdict, evidence: Evidence) -> OverlapResult | None:
+    """Return what a row says about its two runs; None for any other trial."""
+    overlap = evidence.overlap
+    if overlap is None:
+        return None
+    locks = list_lock_operations(list_effects(overlap.sequence.operations))
+    expiry = max((lock.expiry for lock in locks), default=0.0)
+    brief_expiry = expiry if expiry <= evidence.point.interval else 0.0
+    return OverlapResult(overlap.second_run, evidence.failure, verdict.repeats_in_sequence, brief_expiry)
 
 
 def _list_harms(analysis: Analysis, effects: Sequence[EffectDifference]) -> Iterator[Harm]:

@@ -21,7 +21,7 @@ from experimento.proof.judge.stale_locks import add_stale_locks
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
 from experimento.proof.model.points import EffectDifference
-from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorResult, OverlapResult, choose_worst
+from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorResult, choose_worst
 from experimento.proof.model.severity import Occasion, Rating
 
 
@@ -99,7 +99,6 @@ def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -
         outcome = choose_worst([outcome, CrashOutcome.FAILED])
     files = usual.describe_effects(verdict.stray_files or ()) if usual and outcome is CrashOutcome.ONCE else []
     requests = [evidence.request] if evidence.request else []
-    overlap = evidence.overlap
     return CrashRow(
         evidence.point,
         outcome,
@@ -124,7 +123,7 @@ def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -
         worst_case=make_row(verdict.worst_case, evidence, usual) if verdict.worst_case else None,
         next_tick=evidence.next_tick,
         doubt_rating=verdict.doubt_rating,
-        overlap=OverlapResult(overlap.second_run, evidence.failure, verdict.repeats_in_sequence) if overlap else None,
+        overlap=overlap_policy.summarize_overlap(verdict, evidence),
     )
 
 

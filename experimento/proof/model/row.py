@@ -82,6 +82,7 @@ class OverlapResult:
     second_run: SecondRun
     failure: str = ""  # the exception with which one of them ended
     repeats_in_sequence: bool = False
+    brief_expiry: float = 0.0  # that of a lock in Redis, if it would be gone by the next tick
 
 
 @dataclass(frozen=True, slots=True)
