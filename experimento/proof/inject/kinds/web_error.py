@@ -36,6 +36,9 @@ class WebErrorInjector(ErrorInjector):
             log = self._control.read_fault_log(token)
         finally:
             self._control.clear()
+        is_injected = any(event.kind is FaultEventKind.INJECTED for event in log)
+        if self._watcher.expects_relay and not is_injected:  # the next trial would take its task for a stranger's
+            self._wait_for_relay(probe, self._collect_evidence(point, probe, log, ""))
         if not log:
             raise NotInjectable(Fact.of("unmarked_web", name=point.process))
         self._check_injected(point, log)
