@@ -1,13 +1,17 @@
 """The rules by which a missing or repeated effect is only undecided."""
 
 import math
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 
+from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import Action, EffectKind
 from celery_accounting.faults import FaultEventKind
 from experimento.proof.judge.model import Analysis
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference
+
+_RETRY_TIME = re.compile(r"(?i)schedul|retry_(?:at|on|time)|_after$|^next_|^due|programad|^proxim")
 
 
 def add_doubts(analysis: Analysis) -> Analysis:
@@ -22,9 +26,19 @@ def add_doubts(analysis: Analysis) -> Analysis:
         return difference
 
     differences = list(map(add_doubt, analysis.differences))
-    if has_outrun_lease and not differences:
+    if (has_outrun_lease and not differences) or _is_rescheduled(analysis):
         differences += _list_prevented_repeats(analysis)
     return replace(analysis, differences=differences)
+
+
+def _is_rescheduled(analysis: Analysis) -> bool:
+    """A handler sets `retry_at = now + 15 min`. The next tick skips that row, but a later one will not."""
+    if not (analysis.evidence.next_tick and analysis.own_missing):
+        return False
+    rows = [row for record in analysis.handling.records for row in record.changes or ()]
+    return any(
+        _RETRY_TIME.search(column) and NULL not in value for row in rows for column, value in (row.after or {}).items()
+    )
 
 
 def _list_prevented_repeats(analysis: Analysis) -> Iterator[EffectDifference]:

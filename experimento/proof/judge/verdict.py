@@ -55,8 +55,8 @@ def judge(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Ver
         analysis = analyze(evidence, policy, usual)
         verdict = replace(policy.decide(analysis), excused=list_excused(analysis))
         doubted = add_doubts(analysis)
-        seems_complete = not analysis.differences or verdict.kind is HarmKind.LOCKED
-        if (verdict.harms or seems_complete) and doubted.differences != list(analysis.differences):
+        may_hide_harm = len(doubted.differences) > len(analysis.differences) or verdict.kind is HarmKind.LOCKED
+        if (verdict.harms or may_hide_harm) and doubted.differences != list(analysis.differences):
             verdict = replace(policy.decide(doubted), excused=verdict.excused, worst_case=verdict)
     verdict = add_stale_locks(verdict, evidence)
     if evidence.later_failure:

@@ -5,9 +5,11 @@ from dataclasses import replace
 import pytest
 
 from celery_accounting.effects.record import Operation
+from celery_accounting.faults import Fault
 from experimento.causes.trials import Trial
 from experimento.proof.compare.usual import Baseline
 from experimento.proof.judge.verdict import judge_trial
+from experimento.proof.model.points import NextEffect
 from experimento.proof.model.row import NextTick, StaleLock
 from experimento.proof.wording import list_main_differences
 from tests.support.trials import TASK, call, insert, make_trial, update
@@ -66,3 +68,13 @@ def test_work_is_not_stuck_if_its_failure_is_stored_where_another_task_stores_su
     assert judge_trial(evidence, usual).error.outcome == "stuck"
     usual = replace(usual, baselines=[Baseline(with_child, frozenset())] * 2, recorded_tasks={TASK, "child"})
     assert judge_trial(evidence, usual).error.outcome == "recorded"
+
+
+@pytest.mark.parametrize(("column", "outcome"), [("scheduled_time", "undecided"), ("state", "recorded")])
+def test_a_mail_whose_answer_was_lost_may_be_repeated_at_a_stored_time(column, outcome):
+    effects = [MAIL, update("reminders", column, 0, 9, line=6)]
+    evidence, usual = make_trial([MAIL, MARK], effects, Trial.TASK_ERROR, next_tick=NextTick(TASK, 300))
+    failed = NextEffect(MAIL.kind, MAIL.target, MAIL.where, MAIL.site)
+    crash = replace(evidence.crash, point=replace(evidence.point, effect=failed, fault=Fault.ANSWER_LOST))
+    evidence = replace(evidence, crash=crash, fault_log=[evidence.fault_log[0]._replace(process="p", number=1)])
+    assert judge_trial(evidence, usual).error.outcome == outcome
