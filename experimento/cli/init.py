@@ -192,6 +192,8 @@ def _read_task_options(options: dict[str, Any]) -> TaskRequest | None:
         option = f"--{next(iter(given))}"
         raise click.UsageError(_("«{one}» necesita «{other}»", one=option, other="--task"))
     for name, kind, example in (("args", list, '["{prepared}"]'), ("kwargs", dict, '{"days": 30}')):
+        if "{prepared}" in given.get(name, "") and "prepare" not in given:
+            raise click.UsageError(_("«{one}» necesita «{other}»", one="{prepared}", other="--prepare"))
         if name in given:
             given[name] = parse_json(os.fsencode(given[name]))
             if not isinstance(given[name], kind):

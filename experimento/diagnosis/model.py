@@ -157,6 +157,11 @@ class DiagnosisReport:
         return any(note.code == "no_work" for note in self.notes)
 
     @property
+    def has_failed_to_begin(self) -> bool:
+        """Whether that task could not be prepared or published."""
+        return any(note.code == "not_begun" for note in self.notes)
+
+    @property
     def is_interrupted(self) -> bool:
         return any(note.code == "interrupted" for note in self.notes)
 
@@ -240,7 +245,7 @@ def _drop_low_results(row: CrashRow) -> CrashRow:
 
 def choose_exit_code(report: DiagnosisReport) -> Exit:
     """Return NOT_MET while a risk remains. MET after `--prove` also needs every fault to have been decided."""
-    if report.lacks_work:
+    if report.lacks_work or report.has_failed_to_begin:
         return Exit.INCONCLUSIVE
     report = drop_tolerated(report)
     verdicts = judge_risks(report)

@@ -402,6 +402,8 @@ def format_headline(report: DiagnosisReport) -> str:
 def _format_verdict(report: DiagnosisReport) -> str:
     if report.lacks_work:
         return _("Nada probado: la tarea no tuvo trabajo")
+    if report.has_failed_to_begin:
+        return _("Nada probado: la prueba no pudo empezar")
     return _count_high_findings(report) if report.is_high_only else _count_risks(report)
 
 

@@ -90,6 +90,7 @@ NOTES = {
         "pool que no sea `solo`, y ponga lo mismo en su `start`."
     ),
     **WEAK_BASELINES,
+    "not_begun": N_("No se ha provocado ningún fallo. Corrija eso primero, y repita la prueba."),
     "proof_aborted": N_("La prueba no pudo seguir: {why}"),
     "interrupted": N_("La prueba se interrumpió antes de terminar, o aún sigue en marcha."),
 }

@@ -87,7 +87,7 @@ def _describe_task(request: TaskRequest, interval: float, folders: Sequence[Path
     if interval:
         report.found(_("Tarea periódica: {task}, cada {time}.", task=clean(request.task), time=spoken(interval)))
         report.missing(_(TICK_WARNING))
-    else:
+    elif request.every is None:
         report.missing(
             _("No consta ningún intervalo de {task}. Si es periódica, indíquelo con --every.", task=clean(request.task))
         )

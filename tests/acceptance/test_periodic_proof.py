@@ -105,7 +105,9 @@ def test_a_proof_stops_if_its_task_has_no_work_or_cannot_be_ticked_alone(tmp_pat
         assert "TypeError" in app.prove()[0].stdout
 
         write_file(app, "mark_quietly", "--prepare", "echo no such table >&2; false")
-        assert "no such table" in app.prove()[0].stdout
+        done, _report = app.prove()
+        assert done.returncode == Exit.INCONCLUSIVE
+        assert "no such table" in done.stdout
 
         write_file(app, "mark_quietly")
         (tmp_path / "often.py").write_text(
