@@ -39,7 +39,8 @@ def list_changed_findings(
     past = {Severity.LOW: _Search(before, report), Severity.HIGH: _Search(replace(before, omitted_trials=0), report)}
     for number, finding in enumerate(findings, start=1):
         # A finding joins several harms. One that has come back may have joined an older or an untried one.
-        are_new = past[finding.severity].check_absent(finding, finding.severity)
+        is_untimed = bool(report.notes) and not finding.harms  # a low risk counts as high until a proof times it
+        are_new = past[finding.severity].check_absent(finding, Severity.LOW if is_untimed else finding.severity)
         if any(are_new):
             label = _("Nuevo") if all(are_new) else _("Nuevo en parte")
             tone = Tone.BAD if finding.severity is Severity.HIGH else Tone.NEUTRAL

@@ -10,8 +10,8 @@ from experimento.diagnosis.model import ENDED_UNCOMMITTED, DiagnosisReport
 
 WEAK_BASELINES = {  # with `--severity high`, these are notes
     "failing_call": N_(
-        "`{effect}` ({where}) falla en todas las peticiones, así que no se pudo probar. Arranque su servidor de "
-        "pruebas y haga que la acepte o, si ese rechazo es normal, póngalo en `[app] ignore_effects`."
+        "`{effect}` ({where}) falla en todas las peticiones, así que no se pudo probar. Su servidor de pruebas "
+        "está parado o responde con un error: mire su log. Si eso es normal, póngalo en `[app] ignore_effects`."
     ),
     "fixed_key": N_(
         "`{effect}` ({where}) lleva la misma clave de idempotencia en peticiones distintas, así que el servicio solo "

@@ -22,7 +22,7 @@ from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.harm import HarmKind
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference
 from experimento.proof.model.row import ErrorOutcome
-from experimento.proof.model.severity import Occasion, Rating, Severity
+from experimento.proof.model.severity import Damage, Occasion, Rating, Severity
 from experimento.system.reading import read_system
 from tests.support.shops.recordings import list_recordings, load_recording
 from tests.support.trials import call, judge_differences, make_trial
@@ -230,6 +230,12 @@ def test_an_undecided_finding_and_a_risk_without_a_proof_give_their_accept_comma
     text = flatten(replace(judge_errors([], risks=(EARLY,)), is_proved=False))
     assert "`accept 1 --reason" in text
     assert "`--prove --severity high`" in text
+
+
+def test_a_risk_is_not_new_only_because_a_proof_failed_to_time_it():
+    timed = replace(EARLY, rating=Rating(Occasion.BRIEF_CRASH, Damage.LOSS))
+    failed = judge_errors([], risks=(EARLY,), notes=(Fact("request_failed"),))
+    assert "New" not in render_in_english(failed, judge_errors([RECOVERED], risks=(timed,)))
 
 
 def test_a_view_that_is_no_longer_examined_is_not_called_fixed():
