@@ -11,7 +11,7 @@ from celery_accounting import faults
 from celery_accounting.event import CHORD_UNLOCK, Kind
 from comun.i18n.language import _
 from comun.secrets import mask
-from experimento.journal.deliveries import DeliveryState
+from experimento.journal.deliveries import DeliveryState, has_queued_retry
 from experimento.journal.reader import Journals
 from experimento.journal.trace import Trace
 from experimento.proof.model.evidence import NO_CRASH, Crash
@@ -222,7 +222,7 @@ class Probe(RequestLog):
         published = Counter(event.task for event in recent if event.kind == Kind.PUBLISHED)
         received = Counter(event.task for event in recent if event.kind == Kind.RECEIVED)
         outstanding = published + Counter(due.by_task) - received
-        if outstanding:
+        if outstanding or has_queued_retry(event for event in recent if event.task not in self._postponed.delays):
             return False
         # An unidentified message may be any client's, so every receipt counts.
         events = [*(entry.event for entry in self.entries), *self.postponed_events]

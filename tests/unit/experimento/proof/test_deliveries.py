@@ -3,7 +3,7 @@
 import pytest
 
 from celery_accounting.event import Event
-from experimento.journal.deliveries import Deliveries
+from experimento.journal.deliveries import Deliveries, has_queued_retry
 
 
 def follow(*lines):
@@ -37,3 +37,17 @@ FIRST = ("web published", "main received", "child started")
 )
 def test_each_event_goes_to_its_delivery(lines, states):
     assert follow(*lines) == states
+
+
+@pytest.mark.parametrize(
+    ("kinds", "is_queued"),
+    [
+        ("received started published retried", True),
+        ("received started published retried received", False),
+        ("received started received published retried", False),  # the worker wrote its line first
+        ("received started retried", False),
+    ],
+)
+def test_a_retry_is_queued_until_its_own_receipt(kinds, is_queued):
+    events = [Event("1", "p", "1", "0", kind, "id", "", "", "", "task", "") for kind in kinds.split()]
+    assert has_queued_retry(events) == is_queued
