@@ -61,6 +61,7 @@ def upload(**options):
 def pay_with_stripe():
     import stripe
     stripe.HTTPClient.INITIAL_DELAY = 0
+    stripe.enable_telemetry = False  # or its first call on a machine writes a file
     client = stripe.StripeClient("sk_test_1", base_addresses={"api": URL + "/json"}, max_network_retries=2)
     client.v1.charges.create({"amount": 5})
 
