@@ -100,7 +100,7 @@ def check_experiment(file: Path, wait: float) -> Exit:
                 file=name,
             )
         )
-        command = f"python -m experimento diagnose --experiment {name} --prove --severity high"
+        command = _("python -m experimento diagnose --experiment {path} --prove --severity high", path=name)
         echo(_("Después, en un entorno de pruebas, vea qué hay que corregir: {command}", command=command))
     elif not faults:
         echo(_("El archivo funciona. Para medirlo: python -m experimento load --experiment {file}", file=name))

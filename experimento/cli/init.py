@@ -211,7 +211,9 @@ def _write_from_task(order: DiscoveryRequest, task: TaskRequest) -> None:
 
 
 def _suggest_proof(file: Path) -> None:
-    command = f"python -m experimento diagnose --experiment {shell_join(str(file))} --prove --severity high"
+    command = _(
+        "python -m experimento diagnose --experiment {path} --prove --severity high", path=shell_join(str(file))
+    )
     echo(_("Después, en un entorno de pruebas, vea qué hay que corregir: {command}", command=command))
     echo(_("Añada --overlaps para probar también dos ejecuciones a la vez."))
 
