@@ -44,6 +44,9 @@ def describe(task: Any) -> dict[str, object]:
 
 @celery.task(name="flaky", bind=True, max_retries=3)
 def flaky(task: Any, failures: int) -> list[object]:
+    # Celery publishes a retry before it stores RETRY, so a slow run could overwrite the result of the next one.
+    while celery.store.llen(f"noted:retry:{task.request.id}") < task.request.retries:
+        time.sleep(0.01)
     if task.request.retries < failures:
         raise task.retry(countdown=0.1, exc=ValueError("not yet"))
     return [task.request.retries, task.request.headers]
@@ -94,3 +97,8 @@ def wait_for(key: str) -> str:
 @signals.task_prerun.connect
 def note_prerun(task_id: str, task: Any, **_: object) -> None:
     note(f"prerun:{task_id}", task.name)
+
+
+@signals.task_retry.connect
+def note_retry(request: Any, **_: object) -> None:
+    note(f"retry:{request.id}", request.retries)  # the signal follows the storing of RETRY
