@@ -62,9 +62,8 @@ class UncrashedRequests:
         self.requests: list[UncrashedRequest] = []
         self._suspect: CrashPoint | None = None
         self._early_publications: dict[str, Publication] = {}  # by the name of the published task
-        self._idle_early_tasks: dict[
-            tuple[Diagnosis, str], str
-        ] = {}  # by the cause and the task that an account blamed
+        # By the cause and the task that an account blamed.
+        self._idle_early_tasks: dict[tuple[Diagnosis, str], str] = {}
 
     def add(
         self, row: CrashRow, failures: Sequence[Event] = (), operations: Iterable[Operation] = ()
