@@ -62,7 +62,8 @@ def _has_outrun_lease(analysis: Analysis) -> bool:
     """A run sets `locked_until = now + 60 s`. Its retry is due in 180 s, runs at once, and finds the row taken."""
     evidence = analysis.evidence
     wait = evidence.crash.held + evidence.skipped_wait
-    has_got_past = evidence.count_in_log(FaultEventKind.PASSED) or (evidence.fault_log and not evidence.is_single_error)
+    has_passed = evidence.count_in_log(FaultEventKind.PASSED) and not _has_failed_at_lease(analysis)
+    has_got_past = has_passed or (evidence.fault_log and not evidence.is_single_error)
     if evidence.next_tick:  # some later tick comes after any lease
         wait = math.inf
     elif not wait or has_got_past:
@@ -73,3 +74,10 @@ def _has_outrun_lease(analysis: Analysis) -> bool:
             if owner == analysis.victim:
                 leases |= {(row.row, column): row.leases.get(column) for column in row.after or row.before or ()}
     return any(seconds is not None and seconds <= wait for seconds in leases.values())
+
+
+def _has_failed_at_lease(analysis: Analysis) -> bool:
+    """Return whether the error hit the write that takes a lease. A retry sends it again, even if the row is taken."""
+    failed = analysis.point.effect
+    writes = [effect for _owner, effect in analysis.effects if failed and effect.site == failed.site]
+    return any(row.leases for write in writes for row in write.changes or ())
