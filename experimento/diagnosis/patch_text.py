@@ -109,6 +109,7 @@ SENTENCES = {
         "`errors = true` en `[app]`."
     ),
     "no_overlaps": N_("Dos ejecuciones de una tarea a la vez. Añada `--overlaps`."),
+    "low_overlaps": N_("Los solapes, porque aquí ninguno puede ser grave. Para probarlos, quite `--severity high`."),
     "other_races": N_("Las carreras entre peticiones o tareas distintas, y las que necesitan más de una pausa."),
     "no_injection": N_(
         "No se han examinado los errores, porque {node} no puede hacer fallar sus efectos. Necesita celery_accounting "

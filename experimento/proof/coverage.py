@@ -38,6 +38,8 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
     selected = [point for point in select_points(plan.points, request.tasks) if _is_wanted(point, request)]
     results.points = [point for point in selected if point not in omitted]
     results.omitted_trials = len(selected) - len(results.points)
+    if any(point.rival for point in selected) and not any(point.rival for point in results.points):
+        results.unexamined.append(Fact("low_overlaps"))
     _drop_impossible_overlaps(follower, results)
     if request.is_high_only:
         results.points = list(_add_worker_kills(results.points, follower))

@@ -135,10 +135,20 @@ def list_overlap_notes(row: CrashRow) -> list[str]:
     """Return what is worth knowing about an overlap that did no harm."""
     if row.overlap and row.outcome is CrashOutcome.NOTED:
         return [_describe_failed_rival(row.overlap)]
-    if row.overlap and row.outcome is CrashOutcome.ONCE and row.overlap.brief_expiry:
+    if not (row.overlap and row.outcome is CrashOutcome.ONCE):
+        return []
+    notes = []
+    if row.overlap.racy_lock:
+        note = _(
+            "{where} lee una clave y luego la escribe: si es un bloqueo, dos ejecuciones pueden tomarlo. "
+            "Use `SET … NX` o `cache.add`",
+            where=clean(row.overlap.racy_lock, 200),
+        )
+        notes.append(note)
+    if row.overlap.brief_expiry:
         times = {"expiry": spoken(row.overlap.brief_expiry), "interval": spoken(row.point.interval)}
-        return [_("su bloqueo caduca en {expiry}: no protege una ejecución que dure más de {interval}", **times)]
-    return []
+        notes.append(_("su bloqueo caduca en {expiry}: no protege una ejecución que dure más de {interval}", **times))
+    return notes
 
 
 def describe_overlap_occasion(point: CrashPoint) -> str:
@@ -270,6 +280,8 @@ def _list_outcome_phrases(row: CrashRow) -> Iterator[str]:
         yield _("retenida {time} o más", time=spoken(row.held))
     elif row.held:
         yield _("retenida {time}", time=spoken(row.held))
+    if row.held and row.next_tick:
+        yield _("el tic siguiente no la espera")
     if row.breaks_later_requests:
         yield _("y fallan las peticiones siguientes")
 

@@ -32,6 +32,7 @@ SLOW_PUBLICATION = """
 from celery.signals import before_task_publish
 before_task_publish.connect(lambda **_: time.sleep(0.6), sender="brief_lock", weak=False)
 """
+RACY_LOCK = Case("racy_lock", "check_work_mark", "redis_skip")
 SLOW_CHILD = Case("slow", "check_work_mark", trigger="child")
 
 
@@ -39,6 +40,7 @@ SLOW_CHILD = Case("slow", "check_work_mark", trigger="child")
 def races(tmp_path_factory):
     sources = [case.source for case in EXAMPLES]
     sources.append(BRIEF_LOCK.source.replace("try_lock(job)", "try_lock(job, 0.5)") + SLOW_PUBLICATION)
+    sources.append(RACY_LOCK.source.replace("try_lock(job)", "try_lock(job, is_atomic=False)"))
     sources.append(SLOW_CHILD.source.replace("send_mail(job)", "time.sleep(0.3); send_mail(job)"))
     with deploy_races(tmp_path_factory.mktemp("races"), sources) as races:
         yield races
@@ -83,6 +85,19 @@ def test_the_race_of_a_daily_task_is_low(races):
 def test_a_lock_that_expires_during_the_hold_is_undecided(races):
     assert races.overlap(BRIEF_LOCK) == Exit.INCONCLUSIVE, races.output
     assert "the hold may have used up `lock:*`" in races.output
+
+
+@pytest.mark.parametrize("case", [RACY_LOCK, Case("short_lock", "check_work_mark", "redis_skip", trigger="tick")])
+def test_only_a_lock_that_is_read_and_then_set_gets_a_note(races, case):
+    assert races.overlap(case) == Exit.MET, races.output
+    assert ("reads a key and then sets it" in " ".join(races.output.split())) == (case is RACY_LOCK)
+
+
+def test_a_high_proof_says_that_it_left_out_every_overlap(races):
+    races.overlap(Case("unique", "unique_key"), "--severity", "high")
+
+    assert not races.report.overlap_rows
+    assert "Overlaps, because none of them can be high here" in " ".join(races.output.split())
 
 
 def test_the_two_copies_after_a_lost_answer_from_the_broker_run_in_sequence(races):

@@ -75,7 +75,14 @@ def summarize_overlap(verdict: Verdict, evidence: Evidence) -> OverlapResult | N
     locks = list_lock_operations(list_effects(overlap.sequence.operations))
     expiry = max((lock.expiry for lock in locks), default=0.0)
     brief_expiry = expiry if expiry <= evidence.point.interval else 0.0
-    return OverlapResult(overlap.second_run, evidence.failure, verdict.repeats_in_sequence, brief_expiry)
+    racy_lock = _find_racy_lock(locks)
+    return OverlapResult(overlap.second_run, evidence.failure, verdict.repeats_in_sequence, brief_expiry, racy_lock)
+
+
+def _find_racy_lock(lock_operations: Sequence[Effect]) -> str:
+    """Return the line that takes a lock with `GET` and `SET`, or "". It takes two holds to get two runs past it."""
+    first_operations = {effect.key or effect.item: effect for effect in reversed(lock_operations)}
+    return next((effect.where for effect in first_operations.values() if effect.follows_lookup), "")
 
 
 def _list_harms(analysis: Analysis, effects: Sequence[EffectDifference]) -> Iterator[Harm]:

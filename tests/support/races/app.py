@@ -68,14 +68,15 @@ class QueuedOnce(Task):
 
 
 @contextmanager
-def try_lock(job, seconds=60):
+def try_lock(job, seconds=60, *, is_atomic=True):
     """Yield whether the lock was free."""
-    is_taken = store.set(f"lock:{job}", 1, nx=True, px=int(seconds * 1000))
+    key = f"lock:{job}"
+    is_taken = not store.get(key) and store.set(key, 1, nx=is_atomic, px=int(seconds * 1000))
     try:
         yield is_taken
     finally:
         if is_taken:
-            store.delete(f"lock:{job}")
+            store.delete(key)
 
 
 def send_mail(job):
