@@ -9,13 +9,14 @@ import pytest
 
 from celery_accounting.settings import PAUSES_VARIABLE
 from experimento.exits import Exit
-from tests.support.manual_shop import manual_shop, read_examples, write_task
+from tests.support.manual_shop import manual_shop, read_examples, read_tables, write_task
 
 pytestmark = pytest.mark.early
 ON_COMMIT, OUTBOX = read_examples("Publish after the commit"), read_examples("An outbox")
 STEPS = read_examples("A unique key") | read_examples("An idempotency key") | read_examples("A mail")
 CHARGE = ("from shop.payments import charge", "charge(order)")
 AWARD = ("from shop.points import award_points", "award_points(order)")
+CONFIRM = ("from shop.mails import confirm", "confirm(order)")
 
 
 @pytest.fixture
@@ -25,7 +26,7 @@ def shop(tmp_path):
 
 
 def test_a_flag_after_a_mail_mails_twice_and_a_publication_after_a_commit_is_lost(shop):
-    shop.start(ON_COMMIT | STEPS | write_task("from shop.mails import confirm", "confirm(order)"))
+    shop.start(ON_COMMIT | STEPS | write_task(*CONFIRM))
     before = psutil.Process(int((shop.folder / "web.pid").read_text())).environ()
     done, report = shop.prove()
     assert done.returncode == Exit.NOT_MET, done.stdout + done.stderr
@@ -86,11 +87,7 @@ PROSE_RECIPES = (
     [
         (OUTBOX, (*AWARD, *CHARGE), set()),
         (OUTBOX, PROSE_RECIPES, set()),
-        (
-            ON_COMMIT,
-            ("from shop.mails import confirm", "confirm(order)"),
-            {("web", "lost"), ("fulfil", "effect_twice")},
-        ),
+        (ON_COMMIT, CONFIRM, {("web", "lost"), ("fulfil", "effect_twice")}),
     ],
     ids=["keys", "prose", "mail"],
 )
@@ -102,6 +99,16 @@ def test_a_recipe_leaves_only_what_its_price_names(shop, view, body, harms):
     assert {(row.point.task.rpartition(".")[2], row.outcome) for row in report.crashes if row.findings} == harms
     assert {row.outcome for row in report.overlap_rows} == {"once"}, done.stdout
     assert set(shop.count_marks("charges").values()) <= {0, 1}
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1_800)
+def test_the_mail_recipe_passes_with_its_tables(shop):
+    shop.start(OUTBOX | STEPS | write_retrying_task(*CONFIRM), relay="shop.relay", tables=read_tables("A mail"))
+    done, report = shop.prove("--errors", "--overlaps")
+
+    assert done.returncode == Exit.MET, done.stdout + done.stderr
+    assert all(table.count for table in report.acceptances)
 
 
 RELAY_TASK = """

@@ -64,9 +64,18 @@ CELERY_BEAT_SCHEDULE = {{"relay": {{"task": "shop.tasks.relay", "schedule": 2.5}
 """
 
 
+def _read_section(heading):
+    return (ROOT / "docs" / "remedies.md").read_text("utf-8").split(f"## {heading}\n")[1].split("\n## ")[0]
+
+
+def read_tables(heading):
+    """Return the TOML in a section of the manual."""
+    return "\n".join(re.findall(r"```toml\n(.*?)```", _read_section(heading), re.DOTALL))
+
+
 def read_examples(heading):
     """Return the modules in a section of the manual, by name."""
-    section = (ROOT / "docs" / "remedies.md").read_text("utf-8").split(f"## {heading}\n")[1].split("\n## ")[0]
+    section = _read_section(heading)
     return {name: code for code, name in re.findall(r"```python\n(# shop/(\w+)\.py\n.*?)```", section, re.DOTALL)}
 
 
