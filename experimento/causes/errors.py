@@ -1,7 +1,7 @@
 """What an injected error reveals: a retry that repeats work, or work that stays undone. The remedies are in code."""
 
 from comun.i18n.language import N_
-from experimento.causes.effects import ONE_TRANSACTION, UNIQUE_KEY
+from experimento.causes.effects import ONE_TRANSACTION, REPAIR_LEFTOVERS, UNIQUE_KEY
 from experimento.causes.model import Advice, Cause
 from experimento.causes.trials import Trial
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
@@ -124,6 +124,14 @@ RETRY_SAFELY = Advice(
     ),
     N_("Sin idempotencia, el reintento cambia el trabajo a medias por un efecto doble."),
 )
+RETRY_IN_HANDLER = Advice(
+    "retry_in_handler",
+    N_(
+        "El código captura el error y anota un fallo, aunque una parte del trabajo ya ocurrió. Reintente en ese "
+        "`except` sin repetir lo hecho, con una clave de idempotencia, o deshágalo allí (docs/es/remedies.md)."
+    ),
+    RETRY_SAFELY.price,
+)
 DEFER_TO_OUTBOX = Advice(
     "defer_to_outbox",
     N_(
@@ -155,7 +163,7 @@ STUCK_AFTER_ERROR = Cause(
     "stuck_after_error",
     N_("un error deja el trabajo atascado"),
     "userguide/tasks.html#handlers",
-    [RELEASE_ON_FAILURE, FIX_HANDLER, NAME_OWNER, MARK_LAST, END_BEFORE_LIMIT, ONE_TRANSACTION],
+    [RELEASE_ON_FAILURE, FIX_HANDLER, NAME_OWNER, MARK_LAST, END_BEFORE_LIMIT, ONE_TRANSACTION, REPAIR_LEFTOVERS],
     Trial.TASK_ERROR,
 )
 ERROR_HALF_DONE = Cause(
@@ -164,6 +172,7 @@ ERROR_HALF_DONE = Cause(
     _RETRYING,
     [
         RETRY_SAFELY,
+        RETRY_IN_HANDLER,
         RELEASE_ON_FAILURE,
         FIX_HANDLER,
         DEFER_TO_OUTBOX,

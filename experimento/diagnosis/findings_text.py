@@ -140,6 +140,9 @@ class _FindingWriter:
     def _advise(self, number: int, finding: RankedFinding, *, with_price: bool) -> list[Text]:
         """Return what triggers a finding, how severe it is, and its one remedy."""
         rows = [(_("Lo provoca"), _list_triggers(finding)), (_("Gravedad"), f"{_explain_rating(finding.rating)}.")]
+        risk = finding.verdicts[0].risk
+        if self._report.is_proved and risk and not finding.harms and self._is_patched(finding):  # see `_make_title`
+            rows.insert(0, (_("Tareas expuestas"), format_task_names(risk.tasks)))
         if not self._is_patched(finding):
             remedy = _choose_remedy(finding)
             rows.append((_("Remedio"), respell_settings(remedy.text, self._report.names)))

@@ -424,6 +424,8 @@ def _count_high_findings(report: DiagnosisReport) -> str:
         parts.append(ngettext("{n} resultado aceptado", "{n} resultados aceptados", used, n=count(used)))
     if omitted := report.omitted_trials:
         parts.append(ngettext("se omitió {n} fallo raro", "se omitieron {n} fallos raros", omitted, n=count(omitted)))
+    if any(fact.code == "uninjectable" for fact in report.unexamined):
+        parts.append(_("algún efecto no se pudo hacer fallar"))
     if not report.with_errors:
         parts.append(_("no se probaron los errores") if report.is_proved else _("sin `--prove`, solo los ajustes"))
     return "; ".join(parts)

@@ -116,6 +116,8 @@ def _tell_error(harm: Harm, failed: NextEffect | RequestEffect) -> Iterator[str]
         else:
             error = f"`{clean(harm.error.exception or harm.error.exception_name, 120)}`"
             yield _("La tarea termina con {errors}.", errors=error)
+    elif harm.kind is HarmKind.HALF_DONE:
+        yield _("El código captura el error.")
     if harm.is_published_twice:
         yield _("Celery la publica de nuevo, y se ejecutan las dos copias.")
     elif harm.row and harm.row.next_tick:

@@ -44,7 +44,10 @@ def discover_task(order: DiscoveryRequest, request: TaskRequest, report: Reporte
     recorded = applications.group_workers(folders).values()
     running = [worker for group in recorded for worker in group if worker.is_alive is not False]
     if not running:
-        why = _("Ningún trabajador en marcha lleva diario en esta carpeta. Si está en otra, indíquela con --journals.")
+        why = _(
+            "Ningún trabajador en marcha lleva diario en esta carpeta. Si aún está arrancando, espere. Si está en "
+            "otra, indíquela con --journals."
+        )
         raise ConfigurationError(f"{why} {explain_enabling_journals(observer.nearby)}")
     owners = _find_owners(request.task, running)
     vault = Vault(variable)

@@ -4,11 +4,11 @@ from collections.abc import Iterator
 from typing import cast
 
 from celery_accounting.effects.digests import NULL
-from celery_accounting.effects.record import EffectKind
+from celery_accounting.effects.record import Action, EffectKind
 from celery_accounting.faults import FaultEventKind
 from comun.i18n.language import _
 from experimento.causes import errors
-from experimento.causes.effects import ONE_TRANSACTION, UNIQUE_KEY, advise_on_repeat
+from experimento.causes.effects import ONE_TRANSACTION, REPAIR_LEFTOVERS, UNIQUE_KEY, advise_on_repeat
 from experimento.causes.model import Advice, Fact
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.proof.judge.excuses import has_left_work, list_column_writes
@@ -262,6 +262,9 @@ def _advise_on_claim(outcome: HarmKind, failed: NextEffect, analysis: Analysis) 
     locks = analysis.handling.locks
     if any(lock.effect.site == failed.site for lock in locks):
         return errors.NAME_OWNER
+    left = {(effect.kind, effect.action) for _owner, effect in analysis.handling.left}
+    if outcome is HarmKind.STUCK and left == {(EffectKind.FILE, Action.REMOVE)}:  # the next run misses the file
+        return REPAIR_LEFTOVERS
     return errors.RELEASE_ON_FAILURE if outcome is HarmKind.STUCK and locks else errors.MARK_LAST
 
 
@@ -285,6 +288,8 @@ def _advise_on_half_done(failed: NextEffect, analysis: Analysis) -> Advice:
         return PUBLISH_ON_COMMIT
     if not analysis.point.trial.hits_web:
         has_sent_nothing = all(effect.kind.is_store for _owner, effect in analysis.handling.left)
-        return errors.RELEASE_ON_FAILURE if analysis.handling.locks and has_sent_nothing else errors.RETRY_SAFELY
+        if analysis.handling.locks and has_sent_nothing:
+            return errors.RELEASE_ON_FAILURE
+        return errors.RETRY_SAFELY if analysis.evidence.failure else errors.RETRY_IN_HANDLER
     kinds = {analysis.own_missing[0].kind, analysis.handling.left[-1].effect.kind}
     return ONE_TRANSACTION if kinds == {EffectKind.SQL} else errors.DEFER_TO_OUTBOX

@@ -283,6 +283,20 @@ def test_a_recorded_failure_calls_for_another_run_if_the_work_began_with_a_claim
     assert may_be_stuck(inject_error(bench, code, error)) is needs_rerun
 
 
+@pytest.mark.parametrize(("code", "remedy"), [(PAY, "retry_safely"), (PAY_OR_MARK, "retry_in_handler")])
+def test_autoretry_is_advised_only_for_an_error_that_leaves_the_task(bench, code, remedy):
+    (harm,) = ERROR_POLICY.decide(inject_error(bench, code, "1 answer_lost")).harms
+    assert harm.remedy.value == remedy
+
+
+def test_a_task_that_is_stuck_on_a_removed_file_is_not_said_to_have_a_mark(bench):
+    code = "name = get_id() | os.mknod(name) | os.remove(name) | become('deleted')"
+    analysis = inject_error(bench, code, "2 refused")
+
+    (harm,) = ERROR_POLICY.decide(replace(analysis, rerun=analysis)).harms
+    assert (harm.cause.value, harm.remedy.value) == ("stuck_after_error", "repair_leftovers")
+
+
 def test_a_repeat_does_not_hide_the_work_that_the_retry_skipped(bench):
     analysis = inject_error(bench, "mail() | if not lock(): return | post() | unlock()", "retried 3 refused")
     assert [harm.cause.value for harm in ERROR_POLICY.decide(analysis).harms] == ["retry_repeats", "retry_skips"]

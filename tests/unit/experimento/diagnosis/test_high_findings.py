@@ -128,6 +128,18 @@ def test_an_accepted_early_publication_covers_a_rollback_that_only_a_later_proof
     assert choose_exit_code(judge_errors([rollback, SWALLOWED], table, risks=(OPEN,))) is Exit.NOT_MET
 
 
+def test_a_risk_that_no_fault_showed_names_its_tasks():
+    diagnosis = judge_errors([RECOVERED], risks=(replace(EARLY, tasks=("cleanup",)),))
+    _details, _title, findings = render_in_english(diagnosis).rpartition("What can go wrong")
+    assert "`cleanup`" in findings
+
+
+def test_a_pass_says_that_an_effect_could_not_be_made_to_fail():
+    unexamined = (Fact.of("uninjectable", lines="`work.py:3`"),)
+    diagnosis = replace(judge_errors([RECOVERED], is_high_only=True), unexamined=unexamined)
+    assert "No high finding; an effect could not be made to fail" in render_in_english(diagnosis)
+
+
 def test_a_high_finding_is_told_in_order_and_a_low_one_takes_a_line():
     timeout = fail(0, ErrorOutcome.REPEATED, fault=Fault.ANSWER_LOST, repeated=BODY[:1])
     diagnosis = judge_errors([make_low(REPEATED_MAIL), timeout], is_high_only=True, omitted_trials=9)
