@@ -23,6 +23,7 @@ from celery_accounting.effects.trail import OVERRIDDEN_METHODS, Trail, read_trai
 
 MAX_FRAMES = 8
 _MAX_REGISTRATIONS = 1_024
+_AUTOFLUSHES = {"_autoflush": "sqlalchemy.orm.session", "session": "sqlalchemy.orm.dynamic"}  # function: its module
 
 
 class Origin(NamedTuple):
@@ -135,7 +136,7 @@ class _StackReader:
             if is_application(module, run.package):
                 self._add_application_line(frame, module, callee)
             elif role is not library:
-                if role is Role.LOGGING:
+                if role is Role.LOGGING and not _is_autoflush(innermost, frame):
                     return Origin(is_private=True, is_background=True)
                 if is_entry_point(frame, role):
                     self._note_entry_point(Role.TRACER if role is Role.WORKER and run.id == CALLBACK_RUN else role)
@@ -234,6 +235,16 @@ def _add_trail(origin: Origin, trail: Trail) -> Origin:
         stack = (*stack, own_line)  # so that two calls of one deep helper are two sites
     is_indirect = bool(stack) and not origin.stack
     return origin._replace(stack=stack, trail=trail, own_line=own_line, is_indirect=is_indirect)
+
+
+def _is_autoflush(innermost: FrameType, logging_frame: FrameType) -> bool:
+    """Return whether SQLAlchemy writes the application's pending changes, because a log message loads an attribute."""
+    frame: FrameType | None = innermost
+    while frame and frame is not logging_frame:
+        if _AUTOFLUSHES.get(frame.f_code.co_name) == get_module_name(frame):
+            return True
+        frame = frame.f_back
+    return False
 
 
 def _is_loop_callback(frame: FrameType | None) -> bool:

@@ -142,3 +142,20 @@ def test_an_async_session_counts_only_in_the_coroutine_that_changes_it(bench):
         fill(create_engine(DATABASE))
         """
         assert run_task(bench, body, setup) == (None, [("sale", 5), ("sale", 7)])
+
+
+@pytest.mark.parametrize("query", ["sale.tags", "sale.lines.count()"])
+def test_a_flush_that_a_log_message_causes_is_the_applications_write(bench, query):
+    body = f"""
+    class Summary:
+        def __str__(self): return str({query})
+    class Stored(logging.Handler):
+        def emit(self, record): session.execute(Tag.__table__.insert().values(id=len(self.format(record)) + 1))
+    log = logging.Logger("sales")
+    log.addHandler(Stored())
+    pay()
+    log.error("%s", Summary())
+    session.commit()
+    """
+    _result, effects = bench.finish(bench.send(bench.write(body, SETUP + "import logging")))
+    assert [(effect.kind, effect.target) for effect in effects] == [("sql", "sale")]
