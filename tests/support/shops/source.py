@@ -16,6 +16,7 @@ RELAY_AGE = 2  # seconds for which the relay leaves a message to a view that pub
 
 _ROW = 'ref=ref, label="$label", item=$item'
 _VALUES = "(ref, label, item) VALUES (?, ?, ?)"
+_PAID = "(ref, label, item, note) VALUES (?, ?, ?, 'paid')"
 _ARGUMENTS = '(ref, "$label", $item)'
 _KEY = 'f"$label:{ref}:{$item}"'
 _MARK = 'f"{ref} $label {$item}"'
@@ -59,7 +60,7 @@ _SQL = {
         "insert_or_ignore": [f"db.execute(insert(Receipt).values({_ROW}).on_conflict_do_nothing())"],
         "get_or_create": [f"if not db.scalar(select(Receipt).filter_by({_ROW})):\n    db.add(Receipt({_ROW}))"],
         "upsert": [
-            f"new = insert(Receipt).values({_ROW})\n"
+            f'new = insert(Receipt).values({_ROW}, note="paid")\n'
             'db.execute(new.on_conflict_do_update(index_elements=["ref", "label", "item"], set_={"note": "paid"}))'
         ],
         "update": ["db.execute(update(Order).filter_by(ref=ref).values($label=1))"],
@@ -100,7 +101,7 @@ _SQL = {
             f'    db.execute("INSERT INTO receipts {_VALUES}", {_ARGUMENTS})'
         ],
         "upsert": [
-            f"db.execute(\"INSERT INTO receipts {_VALUES} ON CONFLICT DO UPDATE SET note = 'paid'\", {_ARGUMENTS})",
+            f"db.execute(\"INSERT INTO receipts {_PAID} ON CONFLICT DO UPDATE SET note = 'paid'\", {_ARGUMENTS})",
             f'db.execute("INSERT OR REPLACE INTO receipts {_VALUES}", {_ARGUMENTS})',
         ],
         "update": ['db.execute("UPDATE orders SET $label = 1 WHERE ref = ?", (ref,))'],
