@@ -1,7 +1,7 @@
 """What an overlap reveals: two runs at once do something that they do not do in sequence."""
 
 from comun.i18n.language import N_
-from experimento.causes.effects import UNIQUE_KEY
+from experimento.causes.effects import SEND_IDEMPOTENCY_KEY, UNIQUE_KEY
 from experimento.causes.model import Advice, Cause
 from experimento.causes.trials import Trial
 
@@ -26,6 +26,6 @@ RACE = Cause(
     "race",
     N_("dos ejecuciones a la vez compiten"),
     "tutorials/task-cookbook.html#ensuring-a-task-is-only-executed-one-at-a-time",
-    [LOCK_BEFORE_CHECK, UNIQUE_KEY, UPDATE_IN_PLACE],
+    [LOCK_BEFORE_CHECK, UNIQUE_KEY, UPDATE_IN_PLACE, SEND_IDEMPOTENCY_KEY],
     Trial.OVERLAP,
 )

@@ -33,6 +33,7 @@ from celery.signals import before_task_publish
 before_task_publish.connect(lambda **_: time.sleep(0.6), sender="brief_lock", weak=False)
 """
 RACY_LOCK = Case("racy_lock", "check_work_mark", "redis_skip")
+PAYMENT = Case("payment", "check_work_mark", work=("call",))
 SLOW_CHILD = Case("slow", "check_work_mark", trigger="child")
 
 
@@ -41,6 +42,7 @@ def races(tmp_path_factory):
     sources = [case.source for case in EXAMPLES]
     sources.append(BRIEF_LOCK.source.replace("try_lock(job)", "try_lock(job, 0.5)") + SLOW_PUBLICATION)
     sources.append(RACY_LOCK.source.replace("try_lock(job)", "try_lock(job, is_atomic=False)"))
+    sources.append(PAYMENT.source.replace('"call"', '"charges"'))
     sources.append(SLOW_CHILD.source.replace("send_mail(job)", "time.sleep(0.3); send_mail(job)"))
     with deploy_races(tmp_path_factory.mktemp("races"), sources) as races:
         yield races
@@ -98,6 +100,11 @@ def test_a_high_proof_says_that_it_left_out_every_overlap(races):
 
     assert not races.report.overlap_rows
     assert "Overlaps, because none of them can be high here" in " ".join(races.output.split())
+
+
+def test_a_race_that_only_repeats_a_payment_gets_an_idempotency_key(races):
+    assert races.overlap(PAYMENT) == Exit.NOT_MET, races.output
+    assert [finding.main_harm.remedy.value for finding in rank_findings(races.report)] == ["send_idempotency_key"]
 
 
 def test_the_two_copies_after_a_lost_answer_from_the_broker_run_in_sequence(races):

@@ -8,7 +8,7 @@ from celery_accounting.effects.digests import Likeness, compare_values
 from celery_accounting.effects.record import OWN_VALUE, QUERIED, Action, Effect, EffectKind, Operation, RowChange
 from comun.i18n.language import _
 from experimento.causes import overlaps
-from experimento.causes.effects import UNIQUE_KEY
+from experimento.causes.effects import SEND_IDEMPOTENCY_KEY, UNIQUE_KEY
 from experimento.causes.model import UNDECIDED, Advice
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.row_history import Value
@@ -16,7 +16,7 @@ from experimento.proof.compare.ticks import list_lock_operations
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.model.evidence import Evidence, Observation, Overlap
 from experimento.proof.model.harm import Harm, HarmKind, describe_differences
-from experimento.proof.model.points import Deviation, Doubt, EffectDifference
+from experimento.proof.model.points import Deviation, Doubt, EffectDifference, is_payment
 from experimento.proof.model.recording import list_effects
 from experimento.proof.model.row import OverlapResult, SecondRun
 
@@ -99,6 +99,8 @@ def _list_harms(analysis: Analysis, effects: Sequence[EffectDifference]) -> Iter
 def _advise(analysis: Analysis, effects: Sequence[EffectDifference]) -> Advice:
     if all(effect.deviation is Deviation.MISSING and effect.count and effect.kind.is_store for effect in effects):
         return overlaps.UPDATE_IN_PLACE
+    if all(effect.deviation is Deviation.REPEATED and is_payment(effect.kind, effect.target) for effect in effects):
+        return SEND_IDEMPOTENCY_KEY  # a claim would lose the payment in a crash
     only_adds_rows = all(effect.changed == (effect.target,) for effect in effects)
     has_one_effect = len({effect.target for owner, effect in analysis.effects if owner == analysis.victim}) == 1
     return UNIQUE_KEY if only_adds_rows and has_one_effect else overlaps.LOCK_BEFORE_CHECK
