@@ -1,10 +1,11 @@
 """A worker discards a message without running it: it is unknown, unreadable, expired or revoked."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 from functools import lru_cache
 
-from comun.i18n.language import N_
+from comun.i18n.language import N_, _
+from comun.text import clean
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
 from experimento.journal.tasks import SECOND, Task
@@ -161,3 +162,13 @@ def find_similar_name(name: str, registered: tuple[str, ...], cutoff: float = 0.
     function = name.rpartition(".")[2]
     namesakes = [other for other in registered if other.rpartition(".")[2] == function]
     return next(iter(namesakes or get_close_matches(name, registered, 1, cutoff)), "")
+
+
+def describe_unknown_task(task: str, workers: Sequence[Worker]) -> str:
+    """Say that none of these workers has a task, and name the nearest that they have."""
+    names = tuple(sorted({name for worker in workers for name in worker.own_tasks or worker.tasks}))
+    return _(
+        "Ningún trabajador tiene la tarea «{task}». La más parecida es «{nearest}».",
+        task=clean(task),
+        nearest=clean(find_similar_name(task, names, cutoff=0)),
+    )

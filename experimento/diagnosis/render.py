@@ -3,12 +3,14 @@
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
+from pathlib import PurePath
 from typing import NamedTuple
 
 from rich.console import Console
 
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
+from comun.installation import shell_join
 from comun.text import clean
 from experimento.causes.catalogue import respell_settings
 from experimento.causes.findings import Finding, format_count, format_evidence, format_versions
@@ -220,7 +222,9 @@ def _suggest_accepting(report: DiagnosisReport) -> list[Text]:
 
 def _spell_command(report: DiagnosisReport) -> str:
     implies_errors = report.with_crashes and report.is_high_only
+    file = PurePath(report.file).name
     options = {
+        shell_join("--experiment", clean(file, 200)): file not in ("", "experiment.toml"),
         "--prove": report.with_crashes,
         "--errors": report.with_errors and not implies_errors,
         "--no-errors": implies_errors and not report.with_errors,

@@ -11,7 +11,7 @@ from comun.i18n.language import _
 from comun.inputs.variables import VARIABLE
 from comun.secrets import is_secret
 from comun.text import clean
-from experimento.causes.discarded import find_similar_name
+from experimento.causes.discarded import describe_unknown_task
 from experimento.discovery import applications, toml_text
 from experimento.discovery.draft import Draft
 from experimento.discovery.from_curl import DiscoveryRequest, explain_enabling_journals, format_header
@@ -67,14 +67,7 @@ def _find_owners(task: str, workers: Sequence[Worker]) -> list[Worker]:
     """Return the workers that have a task. Raises ConfigurationError."""
     owners = [worker for worker in workers if task in worker.tasks]
     if not owners:
-        names = tuple(sorted({name for worker in workers for name in worker.own_tasks or worker.tasks}))
-        nearest = find_similar_name(task, names, cutoff=0)
-        message = _(
-            "Ningún trabajador tiene la tarea «{task}». La más parecida es «{nearest}».",
-            task=clean(task),
-            nearest=clean(nearest),
-        )
-        raise ConfigurationError(message)
+        raise ConfigurationError(describe_unknown_task(task, workers))
     if not applications.is_one_application(owners):
         raise ConfigurationError(_("Varias aplicaciones tienen esa tarea. Elija una con --journals."))
     return owners

@@ -24,6 +24,7 @@ _MAX_ERROR = 400  # characters
 _STDOUT_AND_STDERR = (1, 2)
 # The line after a traceback's frames. gunicorn adds a traceback of its own, which only says that a worker failed.
 _EXCEPTION = re.compile(r'^  File ".*\n(?:    .*\n)*(?!gunicorn\.errors\.HaltServer)(\S.*)', re.MULTILINE)
+_SYNTAX_ERROR = re.compile(r'^  File "(.*)", line (\d+)\n(?:    .*\n)*(?:Syntax|Indentation|Tab)Error.*', re.MULTILINE)
 
 
 def find_logs(instance: Instance) -> list[Path]:
@@ -52,6 +53,7 @@ class StartOutput:
         self.stream.seek(max(0, size - _TAIL))
         outputs = [*map(self._read_addition, self._old_endings), self.stream.read()]
         text = mask(b"\n".join(outputs).decode(errors="replace"))
+        text = _SYNTAX_ERROR.sub(r"\g<0> (\1:\2)", text)  # its message does not say where it is
         lines = _EXCEPTION.findall(text) or text.strip().splitlines()
         return clean(lines[-1], _MAX_ERROR) if lines else ""
 
@@ -60,7 +62,7 @@ class StartOutput:
         sentences = []
         if error := self.read_error():
             sentences.append(_("Su último error o mensaje: {error}.", error=error.removesuffix(".")))
-        if logs := dict.fromkeys(str(log.resolve()) for log in self._old_endings if _read_ending(log)[0]):
+        if logs := dict.fromkeys(str(log.resolve()) for log in self._old_endings if self._read_addition(log)):
             sentences.append(_("Su registro: {logs}.", logs=", ".join(logs)))
         return " ".join(sentences) or _("Para ver su error, ejecute su «start» a mano.")
 

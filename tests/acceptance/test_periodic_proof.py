@@ -128,3 +128,12 @@ def test_a_command_can_be_the_tick(tmp_path):
         done = run(app, "diagnose", "--errors", "--experiment", "experiment.toml")
         assert list_causes(app.read_report()) == {"stuck_after_error"}, done.stdout
         check_mails(app, app.read_report(), mails)
+
+
+@pytest.mark.extended
+def test_a_misspelt_task_in_the_file_is_answered_with_the_nearest(tmp_path):
+    with reminders(tmp_path) as (app, _mails):
+        text = write_file(app, "send_then_mark").replace("send_then_mark", "send_than_mark")
+        (app.folder / "experiment.toml").write_text(text)
+        done = run(app, "diagnose", "--errors", "--experiment", "experiment.toml")
+    assert "La más parecida es «reminders.send_then_mark»" in " ".join(done.stdout.split())

@@ -12,6 +12,7 @@ from comun import files
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.text import clean
+from experimento.causes.discarded import describe_unknown_task
 from experimento.journal.agent_files import find_worker_folders, write_for_agent
 from experimento.journal.worker_records import read_workers
 from experimento.processes.waiting import wait_until
@@ -60,8 +61,15 @@ def _request_publication(system: System, request: Mapping[str, Any], folder: Pat
 def _choose_folder(system: System) -> tuple[Path, Path]:
     """Return the journal folder and the record of the newest worker that can publish the task."""
     task = system.tables.put.task
-    for worker in reversed(read_workers(system.journals)):
-        if worker.publishes_tasks and worker.is_alive is not False and task in worker.tasks:
+    running = [worker for worker in read_workers(system.journals) if worker.is_alive is not False]
+    if not running:
+        raise SuiteError(
+            _("Ningún trabajador en marcha lleva diario. Arránquelo con CELERY_LOADER=celery_accounting.loader:Loader")
+        )
+    if not any(task in worker.tasks for worker in running):
+        raise SuiteError(describe_unknown_task(task, running))
+    for worker in reversed(running):
+        if worker.publishes_tasks and task in worker.tasks:
             for folder, record in find_worker_folders(system.journals, [worker]).items():
                 if pause.is_leased(folder):
                     return folder, record

@@ -5,6 +5,7 @@ import os
 import shlex
 import signal
 import subprocess
+import sys
 from contextlib import ExitStack
 
 import psutil
@@ -15,6 +16,7 @@ from comun.errors import SuiteError
 from experimento.faults.actions import end, inject
 from experimento.processes.find import find_instances
 from experimento.processes.restarter import Restarter
+from experimento.processes.start_output import StartOutput
 from experimento.supervision import rollback
 from experimento.supervision.broker import find_binary
 from experimento.system.reading import read_system
@@ -130,6 +132,15 @@ def test_an_undo_record_ends_a_process_that_was_never_signalled_and_starts_no_se
         (message,) = rollback.replay(app.folder, f"worker-{worker.pid}-crash")
         assert (worker.wait(10), "Se ha deshecho" in message) == (-signal.SIGTERM, True)
     assert wait_until((app.folder / "started").exists, 10) if not is_replaced else not (app.folder / "started").exists()
+
+
+def test_a_syntax_error_is_reported_with_its_line_and_without_a_log_that_lacks_it(tmp_path):
+    (tmp_path / "worker.log").write_text("ready\n")
+    (tmp_path / "shop.py").write_text("import os\ndef oops(:\n")
+    output = StartOutput([tmp_path / "worker.log"])
+    subprocess.run([sys.executable, "-c", "import shop"], cwd=tmp_path, stderr=output.stream, check=False)
+
+    assert output.describe().endswith("shop.py:2).")
 
 
 @pytest.mark.parametrize(

@@ -134,6 +134,12 @@ def test_a_risk_that_no_fault_showed_names_its_tasks():
     assert "`cleanup`" in findings
 
 
+@pytest.mark.parametrize(("file", "option"), [("experiment.toml", ""), ("bills.toml", "--experiment bills.toml ")])
+def test_the_next_step_names_a_file_that_is_not_the_default(file, option):
+    diagnosis = replace(judge_errors([RECOVERED]), file=f"/shop/{file}", is_errors_only=True)
+    assert f"`diagnose {option}--errors`" in render_in_english(diagnosis)
+
+
 def test_a_pass_says_that_an_effect_could_not_be_made_to_fail():
     unexamined = (Fact.of("uninjectable", lines="`work.py:3`"),)
     diagnosis = replace(judge_errors([RECOVERED], is_high_only=True), unexamined=unexamined)
