@@ -9,7 +9,7 @@ from typing import NamedTuple
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.effects import OUTBOX, OUTLAST_LOCK, advise_on_repeat
-from experimento.causes.errors import DEFER_TO_OUTBOX
+from experimento.causes.errors import DEFER_TO_OUTBOX, OUTLAST_WAIT
 from experimento.causes.trials import Trial
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.diagnosis.acceptance import Coverage, Offer
@@ -294,7 +294,8 @@ def _rank_harm(harm: Harm) -> tuple[int, ...]:
     damage = list(Damage).index(harm.rating.damage)
     repeats_file = harm.is_repeat and any(effect.kind is EffectKind.FILE for effect in harm.effects)
     race_cost = min(map(rank_effect, harm.effects), default=0) if harm.is_overlap else 0
-    return is_low, not harm.failed_handler, occasion, damage, _rate_harm(harm), race_cost, not repeats_file
+    is_plain_bug = bool(harm.failed_handler) or harm.remedy.value == OUTLAST_WAIT.code  # a lost answer may have no fix
+    return is_low, not is_plain_bug, occasion, damage, _rate_harm(harm), race_cost, not repeats_file
 
 
 def _rate_harm(harm: Harm) -> Priority:

@@ -184,6 +184,19 @@ def test_a_finding_about_bookkeeping_offers_to_ignore_it():
         assert (f'ignore_effects = ["{SQL}"]' in flatten(diagnosis)) is is_offered
 
 
+def test_a_finding_that_became_high_is_not_partly_fixed():
+    timeout = fail(0, ErrorOutcome.REPEATED, fault=Fault.ANSWER_LOST, repeated=BODY[:1])
+    rows = [change_harms(row, harmed_task="work", effects=[0]) for row in (timeout, RETRIED_CHARGE)]
+    before = judge_errors(list(map(make_low, rows)))
+    assert "Partly fixed" not in render_in_english(judge_errors([timeout, RECOVERED]), before)
+
+
+def test_an_expired_mark_is_told_before_a_lost_answer_with_the_same_repeat():
+    timeout = fail(0, ErrorOutcome.REPEATED, fault=Fault.ANSWER_LOST, repeated=BODY[:1])
+    (finding,) = rank_findings(judge_errors([timeout, change_harms(RETRIED_CHARGE, remedy="outlast_wait")]))
+    assert finding.main_harm.remedy.value == "outlast_wait"
+
+
 def test_a_report_opens_with_what_was_fixed_and_what_is_new():
     text = render_in_english(judge_errors([RECOVERED, SWALLOWED]), before=judge_errors([RETRIED_CHARGE]))
     assert "✓ Fixed: a retry repeats an effect: `work` · http POST bank.test/charges" in text
