@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import cache
 from typing import NamedTuple
 
-from celery_accounting.effects.record import EffectKind, Operation
+from celery_accounting.effects.record import Action, EffectKind, Operation
 from celery_accounting.event import Kind
 from experimento.journal.deliveries import Delivery
 from experimento.journal.tasks import SECOND
@@ -84,7 +84,10 @@ class GapFinder:
         return holds
 
     def list_error_targets(self, run: Delivery | None) -> list[NextEffect]:
-        """Return the effects and reads to fail in a run, or else in the web server. In a loop, the last turn fails."""
+        """Return the effects and reads to fail in a run, or else in the web server.
+
+        In a loop, the last turn fails. So does the first, if the run has claimed a batch that the error may strand.
+        """
 
         def is_target(operation: Operation, _earlier: Sequence[Operation]) -> bool:
             effect = operation.effects[0]
@@ -96,19 +99,24 @@ class GapFinder:
         gaps = self._list_gaps(owner, records, is_target)
         last_gaps = {(gap.site, _name_command(gap)): gap for gap in gaps}
         writes = {(gap.site, gap.occurrence): gap for gap in last_gaps.values()}
+        first_gaps = {gap.site: gap for gap in gaps if gap.occurrence == 1}
         read_counts = self._count_usual_reads(owner, records)
         targets = []
         connection = None
         for start, occurrence in _number_starts(records):
             effect = start.effects[0]
-            if write := writes.get((effect.site, occurrence)):
+            is_first_of_batch = occurrence == 1 and _has_claimed_batch(records[: records.index(start)])
+            write = writes.get((effect.site, occurrence))
+            if not write and is_first_of_batch and effect.site in first_gaps:
+                write = replace(first_gaps[effect.site], is_first_of_batch=True)
+            if write:
                 if effect.kind is EffectKind.MAIL:
                     write = replace(write, connection=connection)
                     connection = None  # later mails use it too, and can only be cut
                 targets.append(write)
             elif effect.kind is EffectKind.MAIL and effect.site in read_counts:
                 connection = (effect.site, occurrence)
-            elif occurrence == read_counts[effect.site]:
+            elif occurrence == read_counts[effect.site] or (is_first_of_batch and effect.site in read_counts):
                 targets.append(self._describe_gap(_CompletedOperation(start, start, occurrence), earlier=()))
         return targets
 
@@ -218,6 +226,15 @@ def _select_run_operations(observation: Observation, run: Delivery) -> list[Oper
     run_ids = list(dict.fromkeys(operation.run for operation in operations))
     attempt_ids = run_ids[run.attempt - 1 : run.attempt]
     return [operation for operation in operations if operation.run in attempt_ids]
+
+
+def _has_claimed_batch(records: Sequence[Operation]) -> bool:
+    """Return whether some operations changed or deleted several rows of one table."""
+    rows = Counter[str]()
+    for effect in list_effects(record for record in records if record.has_ended):
+        if effect.kind is EffectKind.SQL and effect.action is not Action.ADD:
+            rows[effect.target] += effect.rows
+    return max(rows.values(), default=0) > 1
 
 
 def _number_starts(records: Sequence[Operation]) -> Iterator[tuple[Operation, int]]:

@@ -1,5 +1,6 @@
 """`init --task` and whole proofs of `reminders_app`, checked against its rows and its mail server."""
 
+import json
 import sqlite3
 import sys
 from collections import Counter
@@ -54,7 +55,7 @@ def test_a_task_is_proved_by_its_name_and_the_next_tick_repeats_its_mail(tmp_pat
         check_mails(app, report, mails)
         app.check_replay()
     assert "El siguiente tic hace el mismo trabajo." in done.stdout
-    assert "1 de 8 tareas examinadas" in done.stdout
+    assert "1 de 9 tareas examinadas" in done.stdout
     assert "init --task reminders.fan_out" in next(tmp_path.glob("runs/*/diagnosis.html")).read_text()
     (early_ack,) = (risk for risk in report.risks if risk.diagnosis.value == "early_ack")
     assert "reminders.send_then_mark" not in early_ack.tasks
@@ -137,3 +138,19 @@ def test_a_misspelt_task_in_the_file_is_answered_with_the_nearest(tmp_path):
         (app.folder / "experiment.toml").write_text(text)
         done = run(app, "diagnose", "--errors", "--experiment", "experiment.toml")
     assert "La más parecida es «reminders.send_then_mark»" in " ".join(done.stdout.split())
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("releases_rest", [False, True])
+def test_an_error_in_the_first_turn_shows_the_batch_that_it_strands(tmp_path, releases_rest):
+    with reminders(tmp_path) as (app, mails):
+        options = ("--prepare", f"{PREPARE} && {PREPARE}", "--args", json.dumps([releases_rest]))
+        write_file(app, "claim_batch", *options)
+        done = run(app, "diagnose", "--errors", "--experiment", "experiment.toml")
+        rows = app.read_report().error_rows
+        unsent = set(read_rows(app)) - {int(key) for (key,) in mails}
+
+    stranding = [row for row in rows if any(effect.kind == "mail" and effect.count < 2 for effect in row.effects)]
+    assert len(stranding) == len(unsent), done.stdout
+    assert all(row.findings and row.point.effect.occurrence == 1 for row in stranding), done.stdout
+    assert bool(unsent) != releases_rest

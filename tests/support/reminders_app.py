@@ -75,6 +75,18 @@ def mark_then_send():
 
 
 @periodic()
+def claim_batch(releases_rest=False):
+    keys = sorted(key for (key,) in execute("UPDATE reminders SET is_sent = 1 WHERE NOT is_sent RETURNING id"))
+    for position, key in enumerate(keys):
+        try:
+            send(key)
+        except OSError:
+            last = keys[-1 if releases_rest else position]
+            execute("UPDATE reminders SET is_sent = 0 WHERE id BETWEEN ? AND ?", key, last)
+            raise
+
+
+@periodic()
 def mark_quietly():
     for key in list_due():
         with suppress(sqlite3.Error):

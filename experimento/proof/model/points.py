@@ -100,6 +100,7 @@ class NextEffect:
     is_read: bool = False
     extra_faults: tuple[Fault, ...] = ()  # as in `Effect`
     connection: tuple[str, int] | None = None  # the site and the occurrence of the call that connects for this mail
+    is_first_of_batch: bool = False  # the first of several turns, after the run has claimed all their rows
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +157,8 @@ class CrashPoint:
         """Whether release 1.5 lacked this error. Only a new harm may then change an experiment file's exit code."""
         if not (self.fault and self.effect):
             return False
-        return self.effect.is_read or self.fault in self.effect.extra_faults or bool(self.refused_connection)
+        is_new_place = self.effect.is_read or self.effect.is_first_of_batch or bool(self.refused_connection)
+        return is_new_place or self.fault in self.effect.extra_faults
 
 
 BASELINE = CrashPoint("", CrashStep.NONE, Trial.BASELINE)
