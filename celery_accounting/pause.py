@@ -9,6 +9,7 @@ through files in the journal's folder:
   file `pause-STEP.skipped-K`.
   For an effect, the request holds `task`, `site`, `occurrence` and `token`. Each process counts the
   operations that match, and starts again when the token changes.
+  With `"is_second": true`, any task matches, and it pauses as the step `second`. So two runs can be held at once.
 - That process writes `pause-STEP.status`, and waits until the claim is removed.
 - `pause.lease` is touched by the suite. A few seconds after the last touch, pauses end and requests are ignored.
   Its content is for `celery_accounting.effects.digests`.
@@ -33,6 +34,7 @@ from celery_accounting.identity import carried_by
 RESERVED = "reserved"  # the worker has the message, and has not given it to its pool
 STARTED = "started"  # the pool has the task, and its body has not begun
 EFFECT = "effect"  # it, or a web request, is about to begin an operation of `celery_accounting.effects`
+SECOND = "second"  # like EFFECT, for another run while the first is held
 FINISHED = "finished"  # its body has returned
 PUBLISHED = "published"  # it has published a task, from its body or as the next step of its canvas
 STORED = "stored"  # its result is stored, and the pool has not reported that to the worker
@@ -109,15 +111,17 @@ class Pauses:
         """Block this thread, if the suite asked for that before this operation. It needs no Celery."""
         try:
             wanted = self._read_request(EFFECT)
-            if wanted["task"] != task_id or wanted["site"] != site or not self._is_leased():
+            step = SECOND if wanted.get("is_second") else EFFECT
+            is_wanted_task = bool(task_id) if step == SECOND else wanted["task"] == task_id
+            if not is_wanted_task or wanted["site"] != site or not self._is_leased():
                 return
             occurrence = self._count_match(wanted["token"])
             if occurrence != wanted["occurrence"]:
                 return
-            self._rename_to_claim(EFFECT)
-        except (OSError, ValueError, LookupError, TypeError):
+            self._get_path(EFFECT, "request").replace(self._get_path(step, "claim"))
+        except (OSError, ValueError, LookupError, TypeError, AttributeError):
             return
-        self._wait_for_release(EFFECT, task_id, has_returned=False)
+        self._wait_for_release(step, task_id, has_returned=False)
 
     def _count_match(self, token: object) -> int:
         """Count one more operation that matches the request with this token, and return the total."""

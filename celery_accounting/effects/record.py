@@ -14,7 +14,7 @@ from celery_accounting.event import _StrEnum
 from celery_accounting.faults import ClockEvent, ClockEventKind, Fault
 
 VERSION = 3  # since celery_accounting 1.9
-_EFFECT_FIELDS = {1: 8, 2: 15, 3: 26}  # how many fields an effect has in each version
+_EFFECT_FIELDS = {1: 8, 2: 15, 3: 25}  # how many fields an effect has in each version
 _VERSION_2_ROW_FIELDS = 7
 SUFFIX = ".effects.jsonl"
 CALLBACK_RUN = "callback"  # the run of the handlers that a worker calls when a time limit expires
@@ -169,7 +169,6 @@ class Effect(NamedTuple):
     follows_query: bool = False  # its task had already used this database or Redis server, if only to read
     # The rows that it added, less those that it removed, in each table that is unread only because of SERIALIZABLE.
     growth: Mapping[str, int] = {}
-    follows_lookup: bool = False  # it sets a key in Redis without `NX`, and its run had read that key
 
     @property
     def is_by_application(self) -> bool:
@@ -255,16 +254,17 @@ def parse(line: bytes) -> Operation:
         version, process, number, time, has_ended, effects, task, name, run, uncommitted = json.loads(line)
         if version not in _EFFECT_FIELDS:
             raise ValueError(version)
+        known = len(Effect._fields)  # any further field is ignored
         return Operation(
             process=str(process),
             number=int(number),
             time=int(time),
             has_ended=bool(has_ended),
-            effects=[_parse_effect(*effect) for effect in effects],
+            effects=[_parse_effect(*effect[:known]) for effect in effects],
             task=str(task),
             name=str(name),
             run=str(run),
-            uncommitted=uncommitted and _parse_effect(*uncommitted),
+            uncommitted=uncommitted and _parse_effect(*uncommitted[:known]),
         )
     except (TypeError, AttributeError, OverflowError, RecursionError) as exc:
         raise ValueError(line[:100]) from exc
@@ -296,7 +296,6 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
     is_in_receiver: object = False,
     follows_query: object = False,
     growth: Mapping[str, int] | None = None,
-    follows_lookup: object = False,
 ) -> Effect:
     row_changes = None if changes is None else tuple(_parse_row_change(RowChange(*change)) for change in changes)
     return Effect(
@@ -325,7 +324,6 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
         is_in_receiver=bool(is_in_receiver),
         follows_query=bool(follows_query),
         growth={table: int(rows) for table, rows in (growth or {}).items()},
-        follows_lookup=bool(follows_lookup),
     )
 
 

@@ -14,6 +14,15 @@ LOCK_BEFORE_CHECK = Advice(
     ),
     N_("Un bloqueo debe durar todo el trabajo. Si la tarea muere tras reclamarlo, el trabajo se pierde."),
 )
+LOCK_ATOMICALLY = Advice(
+    "lock_atomically",
+    N_(
+        "Compruebe y tome el bloqueo en un solo paso, y siga solo si ese paso lo consigue: `cache.add`, `SET … NX`, "
+        "un `UPDATE` condicional o una fila con clave única. Para un archivo, use `open(ruta, 'x')` "
+        "(docs/es/remedies.md)."
+    ),
+    N_("Una ejecución que muere deja su bloqueo, así que este debe caducar."),
+)
 UPDATE_IN_PLACE = Advice(
     "update_in_place",
     N_(
@@ -26,6 +35,6 @@ RACE = Cause(
     "race",
     N_("dos ejecuciones a la vez compiten"),
     "tutorials/task-cookbook.html#ensuring-a-task-is-only-executed-one-at-a-time",
-    [LOCK_BEFORE_CHECK, UNIQUE_KEY, UPDATE_IN_PLACE, SEND_IDEMPOTENCY_KEY],
+    [LOCK_BEFORE_CHECK, LOCK_ATOMICALLY, UNIQUE_KEY, UPDATE_IN_PLACE, SEND_IDEMPOTENCY_KEY],
     Trial.OVERLAP,
 )

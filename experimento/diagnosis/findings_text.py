@@ -23,7 +23,7 @@ from experimento.diagnosis.model import ENDED_EARLY, DiagnosisReport, RiskState
 from experimento.diagnosis.ranking import Priority, RankedFinding, list_leftovers, rank_effect
 from experimento.diagnosis.risk_text import STATES, explain_risk, format_task_names, is_patched, label_texts, quote
 from experimento.diagnosis.source import SourceExcerpt
-from experimento.diagnosis.story import list_earlier_effects, tell_story
+from experimento.diagnosis.story import describe_overlap_occasion, list_earlier_effects, tell_story
 from experimento.output.document import (
     Bullets,
     Details,
@@ -44,7 +44,6 @@ from experimento.proof.wording import (
     describe_difference,
     describe_effect,
     describe_expired_key,
-    describe_overlap_occasion,
     format_difference,
     list_overlap_notes,
     suggest_ignoring,
@@ -117,7 +116,7 @@ class _FindingWriter:
     def _summarize(self, finding: RankedFinding) -> str:
         """Return a finding's first effect and its severity, for a single line."""
         effects = finding.main_harm.effects[:1] if finding.main_harm else ()
-        occasions = dict.fromkeys(describe_overlap_occasion(harm.trigger) for harm in finding.harms if harm.is_overlap)
+        occasions = dict.fromkeys(describe_overlap_occasion(harm) for harm in finding.harms if harm.is_overlap)
         parts = [
             *map(format_difference, effects),
             *occasions,

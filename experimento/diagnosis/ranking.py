@@ -9,7 +9,7 @@ from typing import NamedTuple
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.effects import OUTBOX, OUTLAST_LOCK, advise_on_repeat
-from experimento.causes.errors import DEFER_TO_OUTBOX, OUTLAST_WAIT
+from experimento.causes.errors import DEFER_TO_OUTBOX
 from experimento.causes.trials import Trial
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.diagnosis.acceptance import Coverage, Offer
@@ -102,6 +102,7 @@ class RankedFinding:
         paths += [[harm.failed_handler] for harm in self.harms if harm.failed_handler]
         harms = sorted(self.harms, key=_rank_harm)
         for harm in harms[:1]:
+            paths += [[harm.racy_lock]] if harm.racy_lock else []
             if harm.cause in (Diagnosis.STUCK_AFTER_ERROR, Diagnosis.RETRY_SKIPS):
                 paths += [list_lines(effect) for effect in reversed(harm.left) if effect.kind.is_store]
         for verdict in self.verdicts:
@@ -178,7 +179,7 @@ def _split_repeat(harm: Harm) -> Iterator[Harm]:
         return
     for effect in harm.effects:
         finding = harm.finding
-        if finding.diagnosis is Diagnosis.NOT_IDEMPOTENT:
+        if finding.diagnosis is Diagnosis.NOT_IDEMPOTENT and not harm.has_expired_mark:
             finding = replace(finding, remedy=Remedy(advise_on_repeat(effect.kind).code))
         yield replace(harm, finding=finding, effects=(effect,))
 
@@ -215,7 +216,7 @@ def _choose_keys(harm: Harm, verdict: RiskVerdict, harms: Sequence[Harm], covera
     peers = [peer for peer in harms if peer.task == harm.task and peer.finding.outcome == harm.finding.outcome]
     peers = [peer for peer in peers if not peer.is_overlap]
     keys = _list_repeat_keys(harm, peers) if harm.is_repeat else _list_loss_keys(harm, peers)
-    return {(harm.task, outcome, key) for key in keys}
+    return {(harm.task, outcome, harm.has_expired_mark, key) for key in keys}
 
 
 def _identify_setting(verdict: RiskVerdict) -> Hashable:
@@ -294,8 +295,9 @@ def _rank_harm(harm: Harm) -> tuple[int, ...]:
     damage = list(Damage).index(harm.rating.damage)
     repeats_file = harm.is_repeat and any(effect.kind is EffectKind.FILE for effect in harm.effects)
     race_cost = min(map(rank_effect, harm.effects), default=0) if harm.is_overlap else 0
-    is_plain_bug = bool(harm.failed_handler) or harm.remedy.value == OUTLAST_WAIT.code  # a lost answer may have no fix
-    return is_low, not is_plain_bug, occasion, damage, _rate_harm(harm), race_cost, not repeats_file
+    is_plain_bug = bool(harm.failed_handler)
+    is_narrow = bool(harm.racy_lock)  # an atomic lock would not end a race that needs only one hold
+    return is_low, not is_plain_bug, is_narrow, occasion, damage, _rate_harm(harm), race_cost, not repeats_file
 
 
 def _rate_harm(harm: Harm) -> Priority:
@@ -323,7 +325,7 @@ def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:
     """Within a priority, put first what an ordinary deploy causes, and last what the client gets an error for."""
     needs_kill = all(harm.trial is not Trial.DEPLOY for harm in finding.harms)
     is_client_told = all(harm.trial.hits_web and not harm.is_published_twice for harm in finding.harms)
-    is_plain_bug = any(harm.failed_handler for harm in finding.harms)
+    is_plain_bug = any(harm.failed_handler or harm.has_expired_mark for harm in finding.harms)
     cost = min(map(rank_effect, finding.effects), default=0)
     if is_client_told:  # the later the crash, the less is missing, and the more stays behind half done
         cost = len(finding.effects)

@@ -5,6 +5,7 @@ from itertools import takewhile
 
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.faults import Fault
+from comun.config.durations import spoken
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
@@ -12,9 +13,8 @@ from experimento.causes.overlaps import UPDATE_IN_PLACE
 from experimento.causes.trials import Trial
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.proof.model.harm import Harm, HarmKind
-from experimento.proof.model.points import EffectDifference, NextEffect, RequestEffect, list_lines, name_effect
+from experimento.proof.model.points import EffectDifference, NextEffect, RequestEffect, Rival, list_lines, name_effect
 from experimento.proof.model.row import NextTick
-from experimento.proof.wording import describe_overlap_occasion
 
 _MAX_RESULTS = 2  # the missing or repeated effects that a story names
 _ACTIONS = {
@@ -63,8 +63,8 @@ def tell_story(harm: Harm, report: DiagnosisReport) -> str:
     if not (harm.row and harm.effects and harm.is_crash_outcome):
         return ""
     if harm.is_overlap:
-        told_lines = [list_lines(harm.gap)] if harm.gap else []
-        occasion = _("Ocurre {occasion}.", occasion=describe_overlap_occasion(harm.trigger))
+        told_lines = [list_lines(harm.gap)] if harm.gap and not harm.racy_lock else []
+        occasion = _("Ocurre {occasion}.", occasion=describe_overlap_occasion(harm))
         return " ".join([_tell_overlap(harm), *_tell_result(harm, report, told_lines), occasion])
     sentences = []
     if earlier := _find_earlier_effect(harm, report):
@@ -72,6 +72,22 @@ def tell_story(harm: Harm, report: DiagnosisReport) -> str:
     sentences += _tell_error(harm, harm.gap) if harm.is_error and harm.gap else _tell_crash(harm)
     sentences += _tell_result(harm, report, [list_lines(effect) for effect in (earlier, harm.gap) if effect])
     return " ".join(sentences)
+
+
+def describe_overlap_occasion(harm: Harm) -> str:
+    """Say when two runs of a task overlap in production."""
+    point = harm.trigger
+    if harm.racy_lock and point.rival is Rival.TICK:
+        return _("si dos tics que esperaban en la cola empiezan a la vez")
+    if harm.racy_lock and point.rival is Rival.REQUEST:
+        return _("si las tareas de dos peticiones empiezan a la vez")
+    if harm.racy_lock:
+        return _("si dos copias del mensaje empiezan a la vez")
+    if point.rival is Rival.TICK:
+        return _("si una ejecución dura más que su intervalo de {time}", time=spoken(point.interval))
+    if point.rival is Rival.REQUEST:
+        return _("si otra petición publica la tarea mientras se ejecuta")
+    return _("si el mensaje se entrega otra vez mientras la tarea se ejecuta")
 
 
 def list_earlier_effects(harm: Harm, report: DiagnosisReport) -> list[RequestEffect]:
@@ -130,6 +146,12 @@ def _tell_error(harm: Harm, failed: NextEffect | RequestEffect) -> Iterator[str]
 
 def _tell_overlap(harm: Harm) -> str:
     task = _name_task(harm.trigger.task)
+    if harm.racy_lock:
+        return _(
+            "Dos ejecuciones de {task} encuentran libre su bloqueo o su marca, y las dos lo toman ({where}).",
+            task=task,
+            where=clean(harm.racy_lock, 200),
+        )
     if not harm.gap:
         return _("Mientras {task} espera su turno, el tic siguiente encuentra el mismo trabajo pendiente.", task=task)
     return _(

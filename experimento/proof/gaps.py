@@ -202,6 +202,12 @@ def measure_stretches(observation: Observation, run: Delivery) -> dict[CrashStep
     return stretches
 
 
+def count_turns(records: Sequence[Operation], site: str) -> int:
+    """Return the most operations that one run completed at a site."""
+    starts = [operation.start for operation in _pair_starts_with_ends(records)]
+    return max(Counter(start.run for start in starts if start.effects[0].site == site).values(), default=0)
+
+
 def commits_after_publication(operation: Operation, earlier: Iterable[Operation]) -> bool:
     """Return whether an operation commits a write that was pending when one of the `earlier` published a task.
 

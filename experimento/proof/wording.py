@@ -135,29 +135,10 @@ def list_overlap_notes(row: CrashRow) -> list[str]:
     """Return what is worth knowing about an overlap that did no harm."""
     if row.overlap and row.outcome is CrashOutcome.NOTED:
         return [_describe_failed_rival(row.overlap)]
-    if not (row.overlap and row.outcome is CrashOutcome.ONCE):
-        return []
-    notes = []
-    if row.overlap.racy_lock:
-        note = _(
-            "{where} lee una clave y luego la escribe: si es un bloqueo, dos ejecuciones pueden tomarlo. "
-            "Use `SET … NX` o `cache.add`",
-            where=clean(row.overlap.racy_lock, 200),
-        )
-        notes.append(note)
-    if row.overlap.brief_expiry:
+    if row.overlap and row.outcome is CrashOutcome.ONCE and row.overlap.brief_expiry:
         times = {"expiry": spoken(row.overlap.brief_expiry), "interval": spoken(row.point.interval)}
-        notes.append(_("su bloqueo caduca en {expiry}: no protege una ejecución que dure más de {interval}", **times))
-    return notes
-
-
-def describe_overlap_occasion(point: CrashPoint) -> str:
-    """Say when two runs of a task overlap in production."""
-    if point.rival is Rival.TICK:
-        return _("si una ejecución dura más que su intervalo de {time}", time=spoken(point.interval))
-    if point.rival is Rival.REQUEST:
-        return _("si otra petición publica la tarea mientras se ejecuta")
-    return _("si el mensaje se entrega otra vez mientras la tarea se ejecuta")
+        return [_("su bloqueo caduca en {expiry}: no protege una ejecución que dure más de {interval}", **times)]
+    return []
 
 
 def _format_consequences(row: CrashRow, *, is_whole: bool) -> str:

@@ -24,6 +24,10 @@ EXAMPLES = {  # each with a text of its report
     Case("queued_once", "check_work_mark", "publication"): "does not publish the second run",
     Case("retry", "check_work_mark", "redis_retry", trigger="tick"): "the second run retries later",
     Case("short_lock", "check_work_mark", "redis_skip", trigger="tick"): "its lock expires in 1 min",
+    Case("racy_key", "check_work_mark", "racy_key", trigger="tick"): "if two ticks that waited in the queue start",
+    Case("racy_row", "check_work_mark", "racy_row", database="postgresql"): "Check and take the lock in one step",
+    Case("racy_file", "check_work_mark", "racy_file"): "Check and take the lock in one step",
+    Case("racy_and_late", "check_work_mark", "racy_key", True): "and only then check",
     Case("unique", "unique_key"): "one fails with `IntegrityError`",
     Case("always", "none"): "it repeats in sequence too",
 }
@@ -32,7 +36,6 @@ SLOW_PUBLICATION = """
 from celery.signals import before_task_publish
 before_task_publish.connect(lambda **_: time.sleep(0.6), sender="brief_lock", weak=False)
 """
-RACY_LOCK = Case("racy_lock", "check_work_mark", "redis_skip")
 PAYMENT = Case("payment", "check_work_mark", work=("call",))
 SLOW_CHILD = Case("slow", "check_work_mark", trigger="child")
 
@@ -41,7 +44,6 @@ SLOW_CHILD = Case("slow", "check_work_mark", trigger="child")
 def races(tmp_path_factory):
     sources = [case.source for case in EXAMPLES]
     sources.append(BRIEF_LOCK.source.replace("try_lock(job)", "try_lock(job, 0.5)") + SLOW_PUBLICATION)
-    sources.append(RACY_LOCK.source.replace("try_lock(job)", "try_lock(job, is_atomic=False)"))
     sources.append(PAYMENT.source.replace('"call"', '"charges"'))
     sources.append(SLOW_CHILD.source.replace("send_mail(job)", "time.sleep(0.3); send_mail(job)"))
     with deploy_races(tmp_path_factory.mktemp("races"), sources) as races:
@@ -87,12 +89,6 @@ def test_the_race_of_a_daily_task_is_low(races):
 def test_a_lock_that_expires_during_the_hold_is_undecided(races):
     assert races.overlap(BRIEF_LOCK) == Exit.INCONCLUSIVE, races.output
     assert "the hold may have used up `lock:*`" in races.output
-
-
-@pytest.mark.parametrize("case", [RACY_LOCK, Case("short_lock", "check_work_mark", "redis_skip", trigger="tick")])
-def test_only_a_lock_that_is_read_and_then_set_gets_a_note(races, case):
-    assert races.overlap(case) == Exit.MET, races.output
-    assert ("reads a key and then sets it" in " ".join(races.output.split())) == (case is RACY_LOCK)
 
 
 def test_a_high_proof_says_that_it_left_out_every_overlap(races):

@@ -230,8 +230,6 @@ def _describe_commands(client: Any, commands: Sequence[Sequence[Any]], *, is_pip
         return None
     write_indexes = [index for index, name in enumerate(names) if name not in _READS]
     effects = [_describe_write(caller, names[index], commands[index][1:]) for index in write_indexes]
-    if not is_pipeline and _follows_lookup(names[0], commands[0][1:]):  # a pipeline may have `WATCH`
-        effects = [effects[0]._replace(follows_lookup=True)]
 
     def conclude(result: Any, error: BaseException | None) -> list[Effect]:
         if error is not None:
@@ -334,24 +332,12 @@ def _describe_write(caller: Caller, name: str, arguments: Sequence[Any]) -> Effe
     )
 
 
-def _is_plain_set(name: str, operands: Sequence[Any]) -> bool:
-    """Return whether a command stores a value, and its reply does not tell whether the key existed."""
-    return name in ("SET", "SETEX", "PSETEX") and not _read_options(name, operands) & {"NX", "GET"}
-
-
-def _follows_lookup(name: str, arguments: Sequence[Any]) -> bool:
-    run = current_run.get()
-    if not (run and arguments and _is_plain_set(name, arguments[1:])):
-        return False
-    return _decode(arguments[0]) in run.key_lookups
-
-
 def _is_best_effort(effect: Effect, name: str, key: Any, operands: Sequence[Any]) -> bool:
     """Return whether an expiring write fills a cache. It does not if its absence would repeat an effect.
 
     That is so if the run looked the key up, and then sent or added something, or stores a mere flag such as `1`.
     """
-    is_plain_set = _is_plain_set(name, operands)
+    is_plain_set = name in ("SET", "SETEX", "PSETEX") and not _read_options(name, operands) & {"NX", "GET"}
     if not (is_plain_set and operands and effect.action is Action.SET and RECORDER.read_version() >= 3):
         return False
     run = current_run.get()

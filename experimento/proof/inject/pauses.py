@@ -90,6 +90,11 @@ class PauseControl:
         token = secrets.token_hex(8)  # a process counts the occurrences anew for each token
         self.request(pause.EFFECT, task=task, site=effect.site, occurrence=effect.occurrence, token=token)
 
+    def request_second_run(self, effect: NextEffect) -> None:
+        """While one run is paused before an effect, ask for a pause of the next that comes to this effect."""
+        token = secrets.token_hex(8)
+        self.request(pause.EFFECT, task=None, is_second=True, site=effect.site, occurrence=1, token=token)
+
     def request_fault(self, task: str, point: CrashPoint, polling_tasks: list[str]) -> str:
         """Ask for a point's effect to fail, and return the token. Without an effect, retries are only hurried."""
         place = (point.effect.site, point.effect.occurrence) if point.effect else ("", 1)
@@ -145,6 +150,11 @@ class PauseControl:
                 status["unacknowledged"] = [tuple(run) for run in status.get("unacknowledged", ())]
                 return PauseStatus(**status)
         return None
+
+    def are_two_held(self) -> bool:
+        """Return whether one run is paused before an effect, and a second one too."""
+        steps = (pause.EFFECT, pause.SECOND)
+        return all(any(pause.get_path(folder, step, "claim").exists() for folder in self._folders) for step in steps)
 
     def release(self, step: str) -> None:
         """Withdraw a step's request, and let its task go on."""

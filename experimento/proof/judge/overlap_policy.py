@@ -75,14 +75,7 @@ def summarize_overlap(verdict: Verdict, evidence: Evidence) -> OverlapResult | N
     locks = list_lock_operations(list_effects(overlap.sequence.operations))
     expiry = max((lock.expiry for lock in locks), default=0.0)
     brief_expiry = expiry if expiry <= evidence.point.interval else 0.0
-    racy_lock = _find_racy_lock(locks)
-    return OverlapResult(overlap.second_run, evidence.failure, verdict.repeats_in_sequence, brief_expiry, racy_lock)
-
-
-def _find_racy_lock(lock_operations: Sequence[Effect]) -> str:
-    """Return the line that takes a lock with `GET` and `SET`, or "". It takes two holds to get two runs past it."""
-    first_operations = {effect.key or effect.item: effect for effect in reversed(lock_operations)}
-    return next((effect.where for effect in first_operations.values() if effect.follows_lookup), "")
+    return OverlapResult(overlap.second_run, evidence.failure, verdict.repeats_in_sequence, brief_expiry, overlap.guard)
 
 
 def _list_harms(analysis: Analysis, effects: Sequence[EffectDifference]) -> Iterator[Harm]:
@@ -101,6 +94,8 @@ def _advise(analysis: Analysis, effects: Sequence[EffectDifference]) -> Advice:
         return overlaps.UPDATE_IN_PLACE
     if all(effect.deviation is Deviation.REPEATED and is_payment(effect.kind, effect.target) for effect in effects):
         return SEND_IDEMPOTENCY_KEY  # a claim would lose the payment in a crash
+    if cast("Overlap", analysis.evidence.overlap).guard:
+        return overlaps.LOCK_ATOMICALLY
     only_adds_rows = all(effect.changed == (effect.target,) for effect in effects)
     has_one_effect = len({effect.target for owner, effect in analysis.effects if owner == analysis.victim}) == 1
     return UNIQUE_KEY if only_adds_rows and has_one_effect else overlaps.LOCK_BEFORE_CHECK

@@ -191,6 +191,7 @@ class Overlap:
     second_run: SecondRun
     operations_before_release: int = 0
     limit: str = ""  # names the expiry or the timeout that the hold may have reached
+    guard: str = ""  # the line before which the first run waited, while the second went past it and was held
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from celery_accounting.effects.record import EffectKind
 from celery_accounting.faults import Fault
 from experimento.account.outcomes import Outcome
 from experimento.causes.catalogue import DIAGNOSES, Diagnosis, Remedy
+from experimento.causes.errors import OUTLAST_WAIT
 from experimento.causes.findings import Finding, from_documents, to_document
 from experimento.causes.model import Case, Fact
 from experimento.causes.trials import Trial
@@ -162,6 +163,11 @@ class Harm:
         return self.trial is Trial.OVERLAP
 
     @property
+    def racy_lock(self) -> str:
+        """As in `OverlapResult`."""
+        return self.row.overlap.racy_lock if self.row and self.row.overlap else ""
+
+    @property
     def is_supplementary(self) -> bool:
         """As in `CrashPoint`. A permanent error is half done only as one outage, which release 1.5 did not judge."""
         return self.trigger.is_supplementary or (self.trigger.is_permanent and self.kind is HarmKind.HALF_DONE)
@@ -183,6 +189,11 @@ class Harm:
     @property
     def is_repeat(self) -> bool:
         return self.kind is HarmKind.REPEATED
+
+    @property
+    def has_expired_mark(self) -> bool:
+        """Whether an effect was repeated because its mark had expired."""
+        return self.remedy is Remedy(OUTLAST_WAIT.code)
 
     @property
     def is_published_twice(self) -> bool:

@@ -83,7 +83,7 @@ class OverlapResult:
     failure: str = ""  # the exception with which one of them ended
     repeats_in_sequence: bool = False
     brief_expiry: float = 0.0  # that of a lock in Redis, if it would be gone by the next tick
-    racy_lock: str = ""  # the line that takes a lock in Redis by reading its key and then setting it
+    racy_lock: str = ""  # the line that turns a later run away, but let two simultaneous runs pass
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,9 +1,11 @@
 """What the generated tasks are made of. Each works on a job, and leaves marks that count its work."""
 
+import logging
 import os
 import smtplib
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from pathlib import Path
 
 import redis
 import requests
@@ -77,6 +79,39 @@ def try_lock(job, seconds=60, *, is_atomic=True):
     finally:
         if is_taken:
             store.delete(key)
+
+
+@contextmanager
+def try_row_lock(sql, job):
+    """Yield whether the job's row was free. It reads the row, and then writes it."""
+    is_taken = sql("SELECT 1 FROM jobs WHERE id = :job AND NOT is_busy", job)
+    if is_taken:
+        sql("UPDATE jobs SET is_busy = TRUE WHERE id = :job", job)
+    try:
+        yield is_taken
+    finally:
+        if is_taken:
+            sql("UPDATE jobs SET is_busy = FALSE WHERE id = :job", job)
+
+
+@contextmanager
+def try_file_lock(job, mode):
+    """Yield whether the job's file was free. Only the mode "x" is atomic."""
+    path = Path(f"{job}.pid")
+    is_taken = False
+    if not path.exists():
+        with suppress(FileExistsError), path.open(mode):
+            is_taken = True
+    try:
+        yield is_taken
+    finally:
+        if is_taken:
+            path.unlink(missing_ok=True)
+
+
+def note_turn(job):
+    """Record that a run did its work. A line in the worker's log is no effect."""
+    logging.getLogger(__name__).warning("turn of %s", job)
 
 
 def send_mail(job):

@@ -17,7 +17,8 @@ WORK = {
     "push": 'store.rpush(f"feed:{job}", "news")',
 }
 _READ_AND_WRITE = """(points,) = sql("SELECT points FROM jobs WHERE id = :job", job)
-sql("UPDATE jobs SET points = :points WHERE id = :job", job, points=points + 1)"""
+sql("UPDATE jobs SET points = :points WHERE id = :job", job, points=points + 1)
+note_turn(job)"""
 # Each guard has a condition, and the statements that follow it.
 GUARDS = {
     "check_work_mark": (_CHECK, f"{{work}}\n{_MARK}"),
@@ -46,6 +47,11 @@ LOCKS = {
     "redis_skip": ["with try_lock(job) as is_free:", "if is_free:"],
     "redis_brief": ["with try_lock(job, 3) as is_free:", "if is_free:"],
     "redis_retry": ["with try_lock(job) as is_free:", "if is_free or self.retry(countdown=45):"],
+    "file": ['with try_file_lock(job, "x") as is_free:', "if is_free:"],
+    "racy_key": ["with try_lock(job, is_atomic=False) as is_free:", "if is_free:"],
+    "racy_retry": ["with try_lock(job, is_atomic=False) as is_free:", "if is_free or self.retry(countdown=45):"],
+    "racy_row": ["with try_row_lock(sql, job) as is_free:", "if is_free:"],
+    "racy_file": ['with try_file_lock(job, "w") as is_free:', "if is_free:"],
     "publication": [],
     "write_lock": [_TRANSACTION, 'if sql("UPDATE jobs SET task = task WHERE id = :job", job):'],
     "for_update": [_TRANSACTION, f'if sql({_ROW}", job):'],
@@ -67,11 +73,12 @@ class Case(NamedTuple):
 
     @property
     def has_race(self):
+        is_unlocked = self.lock == "none" or self.lock.startswith("racy")
         if self.guard == "read_and_write":
-            return self.lock == "none"
+            return is_unlocked
         if self.guard == "tick_checks":  # every lock comes too late, except that of the tick's own publication
             return (self.lock, self.trigger) != ("publication", "tick") and self.work != ("keyed_call",)
-        is_locked = self.lock == "publication" or (self.lock != "none" and not self.is_lock_late)
+        is_locked = self.lock == "publication" or not (is_unlocked or self.is_lock_late)
         is_idempotent = self.work == ("keyed_call",) and self.guard != "get_or_create"
         return self.guard in _CHECKING_GUARDS and not (is_locked or is_idempotent)
 

@@ -18,7 +18,8 @@ from tests.support.shops.sinks import Sinks
 from tests.support.waiting import wait_until
 
 _TABLES = (
-    "jobs (id TEXT PRIMARY KEY, task TEXT, done BOOLEAN DEFAULT FALSE, points INTEGER DEFAULT 0)",
+    "jobs (id TEXT PRIMARY KEY, task TEXT, done BOOLEAN DEFAULT FALSE, points INTEGER DEFAULT 0, "
+    "is_busy BOOLEAN DEFAULT FALSE)",
     "notes (id {serial} PRIMARY KEY, job TEXT)",
     "visits (id {serial} PRIMARY KEY, job TEXT)",
     "claims (job TEXT PRIMARY KEY)",
@@ -119,7 +120,7 @@ class Races(CrashedApp):
     def is_harmed(self, case, row):
         counts = self.count_work(case, row.request)
         if case.guard == "read_and_write":  # a lock may turn the second run away
-            return counts["increment"] not in ([2] if case.lock == "none" else [1, 2])
+            return counts["increment"] != (self.folder / "log").read_text().count(f"turn of {row.request}")
         is_unchecked = case.guard == "none" or (case.guard == "tick_checks" and row.point.rival != "tick")
         in_sequence = 2 if is_unchecked else 1
         return max(counts.values(), default=0) > in_sequence or not all(counts[label] for label in case.work)

@@ -1,9 +1,13 @@
-"""Hold a run before an effect, start a second run, and release the first when the second has ended or is waiting."""
+"""Hold a run before an effect, start a second run, and release the first when the second has ended or is waiting.
+
+If the second run is turned away, try once more with both runs past the check that did that.
+"""
 
 import math
 import re
 import time
 import uuid
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
@@ -17,10 +21,11 @@ from comun.i18n.language import _
 from comun.secrets import mask
 from experimento.journal.deliveries import is_final_failure
 from experimento.journal.tasks import SECOND
+from experimento.proof.gaps import count_turns
 from experimento.proof.inject.crasher import CrashContext
 from experimento.proof.inject.task_crasher import TaskHolder, find_worker
 from experimento.proof.model.evidence import Crash, Evidence, Observation, Overlap
-from experimento.proof.model.points import CrashPoint, Rival
+from experimento.proof.model.points import CrashPoint, NextEffect, Rival
 from experimento.proof.model.row import SecondRun
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe.effects import EffectWatcher
@@ -47,6 +52,8 @@ class Overlapper(TaskHolder):
         super().__init__(context)
         self._watcher = cast("EffectWatcher", context.follower.watcher)  # overlaps are planned from its effects
         self._sequences: dict[CrashPoint, Evidence] = {}
+        self._guards: dict[CrashPoint, list[NextEffect]] = defaultdict(list)  # the holds that a second run has passed
+        self._racy_guards: set[NextEffect] = set()
 
     def crash(self, point: CrashPoint) -> Evidence:
         """Make an overlap. Before a task's first one, observe two of its runs in sequence."""
@@ -55,17 +62,53 @@ class Overlapper(TaskHolder):
             self._sequences[unheld] = super().crash(unheld)
         if self._sequences[unheld].observation is None:
             return replace(self._sequences[unheld], crash=Crash(point))
-        return super().crash(point)
+        evidence = super().crash(point)
+        if not (evidence.overlap and evidence.observation and point.effect and point.effect.occurrence == 1):
+            return evidence
+        if _has_other_run_passed(evidence):
+            self._guards[unheld].append(point.effect)
+            return evidence
+        if evidence.overlap.second_run is SecondRun.REFUSED:
+            return evidence
+        began = time.monotonic()
+        result = self._overlap_past_guard(point) or evidence
+        return replace(result, seconds=evidence.seconds + time.monotonic() - began)
 
-    def _crash_request(self, point: CrashPoint, probe: Probe) -> Callable[[], Evidence]:
+    def _overlap_past_guard(self, point: CrashPoint) -> Evidence | None:
+        """Try to get two runs past the write that turned the second away. Return None if that write is atomic.
+
+        A task reads its lock, and then sets it. One run waits between the two, while the other goes on to the point.
+        """
+        guards = self._guards[_drop_hold(point)]
+        while guards:
+            evidence = self._crash_with_retries(point, partial(self._crash_request, point, guard=guards[-1]))
+            if not (evidence.overlap and evidence.observation):
+                return evidence
+            if not evidence.overlap.guard:  # an earlier write turned the second run away
+                guards.pop()
+            elif _has_other_run_passed(evidence):
+                self._racy_guards.add(guards[-1])
+                return evidence
+            elif guards[-1] in self._racy_guards:  # it may yet let two runs reach a later effect
+                return None
+            else:
+                guards.clear()
+        return None
+
+    def _crash_request(
+        self, point: CrashPoint, probe: Probe, guard: NextEffect | None = None
+    ) -> Callable[[], Evidence]:
         try:
             reserved = self._pause_at_reservation(point, probe)
             task = reserved.task
             _instance, worker = find_worker(self._follower.list_instances(), reserved.process)
             # Nothing fails, but the retry of a run that was turned away is brought forward.
             token = self._control.request_fault(task, _drop_hold(point), self._watcher.usual.list_polling_tasks())
-            run = self._run_in_sequence if point == _drop_hold(point) else partial(self._run_at_once, token=token)
-            evidence = run(Crash(point, task, worker, has_begun=True, has_returned=True), probe)
+            crash = Crash(point, task, worker, has_begun=True, has_returned=True)
+            if point == _drop_hold(point):
+                evidence = self._run_in_sequence(crash, probe)
+            else:
+                evidence = self._run_at_once(crash, probe, token, guard)
         finally:
             self._control.clear()
         return lambda: evidence
@@ -76,25 +119,45 @@ class Overlapper(TaskHolder):
         self._start_second_run(crash, probe)
         return self._collect_evidence(crash, probe)
 
-    def _run_at_once(self, crash: Crash, probe: Probe, token: str) -> Evidence:
+    def _run_at_once(self, crash: Crash, probe: Probe, token: str, guard: NextEffect | None) -> Evidence:
+        """Hold the first run at the point. With a `guard`, it waits there until the second is held at the point."""
         step = crash.point.step.spec.pause
-        if crash.point.effect:
-            self._control.request_effect(crash.task, crash.point.effect)
+        if effect := guard or crash.point.effect:
+            self._control.request_effect(crash.task, effect)
             self._control.release(pause.RESERVED)
             self._wait_for_pause(step, probe)
         probe.read()
         held_at = time.time()
         starts = [_get_time(start) for start in probe.trace.events(Kind.STARTED) if start.task == crash.task]
         started_at = max(starts, default=held_at)
-        earliest_hold = held_at - _MIN_MARGIN  # a pause is seen a little after it begins
-        limits = [limit for limit in self._list_limits(crash, probe, started_at) if limit.time > earliest_hold]
-        limit = min(limits, default=_Limit(math.inf, ""))
-        lead = self._follower.request_seconds if crash.point.rival is Rival.TICK else held_at - started_at
+        is_lead_unknown = guard or crash.point.rival is Rival.TICK
+        lead = self._follower.request_seconds if is_lead_unknown else held_at - started_at
 
-        second_run = self._follow_second_run(crash, probe, token, lead, deadline=(held_at + limit.time) / 2)
+        def find_limit() -> _Limit:
+            earliest_hold = held_at - _MIN_MARGIN  # a pause is seen a little after it begins
+            limits = [limit for limit in self._list_limits(crash, probe, started_at) if limit.time > earliest_hold]
+            return min(limits, default=_Limit(math.inf, ""))
+
+        limit = find_limit()
+        deadline = (held_at + limit.time) / 2
+        patience = min(self._follower.request_seconds + _MARGIN, (deadline - time.time()) / 2)
+        probe.wait(lambda: _have_others_ended(crash, probe), patience)
+        if guard and crash.point.effect:
+            self._control.request_second_run(crash.point.effect)
+        second_run = SecondRun.REFUSED
+        if self._start_second_run(crash, probe):
+            second_run = self._follow_other_run(crash, probe, token, lead, deadline=deadline)
+        passed_guard = ""
+        if guard and self._control.are_two_held():
+            self._control.release(step)
+            probe.read()
+            limit = find_limit()  # the second run has taken the lock
+            second_run = self._follow_other_run(crash, probe, token, lead, deadline=(held_at + limit.time) / 2)
+            passed_guard = guard.where
         released_at = len(probe.operations)
         release_time = time.time()
         self._control.release(step)
+        self._control.release(pause.SECOND)
         evidence = self._collect_evidence(crash, probe)
 
         sequence = cast("Observation", self._sequences[_drop_hold(crash.point)].observation)
@@ -102,34 +165,30 @@ class Overlapper(TaskHolder):
         failure = mask(failures[0].detail or failures[0].kind) if failures else ""
         overlap_end = release_time if second_run is SecondRun.ENDED else _get_time(probe.events[-1])
         reached = limit.name if limit.time <= overlap_end else ""
-        overlap = Overlap(sequence, second_run, released_at, reached or _name_timeout(probe, lead))
+        overlap = Overlap(sequence, second_run, released_at, reached or _name_timeout(probe, lead), passed_guard)
         return replace(evidence, overlap=overlap, failure=failure)
 
-    def _follow_second_run(self, crash: Crash, probe: Probe, token: str, lead: float, *, deadline: float) -> SecondRun:
-        """Start the second run, and wait for it until an epoch `deadline`. The first is `lead` seconds ahead."""
-
-        def is_other_running() -> bool:
-            held_runs = 1 if crash.point.effect else 0
-            return probe.count_open_runs() > held_runs
-
-        def have_others_ended() -> bool:
-            return len(probe.unended_deliveries) <= 1 and not is_other_running()
+    def _follow_other_run(self, crash: Crash, probe: Probe, token: str, lead: float, *, deadline: float) -> SecondRun:
+        """Wait for the run that is not held, until an epoch `deadline`. The held one is `lead` seconds ahead."""
+        began = time.monotonic()
 
         def has_retried() -> bool:
             return any(event.kind is FaultEventKind.HURRIED for event in self._control.read_fault_log(token))
 
         def has_been_silent(margin: float) -> bool:
-            return probe.silence > _SLOWDOWN * lead + margin
+            return min(probe.silence, time.monotonic() - began) > _SLOWDOWN * lead + margin
 
-        probe.wait(have_others_ended, min(self._follower.request_seconds + _MARGIN, (deadline - time.time()) / 2))
-        if not self._start_second_run(crash, probe):
-            return SecondRun.REFUSED
-        probe.wait(lambda: have_others_ended() or has_retried() or has_been_silent(_MARGIN) or time.time() > deadline)
+        def is_over() -> bool:
+            return _have_others_ended(crash, probe) or has_retried() or has_been_silent(_MARGIN)
+
+        probe.wait(lambda: is_over() or self._control.are_two_held() or time.time() > deadline)
+        if self._control.are_two_held():
+            return SecondRun.WAITED
         if has_retried():
             return SecondRun.RETRIED
-        if have_others_ended():
+        if _have_others_ended(crash, probe):
             return SecondRun.ENDED
-        if not is_other_running() and time.time() < deadline:  # the tick ran, and its child is still queued
+        if not _is_other_running(crash, probe) and time.time() < deadline:  # the tick ran, and its child is queued
             raise _make_slot_error()
         return SecondRun.WAITED if has_been_silent(_MIN_MARGIN) else SecondRun.CUT_SHORT
 
@@ -174,6 +233,24 @@ class Overlapper(TaskHolder):
 
 def _drop_hold(point: CrashPoint) -> CrashPoint:
     return replace(point, step=CrashStep.NONE, effect=None)
+
+
+def _is_other_running(crash: Crash, probe: Probe) -> bool:
+    held_runs = 1 if crash.point.effect else 0
+    return probe.count_open_runs() > held_runs
+
+
+def _have_others_ended(crash: Crash, probe: Probe) -> bool:
+    return len(probe.unended_deliveries) <= 1 and not _is_other_running(crash, probe)
+
+
+def _has_other_run_passed(evidence: Evidence) -> bool:
+    """Return whether the run that was not held had the point's effect meanwhile, as often as a whole run does."""
+    overlap = cast("Overlap", evidence.overlap)
+    observation = cast("Observation", evidence.observation)
+    site = cast("NextEffect", evidence.point.effect).site
+    during_hold = observation.operations[observation.operations_before_fault : overlap.operations_before_release]
+    return count_turns(during_hold, site) >= count_turns(overlap.sequence.operations, site)
 
 
 def _name_timeout(probe: Probe, lead: float) -> str:
