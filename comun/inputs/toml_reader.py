@@ -4,6 +4,7 @@ import re
 import tomllib
 from collections import Counter
 from collections.abc import Sequence
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
@@ -108,6 +109,24 @@ def find_line(text: str, place: KeyPath) -> int:
     return line
 
 
+def extract_tables(text: str, name: str) -> list[str]:
+    """Return the text of each `[[name]]` table, with its comments and those directly above it."""
+    text = text.replace("\r\n", "\n")
+    lines = text.split("\n")
+    bare_lines = _mask_strings_and_comments(text).split("\n")
+    heads = [(number, head[1]) for number, line in enumerate(bare_lines) if (head := _HEAD.match(line))]
+    starts = []
+    for number, _name in heads:
+        above = takewhile(lambda line: line.lstrip().startswith("#"), reversed(lines[:number]))
+        starts.append(number - len(list(above)))
+    sections = zip(heads, starts, [*starts[1:], len(lines)], strict=False)
+    return ["\n".join(lines[start:end]).strip() for (_number, head), start, end in sections if head == name]
+
+
+def _mask_strings_and_comments(text: str) -> str:
+    return _STRING_OR_COMMENT.sub(lambda match: "s" + "\n" * match[0].count("\n"), text)
+
+
 def _split_key(dotted: str) -> list[str]:
     return [name.strip("'\"") for name in dotted.split(".")]
 
@@ -125,7 +144,7 @@ def _parse_within_limits(text: str, path: Path) -> dict[str, Any]:
 
 
 def _check_tokens(text: str, path: Path) -> None:
-    bare = _STRING_OR_COMMENT.sub(lambda match: "s" + "\n" * match[0].count("\n"), text)
+    bare = _mask_strings_and_comments(text)
     depth = 0
     for token in _TOKEN.finditer(bare):
         depth += (token[0] in "[{") - (token[0] in "]}")

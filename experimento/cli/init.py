@@ -29,7 +29,7 @@ from comun.installation import accounting_install_command, shell_join
 from comun.secrets import mask_url
 from experimento.account.brokers import snapshot as brokers
 from experimento.cli import localized
-from experimento.cli.init_output import make_reporter, update_file, write_file, write_secrets
+from experimento.cli.init_output import make_reporter, update_file, write_experiment, write_secrets
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds
 from experimento.cli.vary_offer import offer_after_refusal, offer_to_vary
@@ -131,7 +131,11 @@ _JOURNALS = "celery-accounting"
     show_default=True,
     help=N_("Archivo de salida; no debe existir."),
 )
-@localized.option("--force", is_flag=True, help=N_("Reemplaza el archivo de salida y su archivo .env si existen."))
+@localized.option(
+    "--force",
+    is_flag=True,
+    help=N_("Reemplaza el archivo de salida y su archivo .env. Conserva sus tablas [[accept]]."),
+)
 def command(
     url: str | None,
     broker: str | None,
@@ -170,7 +174,8 @@ def command(
         return Exit.MET
     if url:
         split_url_option(url, "init")
-        write_file(out, files.read_text(OWN) if is_own_suite(url, Settings.load()) else _generate_from_url(url, order))
+        is_suite = is_own_suite(url, Settings.load())
+        write_experiment(out, files.read_text(OWN) if is_suite else _generate_from_url(url, order))
     elif curls:
         _write_from_curl(replace(order, commands=[_read_curl_argument(curl) for curl in curls]), curls, force=force)
     else:
@@ -205,7 +210,7 @@ def _write_from_task(order: DiscoveryRequest, task: TaskRequest) -> None:
     text, secrets = discover_task(order, task, make_reporter())
     if secrets:
         write_secrets(order.env_file, secrets)
-    write_file(order.file, text)
+    write_experiment(order.file, text)
     echo(_("Escrito: {path}. No se ha ejecutado nada.", path=order.file))
     _suggest_proof(order.file)
 
@@ -227,7 +232,7 @@ def _write_from_curl(order: DiscoveryRequest, curls: Sequence[str], *, force: bo
         text, secrets = discover(replace(order, vary=[AUTO]), make_reporter())
     if secrets:
         write_secrets(order.env_file, secrets)
-    write_file(order.file, text)
+    write_experiment(order.file, text)
     for number in range(1, len(curls) + 1):
         with suppress(OSError):
             order.name_curl_file(number).unlink()

@@ -8,8 +8,8 @@ import click
 from comun import files
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
-from comun.i18n.language import _
-from comun.inputs import text_reader
+from comun.i18n.language import _, ngettext
+from comun.inputs import text_reader, toml_reader
 from experimento.discovery.from_curl import DiscoveryRequest
 from experimento.discovery.from_file import vary_file
 from experimento.discovery.reporter import Reporter
@@ -42,6 +42,23 @@ def update_file(order: DiscoveryRequest) -> None:
     write_file(path, text)
     with suppress(OSError):  # some file systems have no modes
         path.chmod(mode)
+
+
+def write_experiment(path: Path, text: str) -> None:
+    """Write a new experiment file, and keep the `[[accept]]` tables of the one that it replaces."""
+    tables = []
+    if path.is_file():
+        with suppress(ConfigurationError):  # it is no text
+            tables = toml_reader.extract_tables(toml_reader.read(path), "accept")
+    write_file(path, "\n".join([text, *(f"{table}\n" for table in tables)]))
+    if tables:
+        message = ngettext(
+            "Se conservó {n} tabla [[accept]]. El resto del archivo es nuevo.",
+            "Se conservaron {n} tablas [[accept]]. El resto del archivo es nuevo.",
+            len(tables),
+            n=len(tables),
+        )
+        echo(message)
 
 
 def write_secrets(path: Path, text: str) -> None:

@@ -126,6 +126,30 @@ def test_without_journals_it_prints_how_to_enable_them_and_overwrites_nothing(tm
     assert (log.read_text().count("GET"), (tmp_path / "experiment.toml").read_text()) == (1, text)
 
 
+ACCEPTED = '''# Ticket 12
+[[accept]]  # by hand
+task = "shop.mail"
+outcome = "effect_twice"
+reason = """Two mails are
+[better]
+than none."""
+'''
+
+
+@pytest.mark.parametrize(("encoding", "newline"), [("utf-8", "\n"), ("utf-16", "\r\n")])
+def test_force_keeps_the_accept_tables_with_their_comments(tmp_path, encoding, newline):
+    file = tmp_path / "experiment.toml"
+    old_text = f'name = "old"\n\n{ACCEPTED}\n# Old\n[put]\ntask = "old"\n\n{ACCEPTED.replace("mail", "sms")}'
+    file.write_text(old_text, encoding, newline=newline)
+    port = free_port()
+    with running([sys.executable, "-m", "http.server", "--bind", "127.0.0.1", str(port)], port, cwd=tmp_path) as url:
+        for _repeat in range(2):
+            code, output = experimento(tmp_path, "init", "--force", "--curl", f"curl {url}/")
+            assert (code, "Se conservaron 2 tablas" in output) == (0, True), output
+    assert file.read_text().endswith(f"\n\n{ACCEPTED}\n{ACCEPTED.replace('mail', 'sms')}")
+    assert read_system(file, {}.get).tables.put.task != "old"
+
+
 def test_a_wrong_password_writes_no_file(tmp_path):
     (tmp_path / "clip.bin").write_bytes(b"\0")
     with serving(Portal()) as portal:
