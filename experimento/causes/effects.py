@@ -28,10 +28,10 @@ CHOOSE_MAIL = Advice(
     "choose_mail",
     N_(
         "Ningún código envía un correo exactamente una vez por SMTP. Si lo marca como enviado antes de enviarlo, una "
-        "caída lo pierde; si lo marca después, lo repite. Elija, y acepte ese resultado con `[[accept]]`; o use la API "
-        "de un proveedor que admita una clave de idempotencia (docs/es/remedies.md)."
+        "caída o un error lo pierde; si lo marca después, lo repite. Elija, y acepte ese resultado con `[[accept]]`; o "
+        "use la API de un proveedor que admita una clave de idempotencia (docs/es/remedies.md)."
     ),
-    N_("El correo se pierde o se repite alguna vez, aunque solo si la caída llega entre el envío y la marca."),
+    N_("El correo se pierde o se repite alguna vez, aunque solo si el fallo llega entre el envío y la marca."),
 )
 SEND_IDEMPOTENCY_KEY = Advice(
     "send_idempotency_key",

@@ -37,8 +37,9 @@ NARROW_RETRY = Advice(
 OUTLAST_WAIT = Advice(
     "outlast_wait",
     N_(
-        "Una clave caduca antes de que llegue el reintento. Si marca el trabajo como hecho, dele una caducidad mayor "
-        "que todos los reintentos y el plazo de visibilidad, o guarde la marca en una fila (docs/es/remedies.md)."
+        "Una clave caduca antes de la siguiente ejecución. Si marca el trabajo como hecho, dele una caducidad mayor "
+        "que todos los reintentos, el plazo de visibilidad y el intervalo de una tarea periódica, o guarde la marca "
+        "en una fila (docs/es/remedies.md)."
     ),
     N_("Las marcas ocupan memoria durante más tiempo."),
 )
@@ -74,6 +75,15 @@ SURFACE_ERROR = Advice(
         "con `raise_for_status()`. Si el efecto es opcional, acéptelo con `[[accept]]` (docs/es/remedies.md)."
     ),
     N_("El error interrumpe lo que sigue, y un reintento repite lo anterior."),
+)
+RECORD_FAILURE = Advice(
+    "record_failure",
+    N_(
+        "Guarde el fallo en la fila, como un estado `failed`, o deshaga allí lo ya escrito para que otra ejecución "
+        "retome el trabajo. Dejar salir el error no basta, porque esa escritura se queda. En una llamada HTTP, "
+        "use `raise_for_status()`. Si el efecto es opcional, acéptelo con `[[accept]]` (docs/es/remedies.md)."
+    ),
+    N_("Alguien debe revisar los fallos guardados. Si se retoma el trabajo, un timeout puede repetir el efecto."),
 )
 MOVE_OUT_OF_RECEIVER = Advice(
     "move_out_of_receiver",
@@ -150,7 +160,11 @@ RETRY_REPEATS = Cause(
     evidence={"error_injected": N_("Se hizo fallar `{where}` ({kind} `{target}`).")},
 )
 ERROR_SWALLOWED = Cause(
-    "error_swallowed", N_("un error se silencia"), _RETRYING, [SURFACE_ERROR, MOVE_OUT_OF_RECEIVER], Trial.TASK_ERROR
+    "error_swallowed",
+    N_("un error se silencia"),
+    _RETRYING,
+    [SURFACE_ERROR, RECORD_FAILURE, MOVE_OUT_OF_RECEIVER],
+    Trial.TASK_ERROR,
 )
 RETRY_SKIPS = Cause(
     "retry_skips",

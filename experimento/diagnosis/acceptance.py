@@ -195,8 +195,8 @@ def names_risk(table: Acceptance, cause: Diagnosis, fact: Fact, task: str) -> bo
 
 
 def name_kind(harm: Harm) -> str:
-    """Return a harm's `kind`, as a table spells it."""
-    return harm.kind.name.lower()
+    """Return a harm's `kind`, as a table spells it. A table for an unavoidable repeat must not hide an expired mark."""
+    return "expired" if harm.has_expired_mark else harm.kind.name.lower()
 
 
 def name_detail(fact: Fact) -> str:

@@ -132,4 +132,4 @@ def _identify_harm(harm: Harm) -> set[Hashable]:
     if harm.gap and not harm.is_repeat:
         return {(harm.task, harm.is_loss, name_effect(harm.gap.kind, harm.gap.target))}
     repeats = [name_effect(effect.kind, effect.target) for effect in harm.effects if harm.is_repeat]
-    return {(harm.task, name) for name in repeats or [harm.cause.value]}
+    return {(harm.task, harm.has_expired_mark, name) for name in repeats or [harm.cause.value]}

@@ -63,7 +63,17 @@ _Part = Literal["main", "child", "group"]
 _Sigterm = Literal["top", "all"]
 _Harm = Literal["lost", "failed", "effect_twice"]
 _Kind = Literal[
-    "lost", "failed", "repeated", "swallowed", "skipped", "stuck", "half_done", "ran_twice", "undecided", "delayed"
+    "lost",
+    "failed",
+    "repeated",
+    "expired",
+    "swallowed",
+    "skipped",
+    "stuck",
+    "half_done",
+    "ran_twice",
+    "undecided",
+    "delayed",
 ]
 _Severity = Literal["high", "low"]
 

@@ -55,7 +55,7 @@ def test_a_task_is_proved_by_its_name_and_the_next_tick_repeats_its_mail(tmp_pat
         check_mails(app, report, mails)
         app.check_replay()
     assert "El siguiente tic hace el mismo trabajo." in done.stdout
-    assert "1 de 9 tareas examinadas" in done.stdout
+    assert "1 de 11 tareas examinadas" in done.stdout
     assert "init --task reminders.fan_out" in next(tmp_path.glob("runs/*/diagnosis.html")).read_text()
     (early_ack,) = (risk for risk in report.risks if risk.diagnosis.value == "early_ack")
     assert "reminders.send_then_mark" not in early_ack.tasks
@@ -85,6 +85,21 @@ def test_only_what_the_next_tick_leaves_or_repeats_is_harm(tmp_path, task, optio
         assert all(read_rows(app).values())
         if mails:
             check_mails(app, report, mails)
+
+
+@pytest.mark.slow
+def test_the_remedy_for_a_periodic_mail_allows_for_its_claim_and_its_next_tick(tmp_path):
+    def list_remedies(task, *options):
+        write_file(app, task, *options)
+        run(app, "diagnose", "--errors", "--experiment", "experiment.toml")
+        rows = [row for row in app.read_report().error_rows if row.point.effect.kind == "mail"]
+        assert rows
+        return {finding.remedy.value for row in rows for finding in row.findings}
+
+    with reminders(tmp_path) as (app, _mails):
+        assert list_remedies("retry_then_mark") == {"choose_mail"}
+        assert list_remedies("claim_and_swallow") == {"record_failure"}
+        assert list_remedies("claim_and_swallow", "--args", "[true]") == set()
 
 
 @pytest.mark.slow

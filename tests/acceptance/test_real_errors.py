@@ -176,7 +176,7 @@ def test_a_mark_expires_during_the_wait_that_the_proof_skips(jobs, option, wait)
     with redis.Redis.from_url(jobs.app.broker) as store:
         doubled = [row for row in jobs.report.crashes if int(store.get(f"credits:{row.request}") or 0) > 1]
     assert doubled == [row for row in jobs.report.crashes if row.outcome == "effect_twice"]
-    assert any(row.expired_keys for row in doubled)
+    assert "outlast_wait" in {finding.remedy.value for row in doubled if row.expired_keys for finding in row.findings}
     assert {effect.target for row in doubled for effect in row.effects} == {"INCRBY credits:*"}
     assert f"`credited:*` expires after 1 min, and the next run comes after {wait}." in jobs.text
 

@@ -75,6 +75,22 @@ def mark_then_send():
 
 
 @periodic()
+def claim_and_swallow(records_failure=False):
+    for key in list_due():
+        mark(key)
+        try:
+            send(key)
+        except OSError:
+            if records_failure:
+                execute("UPDATE reminders SET is_sent = 'failed' WHERE id = ?", key)
+
+
+@periodic(autoretry_for=(OSError,), max_retries=1)
+def retry_then_mark():
+    send_then_mark.run("")
+
+
+@periodic()
 def claim_batch(releases_rest=False):
     keys = sorted(key for (key,) in execute("UPDATE reminders SET is_sent = 1 WHERE NOT is_sent RETURNING id"))
     for position, key in enumerate(keys):

@@ -36,6 +36,7 @@ class ComparedState(RequestState):
     differences: Sequence[EffectDifference] | None = None  # None if the agent's recordings were not compared
     taken_over: Collection[str] = ()  # the names of the tasks whose work other tasks did, or may have done
     is_left_to_tick: bool = False  # a tick followed, so the effects decide, and not what Celery did with the task
+    expired_repeats: Collection[EffectDifference] = ()  # those whose mark expired before the second run
 
     def list_differences(self, *deviations: Deviation) -> list[EffectDifference]:
         return [difference for difference in self.differences or () if difference.deviation in deviations]

@@ -11,6 +11,7 @@ from experimento.causes.catalogue import find_crash_cause
 from experimento.causes.crashed import OTHER_CONTENT, UNCOUNTED_REPEAT
 from experimento.causes.duplicates import NOT_IDEMPOTENT
 from experimento.causes.endings import describe_ending
+from experimento.causes.errors import OUTLAST_WAIT
 from experimento.causes.findings import Finding
 from experimento.causes.held import explain_hold
 from experimento.causes.model import UNDECIDED, Advice, CrashFacts, Fact
@@ -27,6 +28,7 @@ from experimento.proof.judge.crash_outcome import (
     was_restarted,
 )
 from experimento.proof.judge.excuses import has_left_work, list_changes
+from experimento.proof.judge.expired_marks import has_expired_mark
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.model.evidence import Crash, RequestState
 from experimento.proof.model.harm import Harm, HarmKind, describe_differences, share_missing_effects
@@ -75,11 +77,13 @@ def _combine_state(analysis: Analysis) -> ComparedState:
     evidence = analysis.evidence
     state = evidence.state or RequestState((), Ending(Outcome.DONE))
     differences = analysis.differences if evidence.observation else None
+    repeats = analysis.select(Deviation.REPEATED)
     return ComparedState(
         **vars(state),
         differences=differences,
         taken_over=analysis.taken_over,
         is_left_to_tick=_is_left_to_tick(analysis, state),
+        expired_repeats=[repeat for repeat in repeats if has_expired_mark(repeat, analysis)],
     )
 
 
@@ -160,7 +164,7 @@ def _explain_effects(crash: Crash, state: ComparedState) -> Iterator[Harm]:
     missing = state.list_differences(Deviation.MISSING)
     if missing and has_ended_well(crash, state):
         yield _explain_missing(crash.point, missing)
-    yield from _explain_repeats(crash.point, state.list_differences(Deviation.REPEATED))
+    yield from _explain_repeats(crash.point, state)
     yield from _explain_doubts(crash.point, state.doubts)
 
 
@@ -177,11 +181,11 @@ def _explain_missing(point: CrashPoint, missing: Sequence[EffectDifference]) -> 
     return Harm.blame(HarmKind.LOST, point, case, missing)
 
 
-def _explain_repeats(point: CrashPoint, repeats: Sequence[EffectDifference]) -> Iterator[Harm]:
+def _explain_repeats(point: CrashPoint, state: ComparedState) -> Iterator[Harm]:
     """Yield one harm for each task and remedy."""
     groups: dict[tuple[str, Advice], list[EffectDifference]] = {}
-    for repeat in repeats:
-        remedy = effects.advise_on_repeat(repeat.kind)
+    for repeat in state.list_differences(Deviation.REPEATED):
+        remedy = OUTLAST_WAIT if repeat in state.expired_repeats else effects.advise_on_repeat(repeat.kind)
         groups.setdefault((repeat.task, remedy), []).append(repeat)
     for (_task, remedy), group in groups.items():
         case = NOT_IDEMPOTENT.blame(*describe_differences(group), remedy=remedy)

@@ -1,6 +1,7 @@
 """Judge a request after one of its effects was made to fail. After an error, a missing effect is often right."""
 
 from collections.abc import Iterator
+from itertools import takewhile
 from typing import cast
 
 from celery_accounting.effects.digests import NULL
@@ -12,6 +13,7 @@ from experimento.causes.effects import ONE_TRANSACTION, REPAIR_LEFTOVERS, UNIQUE
 from experimento.causes.model import Advice, Fact
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.proof.judge.excuses import has_left_work, list_column_writes
+from experimento.proof.judge.expired_marks import has_expired_mark
 from experimento.proof.judge.handling import is_stored, may_undo
 from experimento.proof.judge.model import Analysis, Handling, Verdict
 from experimento.proof.model.harm import LOSSES_AFTER_ERROR, Harm, HarmKind, describe_differences
@@ -199,7 +201,7 @@ def _list_harms(analysis: Analysis, completion: HarmKind) -> Iterator[Harm]:
     failed = cast("NextEffect", point.effect)
     injected = Fact.of("error_injected", where=failed.where, kind=failed.kind.value, target=failed.target)
     for repeat in analysis.select(Deviation.REPEATED):
-        remedy = errors.OUTLAST_WAIT if _has_expired_mark(repeat, analysis) else _advise_on_repeat(repeat, analysis)
+        remedy = errors.OUTLAST_WAIT if has_expired_mark(repeat, analysis) else _advise_on_repeat(repeat, analysis)
         case = errors.RETRY_REPEATS.blame(injected, *describe_differences([repeat]), remedy=remedy)
         yield Harm.blame(HarmKind.REPEATED, point, case, [repeat])
     if diagnosis := LOSSES_AFTER_ERROR.get(completion):
@@ -218,16 +220,6 @@ def _explain_doubt(analysis: Analysis) -> str:
     return _("los efectos no muestran si el código resolvió el error")
 
 
-def _has_expired_mark(repeat: EffectDifference, analysis: Analysis) -> bool:
-    """Return whether the retry found a key expired that every request leaves behind, unlike a lock."""
-    if repeat.where == cast("NextEffect", analysis.point.effect).where and repeat.kind is not EffectKind.REDIS:
-        return False  # the error came before any mark
-    keys = [effect for _owner, effect in analysis.baselines[-1].effects if effect.kind is EffectKind.REDIS]
-    last_writes = {effect.target.partition(" ")[2]: effect for effect in keys}
-    marks = {name for name, effect in last_writes.items() if effect.expiry and not effect.is_best_effort}
-    return any(key.name in marks for key in analysis.evidence.expired_keys)
-
-
 def _advise_on_repeat(repeat: EffectDifference, analysis: Analysis) -> Advice:
     point = analysis.point
     tick = analysis.evidence.next_tick
@@ -240,13 +232,22 @@ def _advise_on_repeat(repeat: EffectDifference, analysis: Analysis) -> Advice:
     if repeat.kind is EffectKind.SQL:
         return UNIQUE_KEY
     is_own_retry = point.fault and point.fault.loses_answer and repeat.where == cast("NextEffect", point.effect).where
+    if is_own_retry and tick and _is_marked_afterwards(repeat, analysis):  # the next tick would retry it anyway
+        return advise_on_repeat(repeat.kind)
     return errors.NARROW_RETRY if is_own_retry else errors.TASK_PER_EFFECT
+
+
+def _is_marked_afterwards(repeat: EffectDifference, analysis: Analysis) -> bool:
+    """Return whether a request usually stores something after an effect."""
+    usual = [effect for _owner, effect in analysis.baselines[-1].effects]
+    later = takewhile(lambda effect: effect.where != repeat.where, reversed(usual))
+    return any(map(is_stored, later))
 
 
 def _advise_on_loss(outcome: HarmKind, analysis: Analysis) -> Advice:
     failed = cast("NextEffect", analysis.point.effect)
     if outcome is HarmKind.SWALLOWED:
-        return errors.MOVE_OUT_OF_RECEIVER if _has_failed_in_receiver(analysis) else errors.SURFACE_ERROR
+        return _advise_on_swallowed_error(analysis)
     if analysis.evidence.failure and analysis.evidence.count_in_log(FaultEventKind.LIMIT_REACHED):
         return errors.END_BEFORE_LIMIT
     if analysis.evidence.failed_handler:
@@ -256,6 +257,13 @@ def _advise_on_loss(outcome: HarmKind, analysis: Analysis) -> Advice:
     if outcome is HarmKind.HALF_DONE:
         return _advise_on_half_done(failed, analysis)
     return _advise_on_claim(outcome, failed, analysis)
+
+
+def _advise_on_swallowed_error(analysis: Analysis) -> Advice:
+    """An error that is only let out would strand the work that the code has already claimed."""
+    if _has_failed_in_receiver(analysis):
+        return errors.MOVE_OUT_OF_RECEIVER
+    return errors.RECORD_FAILURE if analysis.handling.has_claim else errors.SURFACE_ERROR
 
 
 def _advise_on_claim(outcome: HarmKind, failed: NextEffect, analysis: Analysis) -> Advice:

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from celery_accounting.effects.record import EffectKind
+from celery_accounting.effects.record import Action, EffectKind
 from celery_accounting.faults import Fault
 from comun.i18n.language import use_language
 from experimento.causes.model import Deployment, Expected, Fact
@@ -21,7 +21,7 @@ from experimento.exits import Exit
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.harm import HarmKind
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference
-from experimento.proof.model.row import ErrorOutcome
+from experimento.proof.model.row import ErrorOutcome, ExpiredKey
 from experimento.proof.model.severity import Damage, Occasion, Rating, Severity
 from experimento.system.reading import read_system
 from tests.support.shops.recordings import list_recordings, load_recording
@@ -191,10 +191,41 @@ def test_a_finding_that_became_high_is_not_partly_fixed():
     assert "Partly fixed" not in render_in_english(judge_errors([timeout, RECOVERED]), before)
 
 
-def test_an_expired_mark_is_told_before_a_lost_answer_with_the_same_repeat():
+def test_an_expired_mark_and_a_lost_answer_are_two_findings_and_neither_table_covers_the_other():
     timeout = fail(0, ErrorOutcome.REPEATED, fault=Fault.ANSWER_LOST, repeated=BODY[:1])
-    (finding,) = rank_findings(judge_errors([timeout, change_harms(RETRIED_CHARGE, remedy="outlast_wait")]))
-    assert finding.main_harm.remedy.value == "outlast_wait"
+    rows = [timeout, change_harms(RETRIED_CHARGE, remedy="outlast_wait")]
+    findings = rank_findings(judge_errors(rows))
+    assert [finding.main_harm.has_expired_mark for finding in findings] == [True, False]
+
+    for accepted, other in (findings, reversed(findings)):
+        tables = [replace(offer, errors=("*",), reason="rare") for offer in accepted.offers]
+        assert [finding.harms for finding in rank_findings(judge_errors(rows, *tables))] == [other.harms]
+
+
+MAIL = call("mail", "", line=5)
+MARK = call("redis", "SET mark:*", Action.SET, line=6, expiry=60.0)
+OTHER_MARK = call("redis", "SET other:*", Action.SET, line=7, expiry=600.0)
+RELEASE = call("redis", "EVALSHA", Action.REMOVE, line=7)._replace(item=MARK.item)
+
+
+@pytest.mark.parametrize("trial", [Trial.CHILD_KILL, Trial.TASK_ERROR])
+@pytest.mark.parametrize(
+    ("effects", "is_blamed"),
+    [
+        ([MAIL, MARK], True),
+        ([MARK, MAIL], True),
+        ([MAIL, MARK._replace(action=Action.CACHE)], True),
+        ([MARK._replace(action=Action.CACHE), MAIL], False),  # it fills a cache
+        ([MARK, MAIL, RELEASE], False),  # it is a lock
+        ([MARK, MAIL, OTHER_MARK], False),  # it marks earlier work
+    ],
+)
+def test_only_an_effects_own_mark_is_blamed_for_expiring(trial, effects, is_blamed):
+    last = call("http", "POST done", line=9)
+    expired_keys = [ExpiredKey("mark:*", 60, 180)]
+    row = judge_trial(*make_trial([*effects, last], [*effects, *effects, last], trial, expired_keys=expired_keys))
+    assert any(finding.remedy.value == "outlast_wait" for finding in row.findings) == is_blamed
+    assert row.outcome == "effect_twice"
 
 
 def test_a_report_opens_with_what_was_fixed_and_what_is_new():
