@@ -82,7 +82,7 @@ def claim_and_swallow(records_failure=False):
             send(key)
         except OSError:
             if records_failure:
-                execute("UPDATE reminders SET is_sent = 'failed' WHERE id = ?", key)
+                execute("UPDATE reminders SET is_sent = -1 WHERE id = ?", key)
 
 
 @periodic(autoretry_for=(OSError,), max_retries=1)
