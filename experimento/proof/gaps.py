@@ -202,10 +202,10 @@ def measure_stretches(observation: Observation, run: Delivery) -> dict[CrashStep
     return stretches
 
 
-def count_turns(records: Sequence[Operation], site: str) -> int:
-    """Return the most operations that one run completed at a site."""
+def count_turns(records: Sequence[Operation], site: str) -> Counter[str]:
+    """Count, by run, the operations at a site that changed something."""
     starts = [operation.start for operation in _pair_starts_with_ends(records)]
-    return max(Counter(start.run for start in starts if start.effects[0].site == site).values(), default=0)
+    return Counter(start.run for start in starts if start.effects[0].site == site)
 
 
 def commits_after_publication(operation: Operation, earlier: Iterable[Operation]) -> bool:

@@ -27,6 +27,7 @@ EXAMPLES = {  # each with a text of its report
     Case("racy_key", "check_work_mark", "racy_key", trigger="tick"): "if two ticks that waited in the queue start",
     Case("racy_row", "check_work_mark", "racy_row", database="postgresql"): "Check and take the lock in one step",
     Case("racy_file", "check_work_mark", "racy_file"): "Check and take the lock in one step",
+    Case("racy_update", "read_and_write", "racy_retry", database="postgresql", is_atomic=True): "both take it",
     Case("racy_and_late", "check_work_mark", "racy_key", True): "and only then check",
     Case("unique", "unique_key"): "one fails with `IntegrityError`",
     Case("always", "none"): "it repeats in sequence too",

@@ -7,7 +7,7 @@ import math
 import re
 import time
 import uuid
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
@@ -24,9 +24,10 @@ from experimento.journal.tasks import SECOND
 from experimento.proof.gaps import count_turns
 from experimento.proof.inject.crasher import CrashContext
 from experimento.proof.inject.task_crasher import TaskHolder, find_worker
+from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import Crash, Evidence, Observation, Overlap
 from experimento.proof.model.points import CrashPoint, NextEffect, Rival
-from experimento.proof.model.row import SecondRun
+from experimento.proof.model.row import CrashOutcome, SecondRun
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe.effects import EffectWatcher
 from experimento.proof.observe.in_worker import publish_copy
@@ -53,7 +54,6 @@ class Overlapper(TaskHolder):
         self._watcher = cast("EffectWatcher", context.follower.watcher)  # overlaps are planned from its effects
         self._sequences: dict[CrashPoint, Evidence] = {}
         self._guards: dict[CrashPoint, list[NextEffect]] = defaultdict(list)  # the holds that a second run has passed
-        self._racy_guards: set[NextEffect] = set()
 
     def crash(self, point: CrashPoint) -> Evidence:
         """Make an overlap. Before a task's first one, observe two of its runs in sequence."""
@@ -65,17 +65,17 @@ class Overlapper(TaskHolder):
         evidence = super().crash(point)
         if not (evidence.overlap and evidence.observation and point.effect and point.effect.occurrence == 1):
             return evidence
-        if _has_other_run_passed(evidence):
+        if _has_second_run_passed(evidence, point.effect):
             self._guards[unheld].append(point.effect)
             return evidence
-        if evidence.overlap.second_run is SecondRun.REFUSED:
+        if evidence.overlap.second_run is SecondRun.REFUSED or not self._is_harmless(evidence):
             return evidence
         began = time.monotonic()
         result = self._overlap_past_guard(point) or evidence
         return replace(result, seconds=evidence.seconds + time.monotonic() - began)
 
     def _overlap_past_guard(self, point: CrashPoint) -> Evidence | None:
-        """Try to get two runs past the write that turned the second away. Return None if that write is atomic.
+        """Try to get two runs past the write that turned the second away. Return None if no harm comes of it.
 
         A task reads its lock, and then sets it. One run waits between the two, while the other goes on to the point.
         """
@@ -86,14 +86,14 @@ class Overlapper(TaskHolder):
                 return evidence
             if not evidence.overlap.guard:  # an earlier write turned the second run away
                 guards.pop()
-            elif _has_other_run_passed(evidence):
-                self._racy_guards.add(guards[-1])
-                return evidence
-            elif guards[-1] in self._racy_guards:  # it may yet let two runs reach a later effect
-                return None
-            else:
+            elif len(_count_turns_in_hold(evidence, guards[-1])) > 1:
+                return None if self._is_harmless(evidence) else evidence
+            else:  # it is atomic, so it stops the second run before every later effect too
                 guards.clear()
         return None
+
+    def _is_harmless(self, evidence: Evidence) -> bool:
+        return judge_trial(evidence, self._follower.usual).outcome in (CrashOutcome.ONCE, CrashOutcome.NOTED)
 
     def _crash_request(
         self, point: CrashPoint, probe: Probe, guard: NextEffect | None = None
@@ -244,13 +244,18 @@ def _have_others_ended(crash: Crash, probe: Probe) -> bool:
     return len(probe.unended_deliveries) <= 1 and not _is_other_running(crash, probe)
 
 
-def _has_other_run_passed(evidence: Evidence) -> bool:
-    """Return whether the run that was not held had the point's effect meanwhile, as often as a whole run does."""
-    overlap = cast("Overlap", evidence.overlap)
+def _count_turns_in_hold(evidence: Evidence, effect: NextEffect) -> Counter[str]:
+    """Count how often each run had an effect between the second run's start and the end of the hold."""
     observation = cast("Observation", evidence.observation)
-    site = cast("NextEffect", evidence.point.effect).site
-    during_hold = observation.operations[observation.operations_before_fault : overlap.operations_before_release]
-    return count_turns(during_hold, site) >= count_turns(overlap.sequence.operations, site)
+    released_at = cast("Overlap", evidence.overlap).operations_before_release
+    return count_turns(observation.operations[observation.operations_before_fault : released_at], effect.site)
+
+
+def _has_second_run_passed(evidence: Evidence, effect: NextEffect) -> bool:
+    """Return whether the second run had an effect during the hold, as often as an undisturbed run has it."""
+    in_sequence = count_turns(cast("Overlap", evidence.overlap).sequence.operations, effect.site)
+    in_hold = _count_turns_in_hold(evidence, effect)
+    return max(in_hold.values(), default=0) >= max(in_sequence.values(), default=0)
 
 
 def _name_timeout(probe: Probe, lead: float) -> str:
