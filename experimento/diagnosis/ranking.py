@@ -147,7 +147,8 @@ def rank_findings(report: DiagnosisReport) -> list[RankedFinding]:
         if not verdict.findings:
             pieces.append(_Piece(verdict, None, {_identify_setting(verdict) if report.is_proved else id(verdict)}))
     findings = [_merge_pieces(group, coverage, report) for group in _connect(pieces)]
-    return sorted(findings, key=_make_sort_key)
+    failing_tasks = {harm.finding.task for harm in harms if not harm.trial.is_fault}
+    return sorted(findings, key=lambda finding: (not _may_explain(finding, failing_tasks), _make_sort_key(finding)))
 
 
 def list_leftovers(report: DiagnosisReport) -> list[RequestEffect]:
@@ -319,6 +320,12 @@ def _rate_single_error(harm: Harm) -> Priority:
         return Priority.ERROR_LOSES_WORK
     is_charge = any(is_payment(effect.kind, effect.target) for effect in harm.effects)
     return Priority.ERROR_REPEATS_CHARGE if is_charge else Priority.ERROR_REPEATS_WORK
+
+
+def _may_explain(finding: RankedFinding, failing_tasks: set[str]) -> bool:
+    """Return whether a task that fails by itself is published before its commit. Its error may be of any class."""
+    risks = [verdict.risk for verdict in finding.verdicts if verdict.diagnosis is Diagnosis.PUBLISHED_BEFORE_COMMIT]
+    return any(risk and failing_tasks.intersection(risk.tasks) for risk in risks)
 
 
 def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:

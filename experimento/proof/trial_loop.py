@@ -237,8 +237,13 @@ class TrialLoop:
             forecast.update([rows[later].point for later in positions[number - 1 :]])
             point = rows[position].point
             self._progress_line.add(f"[{number}/{len(positions)}] {format_point(point)}:")
+            first_evidence = self._results.trials[point]
             with self._time_trial(point, forecast):
-                rows[position] = self._make_crash(crashers[point.trial], point)
+                repeated = self._make_crash(crashers[point.trial], point)
+            if repeated.was_made or not rows[position].next_tick:
+                rows[position] = repeated
+            else:  # the work that it left stuck is in the way, and the next tick has already had its chance
+                self._results.trials[point] = first_evidence
             self._context.relays.unawaited.discard(point)
             self._report_row(rows[position])
             if rows[position].breaks_later_requests:

@@ -55,7 +55,7 @@ def test_a_task_is_proved_by_its_name_and_the_next_tick_repeats_its_mail(tmp_pat
         check_mails(app, report, mails)
         app.check_replay()
     assert "El siguiente tic hace el mismo trabajo." in done.stdout
-    assert "1 de 11 tareas examinadas" in done.stdout
+    assert "1 de 14 tareas examinadas" in done.stdout
     assert "init --task reminders.fan_out" in next(tmp_path.glob("runs/*/diagnosis.html")).read_text()
     (early_ack,) = (risk for risk in report.risks if risk.diagnosis.value == "early_ack")
     assert "reminders.send_then_mark" not in early_ack.tasks
@@ -100,6 +100,23 @@ def test_the_remedy_for_a_periodic_mail_allows_for_its_claim_and_its_next_tick(t
         assert list_remedies("retry_then_mark") == {"choose_mail"}
         assert list_remedies("claim_and_swallow") == {"record_failure"}
         assert list_remedies("claim_and_swallow", "--args", "[true]") == set()
+
+
+@pytest.mark.slow
+def test_the_mails_of_a_row_that_an_earlier_fault_left_are_not_blamed_on_later_ones(tmp_path):
+    with reminders(tmp_path) as (app, _mails):
+        write_file(app, "send_for_ever")
+        done, report = app.prove()
+    assert "cada tic retoma el trabajo" in done.stdout
+    assert not any(row.findings for row in report.crashes if row.point.trial == "broker_kill"), done.stdout
+
+
+@pytest.mark.slow
+def test_a_rows_stale_lock_stays_a_finding_although_it_hinders_a_second_try(tmp_path):
+    with reminders(tmp_path) as (app, _mails):
+        write_file(app, "fan_out_under_locks")
+        done, report = app.prove()
+    assert "stale_lock" in list_causes(report), done.stdout
 
 
 @pytest.mark.slow

@@ -228,6 +228,21 @@ def test_a_task_that_requeues_itself_behind_its_own_lock_is_stuck_and_the_proof_
     assert jobs.find_row("http", "refused").error.outcome == "stuck"
 
 
+def test_an_error_that_strands_a_claim_is_high_even_in_a_quick_task(jobs):
+    assert jobs.prove("import_rows", "--errors", "--severity", "high") == Exit.NOT_MET
+
+    assert "any exception while the task holds its claim or lock is enough" in jobs.text
+
+
+@slow
+def test_a_failed_release_of_another_tasks_lock_is_a_note(jobs):
+    jobs.prove("queue_once")
+
+    rows = [row for row in jobs.report.error_rows if row.point.effect.target.startswith("DEL ")]
+    assert "locked" in {row.error.outcome for row in rows}
+    assert not any(row.findings for row in rows)
+
+
 def test_severity_high_crashes_a_task_only_where_it_spends_its_time(jobs):
     assert jobs.prove("call_then_work", "--prove", "--severity", "high") == Exit.NOT_MET
 

@@ -125,6 +125,32 @@ def credit(job):
     call("GET", job)
 
 
+@app.task
+def import_rows(job):
+    if execute("INSERT OR IGNORE INTO jobs (id, state) VALUES (?, 'busy')", job):
+        execute("INSERT INTO jobs (id, state) VALUES (?, 'imported')", f"row of {job}")
+        become(job, "done")
+
+
+class LockedAtPublication(Task):
+    def apply_async(self, args, **options):
+        store.set(f"once:{args[0]}", 1, nx=True, ex=600)
+        return super().apply_async(args, **options)
+
+    def after_return(self, _status, _result, _task_id, args, *_others):
+        store.delete(f"once:{args[0]}")
+
+
+@app.task(base=LockedAtPublication)
+def run_once(job):
+    become(job, "done")
+
+
+@app.task
+def queue_once(job):
+    run_once.apply_async((job,))
+
+
 @app.task(bind=True)
 def wait_for_lock(task, job):
     if not store.set(f"lock:{job}", 1, nx=True, ex=60):

@@ -91,6 +91,31 @@ def retry_then_mark():
 
 
 @periodic()
+def send_for_ever():
+    """A row that is logged and not marked gets its mail in every tick."""
+    for key in list_due():
+        send(key)
+        with suppress(sqlite3.IntegrityError):
+            execute("INSERT INTO log (id, kind) VALUES (?, 'sent')", key)
+            mark(key)
+
+
+@periodic()
+def fan_out_under_locks():
+    for key in list_due():
+        mark_under_own_lock.delay(key)
+
+
+@app.task(name="reminders.mark_under_own_lock")
+def mark_under_own_lock(key):
+    if store.set(f"lock:{key}", 1, nx=True):
+        try:
+            mark(key)
+        finally:
+            store.delete(f"lock:{key}")
+
+
+@periodic()
 def claim_batch(releases_rest=False):
     keys = sorted(key for (key,) in execute("UPDATE reminders SET is_sent = 1 WHERE NOT is_sent RETURNING id"))
     for position, key in enumerate(keys):

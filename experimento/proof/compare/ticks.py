@@ -60,18 +60,19 @@ def _describe_shape(owned: OwnedEffect) -> Hashable:
 def list_standing_keys(effects: Iterable[Effect]) -> list[Effect]:
     """Return the last write of each key in Redis that these effects did not delete afterwards."""
     last_writes = {effect.key or effect.item: effect for effect in effects if effect.kind is EffectKind.REDIS}
-    return [effect for effect in last_writes.values() if not _is_deletion(effect)]
+    return [effect for effect in last_writes.values() if not is_deletion(effect)]
 
 
 def list_lock_operations(effects: Sequence[Effect]) -> list[Effect]:
     """Return the effects on the keys in Redis that were both written and deleted."""
     on_keys = [effect for effect in effects if effect.kind is EffectKind.REDIS]
-    written = {effect.item for effect in on_keys if not _is_deletion(effect)}
+    written = {effect.item for effect in on_keys if not is_deletion(effect)}
     locks = written - {effect.key or effect.item for effect in list_standing_keys(on_keys)}
     return [effect for effect in on_keys if (effect.key or effect.item) in locks]
 
 
-def _is_deletion(effect: Effect) -> bool:
+def is_deletion(effect: Effect) -> bool:
+    """Return whether an effect on Redis deletes its key."""
     return effect.action is Action.REMOVE or effect.target.startswith(("DEL ", "UNLINK "))
 
 

@@ -142,11 +142,16 @@ class Crasher(ABC):
         evidence = replace(evidence, expired_keys=self._control.read_expired_keys())
         is_rolled_back = point.effect is not None and point.effect.follows_early_publication
         may_be_chance = not is_rolled_back and self._follower.uncrashed.has_seen(self._list_failures(probe))
+        is_mixed = False
         if evidence.next_tick and self._follower.watcher:  # the work of other rows would look like a repeat
-            may_be_chance |= has_backlog(self._follower.watcher, probe)
+            is_mixed = self._follower.watcher.repeats_unfinished_request(probe)
+            may_be_chance |= is_mixed or has_backlog(self._follower.watcher, probe)
         if may_be_chance and tries.repeats < _MAX_REPEATS:
             tries.repeats += 1
             return None
+        if is_mixed:
+            why = _("cada tic retoma el trabajo que dejó un fallo anterior. Haga que `prepare` retire las filas viejas")
+            return Evidence(Crash(point), why=why, seconds=evidence.seconds)
         return self._check_later_requests(evidence, probe, collect_evidence, tries)
 
     def _note_miss(self, point: CrashPoint, miss: Missed, tries: _Tries, probe: Probe) -> None:

@@ -46,6 +46,8 @@ def send_next_tick(
     if longest := max((lock.expiry for lock in locks), default=0.0):
         _skip_wait(control, probe, longest, locks)
         has_ended = _follow_tick(probe, has_settled)
+    if watcher.list_differences(probe, crash, Deviation.MISSING):
+        watcher.note_unfinished_request(probe)
     stale = dict.fromkeys(StaleLock(lock.target.partition(" ")[2], lock.expiry, lock.where) for lock in locks)
     return NextTick(watcher.usual.first_task, interval, tuple(stale), has_ended, follows_repeat)
 

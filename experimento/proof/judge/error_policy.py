@@ -12,6 +12,7 @@ from experimento.causes import errors
 from experimento.causes.effects import ONE_TRANSACTION, REPAIR_LEFTOVERS, UNIQUE_KEY, advise_on_repeat
 from experimento.causes.model import Advice, Fact
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
+from experimento.proof.compare.ticks import is_deletion, list_lock_operations
 from experimento.proof.judge.excuses import has_left_work, list_column_writes
 from experimento.proof.judge.expired_marks import has_expired_mark
 from experimento.proof.judge.handling import is_stored, may_undo
@@ -75,7 +76,7 @@ def _judge_completion(analysis: Analysis) -> HarmKind:
 
 
 def _judge_seen_effects(analysis: Analysis) -> HarmKind:
-    if _lacks_only_lease_release(analysis):
+    if _lacks_only_lease_release(analysis) or _has_failed_only_to_unlock(analysis):
         return HarmKind.LOCKED
     rerun = analysis if analysis.evidence.was_retried_by_tick else analysis.rerun
     if rerun and rerun.own_missing and may_be_stuck(analysis):
@@ -101,6 +102,15 @@ def _lacks_only_lease_release(analysis: Analysis) -> bool:
         return not leases.isdisjoint(values) and all(NULL in value for value in values.values())
 
     return bool(analysis.missing) and all(map(is_release, analysis.missing))
+
+
+def _has_failed_only_to_unlock(analysis: Analysis) -> bool:
+    """Return whether all the work is done, and the error kept the task from deleting a lock that another one took."""
+    failed = cast("NextEffect", analysis.point.effect)
+    if not analysis.missing or any(missing.where != failed.where for missing in analysis.missing):
+        return False
+    locks = list_lock_operations([effect for _owner, effect in analysis.baselines[-1].effects])
+    return any(lock.site == failed.site and is_deletion(lock) for lock in locks)
 
 
 def _judge_failure(analysis: Analysis) -> HarmKind:

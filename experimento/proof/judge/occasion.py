@@ -11,6 +11,7 @@ from experimento.journal.deliveries import Deliveries, Delivery
 from experimento.journal.tasks import SECOND
 from experimento.proof.compare.usual import Baseline, UsualRequest
 from experimento.proof.gaps import measure_stretches
+from experimento.proof.judge.excuses import list_column_writes
 from experimento.proof.judge.handling import is_stored
 from experimento.proof.model.points import CrashPoint, NextEffect, Rival, is_payment
 from experimento.proof.model.recording import WEB, OwnedEffect, list_effects
@@ -33,7 +34,32 @@ class Payment(NamedTuple):
 
 def can_be_high(point: CrashPoint, usual: UsualRequest | None) -> bool:
     """Return whether a fault can give a finding of high severity."""
-    return find_occasion(point, usual).severity is Severity.HIGH or is_near_payment(point, usual)
+    is_common = find_occasion(point, usual).severity is Severity.HIGH
+    return is_common or is_near_payment(point, usual) or is_under_claim(point, usual)
+
+
+def is_under_claim(point: CrashPoint, usual: UsualRequest | None) -> bool:
+    """Return whether a write is refused between a task's claim and its release, as from `processing` to `done`.
+
+    That error stands for any exception in the work. It counts as common if it leaves the work stuck.
+    """
+    if not (usual and point.effect and point.fault is Fault.REFUSED) or point.trial.hits_web:
+        return False
+    effects = [effect for owner, effect in usual.reference.recordings[-1].effects if owner == point.task]
+    positions = [position for position, effect in enumerate(effects) if effect.site == point.effect.site]
+    if not positions or usual.is_bookkeeping(point.effect.kind, point.effect.target):
+        return False
+    claimed = set().union(*map(_list_written_places, effects[: positions[0]]))
+    released = set().union(*map(_list_written_places, effects[positions[0] + 1 :]))
+    return bool(claimed & released - _list_written_places(effects[positions[0]]))
+
+
+def _list_written_places(effect: Effect) -> set[tuple[str, str]]:
+    """Return the rows and columns, the key or the file that a write sets or removes. Timestamps do not count."""
+    if effect.kind is not EffectKind.SQL:
+        return {(effect.key or effect.item, "")} if is_stored(effect) and effect.action is not Action.ADD else set()
+    rows = {(row.row, "") for row in effect.changes or () if row.before is None or row.after is None}
+    return rows | {(write.row.row, write.column) for write in list_column_writes(effect) if write.row and write.value}
 
 
 def find_occasion(point: CrashPoint, usual: UsualRequest | None) -> Occasion:

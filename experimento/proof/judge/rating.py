@@ -10,16 +10,20 @@ from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.excuses import list_column_writes
 from experimento.proof.judge.handling import drop_released_cache_locks
 from experimento.proof.judge.model import Analysis, Verdict
-from experimento.proof.judge.occasion import find_occasion, is_near_payment, list_payments
+from experimento.proof.judge.occasion import find_occasion, is_near_payment, is_under_claim, list_payments
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference, is_payment
-from experimento.proof.model.severity import Damage, Rating
+from experimento.proof.model.severity import Damage, Occasion, Rating
 
 
 def rate_verdict(verdict: Verdict, analysis: Analysis, usual: UsualRequest | None) -> Verdict:
     """Return a verdict with the rating of each harm, and of whatever it leaves undecided."""
     occasion = find_occasion(analysis.point, usual)
-    harms = [replace(harm, rating=Rating(occasion, _find_damage(harm, analysis, usual))) for harm in verdict.harms]
+    is_any_error = occasion is Occasion.MIDWAY and is_under_claim(analysis.point, usual)
+    harms = []
+    for harm in verdict.harms:
+        needed = Occasion.UNDER_CLAIM if is_any_error and harm.kind is HarmKind.STUCK else occasion
+        harms.append(replace(harm, rating=Rating(needed, _find_damage(harm, analysis, usual))))
     doubt_rating = Rating(occasion, _find_possible_damage(verdict.effects, analysis, usual))
     worst_case = verdict.worst_case and rate_verdict(verdict.worst_case, analysis, usual)
     return replace(verdict, harms=harms, doubt_rating=doubt_rating, worst_case=worst_case)

@@ -37,6 +37,11 @@ class Occasion(_Column):
     TWO_REQUESTS = "two_requests", Severity.HIGH, N_("bastan dos peticiones seguidas")
     DEPLOY = "deploy", Severity.HIGH, N_("basta un despliegue")
     OUTAGE = "outage", Severity.HIGH, N_("basta con que no esté disponible una base de datos, el broker o el disco")
+    UNDER_CLAIM = (
+        "under_claim",
+        Severity.HIGH,
+        N_("basta cualquier excepción mientras la tarea tiene su marca o bloqueo"),
+    )
     LONG_CRASH = "long_crash", Severity.HIGH, N_("basta una caída en cualquier punto de un tramo largo")
     UNTIMED_CRASH = "untimed_crash", Severity.HIGH, N_("basta una caída en alguna tarea que puede ser larga")
     UNKNOWN = "unknown", Severity.HIGH, N_("nada indica que sea raro")

@@ -103,6 +103,14 @@ def test_requests_that_failed_by_themselves_are_counted_in_the_first_finding():
     assert "Sin ninguna caída, de 9 peticiones: 4 fallidas." in text_of(diagnosis)
 
 
+def test_an_early_publication_comes_before_an_error_of_its_task_that_it_may_explain():
+    failure = harm("failed", cause=Diagnosis.TASK_ERROR) | {"task": "work"}
+    baseline = CrashRow(BASELINE, CrashOutcome.FAILED, diagnoses=(failure,), uncrashed_requests=9)
+    for task, first in (("work", Diagnosis.PUBLISHED_BEFORE_COMMIT), ("other", Diagnosis.TASK_ERROR)):
+        findings = rank_findings(judged([baseline], risks=(replace(OPEN, tasks=(task,)),)))
+        assert findings[0].verdicts[0].diagnosis is first
+
+
 def test_the_answer_says_why_a_request_was_refused():
     refused = CrashRow(BASELINE, CrashOutcome.UNKNOWN, why="This name is taken")
     assert "This name is taken" in text_of(judged([refused])).partition("app: Ningún riesgo encontrado")[2]

@@ -92,6 +92,24 @@ def test_only_a_crash_in_a_long_stretch_can_be_high(steps, high_places):
     assert [place for place in places if can_be_high(make_point(place), usual)] == high_places
 
 
+LOCK = call("redis", "SET lock:*", Action.SET, line=9)
+UNLOCK = call("redis", "DEL lock:*", Action.REMOVE, line=10)._replace(item=LOCK.item)
+
+
+@pytest.mark.parametrize(
+    ("effects", "tried"),
+    [
+        ([STARTED, LOG, DONE], [STARTED, LOG]),
+        ([LOCK, LOG, UNLOCK], [LOCK, LOG]),
+        ([STARTED, DONE, LOG], [STARTED]),
+        ([LOCK, LOG], [LOCK]),  # a mark, which stays
+    ],
+)
+def test_a_write_between_a_claim_and_its_release_is_always_made_to_fail(effects, tried):
+    usual = make_usual(time_run(*effects))
+    assert [effect for effect in effects if can_be_high(make_point(effect, Fault.REFUSED), usual)] == tried
+
+
 def test_a_loop_of_quick_turns_is_one_long_stretch():
     usual = make_usual(time_run(*[MAIL, ROW, 0.02] * 50))
     assert can_be_high(make_point(MAIL, occurrence=50), usual)
