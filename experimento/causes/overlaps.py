@@ -8,9 +8,9 @@ from experimento.causes.trials import Trial
 LOCK_BEFORE_CHECK = Advice(
     "lock_before_check",
     N_(
-        "En la tarea que hace el trabajo, bloquee la fila con `SELECT … FOR UPDATE`, o tome un bloqueo, y compruebe "
-        "después si está hecho. O reclámelo con un `UPDATE` condicional, y siga solo si cambió una fila; "
-        "si el trabajo falla, deshaga ese cambio (docs/es/periodic-tasks.md)."
+        "En la tarea que hace el trabajo, bloquee la fila con `SELECT … FOR UPDATE`, o tome un bloqueo que dure hasta "
+        "después del commit, y compruebe luego si está hecho. O reclámelo con un `UPDATE` condicional, y siga solo si "
+        "cambió una fila; si el trabajo falla, deshaga ese cambio (docs/es/periodic-tasks.md)."
     ),
     N_("Un bloqueo debe durar todo el trabajo. Si la tarea muere tras reclamarlo, el trabajo se pierde."),
 )
@@ -22,6 +22,19 @@ LOCK_ATOMICALLY = Advice(
         "(docs/es/remedies.md)."
     ),
     N_("Una ejecución que muere deja su bloqueo, así que este debe caducar."),
+)
+RELEASE_OWN_LOCK = Advice(
+    "release_own_lock",
+    N_("Libere el bloqueo solo en la ejecución que lo tomó: tómelo antes del `try` cuyo `finally` lo borra."),
+    N_("Si el bloqueo caduca durante el trabajo, ese `finally` aún borra el de otra ejecución."),
+)
+JUDGE_NEW_EFFECT = Advice(
+    "judge_new_effect",
+    N_(
+        "Lea esa línea. Si solo anota que una ejecución fue rechazada, ponga su efecto en `ignore_effects`, o acepte "
+        "el hallazgo con `accept`. Si hace parte del trabajo, es una carrera."
+    ),
+    N_("`ignore_effects` también oculta los demás efectos con ese destino."),
 )
 UPDATE_IN_PLACE = Advice(
     "update_in_place",
@@ -35,6 +48,14 @@ RACE = Cause(
     "race",
     N_("dos ejecuciones a la vez compiten"),
     "tutorials/task-cookbook.html#ensuring-a-task-is-only-executed-one-at-a-time",
-    [LOCK_BEFORE_CHECK, LOCK_ATOMICALLY, UNIQUE_KEY, UPDATE_IN_PLACE, SEND_IDEMPOTENCY_KEY],
+    [
+        LOCK_BEFORE_CHECK,
+        LOCK_ATOMICALLY,
+        RELEASE_OWN_LOCK,
+        UNIQUE_KEY,
+        UPDATE_IN_PLACE,
+        SEND_IDEMPOTENCY_KEY,
+        JUDGE_NEW_EFFECT,
+    ],
     Trial.OVERLAP,
 )

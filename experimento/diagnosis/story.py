@@ -152,6 +152,12 @@ def _tell_overlap(harm: Harm) -> str:
             task=task,
             where=clean(harm.racy_lock, 200),
         )
+    if harm.row and harm.row.overlap and harm.row.overlap.foreign_release:
+        return _(
+            "Una ejecución de {task} tiene el bloqueo. Otra es rechazada, pero lo borra ({where}). Entra una tercera.",
+            task=task,
+            where=clean(harm.row.overlap.foreign_release, 200),
+        )
     if not harm.gap:
         return _("Mientras {task} espera su turno, el tic siguiente encuentra el mismo trabajo pendiente.", task=task)
     return _(

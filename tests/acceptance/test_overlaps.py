@@ -28,7 +28,8 @@ EXAMPLES = {  # each with a text of its report
     Case("racy_row", "check_work_mark", "racy_row", database="postgresql"): "Check and take the lock in one step",
     Case("racy_file", "check_work_mark", "racy_file"): "Check and take the lock in one step",
     Case("racy_update", "read_and_write", "racy_retry", database="postgresql", is_atomic=True): "both take it",
-    Case("racy_and_late", "check_work_mark", "racy_key", True): "and only then check",
+    Case("careless", "check_work_mark", "racy_release", trigger="tick"): "only in the run that took it",
+    Case("racy_and_late", "check_work_mark", "racy_key", True): "only then check",
     Case("unique", "unique_key"): "one fails with `IntegrityError`",
     Case("always", "none"): "it repeats in sequence too",
 }
@@ -37,6 +38,9 @@ SLOW_PUBLICATION = """
 from celery.signals import before_task_publish
 before_task_publish.connect(lambda **_: time.sleep(0.6), sender="brief_lock", weak=False)
 """
+LOGGED_SKIP = Case("logged_skip", "check_work_mark", "redis_skip")
+LOG = 'sql("INSERT INTO notes (job) VALUES (:job)", job + "{}")'
+BRIEF_MARK = Case("brief_mark", "get_then_set", trigger="tick")
 PAYMENT = Case("payment", "check_work_mark", work=("call",))
 SLOW_CHILD = Case("slow", "check_work_mark", trigger="child")
 
@@ -45,6 +49,11 @@ SLOW_CHILD = Case("slow", "check_work_mark", trigger="child")
 def races(tmp_path_factory):
     sources = [case.source for case in EXAMPLES]
     sources.append(BRIEF_LOCK.source.replace("try_lock(job)", "try_lock(job, 0.5)") + SLOW_PUBLICATION)
+    logged = LOGGED_SKIP.source.replace("    with try_lock", f"    {LOG.format('started')}\n    with try_lock")
+    sources.append(f"{logged}        else:\n            {LOG.format('skipped')}\n")
+    sources.append(
+        BRIEF_MARK.source.replace('not store.get(f"done:{job}")', 'store.set(f"seen:{job}", 1, 20, nx=True)')
+    )
     sources.append(PAYMENT.source.replace('"call"', '"charges"'))
     sources.append(SLOW_CHILD.source.replace("send_mail(job)", "time.sleep(0.3); send_mail(job)"))
     with deploy_races(tmp_path_factory.mktemp("races"), sources) as races:
@@ -90,6 +99,16 @@ def test_the_race_of_a_daily_task_is_low(races):
 def test_a_lock_that_expires_during_the_hold_is_undecided(races):
     assert races.overlap(BRIEF_LOCK) == Exit.INCONCLUSIVE, races.output
     assert "the hold may have used up `lock:*`" in races.output
+
+
+def test_a_row_that_only_a_skipped_run_writes_is_no_race(races):
+    assert races.overlap(LOGGED_SKIP) == Exit.INCONCLUSIVE, races.output
+    assert [finding.main_harm.remedy.value for finding in rank_findings(races.report)] == ["judge_new_effect"]
+
+
+def test_a_mark_that_expires_before_the_next_tick_gets_a_note(races):
+    assert races.overlap(BRIEF_MARK) == Exit.MET, races.output
+    assert "expires in 20 s" in " ".join(races.output.split())
 
 
 def test_a_high_proof_says_that_it_left_out_every_overlap(races):

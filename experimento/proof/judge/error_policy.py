@@ -6,10 +6,10 @@ from typing import cast
 
 from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import Action, EffectKind
-from celery_accounting.faults import FaultEventKind
+from celery_accounting.faults import Fault, FaultEventKind
 from comun.i18n.language import _
 from experimento.causes import errors
-from experimento.causes.effects import ONE_TRANSACTION, REPAIR_LEFTOVERS, UNIQUE_KEY, advise_on_repeat
+from experimento.causes.effects import CHOOSE_MAIL, ONE_TRANSACTION, REPAIR_LEFTOVERS, UNIQUE_KEY, advise_on_repeat
 from experimento.causes.model import Advice, Fact
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.proof.compare.ticks import is_deletion, list_lock_operations
@@ -283,6 +283,8 @@ def _advise_on_claim(outcome: HarmKind, failed: NextEffect, analysis: Analysis) 
     left = {(effect.kind, effect.action) for _owner, effect in analysis.handling.left}
     if outcome is HarmKind.STUCK and left == {(EffectKind.FILE, Action.REMOVE)}:  # the next run misses the file
         return REPAIR_LEFTOVERS
+    if failed.kind is EffectKind.MAIL and analysis.point.fault is not Fault.REFUSED and not locks:
+        return CHOOSE_MAIL  # the code cannot tell this error from one after which the mail has left
     return errors.RELEASE_ON_FAILURE if outcome is HarmKind.STUCK and locks else errors.MARK_LAST
 
 

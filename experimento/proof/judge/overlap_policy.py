@@ -12,7 +12,7 @@ from experimento.causes.effects import SEND_IDEMPOTENCY_KEY, UNIQUE_KEY
 from experimento.causes.model import UNDECIDED, Advice
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.row_history import Value
-from experimento.proof.compare.ticks import list_lock_operations
+from experimento.proof.compare.ticks import list_lock_operations, list_standing_keys
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.model.evidence import Evidence, Observation, Overlap
 from experimento.proof.model.harm import Harm, HarmKind, describe_differences
@@ -47,9 +47,10 @@ def decide(analysis: Analysis) -> Verdict:
     """Return the harms of an overlap. It is undecided if the hold itself may have caused them, or hidden them."""
     overlap = cast("Overlap", analysis.evidence.overlap)
     failure = analysis.evidence.failure
-    effects = [effect for effect in analysis.differences if effect.deviation is not Deviation.UNEXPECTED]
+    novelties = [effect for effect in analysis.differences if _is_new_line(effect, analysis)]
+    effects = [effect for effect in analysis.differences if effect not in novelties]
     if not failure:  # otherwise they are the work of its handlers
-        effects += [replace(effect, doubt=Doubt.OVERLAP) for effect in analysis.select(Deviation.UNEXPECTED)]
+        effects += [replace(effect, deviation=Deviation.UNEXPECTED, doubt=Doubt.OVERLAP) for effect in novelties]
     if overlap.limit and (effects or failure):
         why = _("la pausa pudo agotar {limit}. Alárguelo en el entorno de pruebas", limit=overlap.limit)
         return Verdict(HarmKind.UNDECIDED, why=why)
@@ -72,10 +73,25 @@ def summarize_overlap(verdict: Verdict, evidence: Evidence) -> OverlapResult | N
     overlap = evidence.overlap
     if overlap is None:
         return None
-    locks = list_lock_operations(list_effects(overlap.sequence.operations))
-    expiry = max((lock.expiry for lock in locks), default=0.0)
+    effects = list_effects(overlap.sequence.operations)
+    marks = [key for key in list_standing_keys(effects) if key.action is not Action.CACHE]
+    expiry = max((key.expiry for key in (*list_lock_operations(effects), *marks)), default=0.0)
     brief_expiry = expiry if expiry <= evidence.point.interval else 0.0
-    return OverlapResult(overlap.second_run, evidence.failure, verdict.repeats_in_sequence, brief_expiry, overlap.guard)
+    return OverlapResult(
+        overlap.second_run,
+        evidence.failure,
+        verdict.repeats_in_sequence,
+        brief_expiry,
+        overlap.guard,
+        overlap.foreign_release,
+    )
+
+
+def _is_new_line(difference: EffectDifference, analysis: Analysis) -> bool:
+    """A row that says "skipped" is no repeat of the row that says "started", although they share a table."""
+    if difference.deviation is Deviation.REPEATED and difference.kind.is_store and not analysis.evidence.failure:
+        return bool(analysis.list_effects_of(difference)) and not analysis.list_usual_effects_of(difference)
+    return difference.deviation is Deviation.UNEXPECTED
 
 
 def _list_harms(analysis: Analysis, effects: Sequence[EffectDifference]) -> Iterator[Harm]:
@@ -86,15 +102,20 @@ def _list_harms(analysis: Analysis, effects: Sequence[EffectDifference]) -> Iter
             case = overlaps.RACE.blame(*describe_differences(group), remedy=_advise(analysis, group))
             yield replace(Harm.blame(kind, point, case), effects=tuple(group))
     if effects and not any(effect.deviation.is_harm for effect in effects):
-        yield Harm.blame(HarmKind.UNDECIDED, point, UNDECIDED.blame(*describe_differences(effects)), effects)
+        remedy = overlaps.JUDGE_NEW_EFFECT if all(effect.doubt is Doubt.OVERLAP for effect in effects) else None
+        case = UNDECIDED.blame(*describe_differences(effects), remedy=remedy)
+        yield Harm.blame(HarmKind.UNDECIDED, point, case, effects)
 
 
 def _advise(analysis: Analysis, effects: Sequence[EffectDifference]) -> Advice:
+    overlap = cast("Overlap", analysis.evidence.overlap)
+    if overlap.foreign_release:
+        return overlaps.RELEASE_OWN_LOCK
     if all(effect.deviation is Deviation.MISSING and effect.count and effect.kind.is_store for effect in effects):
         return overlaps.UPDATE_IN_PLACE
     if all(effect.deviation is Deviation.REPEATED and is_payment(effect.kind, effect.target) for effect in effects):
         return SEND_IDEMPOTENCY_KEY  # a claim would lose the payment in a crash
-    if cast("Overlap", analysis.evidence.overlap).guard:
+    if overlap.guard:
         return overlaps.LOCK_ATOMICALLY
     only_adds_rows = all(effect.changed == (effect.target,) for effect in effects)
     has_one_effect = len({effect.target for owner, effect in analysis.effects if owner == analysis.victim}) == 1

@@ -82,6 +82,15 @@ def try_lock(job, seconds=60, *, is_atomic=True):
 
 
 @contextmanager
+def try_careless_lock(job):
+    """Yield whether the lock was free, and delete it even if it was not."""
+    try:
+        yield store.set(f"lock:{job}", 1, nx=True, ex=60)
+    finally:
+        store.delete(f"lock:{job}")
+
+
+@contextmanager
 def try_row_lock(sql, job):
     """Yield whether the job's row was free. It reads the row, and then writes it."""
     is_taken = sql("SELECT 1 FROM jobs WHERE id = :job AND NOT is_busy", job)

@@ -50,6 +50,7 @@ LOCKS = {
     "file": ['with try_file_lock(job, "x") as is_free:', "if is_free:"],
     "racy_key": ["with try_lock(job, is_atomic=False) as is_free:", "if is_free:"],
     "racy_retry": ["with try_lock(job, is_atomic=False) as is_free:", "if is_free or self.retry(countdown=45):"],
+    "racy_release": ["with try_careless_lock(job) as is_free:", "if is_free:"],
     "racy_row": ["with try_row_lock(sql, job) as is_free:", "if is_free:"],
     "racy_file": ['with try_file_lock(job, "w") as is_free:', "if is_free:"],
     "publication": [],

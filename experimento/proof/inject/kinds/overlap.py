@@ -8,12 +8,13 @@ import re
 import time
 import uuid
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple, cast
 
 from celery_accounting import pause
+from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
 from celery_accounting.event import Event, Kind
 from celery_accounting.faults import FaultEventKind
 from comun.config.durations import spoken
@@ -21,12 +22,14 @@ from comun.i18n.language import _
 from comun.secrets import mask
 from experimento.journal.deliveries import is_final_failure
 from experimento.journal.tasks import SECOND
+from experimento.proof.compare.ticks import is_deletion, list_standing_keys
 from experimento.proof.gaps import count_turns
 from experimento.proof.inject.crasher import CrashContext
 from experimento.proof.inject.task_crasher import TaskHolder, find_worker
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import Crash, Evidence, Observation, Overlap
 from experimento.proof.model.points import CrashPoint, NextEffect, Rival
+from experimento.proof.model.recording import list_effects
 from experimento.proof.model.row import CrashOutcome, SecondRun
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe.effects import EffectWatcher
@@ -147,6 +150,9 @@ class Overlapper(TaskHolder):
         second_run = SecondRun.REFUSED
         if self._start_second_run(crash, probe):
             second_run = self._follow_other_run(crash, probe, token, lead, deadline=deadline)
+        foreign_release = _find_foreign_release(probe) if second_run is SecondRun.ENDED and not guard else ""
+        if foreign_release and self._start_second_run(crash, probe):  # only a third run then finds the lock free
+            second_run = self._follow_other_run(crash, probe, token, lead, deadline=deadline)
         passed_guard = ""
         if guard and self._control.are_two_held():
             self._control.release(step)
@@ -165,7 +171,8 @@ class Overlapper(TaskHolder):
         failure = mask(failures[0].detail or failures[0].kind) if failures else ""
         overlap_end = release_time if second_run is SecondRun.ENDED else _get_time(probe.events[-1])
         reached = limit.name if limit.time <= overlap_end else ""
-        overlap = Overlap(sequence, second_run, released_at, reached or _name_timeout(probe, lead), passed_guard)
+        reached = reached or _name_timeout(probe, lead)
+        overlap = Overlap(sequence, second_run, released_at, reached, passed_guard, foreign_release)
         return replace(evidence, overlap=overlap, failure=failure)
 
     def _follow_other_run(self, crash: Crash, probe: Probe, token: str, lead: float, *, deadline: float) -> SecondRun:
@@ -242,6 +249,20 @@ def _is_other_running(crash: Crash, probe: Probe) -> bool:
 
 def _have_others_ended(crash: Crash, probe: Probe) -> bool:
     return len(probe.unended_deliveries) <= 1 and not _is_other_running(crash, probe)
+
+
+def _find_foreign_release(probe: Probe) -> str:
+    """Return the line at which the second run deleted a key that only the first had set, or ""."""
+
+    def list_key_effects(operations: Sequence[Operation]) -> list[Effect]:
+        ended = list_effects(operation for operation in operations if operation.has_ended and operation.task)
+        return [effect for effect in ended if effect.kind is EffectKind.REDIS]
+
+    before = list_key_effects(probe.operations[: probe.operations_before_fault])
+    during = list_key_effects(probe.operations[probe.operations_before_fault :])
+    held = {key.item for key in list_standing_keys(before) if key.action is not Action.CACHE}
+    held -= {effect.item for effect in during if not is_deletion(effect)}
+    return next((effect.where for effect in during if is_deletion(effect) and effect.item in held), "")
 
 
 def _count_turns_in_hold(evidence: Evidence, effect: NextEffect) -> Counter[str]:
