@@ -58,6 +58,7 @@ class QueuedOnce(Task):
 
 
 execute("CREATE TABLE IF NOT EXISTS reminders (id INTEGER PRIMARY KEY, is_sent DEFAULT 0)")
+execute("CREATE TABLE IF NOT EXISTS deliveries (id INTEGER PRIMARY KEY)")
 
 
 @periodic("the-scheduled-argument")
@@ -96,7 +97,7 @@ def send_for_ever():
     for key in list_due():
         send(key)
         with suppress(sqlite3.IntegrityError):
-            execute("INSERT INTO log (id, kind) VALUES (?, 'sent')", key)
+            execute("INSERT INTO deliveries VALUES (?)", key)
             mark(key)
 
 
