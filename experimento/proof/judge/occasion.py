@@ -46,8 +46,9 @@ def is_under_claim(point: CrashPoint, usual: UsualRequest | None) -> bool:
     if not (usual and point.effect and point.fault is Fault.REFUSED) or point.trial.hits_web:
         return False
     effects = [effect for owner, effect in usual.reference.recordings[-1].effects if owner == point.task]
+    effects = [effect for effect in effects if not usual.is_bookkeeping(effect.kind, effect.target)]
     positions = [position for position, effect in enumerate(effects) if effect.site == point.effect.site]
-    if not positions or usual.is_bookkeeping(point.effect.kind, point.effect.target):
+    if not positions:
         return False
     claimed = set().union(*map(_list_written_places, effects[: positions[0]]))
     released = set().union(*map(_list_written_places, effects[positions[0] + 1 :]))

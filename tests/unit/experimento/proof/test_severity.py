@@ -93,6 +93,7 @@ def test_only_a_crash_in_a_long_stretch_can_be_high(steps, high_places):
 
 
 LOCK = call("redis", "SET lock:*", Action.SET, line=9)
+PROGRESS = call("redis", "SET progress:*", Action.SET, line=11)
 UNLOCK = call("redis", "DEL lock:*", Action.REMOVE, line=10)._replace(item=LOCK.item)
 
 
@@ -103,6 +104,7 @@ UNLOCK = call("redis", "DEL lock:*", Action.REMOVE, line=10)._replace(item=LOCK.
         ([LOCK, LOG, UNLOCK], [LOCK, LOG]),
         ([STARTED, DONE, LOG], [STARTED]),
         ([LOCK, LOG], [LOCK]),  # a mark, which stays
+        ([ROW, PROGRESS, LOG, PROGRESS], [ROW, PROGRESS, PROGRESS]),
     ],
 )
 def test_a_write_between_a_claim_and_its_release_is_always_made_to_fail(effects, tried):
