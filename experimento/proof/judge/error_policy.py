@@ -107,7 +107,7 @@ def _lacks_only_lease_release(analysis: Analysis) -> bool:
 def _has_failed_only_to_unlock(analysis: Analysis) -> bool:
     """Return whether all the work is done, and the error kept the task from deleting a lock that another one took."""
     failed = cast("NextEffect", analysis.point.effect)
-    if not analysis.missing or any(missing.where != failed.where for missing in analysis.missing):
+    if {(missing.where, missing.target) for missing in analysis.missing} != {(failed.where, failed.target)}:
         return False
     locks = list_lock_operations([effect for _owner, effect in analysis.baselines[-1].effects])
     return any(lock.site == failed.site and is_deletion(lock) for lock in locks)
