@@ -50,15 +50,16 @@ def is_under_claim(point: CrashPoint, usual: UsualRequest | None) -> bool:
     positions = [position for position, effect in enumerate(effects) if effect.site == point.effect.site]
     if not positions:
         return False
-    claimed = set().union(*map(_list_written_places, effects[: positions[0]]))
-    released = set().union(*map(_list_written_places, effects[positions[0] + 1 :]))
-    return bool(claimed & released - _list_written_places(effects[positions[0]]))
+    claimed = set().union(*map(list_written_places, effects[: positions[0]]))
+    released = set().union(*map(list_written_places, effects[positions[0] + 1 :]))
+    return bool(claimed & released - list_written_places(effects[positions[0]]))
 
 
-def _list_written_places(effect: Effect) -> set[tuple[str, str]]:
+def list_written_places(effect: Effect) -> set[tuple[str, str]]:
     """Return the rows and columns, the key or the file that a write sets or removes. Timestamps do not count."""
     if effect.kind is not EffectKind.SQL:
-        return {(effect.key or effect.item, "")} if is_stored(effect) and effect.action is not Action.ADD else set()
+        is_append = effect.action is Action.ADD and not effect.is_new  # unlike `open(path, "x")`
+        return {(effect.key or effect.item, "")} if is_stored(effect) and not is_append else set()
     rows = {(row.row, "") for row in effect.changes or () if row.before is None or row.after is None}
     return rows | {(write.row.row, write.column) for write in list_column_writes(effect) if write.row and write.value}
 

@@ -82,12 +82,34 @@ def try_lock(job, seconds=60, *, is_atomic=True):
 
 
 @contextmanager
-def try_careless_lock(job):
-    """Yield whether the lock was free, and delete it even if it was not."""
+def try_careless_key(job):
+    """Yield whether the lock was free, and release it even if it was not. So do the next two."""
     try:
-        yield store.set(f"lock:{job}", 1, nx=True, ex=60)
+        is_taken = store.setnx(f"lock:{job}", 1)
+        store.expire(f"lock:{job}", 60)
+        yield is_taken
     finally:
         store.delete(f"lock:{job}")
+
+
+@contextmanager
+def try_careless_row(sql, job):
+    try:
+        yield sql("UPDATE jobs SET is_busy = TRUE WHERE id = :job AND NOT is_busy", job)
+    finally:
+        sql("UPDATE jobs SET is_busy = FALSE WHERE id = :job", job)
+
+
+@contextmanager
+def try_careless_file(job):
+    path = Path(f"{job}.pid")
+    is_taken = False
+    try:
+        with suppress(FileExistsError), path.open("x"):
+            is_taken = True
+        yield is_taken
+    finally:
+        path.unlink(missing_ok=True)
 
 
 @contextmanager

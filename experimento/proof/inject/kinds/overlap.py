@@ -14,7 +14,7 @@ from functools import partial
 from typing import NamedTuple, cast
 
 from celery_accounting import pause
-from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
+from celery_accounting.effects.record import Action, Effect, Operation
 from celery_accounting.event import Event, Kind
 from celery_accounting.faults import FaultEventKind
 from comun.config.durations import spoken
@@ -22,10 +22,11 @@ from comun.i18n.language import _
 from comun.secrets import mask
 from experimento.journal.deliveries import is_final_failure
 from experimento.journal.tasks import SECOND
-from experimento.proof.compare.ticks import is_deletion, list_standing_keys
+from experimento.proof.compare.ticks import is_deletion
 from experimento.proof.gaps import count_turns
 from experimento.proof.inject.crasher import CrashContext
 from experimento.proof.inject.task_crasher import TaskHolder, find_worker
+from experimento.proof.judge.occasion import list_written_places
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import Crash, Evidence, Observation, Overlap
 from experimento.proof.model.points import CrashPoint, NextEffect, Rival
@@ -68,7 +69,7 @@ class Overlapper(TaskHolder):
         evidence = super().crash(point)
         if not (evidence.overlap and evidence.observation and point.effect and point.effect.occurrence == 1):
             return evidence
-        if _has_second_run_passed(evidence, point.effect):
+        if _is_whole_work(_count_turns_in_hold(evidence, point.effect), point.effect, evidence.overlap.sequence):
             self._guards[unheld].append(point.effect)
             return evidence
         if evidence.overlap.second_run is SecondRun.REFUSED or not self._is_harmless(evidence):
@@ -125,6 +126,7 @@ class Overlapper(TaskHolder):
     def _run_at_once(self, crash: Crash, probe: Probe, token: str, guard: NextEffect | None) -> Evidence:
         """Hold the first run at the point. With a `guard`, it waits there until the second is held at the point."""
         step = crash.point.step.spec.pause
+        sequence = cast("Observation", self._sequences[_drop_hold(crash.point)].observation)
         if effect := guard or crash.point.effect:
             self._control.request_effect(crash.task, effect)
             self._control.release(pause.RESERVED)
@@ -150,7 +152,11 @@ class Overlapper(TaskHolder):
         second_run = SecondRun.REFUSED
         if self._start_second_run(crash, probe):
             second_run = self._follow_other_run(crash, probe, token, lead, deadline=deadline)
-        foreign_release = _find_foreign_release(probe) if second_run is SecondRun.ENDED and not guard else ""
+        foreign_release = ""
+        if effect and not guard and second_run is SecondRun.ENDED:
+            turns = count_turns(probe.operations[probe.operations_before_fault :], effect.site)
+            if not _is_whole_work(turns, effect, sequence):
+                foreign_release = _find_foreign_release(probe.operations, probe.operations_before_fault)
         if foreign_release and self._start_second_run(crash, probe):  # only a third run then finds the lock free
             second_run = self._follow_other_run(crash, probe, token, lead, deadline=deadline)
         passed_guard = ""
@@ -166,7 +172,6 @@ class Overlapper(TaskHolder):
         self._control.release(pause.SECOND)
         evidence = self._collect_evidence(crash, probe)
 
-        sequence = cast("Observation", self._sequences[_drop_hold(crash.point)].observation)
         failures = self._follower.uncrashed.select_unusual(filter(is_final_failure, probe.events))
         failure = mask(failures[0].detail or failures[0].kind) if failures else ""
         overlap_end = release_time if second_run is SecondRun.ENDED else _get_time(probe.events[-1])
@@ -251,18 +256,23 @@ def _have_others_ended(crash: Crash, probe: Probe) -> bool:
     return len(probe.unended_deliveries) <= 1 and not _is_other_running(crash, probe)
 
 
-def _find_foreign_release(probe: Probe) -> str:
-    """Return the line at which the second run deleted a key that only the first had set, or ""."""
+def _find_foreign_release(operations: Sequence[Operation], second_start: int | None) -> str:
+    """Return the line at which the second run changed a key, a column or a file that only the first had set, or ""."""
 
-    def list_key_effects(operations: Sequence[Operation]) -> list[Effect]:
-        ended = list_effects(operation for operation in operations if operation.has_ended and operation.task)
-        return [effect for effect in ended if effect.kind is EffectKind.REDIS]
+    def list_writes(records: Sequence[Operation]) -> list[Effect]:
+        effects = list_effects(record for record in records if record.has_ended and record.task)
+        return [effect for effect in effects if effect.action is not Action.CACHE or is_deletion(effect)]
 
-    before = list_key_effects(probe.operations[: probe.operations_before_fault])
-    during = list_key_effects(probe.operations[probe.operations_before_fault :])
-    held = {key.item for key in list_standing_keys(before) if key.action is not Action.CACHE}
-    held -= {effect.item for effect in during if not is_deletion(effect)}
-    return next((effect.where for effect in during if is_deletion(effect) and effect.item in held), "")
+    earlier = list_writes(operations[:second_start])
+    earlier_sites = {effect.site for effect in earlier}
+    claims = {place: effect.site for effect in reversed(earlier) for place in list_written_places(effect)}
+    for effect in list_writes(operations[second_start:]):
+        for place in claims.keys() & list_written_places(effect):
+            if effect.site == claims[place]:  # the second run has taken it too
+                del claims[place]
+            elif effect.site not in earlier_sites:
+                return effect.where
+    return ""
 
 
 def _count_turns_in_hold(evidence: Evidence, effect: NextEffect) -> Counter[str]:
@@ -272,11 +282,10 @@ def _count_turns_in_hold(evidence: Evidence, effect: NextEffect) -> Counter[str]
     return count_turns(observation.operations[observation.operations_before_fault : released_at], effect.site)
 
 
-def _has_second_run_passed(evidence: Evidence, effect: NextEffect) -> bool:
-    """Return whether the second run had an effect during the hold, as often as an undisturbed run has it."""
-    in_sequence = count_turns(cast("Overlap", evidence.overlap).sequence.operations, effect.site)
-    in_hold = _count_turns_in_hold(evidence, effect)
-    return max(in_hold.values(), default=0) >= max(in_sequence.values(), default=0)
+def _is_whole_work(turns: Counter[str], effect: NextEffect, sequence: Observation) -> bool:
+    """Return whether some run had an effect as often as an undisturbed run has it."""
+    usual_turns = count_turns(sequence.operations, effect.site)
+    return max(turns.values(), default=0) >= max(usual_turns.values(), default=0)
 
 
 def _name_timeout(probe: Probe, lead: float) -> str:
