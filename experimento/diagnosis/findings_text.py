@@ -134,7 +134,8 @@ class _FindingWriter:
             return [quote(story)]
         risk = finding.verdicts[0].risk
         cause = [explain_risk(risk)] if risk and not risk.is_tradeoff else []
-        return [quote(" ".join([*cause, story, *_describe_keys(finding), *_list_evidence(finding, [harm])]))]
+        facts = [*_list_namesake_lines(finding, harm), *_describe_keys(finding), *_list_evidence(finding, [harm])]
+        return [quote(" ".join([*cause, story, *facts]))]
 
     def _advise(self, number: int, finding: RankedFinding, *, with_price: bool) -> list[Text]:
         """Return what triggers a finding, how severe it is, and its one remedy."""
@@ -267,6 +268,14 @@ def _list_triggers(finding: RankedFinding) -> str:
 def _list_details(finding: RankedFinding, *, is_brief: bool = False) -> list[Text]:
     effects = _summarize_effects(finding) if is_brief else map(_format_alike, _group_alike(finding.effects))
     return [*map(quote, (*effects, *list_error_lines(finding.harms)))]
+
+
+def _list_namesake_lines(finding: RankedFinding, harm: Harm) -> list[str]:
+    """Name each line if several send the story's mail or make its call. One of them may be new, and the rest old."""
+    told = {(effect.kind, effect.target) for effect in harm.effects if not effect.kind.is_store}
+    effects = [effect for effect in finding.effects if (effect.kind, effect.target) in told]
+    lines = dict.fromkeys(line for effect in effects for line in list_lines(effect)[:1])
+    return [_("Afecta a estas líneas: {lines}.", lines=clean(", ".join(lines), 300))] if len(lines) > len(told) else []
 
 
 def _describe_keys(finding: RankedFinding) -> Iterator[str]:

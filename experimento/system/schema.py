@@ -66,6 +66,7 @@ _Kind = Literal[
     "lost",
     "failed",
     "repeated",
+    "unanswered",
     "expired",
     "swallowed",
     "skipped",

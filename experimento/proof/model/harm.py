@@ -13,7 +13,14 @@ from experimento.causes.errors import OUTLAST_WAIT
 from experimento.causes.findings import Finding, from_documents, to_document
 from experimento.causes.model import Case, Fact
 from experimento.causes.trials import Trial
-from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference, NextEffect, RequestEffect
+from experimento.proof.model.points import (
+    CrashPoint,
+    Deviation,
+    EffectDifference,
+    NextEffect,
+    RequestEffect,
+    list_lines,
+)
 from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorOutcome, ErrorResult
 from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating, Severity
 
@@ -194,6 +201,15 @@ class Harm:
     def has_expired_mark(self) -> bool:
         """Whether an effect was repeated because its mark had expired."""
         return self.remedy is Remedy(OUTLAST_WAIT.code)
+
+    @property
+    def repeats_unanswered_call(self) -> bool:
+        """Whether a mail or a call took effect without an answer, and that same line was then repeated."""
+        failed = self.trigger.effect
+        if not (self.is_repeat and self.effects and failed and self.trigger.lets_effect_happen):
+            return False
+        is_outside = failed.kind in (EffectKind.MAIL, EffectKind.HTTP)
+        return is_outside and all(list_lines(effect) == list_lines(failed) for effect in self.effects)
 
     @property
     def is_published_twice(self) -> bool:

@@ -202,6 +202,21 @@ def test_an_expired_mark_and_a_lost_answer_are_two_findings_and_neither_table_co
         assert [finding.harms for finding in rank_findings(judge_errors(rows, *tables))] == [other.harms]
 
 
+def test_a_table_for_a_lost_answer_does_not_cover_a_repeat_after_a_refusal():
+    timeout, refusal = (
+        fail(0, ErrorOutcome.REPEATED, fault=fault, repeated=BODY[:1]) for fault in (Fault.ANSWER_LOST, Fault.REFUSED)
+    )
+    (finding,) = rank_findings(judge_errors([timeout]))
+    assert choose_exit_code(judge_errors([timeout], *finding.offers)) is Exit.MET
+    assert choose_exit_code(judge_errors([timeout, refusal], *finding.offers)) is Exit.NOT_MET
+
+
+def test_a_finding_names_every_line_that_repeats_its_mail():
+    body = write_body("work", "mail smtp:25", "mail smtp:25", SQL)
+    diagnosis = replace(judge_errors([crash(body, 2, repeated=body[:2])]), is_high_only=True)
+    assert "It affects these lines: work.py:1, work.py:2." in render_in_english(diagnosis)
+
+
 MAIL = call("mail", "", line=5)
 MARK = call("redis", "SET mark:*", Action.SET, line=6, expiry=60.0)
 OTHER_MARK = call("redis", "SET other:*", Action.SET, line=7, expiry=600.0)
