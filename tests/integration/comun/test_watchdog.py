@@ -47,6 +47,7 @@ def test_a_crash_of_the_whole_suite_is_alerted_at_the_next_start_and_a_graceful_
     second.start()
     try:
         keep_reporting(store.connect(broker_url), alerts, 2)
+        wait_until(lambda: file.read_text() == "null", 10)  # the delivery has been recorded too
     finally:
         second.stop()
     assert [(alert["status"], alert["first_failure"]) for alert in alerts] == [
