@@ -33,6 +33,15 @@ CHOOSE_MAIL = Advice(
     ),
     N_("El correo se pierde o se repite alguna vez, aunque solo si el fallo llega entre el envío y la marca."),
 )
+MARK_EACH_ITEM = Advice(
+    "mark_each_item",
+    N_(
+        "Marque cada elemento como hecho justo después de enviarlo, con su propio commit, y omita los ya marcados. O "
+        "publique una tarea por elemento, que haga lo mismo. A una llamada HTTP le basta una cabecera "
+        "`Idempotency-Key` fija por elemento (docs/es/remedies.md)."
+    ),
+    N_("Una escritura por elemento. Sin una clave de idempotencia, aún puede repetirse el que estaba en curso."),
+)
 SEND_IDEMPOTENCY_KEY = Advice(
     "send_idempotency_key",
     N_(

@@ -1,7 +1,7 @@
 """What an injected error reveals: a retry that repeats work, or work that stays undone. The remedies are in code."""
 
 from comun.i18n.language import N_
-from experimento.causes.effects import ONE_TRANSACTION, REPAIR_LEFTOVERS, UNIQUE_KEY
+from experimento.causes.effects import MARK_EACH_ITEM, ONE_TRANSACTION, REPAIR_LEFTOVERS, UNIQUE_KEY
 from experimento.causes.model import Advice, Cause
 from experimento.causes.trials import Trial
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
@@ -33,6 +33,15 @@ NARROW_RETRY = Advice(
         "(docs/es/remedies.md)."
     ),
     N_("Los demás errores ya no se reintentan, así que alguien debe revisar esos fallos."),
+)
+SEPARATE_MAIL = Advice(
+    "separate_mail",
+    N_(
+        "Tras un timeout o una conexión rota, el correo puede haber salido: reintentar lo repite, y rendirse deja el "
+        "resto sin hacer. Envíelo desde una tarea propia, que solo reintente `ConnectionRefusedError`, y publíquela "
+        "al final (docs/es/remedies.md)."
+    ),
+    N_("Una tarea más. Alguien debe revisar sus demás fallos."),
 )
 OUTLAST_WAIT = Advice(
     "outlast_wait",
@@ -117,6 +126,15 @@ FIX_HANDLER = Advice(
     ),
     N_("Si la base de datos sigue caída, solo un reintento o una tarea periódica puede corregir el estado."),
 )
+LET_RETRY_PASS = Advice(
+    "let_retry_pass",
+    N_(
+        "Corrija lo que impide publicar el reintento. Si es el bloqueo de publicación de la propia tarea, como el de "
+        "celery-once, omítalo cuando las opciones tengan `retries`. Si son los argumentos, deben poder serializarse "
+        "(docs/es/remedies.md)."
+    ),
+    N_("El reintento repite lo ya hecho, así que debe ser idempotente."),
+)
 MARK_LAST = Advice(
     "mark_last",
     N_(
@@ -155,7 +173,17 @@ RETRY_REPEATS = Cause(
     "retry_repeats",
     N_("un reintento repite un efecto"),
     _RETRYING,
-    [KEEP_KEY, KEEP_ADDRESS, NARROW_RETRY, TASK_PER_EFFECT, SKIP_SECOND_MESSAGE, UNIQUE_KEY, OUTLAST_WAIT],
+    [
+        KEEP_KEY,
+        KEEP_ADDRESS,
+        NARROW_RETRY,
+        SEPARATE_MAIL,
+        TASK_PER_EFFECT,
+        MARK_EACH_ITEM,
+        SKIP_SECOND_MESSAGE,
+        UNIQUE_KEY,
+        OUTLAST_WAIT,
+    ],
     Trial.TASK_ERROR,
     evidence={"error_injected": N_("Se hizo fallar `{where}` ({kind} `{target}`).")},
 )
@@ -188,7 +216,9 @@ ERROR_HALF_DONE = Cause(
         RETRY_SAFELY,
         RETRY_IN_HANDLER,
         RELEASE_ON_FAILURE,
+        SEPARATE_MAIL,
         FIX_HANDLER,
+        LET_RETRY_PASS,
         DEFER_TO_OUTBOX,
         ONE_TRANSACTION,
         PUBLISH_ON_COMMIT,

@@ -82,7 +82,7 @@ def command(
     if not reason:
         raise click.BadParameter(_("no puede quedar en blanco"), param_hint="--reason")
     if described is None or described.is_suite:
-        raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init --curl» lo escribe."))
+        raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init» lo escribe."))
     file = described.file
     folder, seen = find_diagnosis(source or _find_last_folder(out, file))
     echo(_("Hallazgos del diagnóstico {folder}.", folder=shorten_path(folder)))

@@ -137,7 +137,7 @@ def command(
             )
         return run_replay(described, replay, before, out, severity=severity)
     if described is None or described.is_suite:
-        raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init --curl» lo escribe."))
+        raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init» lo escribe."))
     if not prove:
         _refuse_proof_options(ctx, has_trials=bool(errors or overlaps))
     if prove or errors or overlaps:

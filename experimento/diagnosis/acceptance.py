@@ -199,7 +199,9 @@ def names_risk(table: Acceptance, cause: Diagnosis, fact: Fact, task: str) -> bo
 
 
 def name_kind(harm: Harm) -> str:
-    """Return a harm's `kind`, as a table spells it. A table for an unavoidable repeat must not hide an expired mark."""
+    """Return a harm's `kind`, as a table spells it. A table for an unavoidable repeat must not hide a plain bug."""
+    if harm.restarts_batch:
+        return "batch"
     return "expired" if harm.has_expired_mark else harm.kind.name.lower()
 
 

@@ -34,6 +34,7 @@ from experimento.proof.model.points import CrashPoint, NextEffect, RequestEffect
 from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorOutcome
 from experimento.proof.wording import (
     describe_effect,
+    describe_failed_handler,
     describe_fault,
     describe_noted_error,
     list_point_cells,
@@ -141,13 +142,10 @@ def describe_error_consequences(harms: Sequence[Harm]) -> list[str]:
     """Say what the application did about the errors among some harms."""
     causes = dict.fromkeys(harm.cause for harm in harms if not harm.is_published_twice)
     sentences = [_(_CONSEQUENCES[cause]) for cause in causes if cause in _CONSEQUENCES]
-    failures = {harm.failed_handler: harm.error.failure for harm in harms if harm.error and harm.failed_handler}
-    for where, failure in failures.items():
-        exception = " ".join(clean(failure, 120).split())
-        sentences.append(
-            _("El manejador del error lanza `{error}` en {where}.", error=exception, where=clean(where, 200))
-        )
-    unretried = [harm.error.exception for harm in harms if harm.error and harm.cause is Diagnosis.ERROR_HALF_DONE]
+    failures = {harm.failed_handler: harm.error for harm in harms if harm.error and harm.failed_handler}
+    sentences += map(describe_failed_handler, failures.values())
+    half_done = [harm for harm in harms if harm.cause is Diagnosis.ERROR_HALF_DONE and not harm.failed_handler]
+    unretried = [harm.error.exception for harm in half_done if harm.error]
     if names := [f"`{clean(name, 120)}`" for name in dict.fromkeys(unretried) if name]:
         sentences.append(_("La tarea termina con {errors}.", errors=", ".join(names)))
     if any(harm.is_published_twice for harm in harms):

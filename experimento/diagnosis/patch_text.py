@@ -110,7 +110,7 @@ SENTENCES = {
     ),
     "no_overlaps": N_("Dos ejecuciones de una tarea a la vez. Añada `--overlaps`."),
     "low_overlaps": N_("Los solapes, porque aquí ninguno puede ser grave. Para probarlos, quite `--severity high`."),
-    "other_races": N_("Las carreras entre peticiones o tareas distintas, y las que necesitan más de dos pausas."),
+    "other_races": N_("Las carreras entre peticiones o tareas distintas, y las que dependen de la hora."),
     "no_injection": N_(
         "No se han examinado los errores, porque {node} no puede hacer fallar sus efectos. Necesita celery_accounting "
         "1.8 o posterior, sin `CELERY_ACCOUNTING_EFFECTS=0`, y `CELERY_ACCOUNTING_PAUSES=1` o un `start` en su "

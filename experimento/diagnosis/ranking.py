@@ -180,7 +180,7 @@ def _split_repeat(harm: Harm) -> Iterator[Harm]:
         return
     for effect in harm.effects:
         finding = harm.finding
-        if finding.diagnosis is Diagnosis.NOT_IDEMPOTENT and not harm.has_expired_mark:
+        if finding.diagnosis is Diagnosis.NOT_IDEMPOTENT and not (harm.has_expired_mark or harm.restarts_batch):
             finding = replace(finding, remedy=Remedy(advise_on_repeat(effect.kind).code))
         yield replace(harm, finding=finding, effects=(effect,))
 
@@ -296,7 +296,7 @@ def _rank_harm(harm: Harm) -> tuple[int, ...]:
     damage = list(Damage).index(harm.rating.damage)
     repeats_file = harm.is_repeat and any(effect.kind is EffectKind.FILE for effect in harm.effects)
     race_cost = min(map(rank_effect, harm.effects), default=0) if harm.is_overlap else 0
-    is_plain_bug = bool(harm.failed_handler)
+    is_plain_bug = bool(harm.failed_handler) or harm.restarts_batch
     is_narrow = bool(harm.racy_lock)  # an atomic lock would not end a race that needs only one hold
     return is_low, not is_plain_bug, is_narrow, occasion, damage, _rate_harm(harm), race_cost, not repeats_file
 
@@ -332,7 +332,7 @@ def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:
     """Within a priority, put first what an ordinary deploy causes, and last what the client gets an error for."""
     needs_kill = all(harm.trial is not Trial.DEPLOY for harm in finding.harms)
     is_client_told = all(harm.trial.hits_web and not harm.is_published_twice for harm in finding.harms)
-    is_plain_bug = any(harm.failed_handler or harm.has_expired_mark for harm in finding.harms)
+    is_plain_bug = any(harm.failed_handler or harm.has_expired_mark or harm.restarts_batch for harm in finding.harms)
     cost = min(map(rank_effect, finding.effects), default=0)
     if is_client_told:  # the later the crash, the less is missing, and the more stays behind half done
         cost = len(finding.effects)

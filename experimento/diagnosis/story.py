@@ -15,6 +15,7 @@ from experimento.diagnosis.model import DiagnosisReport
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import EffectDifference, NextEffect, RequestEffect, Rival, list_lines, name_effect
 from experimento.proof.model.row import NextTick
+from experimento.proof.wording import describe_failed_handler
 
 _MAX_RESULTS = 2  # the missing or repeated effects that a story names
 _ACTIONS = {
@@ -124,9 +125,7 @@ def _tell_error(harm: Harm, failed: NextEffect | RequestEffect) -> Iterator[str]
         yield _("Cuando {task} {action}, {fault}.", **values)
     if harm.is_loss and harm.error and harm.error.failure:
         if harm.failed_handler:
-            error = " ".join(clean(harm.error.failure, 120).split())
-            where = clean(harm.failed_handler, 200)
-            yield _("El manejador del error lanza `{error}` en {where}.", error=error, where=where)
+            yield describe_failed_handler(harm.error)
         elif point.trial.hits_web:
             yield _("El cliente recibe `{error}`.", error=clean(harm.error.exception_name, 120))
         else:
@@ -205,7 +204,15 @@ def _tell_result(harm: Harm, report: DiagnosisReport, told_lines: Sequence[list[
     told = [effect for effect in effects if effect.task == task][:_MAX_RESULTS]
     conjunction = _(" y ") if harm.is_repeat or any(effect.count for effect in told) else _(" ni ")
     actions = [_describe_action(effect, with_lines=list_lines(effect) not in told_lines) for effect in told]
-    if harm.is_repeat:
+    if harm.restarts_batch:
+        yield _(
+            "Así que {task} empieza su lote de nuevo, y {action} {n} veces en vez de {expected}.",
+            task=_name_task(task),
+            action=actions[0],
+            n=count(told[0].count),
+            expected=count(told[0].expected),
+        )
+    elif harm.is_repeat:
         yield _("Así que {task} {action} de nuevo.", task=_name_task(task), action=conjunction.join(actions))
         if columns := [name for effect in told for name in effect.changed if name != effect.target]:
             yield _("Esa repetición dejó otros datos en `{changed}`.", changed=clean(", ".join(columns), 300))

@@ -68,6 +68,7 @@ _Kind = Literal[
     "repeated",
     "unanswered",
     "expired",
+    "batch",
     "swallowed",
     "skipped",
     "stuck",

@@ -80,7 +80,14 @@ def handle(self, url, way="raise"):
             raise ValueError(url)  # noqa: B904 - as applications do
         if way == "retry":
             self.retry()
+        if way == "unsendable":
+            self.retry(args=[object()], max_retries=1)
         raise
+
+
+@app.task(name="retry_unsendable", autoretry_for=(OSError,), retry_kwargs={"args": [object()]})
+def retry_unsendable(url):
+    post(url)
 
 
 @app.task(name="fall_back")

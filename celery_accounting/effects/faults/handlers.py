@@ -37,6 +37,24 @@ def locate_failed_handler(error: BaseException, site: str) -> str:
     return "" if is_usual_effect else line
 
 
+def find_publication_error(rejection: BaseException) -> BaseException | None:
+    """Return the error that kept a retry from being published. `Task.retry` raises `Reject` in its place."""
+    *_callers, (raising_frame, _line) = walk_tb(rejection.__traceback__)
+    return rejection.__context__ if get_module_name(raising_frame) == "celery.app.task" else None
+
+
+def locate_retry(rejection: BaseException, site: str) -> str:
+    """Return the `file:line` that asked for a retry, or "". `autoretry_for` has none, so an earlier error tells."""
+    error: BaseException | None = rejection
+    for _depth in range(_MAX_CAUSES):
+        if error is None:
+            break
+        if entries := _list_entries(error, site):
+            return entries[0][0]
+        error = error.__context__
+    return ""
+
+
 def _find_handled_error(error: BaseException) -> BaseException | None:
     """Return the error that was being handled. `raise ... from` only translates one, so look past it."""
     for _depth in range(_MAX_CAUSES):

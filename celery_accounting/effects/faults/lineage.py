@@ -13,7 +13,7 @@ from datetime import datetime
 from inspect import BoundArguments, signature
 from typing import Any
 
-from celery_accounting.effects.faults.handlers import locate_failed_handler
+from celery_accounting.effects.faults.handlers import find_publication_error, locate_failed_handler, locate_retry
 from celery_accounting.effects.injection import DESCENDANT, FAILED_RUN, ActiveFault, marked_request
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.recorder import RECORDER, guard
@@ -37,6 +37,7 @@ def watch_tracer(module: Any) -> None:
     wrap(module, "send_prerun", _send_prerun)
     wrap(module, "send_postrun", _send_postrun)
     watch_before(module.TraceInfo, "handle_failure", _log_failure)
+    watch_before(module.TraceInfo, "handle_reject", _log_unsent_retry)
 
 
 def adopt_task(task_id: str) -> None:
@@ -115,9 +116,28 @@ def _log_failure(_info: Any, task: Any, *_args: Any, **_kwargs: Any) -> None:
     if not (error and active and active.request.task == task.request.id):
         return
     if RECORDER.read_version() >= 3:
-        name = f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
-        active.log(FaultEventKind.RAISED, RECORDER.process, detail=name)
-    if where := locate_failed_handler(error, active.request.site):
+        _log_exception(active, error)
+    _log_failed_handler(active, locate_failed_handler(error, active.request.site))
+
+
+def _log_unsent_retry(_info: Any, task: Any, *_args: Any, **_kwargs: Any) -> None:
+    """Log a retry that could not be published, unless a lasting fault may have stopped it too."""
+    rejection = sys.exc_info()[1]
+    active = RECORDER.read_fault()
+    if not (rejection and active and active.request.task == task.request.id) or active.request.is_permanent:
+        return
+    if RECORDER.read_version() >= 3 and (error := find_publication_error(rejection)):
+        _log_exception(active, error)
+        _log_failed_handler(active, locate_retry(rejection, active.request.site))
+
+
+def _log_exception(active: ActiveFault, error: BaseException) -> None:
+    name = f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
+    active.log(FaultEventKind.RAISED, RECORDER.process, detail=name)
+
+
+def _log_failed_handler(active: ActiveFault, where: str) -> None:
+    if where:
         RECORDER.record_places([where])
         active.log(FaultEventKind.HANDLER_FAILED, RECORDER.process, detail=where)
 

@@ -4,13 +4,14 @@ The account of a request has to guess how far a dead run got. The proof knows th
 """
 
 from collections import Counter
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from celery_accounting.event import BROADCAST, Event, Kind, Role
 from experimento.account.evidence import TaskState
 from experimento.account.outcomes import Outcome
+from experimento.causes.model import Advice
 from experimento.journal.deliveries import Deliveries
 from experimento.journal.tasks import Stage
 from experimento.proof.model.evidence import Crash, RequestState
@@ -36,7 +37,7 @@ class ComparedState(RequestState):
     differences: Sequence[EffectDifference] | None = None  # None if the agent's recordings were not compared
     taken_over: Collection[str] = ()  # the names of the tasks whose work other tasks did, or may have done
     is_left_to_tick: bool = False  # a tick followed, so the effects decide, and not what Celery did with the task
-    expired_repeats: Collection[EffectDifference] = ()  # those whose mark expired before the second run
+    plain_fixes: Mapping[EffectDifference, Advice | None] = field(default_factory=dict)  # of its repeats
 
     def list_differences(self, *deviations: Deviation) -> list[EffectDifference]:
         return [difference for difference in self.differences or () if difference.deviation in deviations]

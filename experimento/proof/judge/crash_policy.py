@@ -11,7 +11,6 @@ from experimento.causes.catalogue import find_crash_cause
 from experimento.causes.crashed import OTHER_CONTENT, UNCOUNTED_REPEAT
 from experimento.causes.duplicates import NOT_IDEMPOTENT
 from experimento.causes.endings import describe_ending
-from experimento.causes.errors import OUTLAST_WAIT
 from experimento.causes.findings import Finding
 from experimento.causes.held import explain_hold
 from experimento.causes.model import UNDECIDED, Advice, CrashFacts, Fact
@@ -28,8 +27,8 @@ from experimento.proof.judge.crash_outcome import (
     was_restarted,
 )
 from experimento.proof.judge.excuses import has_left_work, list_changes
-from experimento.proof.judge.expired_marks import has_expired_mark
 from experimento.proof.judge.model import Analysis, Verdict
+from experimento.proof.judge.repeats import find_plain_fix
 from experimento.proof.model.evidence import Crash, RequestState
 from experimento.proof.model.harm import Harm, HarmKind, describe_differences, share_missing_effects
 from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference
@@ -83,7 +82,7 @@ def _combine_state(analysis: Analysis) -> ComparedState:
         differences=differences,
         taken_over=analysis.taken_over,
         is_left_to_tick=_is_left_to_tick(analysis, state),
-        expired_repeats=[repeat for repeat in repeats if has_expired_mark(repeat, analysis)],
+        plain_fixes={repeat: find_plain_fix(repeat, analysis) for repeat in repeats},
     )
 
 
@@ -185,7 +184,7 @@ def _explain_repeats(point: CrashPoint, state: ComparedState) -> Iterator[Harm]:
     """Yield one harm for each task and remedy."""
     groups: dict[tuple[str, Advice], list[EffectDifference]] = {}
     for repeat in state.list_differences(Deviation.REPEATED):
-        remedy = OUTLAST_WAIT if repeat in state.expired_repeats else effects.advise_on_repeat(repeat.kind)
+        remedy = state.plain_fixes.get(repeat) or effects.advise_on_repeat(repeat.kind)
         groups.setdefault((repeat.task, remedy), []).append(repeat)
     for (_task, remedy), group in groups.items():
         case = NOT_IDEMPOTENT.blame(*describe_differences(group), remedy=remedy)

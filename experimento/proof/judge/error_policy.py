@@ -14,11 +14,12 @@ from experimento.causes.model import Advice, Fact
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.proof.compare.ticks import is_deletion, list_lock_operations
 from experimento.proof.judge.excuses import has_left_work, list_column_writes
-from experimento.proof.judge.expired_marks import has_expired_mark
 from experimento.proof.judge.handling import is_stored, may_undo
 from experimento.proof.judge.model import Analysis, Handling, Verdict
+from experimento.proof.judge.repeats import find_plain_fix
 from experimento.proof.model.harm import LOSSES_AFTER_ERROR, Harm, HarmKind, describe_differences
 from experimento.proof.model.points import DOUBTS, Deviation, EffectDifference, NextEffect
+from experimento.proof.model.row import is_unsent_retry
 
 
 def decide(analysis: Analysis) -> Verdict:
@@ -211,7 +212,7 @@ def _list_harms(analysis: Analysis, completion: HarmKind) -> Iterator[Harm]:
     failed = cast("NextEffect", point.effect)
     injected = Fact.of("error_injected", where=failed.where, kind=failed.kind.value, target=failed.target)
     for repeat in analysis.select(Deviation.REPEATED):
-        remedy = errors.OUTLAST_WAIT if has_expired_mark(repeat, analysis) else _advise_on_repeat(repeat, analysis)
+        remedy = find_plain_fix(repeat, analysis) or _advise_on_repeat(repeat, analysis)
         case = errors.RETRY_REPEATS.blame(injected, *describe_differences([repeat]), remedy=remedy)
         yield Harm.blame(HarmKind.REPEATED, point, case, [repeat])
     if diagnosis := LOSSES_AFTER_ERROR.get(completion):
@@ -241,17 +242,24 @@ def _advise_on_repeat(repeat: EffectDifference, analysis: Analysis) -> Advice:
         return errors.SKIP_SECOND_MESSAGE
     if repeat.kind is EffectKind.SQL:
         return UNIQUE_KEY
-    is_own_retry = point.fault and point.fault.loses_answer and repeat.where == cast("NextEffect", point.effect).where
-    if is_own_retry and tick and _is_marked_afterwards(repeat, analysis):  # the next tick would retry it anyway
-        return advise_on_repeat(repeat.kind)
-    return errors.NARROW_RETRY if is_own_retry else errors.TASK_PER_EFFECT
+    failed = cast("NextEffect", point.effect)
+    if not (point.fault and point.fault.loses_answer and repeat.where == failed.where):
+        return errors.TASK_PER_EFFECT
+    return _advise_on_lost_answer(failed, analysis)
 
 
-def _is_marked_afterwards(repeat: EffectDifference, analysis: Analysis) -> bool:
-    """Return whether a request usually stores something after an effect."""
-    usual = [effect for _owner, effect in analysis.baselines[-1].effects]
-    later = takewhile(lambda effect: effect.where != repeat.where, reversed(usual))
-    return any(map(is_stored, later))
+def _advise_on_lost_answer(failed: NextEffect, analysis: Analysis) -> Advice:
+    """Advise on an effect that may have happened. Giving up is safe only if it is the last one of its task."""
+    usual = [effect for owner, effect in analysis.baselines[-1].effects if owner == analysis.victim]
+    later = takewhile(lambda effect: effect.site != failed.site, reversed(usual))
+    locks = list_lock_operations(usual)
+    work = [effect for effect in later if not (effect.is_read or effect.action is Action.CACHE or effect in locks)]
+    if not work:
+        return errors.NARROW_RETRY
+    only_marks = len(work) == 1 and is_stored(work[0])
+    if failed.kind is EffectKind.MAIL and not (only_marks or analysis.evidence.next_tick):
+        return errors.SEPARATE_MAIL
+    return advise_on_repeat(failed.kind)
 
 
 def _advise_on_loss(outcome: HarmKind, analysis: Analysis) -> Advice:
@@ -260,8 +268,8 @@ def _advise_on_loss(outcome: HarmKind, analysis: Analysis) -> Advice:
         return _advise_on_swallowed_error(analysis)
     if analysis.evidence.failure and analysis.evidence.count_in_log(FaultEventKind.LIMIT_REACHED):
         return errors.END_BEFORE_LIMIT
-    if analysis.evidence.failed_handler:
-        return errors.FIX_HANDLER
+    if handler := analysis.evidence.failed_handler:
+        return errors.LET_RETRY_PASS if is_unsent_retry(analysis.evidence.failure, handler) else errors.FIX_HANDLER
     if _has_split_transaction(failed, analysis):
         return ONE_TRANSACTION
     if outcome is HarmKind.HALF_DONE:
@@ -310,6 +318,9 @@ def _advise_on_half_done(failed: NextEffect, analysis: Analysis) -> Advice:
         has_sent_nothing = all(effect.kind.is_store for _owner, effect in analysis.handling.left)
         if analysis.handling.locks and has_sent_nothing:
             return errors.RELEASE_ON_FAILURE
+        if failed.kind is EffectKind.MAIL and analysis.point.fault is not Fault.REFUSED:  # a retry could repeat it
+            remedy = _advise_on_lost_answer(failed, analysis)
+            return CHOOSE_MAIL if remedy is errors.NARROW_RETRY else remedy
         return errors.RETRY_SAFELY if analysis.evidence.failure else errors.RETRY_IN_HANDLER
     kinds = {analysis.own_missing[0].kind, analysis.handling.left[-1].effect.kind}
     return ONE_TRANSACTION if kinds == {EffectKind.SQL} else errors.DEFER_TO_OUTBOX

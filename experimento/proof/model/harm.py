@@ -9,6 +9,7 @@ from celery_accounting.effects.record import EffectKind
 from celery_accounting.faults import Fault
 from experimento.account.outcomes import Outcome
 from experimento.causes.catalogue import DIAGNOSES, Diagnosis, Remedy
+from experimento.causes.effects import MARK_EACH_ITEM
 from experimento.causes.errors import OUTLAST_WAIT
 from experimento.causes.findings import Finding, from_documents, to_document
 from experimento.causes.model import Case, Fact
@@ -203,10 +204,15 @@ class Harm:
         return self.remedy is Remedy(OUTLAST_WAIT.code)
 
     @property
+    def restarts_batch(self) -> bool:
+        """Whether a loop sent again the items that it had finished."""
+        return self.remedy is Remedy(MARK_EACH_ITEM.code)
+
+    @property
     def repeats_unanswered_call(self) -> bool:
         """Whether a mail or a call took effect without an answer, and that same line was then repeated."""
         failed = self.trigger.effect
-        if not (self.is_repeat and self.effects and failed and self.trigger.lets_effect_happen):
+        if not (self.is_repeat and self.effects and failed and self.trigger.lets_effect_happen) or self.restarts_batch:
             return False
         is_outside = failed.kind in (EffectKind.MAIL, EffectKind.HTTP)
         return is_outside and all(list_lines(effect) == list_lines(failed) for effect in self.effects)

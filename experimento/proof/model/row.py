@@ -64,6 +64,15 @@ class ErrorResult:
     def exception_name(self) -> str:
         return self.failure.partition(": ")[0]
 
+    @property
+    def has_unsent_retry(self) -> bool:
+        return is_unsent_retry(self.failure, self.failed_handler)
+
+
+def is_unsent_retry(failure: str, failed_handler: str) -> bool:
+    """Return whether a handler failed to publish a retry. Celery then raises `Reject`, and drops the task."""
+    return bool(failed_handler) and failure.partition(": ")[0] == "Reject"
+
 
 class SecondRun(StrEnum):
     """What the second run of an overlap did while the first was held."""

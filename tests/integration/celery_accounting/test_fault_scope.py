@@ -154,6 +154,20 @@ def test_only_a_handler_that_fails_by_accident_is_located(bench, task, way, stat
     assert [source[line - 1].partition("#")[0].strip() for line in lines] == statements
 
 
+@pytest.mark.parametrize(
+    ("name", "arguments", "statement"),
+    [("handle", ["unsendable"], "self.retry(args=[object()], max_retries=1)"), ("retry_unsendable", [], "post(url)")],
+)
+def test_a_retry_that_cannot_be_published_is_located_with_its_error(bench, task, name, arguments, statement):
+    bench.request_fault(task, record_effect(bench, name).site)
+    start(bench, name, *arguments, task_id=task)
+    wait_until(lambda: count_events(bench, task, "rejected"), 60)
+    details = {event.kind: event.detail for event in bench.read_fault_log()}
+    source = (accounted.ROOT / "tests/support/retrying_app.py").read_text().splitlines()
+    assert details["raised"] == "kombu.exceptions.EncodeError"
+    assert source[int(details["handler_failed"].rpartition(":")[2]) - 1].strip() == statement
+
+
 def test_a_usual_effect_inside_an_except_block_is_no_failed_handler(bench, task):
     bench.request_fault(task, record_effect(bench, "fall_back").site)
     start(bench, "fall_back", task_id=task)

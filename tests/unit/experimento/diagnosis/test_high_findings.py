@@ -20,12 +20,12 @@ from experimento.diagnosis.source import SourceExcerpt
 from experimento.exits import Exit
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.harm import HarmKind
-from experimento.proof.model.points import Deviation, Doubt, EffectDifference
+from experimento.proof.model.points import Deviation, Doubt, EffectDifference, NextEffect
 from experimento.proof.model.row import ErrorOutcome, ExpiredKey
 from experimento.proof.model.severity import Damage, Occasion, Rating, Severity
 from experimento.system.reading import read_system
 from tests.support.shops.recordings import list_recordings, load_recording
-from tests.support.trials import call, judge_differences, make_trial
+from tests.support.trials import call, judge_differences, make_trial, update
 from tests.unit.experimento.diagnosis.test_acceptance import SQL
 from tests.unit.experimento.diagnosis.test_errors import (
     BODY,
@@ -241,6 +241,69 @@ def test_only_an_effects_own_mark_is_blamed_for_expiring(trial, effects, is_blam
     row = judge_trial(*make_trial([*effects, last], [*effects, *effects, last], trial, expired_keys=expired_keys))
     assert any(finding.remedy.value == "outlast_wait" for finding in row.findings) == is_blamed
     assert row.outcome == "effect_twice"
+
+
+LAST = call("http", "POST done", line=9)
+
+
+def list_remedies(row):
+    return [finding.remedy.value for finding in row.findings]
+
+
+@pytest.mark.parametrize("trial", [Trial.CHILD_KILL, Trial.TASK_ERROR])
+@pytest.mark.parametrize(
+    ("item", "sent", "is_blamed"),
+    [
+        (MAIL, 5, True),
+        (MAIL, 4, False),  # only the one in doubt
+        (call("http", "POST hooks"), 6, True),
+        (call("http", "POST bank/charges"), 6, False),
+    ],
+)
+def test_a_batch_is_blamed_if_it_repeats_more_than_the_item_in_doubt(trial, item, sent, is_blamed):
+    row = judge_trial(*make_trial([*[item] * 3, LAST], [*[item] * sent, LAST], trial))
+    assert row.outcome == "effect_twice"
+    assert ("mark_each_item" in list_remedies(row)) == is_blamed
+
+
+def test_a_restarted_batch_leads_its_finding_and_a_table_for_one_item_does_not_cover_it():
+    usual = [MAIL, MAIL, MAIL, LAST]
+    item = judge_trial(*make_trial(usual, [MAIL, *usual], Trial.TASK_ERROR))
+    batch = judge_trial(*make_trial(usual, [MAIL, MAIL, *usual], Trial.TASK_ERROR))
+    (finding,) = rank_findings(judge_errors([item]))
+    assert choose_exit_code(judge_errors([item], *finding.offers)) is Exit.MET
+    assert choose_exit_code(judge_errors([batch], *finding.offers)) is Exit.NOT_MET
+    text = render_in_english(replace(judge_errors([item, batch]), is_high_only=True))
+    assert "starts its batch again, and sends the mail (tasks.py:5) 5 times instead of 3" in text
+    assert "Remedy: Mark each item" in text
+
+
+def lose_mail_answer(usual_effects, effects, **fields):
+    evidence, usual = make_trial(usual_effects, effects, Trial.TASK_ERROR, **fields)
+    failed = NextEffect(MAIL.kind, MAIL.target, MAIL.where, MAIL.site)
+    point = replace(evidence.point, effect=failed, fault=Fault.ANSWER_LOST)
+    return judge_trial(replace(evidence, crash=replace(evidence.crash, point=point)), usual)
+
+
+@pytest.mark.parametrize(
+    ("later", "remedy"), [([LAST], "separate_mail"), ([update("orders", "sent", 0, 5, line=8)], "choose_mail")]
+)
+def test_a_mail_in_doubt_has_one_remedy_whether_the_task_retries_or_gives_up(later, remedy):
+    assert list_remedies(lose_mail_answer([MAIL, *later], [MAIL, MAIL, *later])) == [remedy]
+    assert list_remedies(lose_mail_answer([MAIL, *later], [MAIL], failure="TimeoutError")) == [remedy]
+
+
+def test_a_retry_is_narrowed_only_if_nothing_follows_its_mail():
+    assert list_remedies(lose_mail_answer([MAIL], [MAIL, MAIL])) == ["narrow_retry"]
+
+
+def test_a_retry_that_cannot_be_published_is_told_with_its_error():
+    result = {"failure": "Reject: a1", "failed_handler": "work.py:9", "exception": "once.AlreadyQueued"}
+    half_done = fail(2, ErrorOutcome.HALF_DONE, missing=BODY[2:], **result)
+    noted = fail(0, ErrorOutcome.FAILED, missing=BODY, **result)
+    text = render_in_english(judge_errors([half_done, noted]))
+    assert "The code asks for a retry (work.py:9), but publishing it raises `once.AlreadyQueued`." in text
+    assert "Note · the code asks for a retry, but publishing it raises `once.AlreadyQueued`" in text
 
 
 def test_a_report_opens_with_what_was_fixed_and_what_is_new():
