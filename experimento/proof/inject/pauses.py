@@ -95,6 +95,14 @@ class PauseControl:
         token = secrets.token_hex(8)
         self.request(pause.EFFECT, task=None, is_second=True, site=effect.site, occurrence=1, token=token)
 
+    def advance_run(self, step: str, task: str, effect: NextEffect | None) -> None:
+        """Let one of two paused runs go on, to a later effect or to its end. `task` is the first run's id."""
+        if effect and step == pause.SECOND:
+            self.request_second_run(effect)
+        elif effect:
+            self.request_effect(task, effect)
+        self._remove(f"pause-{step}.claim")
+
     def request_fault(self, task: str, point: CrashPoint, polling_tasks: list[str]) -> str:
         """Ask for a point's effect to fail, and return the token. Without an effect, retries are only hurried."""
         place = (point.effect.site, point.effect.occurrence) if point.effect else ("", 1)

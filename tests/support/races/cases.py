@@ -41,20 +41,27 @@ GUARDS = {
 _CHECKING_GUARDS = ("check_work_mark", "check_mark_work", "get_or_create", "get_then_set")
 _TRANSACTION = "with sql.transaction():"
 # Each lock is a list of nested blocks.
+_ATOMIC_KEY = ["with try_lock(job) as is_free:", "if is_free:"]
+_RACY_KEY = ["with try_lock(job, is_atomic=False) as is_free:", "if is_free:"]
+_RACY_ROW = ["with try_row_lock(sql, job) as is_free:", "if is_free:"]
+_RACY_FILE = ['with try_file_lock(job, "w") as is_free:', "if is_free:"]
 LOCKS = {
     "none": [],
     "redis_wait": ['with store.lock(f"lock:{job}", timeout=60):'],
-    "redis_skip": ["with try_lock(job) as is_free:", "if is_free:"],
+    "redis_skip": _ATOMIC_KEY,
     "redis_brief": ["with try_lock(job, 3) as is_free:", "if is_free:"],
     "redis_retry": ["with try_lock(job) as is_free:", "if is_free or self.retry(countdown=45):"],
     "file": ['with try_file_lock(job, "x") as is_free:', "if is_free:"],
-    "racy_key": ["with try_lock(job, is_atomic=False) as is_free:", "if is_free:"],
+    "racy_key": _RACY_KEY,
     "racy_retry": ["with try_lock(job, is_atomic=False) as is_free:", "if is_free or self.retry(countdown=45):"],
     "racy_key_release": ["with try_careless_key(job) as is_free:", "if is_free:"],
     "racy_row_release": ["with try_careless_row(sql, job) as is_free:", "if is_free:"],
     "racy_file_release": ["with try_careless_file(job) as is_free:", "if is_free:"],
-    "racy_row": ["with try_row_lock(sql, job) as is_free:", "if is_free:"],
-    "racy_file": ['with try_file_lock(job, "w") as is_free:', "if is_free:"],
+    "racy_row": _RACY_ROW,
+    "racy_file": _RACY_FILE,
+    "racy_twice": [*_RACY_KEY, *_RACY_ROW],
+    "racy_thrice": [*_RACY_FILE, *_RACY_ROW, *_RACY_KEY],
+    "atomic_in_racy": [*_RACY_ROW, *_ATOMIC_KEY, *_RACY_FILE],
     "publication": [],
     "write_lock": [_TRANSACTION, 'if sql("UPDATE jobs SET task = task WHERE id = :job", job):'],
     "for_update": [_TRANSACTION, f'if sql({_ROW}", job):'],

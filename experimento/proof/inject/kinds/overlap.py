@@ -1,6 +1,6 @@
 """Hold a run before an effect, start a second run, and release the first when the second has ended or is waiting.
 
-If the second run is turned away, try once more with both runs past the check that did that.
+If the second run is turned away, try once more with both runs past the checks that did that.
 """
 
 import math
@@ -11,6 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import cycle
 from typing import NamedTuple, cast
 
 from celery_accounting import pause
@@ -52,12 +53,30 @@ class _Limit(NamedTuple):
     name: str
 
 
+class _Hold(NamedTuple):
+    """A run that is being held."""
+
+    crash: Crash
+    probe: Probe
+    token: str  # of the request that hurries retries
+    started_at: float  # in epoch seconds
+    held_at: float
+    lead: float  # the seconds that another run needs to get as far
+
+    def find_deadline(self, limit: _Limit) -> float:
+        """Return when the hold must end: halfway to a limit."""
+        return (self.held_at + limit.time) / 2
+
+
+_Guards = tuple[NextEffect, ...]  # writes, such as those of two locks in a row, that two runs can both get past
+
+
 class Overlapper(TaskHolder):
     def __init__(self, context: CrashContext) -> None:
         super().__init__(context)
         self._watcher = cast("EffectWatcher", context.follower.watcher)  # overlaps are planned from its effects
         self._sequences: dict[CrashPoint, Evidence] = {}
-        self._guards: dict[CrashPoint, list[NextEffect]] = defaultdict(list)  # the holds that a second run has passed
+        self._guards: dict[CrashPoint, list[_Guards]] = defaultdict(list)  # the latest last
 
     def crash(self, point: CrashPoint) -> Evidence:
         """Make an overlap. Before a task's first one, observe two of its runs in sequence."""
@@ -69,39 +88,42 @@ class Overlapper(TaskHolder):
         evidence = super().crash(point)
         if not (evidence.overlap and evidence.observation and point.effect and point.effect.occurrence == 1):
             return evidence
-        if _is_whole_work(_count_turns_in_hold(evidence, point.effect), point.effect, evidence.overlap.sequence):
-            self._guards[unheld].append(point.effect)
+        if _has_passed_hold(evidence, point.effect):
+            self._guards[unheld].append((point.effect,))
             return evidence
         if evidence.overlap.second_run is SecondRun.REFUSED or not self._is_harmless(evidence):
             return evidence
         began = time.monotonic()
-        result = self._overlap_past_guard(point) or evidence
+        result = self._overlap_past_guards(point, point.effect) or evidence
         return replace(result, seconds=evidence.seconds + time.monotonic() - began)
 
-    def _overlap_past_guard(self, point: CrashPoint) -> Evidence | None:
-        """Try to get two runs past the write that turned the second away. Return None if no harm comes of it.
+    def _overlap_past_guards(self, point: CrashPoint, effect: NextEffect) -> Evidence | None:
+        """Try to get two runs past the writes that turned the second away. Return None if no harm comes of it.
 
         A task reads its lock, and then sets it. One run waits between the two, while the other goes on to the point.
         """
-        guards = self._guards[_drop_hold(point)]
-        while guards:
-            evidence = self._crash_with_retries(point, partial(self._crash_request, point, guard=guards[-1]))
+        candidates = self._guards[_drop_hold(point)]
+        while candidates:
+            guards = candidates[-1]
+            evidence = self._crash_with_retries(point, partial(self._crash_request, point, guards=guards))
             if not (evidence.overlap and evidence.observation):
                 return evidence
             if not evidence.overlap.guard:  # an earlier write turned the second run away
-                guards.pop()
-            elif len(_count_turns_in_hold(evidence, guards[-1])) > 1:
-                return None if self._is_harmless(evidence) else evidence
-            else:  # it is atomic, so it stops the second run before every later effect too
-                guards.clear()
+                candidates.pop()
+            elif len(_count_turns_in_hold(evidence, guards[-1])) < 2:  # it is atomic, and guards every later effect too
+                candidates.clear()
+            elif not self._is_harmless(evidence):
+                return evidence
+            else:
+                if _has_passed_hold(evidence, effect):  # it may be a further lock
+                    candidates.append((*guards, effect))
+                return None
         return None
 
     def _is_harmless(self, evidence: Evidence) -> bool:
         return judge_trial(evidence, self._follower.usual).outcome in (CrashOutcome.ONCE, CrashOutcome.NOTED)
 
-    def _crash_request(
-        self, point: CrashPoint, probe: Probe, guard: NextEffect | None = None
-    ) -> Callable[[], Evidence]:
+    def _crash_request(self, point: CrashPoint, probe: Probe, guards: _Guards = ()) -> Callable[[], Evidence]:
         try:
             reserved = self._pause_at_reservation(point, probe)
             task = reserved.task
@@ -112,7 +134,7 @@ class Overlapper(TaskHolder):
             if point == _drop_hold(point):
                 evidence = self._run_in_sequence(crash, probe)
             else:
-                evidence = self._run_at_once(crash, probe, token, guard)
+                evidence = self._run_at_once(crash, probe, token, guards)
         finally:
             self._control.clear()
         return lambda: evidence
@@ -123,72 +145,76 @@ class Overlapper(TaskHolder):
         self._start_second_run(crash, probe)
         return self._collect_evidence(crash, probe)
 
-    def _run_at_once(self, crash: Crash, probe: Probe, token: str, guard: NextEffect | None) -> Evidence:
-        """Hold the first run at the point. With a `guard`, it waits there until the second is held at the point."""
+    def _run_at_once(self, crash: Crash, probe: Probe, token: str, guards: _Guards) -> Evidence:
+        """Hold a run at the point. With `guards`, two runs first overtake each other from one guard to the next."""
         step = crash.point.step.spec.pause
         sequence = cast("Observation", self._sequences[_drop_hold(crash.point)].observation)
-        if effect := guard or crash.point.effect:
-            self._control.request_effect(crash.task, effect)
+        stops = [*guards, crash.point.effect]
+        if stops[0]:
+            self._control.request_effect(crash.task, stops[0])
             self._control.release(pause.RESERVED)
             self._wait_for_pause(step, probe)
-        probe.read()
-        held_at = time.time()
-        starts = [_get_time(start) for start in probe.trace.events(Kind.STARTED) if start.task == crash.task]
-        started_at = max(starts, default=held_at)
-        is_lead_unknown = guard or crash.point.rival is Rival.TICK
-        lead = self._follower.request_seconds if is_lead_unknown else held_at - started_at
-
-        def find_limit() -> _Limit:
-            earliest_hold = held_at - _MIN_MARGIN  # a pause is seen a little after it begins
-            limits = [limit for limit in self._list_limits(crash, probe, started_at) if limit.time > earliest_hold]
-            return min(limits, default=_Limit(math.inf, ""))
-
-        limit = find_limit()
-        deadline = (held_at + limit.time) / 2
-        patience = min(self._follower.request_seconds + _MARGIN, (deadline - time.time()) / 2)
+        hold = self._measure_hold(crash, probe, token, has_guards=bool(guards))
+        limit = self._find_limit(hold)
+        patience = min(self._follower.request_seconds + _MARGIN, (hold.find_deadline(limit) - time.time()) / 2)
         probe.wait(lambda: _have_others_ended(crash, probe), patience)
-        if guard and crash.point.effect:
-            self._control.request_second_run(crash.point.effect)
-        second_run = SecondRun.REFUSED
-        if self._start_second_run(crash, probe):
-            second_run = self._follow_other_run(crash, probe, token, lead, deadline=deadline)
+
+        if guards:
+            self._control.advance_run(pause.SECOND, crash.task, stops[1])
+        second_run = self._follow_other_run(hold, limit) if self._start_second_run(crash, probe) else SecondRun.REFUSED
         foreign_release = ""
-        if effect and not guard and second_run is SecondRun.ENDED:
-            turns = count_turns(probe.operations[probe.operations_before_fault :], effect.site)
-            if not _is_whole_work(turns, effect, sequence):
-                foreign_release = _find_foreign_release(probe.operations, probe.operations_before_fault)
+        if stops[0] and not guards and second_run is SecondRun.ENDED:
+            foreign_release = _find_foreign_release(probe, stops[0], sequence)
         if foreign_release and self._start_second_run(crash, probe):  # only a third run then finds the lock free
-            second_run = self._follow_other_run(crash, probe, token, lead, deadline=deadline)
+            second_run = self._follow_other_run(hold, limit)
         passed_guard = ""
-        if guard and self._control.are_two_held():
-            self._control.release(step)
-            probe.read()
-            limit = find_limit()  # the second run has taken the lock
-            second_run = self._follow_other_run(crash, probe, token, lead, deadline=(held_at + limit.time) / 2)
-            passed_guard = guard.where
+        for lagging_run, stop in zip(cycle((pause.EFFECT, pause.SECOND)), [*stops[2:], None]):
+            if not (guards and self._control.are_two_held()):
+                break
+            self._control.advance_run(lagging_run, crash.task, stop)
+            limit = self._find_limit(hold)  # the other run has taken a lock
+            second_run = self._follow_other_run(hold, limit)
+            passed_guard = "" if stop else guards[0].where
+
         released_at = len(probe.operations)
         release_time = time.time()
         self._control.release(step)
         self._control.release(pause.SECOND)
         evidence = self._collect_evidence(crash, probe)
-
         failures = self._follower.uncrashed.select_unusual(filter(is_final_failure, probe.events))
         failure = mask(failures[0].detail or failures[0].kind) if failures else ""
         overlap_end = release_time if second_run is SecondRun.ENDED else _get_time(probe.events[-1])
-        reached = limit.name if limit.time <= overlap_end else ""
-        reached = reached or _name_timeout(probe, lead)
+        reached = limit.name if limit.time <= overlap_end else _name_timeout(probe, hold.lead)
         overlap = Overlap(sequence, second_run, released_at, reached, passed_guard, foreign_release)
         return replace(evidence, overlap=overlap, failure=failure)
 
-    def _follow_other_run(self, crash: Crash, probe: Probe, token: str, lead: float, *, deadline: float) -> SecondRun:
-        """Wait for the run that is not held, until an epoch `deadline`. The held one is `lead` seconds ahead."""
+    def _measure_hold(self, crash: Crash, probe: Probe, token: str, *, has_guards: bool) -> _Hold:
+        probe.read()
+        held_at = time.time()
+        starts = [_get_time(start) for start in probe.trace.events(Kind.STARTED) if start.task == crash.task]
+        started_at = max(starts, default=held_at)
+        is_lead_unknown = has_guards or crash.point.rival is Rival.TICK
+        lead = self._follower.request_seconds if is_lead_unknown else held_at - started_at
+        return _Hold(crash, probe, token, started_at, held_at, lead)
+
+    def _find_limit(self, hold: _Hold) -> _Limit:
+        hold.probe.read()
+        earliest_hold = hold.held_at - _MIN_MARGIN  # a pause is seen a little after it begins
+        limits = self._list_limits(hold.crash, hold.probe, hold.started_at)
+        return min((limit for limit in limits if limit.time > earliest_hold), default=_Limit(math.inf, ""))
+
+    def _follow_other_run(self, hold: _Hold, limit: _Limit) -> SecondRun:
+        """Wait for the run that is not held."""
+        crash = hold.crash
+        probe = hold.probe
+        deadline = hold.find_deadline(limit)
         began = time.monotonic()
 
         def has_retried() -> bool:
-            return any(event.kind is FaultEventKind.HURRIED for event in self._control.read_fault_log(token))
+            return any(event.kind is FaultEventKind.HURRIED for event in self._control.read_fault_log(hold.token))
 
         def has_been_silent(margin: float) -> bool:
-            return min(probe.silence, time.monotonic() - began) > _SLOWDOWN * lead + margin
+            return min(probe.silence, time.monotonic() - began) > _SLOWDOWN * hold.lead + margin
 
         def is_over() -> bool:
             return _have_others_ended(crash, probe) or has_retried() or has_been_silent(_MARGIN)
@@ -256,8 +282,12 @@ def _have_others_ended(crash: Crash, probe: Probe) -> bool:
     return len(probe.unended_deliveries) <= 1 and not _is_other_running(crash, probe)
 
 
-def _find_foreign_release(operations: Sequence[Operation], second_start: int | None) -> str:
-    """Return the line at which the second run changed a key, a column or a file that only the first had set, or ""."""
+def _find_foreign_release(probe: Probe, held: NextEffect, sequence: Observation) -> str:
+    """Return the line at which a run that was turned away changed a key, column or file that the first set, or ""."""
+    operations = probe.operations
+    second_start = probe.operations_before_fault
+    if _is_whole_work(count_turns(operations[second_start:], held.site), held, sequence):
+        return ""
 
     def list_writes(records: Sequence[Operation]) -> list[Effect]:
         effects = list_effects(record for record in records if record.has_ended and record.task)
@@ -280,6 +310,11 @@ def _count_turns_in_hold(evidence: Evidence, effect: NextEffect) -> Counter[str]
     observation = cast("Observation", evidence.observation)
     released_at = cast("Overlap", evidence.overlap).operations_before_release
     return count_turns(observation.operations[observation.operations_before_fault : released_at], effect.site)
+
+
+def _has_passed_hold(evidence: Evidence, held: NextEffect) -> bool:
+    """Return whether one run did the work before which the other was held."""
+    return _is_whole_work(_count_turns_in_hold(evidence, held), held, cast("Overlap", evidence.overlap).sequence)
 
 
 def _is_whole_work(turns: Counter[str], effect: NextEffect, sequence: Observation) -> bool:
