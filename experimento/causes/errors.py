@@ -126,8 +126,8 @@ FIX_HANDLER = Advice(
     ),
     N_("Si la base de datos sigue caída, solo un reintento o una tarea periódica puede corregir el estado."),
 )
-LET_RETRY_PASS = Advice(
-    "let_retry_pass",
+PUBLISH_RETRY = Advice(
+    "publish_retry",
     N_(
         "Corrija lo que impide publicar el reintento. Si es el bloqueo de publicación de la propia tarea, como el de "
         "celery-once, omítalo cuando las opciones tengan `retries`. Si son los argumentos, deben poder serializarse "
@@ -218,7 +218,7 @@ ERROR_HALF_DONE = Cause(
         RELEASE_ON_FAILURE,
         SEPARATE_MAIL,
         FIX_HANDLER,
-        LET_RETRY_PASS,
+        PUBLISH_RETRY,
         DEFER_TO_OUTBOX,
         ONE_TRANSACTION,
         PUBLISH_ON_COMMIT,

@@ -118,7 +118,7 @@ def _tell_error(harm: Harm, failed: NextEffect | RequestEffect) -> Iterator[str]
     fault = _(refusal or _FAULTS[point.fault or Fault.REFUSED])
     if point.is_permanent:
         fault = _("{fault} en cada intento", fault=fault)
-    values = {"task": _name_task(point.task), "action": _describe_action(failed), "fault": fault}
+    values = {"task": _name_task(point.task), "action": _describe_turn(harm, failed), "fault": fault}
     if point.lets_effect_happen:
         yield _("{task} {action}. Eso surte efecto, pero {fault}.", **values)
     else:
@@ -180,7 +180,7 @@ def _tell_crash(harm: Harm) -> Iterator[str]:
     point = harm.trigger
     values = {"crash": _(_CRASHES.get(point.trial, _WORKER_CRASH)), "task": _name_task(point.task)}
     if harm.gap:
-        yield _("{crash} antes del paso en que {task} {action}.", action=_describe_action(harm.gap), **values)
+        yield _("{crash} antes del paso en que {task} {action}.", action=_describe_turn(harm, harm.gap), **values)
     elif point.step.has_begun:
         yield _("{crash} antes de que Celery dé {task} por terminada.", **values)
     elif point.step.is_in_pool:
@@ -229,6 +229,13 @@ def _tell_result(harm: Harm, report: DiagnosisReport, told_lines: Sequence[list[
 def _drop_namesakes(effects: Sequence[EffectDifference]) -> list[EffectDifference]:
     """Keep the last write of each task to each target, which holds its final state."""
     return list({(effect.task, effect.kind, effect.target): effect for effect in effects}.values())
+
+
+def _describe_turn(harm: Harm, gap: NextEffect | RequestEffect) -> str:
+    """Return the action that a fault hit, with its turn if a loop had already done it."""
+    action = _describe_action(gap)
+    turn = harm.trigger.effect.occurrence if harm.trigger.effect else 1
+    return _("{action} en la vuelta {n} de su bucle", action=action, n=count(turn)) if turn > 1 else action
 
 
 def _describe_action(effect: EffectDifference | NextEffect | RequestEffect, *, with_lines: bool = True) -> str:

@@ -269,7 +269,7 @@ def _advise_on_loss(outcome: HarmKind, analysis: Analysis) -> Advice:
     if analysis.evidence.failure and analysis.evidence.count_in_log(FaultEventKind.LIMIT_REACHED):
         return errors.END_BEFORE_LIMIT
     if handler := analysis.evidence.failed_handler:
-        return errors.LET_RETRY_PASS if is_unsent_retry(analysis.evidence.failure, handler) else errors.FIX_HANDLER
+        return errors.PUBLISH_RETRY if is_unsent_retry(analysis.evidence.failure, handler) else errors.FIX_HANDLER
     if _has_split_transaction(failed, analysis):
         return ONE_TRANSACTION
     if outcome is HarmKind.HALF_DONE:

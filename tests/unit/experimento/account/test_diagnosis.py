@@ -335,6 +335,11 @@ def test_every_diagnosis_and_remedy_has_its_texts():
     assert all(remedy.text and remedy.price for remedy in Remedy)
 
 
+def test_no_two_remedies_share_a_code():
+    remedies = {advice for diagnosis in Diagnosis for advice in diagnosis.cause.remedies}
+    assert len(remedies) == len(Remedy)
+
+
 @pytest.mark.parametrize("page", ["docs/causes.md", "docs/es/causes.md"])
 def test_the_manual_lists_every_diagnosis(page):
     text = (ROOT / page).read_text(encoding="utf-8")

@@ -29,6 +29,7 @@ from tests.support.trials import call, judge_differences, make_trial, update
 from tests.unit.experimento.diagnosis.test_acceptance import SQL
 from tests.unit.experimento.diagnosis.test_errors import (
     BODY,
+    CRASHED_CHARGE,
     ERROR_TABLE,
     RECOVERED,
     RETRIED_CHARGE,
@@ -276,6 +277,12 @@ def test_a_restarted_batch_leads_its_finding_and_a_table_for_one_item_does_not_c
     text = render_in_english(replace(judge_errors([item, batch]), is_high_only=True))
     assert "starts its batch again, and sends the mail (tasks.py:5) 5 times instead of 3" in text
     assert "Remedy: Mark each item" in text
+
+
+def test_a_story_names_the_pass_of_a_loop_that_its_fault_hit():
+    third = replace(CRASHED_CHARGE.point.effect, occurrence=3)
+    row = replace(CRASHED_CHARGE, point=replace(CRASHED_CHARGE.point, effect=third))
+    assert "(work.py:2) in pass 3 of its loop." in render_in_english(replace(judge_errors([row]), is_high_only=True))
 
 
 def lose_mail_answer(usual_effects, effects, **fields):
