@@ -220,6 +220,8 @@ def _tell_result(harm: Harm, report: DiagnosisReport, told_lines: Sequence[list[
         yield _("Así que una ejecución sobrescribe el cambio de la otra.")
     elif any(effect.count for effect in told):
         yield _("Así que {task} {action} solo en parte.", task=_name_task(task), action=conjunction.join(actions))
+    elif len(told) == 1 and harm.trigger.fault is Fault.UNAVAILABLE and list_lines(told[0]) in told_lines[-1:]:
+        yield _("Así que esa llamada nunca surte efecto.")
     else:
         yield _("Así que {task} nunca {action}.", task=_name_task(task), action=conjunction.join(actions))
     if others := len(effects) - len(told):

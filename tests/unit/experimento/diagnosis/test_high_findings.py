@@ -285,6 +285,11 @@ def test_a_story_names_the_pass_of_a_loop_that_its_fault_hit():
     assert "(work.py:2) in pass 3 of its loop." in render_in_english(replace(judge_errors([row]), is_high_only=True))
 
 
+def test_a_call_that_was_answered_with_an_error_is_not_said_to_be_never_made():
+    row = fail(3, ErrorOutcome.SWALLOWED, fault=Fault.UNAVAILABLE, missing=[BODY[3]])
+    assert "So that call never takes effect." in render_in_english(replace(judge_errors([row]), is_high_only=True))
+
+
 def lose_mail_answer(usual_effects, effects, **fields):
     evidence, usual = make_trial(usual_effects, effects, Trial.TASK_ERROR, **fields)
     failed = NextEffect(MAIL.kind, MAIL.target, MAIL.where, MAIL.site)
