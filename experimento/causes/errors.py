@@ -14,7 +14,10 @@ KEEP_KEY = Advice(
         "Envíe una cabecera `Idempotency-Key` que sobreviva al reintento: derívela del id del pedido, y no la genere "
         "dentro de la tarea (docs/es/remedies.md)."
     ),
-    N_("El otro servicio debe respetar esa clave, y recordarla hasta el último reintento."),
+    N_(
+        "El otro servicio debe respetar esa clave, y recordarla hasta el último reintento. Cada llamada distinta "
+        "necesita la suya."
+    ),
 )
 KEEP_ADDRESS = Advice(
     "keep_address",
@@ -135,6 +138,22 @@ PUBLISH_RETRY = Advice(
     ),
     N_("El reintento repite lo ya hecho, así que debe ser idempotente."),
 )
+OUTLAST_RETRIES = Advice(
+    "outlast_retries",
+    N_(
+        "Un reintento conserva la caducidad de la tarea. Haga que `expires` supere la suma de todas las esperas entre "
+        "reintentos, o quítelo (docs/es/remedies.md)."
+    ),
+    N_("La tarea puede ejecutarse más tarde de lo que hoy se permite."),
+)
+CONTINUE_BATCH = Advice(
+    "continue_batch",
+    N_(
+        "Un elemento que falla no debe detener a los demás. Capture su error dentro del bucle, guarde el fallo en su "
+        "fila y siga con el siguiente (docs/es/remedies.md)."
+    ),
+    N_("Alguien debe revisar los elementos que fallaron."),
+)
 MARK_LAST = Advice(
     "mark_last",
     N_(
@@ -219,6 +238,8 @@ ERROR_HALF_DONE = Cause(
         SEPARATE_MAIL,
         FIX_HANDLER,
         PUBLISH_RETRY,
+        OUTLAST_RETRIES,
+        CONTINUE_BATCH,
         DEFER_TO_OUTBOX,
         ONE_TRANSACTION,
         PUBLISH_ON_COMMIT,

@@ -38,7 +38,6 @@ from experimento.proof.under_load import Proof
 from experimento.system.schema import ANY_CRASH
 
 Offer = Acceptance  # a table that would accept a finding, once it has a reason
-_UNANSWERED = "unanswered"  # the part of the kind `repeated` that follows an effect's own lost answer
 _IDENTIFYING_VALUES = ("name", "setting", "queue")  # of a risk's fact; the others may differ from run to run
 
 
@@ -119,8 +118,7 @@ class Coverage:
         if outline.risk:
             tasks = {harm.finding.task for harm in harms}
             return replace(outline, tasks=tuple(sorted(tasks)) if all(tasks) else ())
-        if all(harm.repeats_unanswered_call for harm in harms):  # a refusal must not begin to repeat it too
-            outline = replace(outline, kind=_UNANSWERED)
+        outline = replace(outline, unanswered=all(harm.follows_unanswered_call for harm in harms))
         gaps = () if outline.overlaps else _list_gaps(harms)  # a race shows at several holds
         table = replace(outline, errors=gaps or outline.errors) if outline.errors else replace(outline, before=gaps)
         wanted = {_shorten(spell_item(effect.kind, effect.target)) for harm in harms for effect in harm.effects}
@@ -170,8 +168,7 @@ class Coverage:
 
 def concerns(table: Acceptance, harm: Harm) -> bool:
     """Return whether a table names a harm, apart from its effects."""
-    is_of_kind = harm.repeats_unanswered_call if table.kind == _UNANSWERED else table.kind in ("", name_kind(harm))
-    if not is_of_kind or not _allows_severity(table, harm.severity):
+    if table.kind not in ("", name_kind(harm)) or not _allows_severity(table, harm.severity):
         return False
     if table.risk:
         # An early publication stands for each rollback after it, whichever fault causes that.

@@ -22,6 +22,7 @@ _KEYS = (
     "changes",
     "before",
     "errors",
+    "unanswered",
     "overlaps",
     "kind",
     "severity",
@@ -67,6 +68,7 @@ def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]
             table.task,
             table.kind or table.outcome,
             table.severity,
+            "unanswered" if table.unanswered else "",
             "overlaps" if table.overlaps else "",
         ),
     )

@@ -1,6 +1,7 @@
 """Tell one harm in order: what the code did, what went wrong, how it reacted, and what that left."""
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import takewhile
 
 from celery_accounting.effects.record import EffectKind
@@ -14,7 +15,7 @@ from experimento.causes.trials import Trial
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import EffectDifference, NextEffect, RequestEffect, Rival, list_lines, name_effect
-from experimento.proof.model.row import NextTick
+from experimento.proof.model.row import ErrorResult, LostRetry, NextTick
 from experimento.proof.wording import describe_failed_handler
 
 _MAX_RESULTS = 2  # the missing or repeated effects that a story names
@@ -50,6 +51,11 @@ _CRASHES = {
     Trial.BROKER_KILL: N_("El broker muere"),
     Trial.WEB_KILL: N_("El servidor web muere"),
 }
+_SIMULTANEOUS_STARTS = {
+    Rival.TICK: N_("si dos tics que esperaban en la cola empiezan a la vez"),
+    Rival.REQUEST: N_("si las tareas de dos peticiones empiezan a la vez"),
+    Rival.REDELIVERY: N_("si dos copias del mensaje empiezan a la vez"),
+}
 _REACTIONS = {
     HarmKind.REPEATED: N_("Sigue un reintento."),
     HarmKind.SWALLOWED: N_("El código sigue adelante, e informa de un éxito."),
@@ -78,12 +84,10 @@ def tell_story(harm: Harm, report: DiagnosisReport) -> str:
 def describe_overlap_occasion(harm: Harm) -> str:
     """Say when two runs of a task overlap in production."""
     point = harm.trigger
-    if harm.racy_lock and point.rival is Rival.TICK:
-        return _("si dos tics que esperaban en la cola empiezan a la vez")
-    if harm.racy_lock and point.rival is Rival.REQUEST:
-        return _("si las tareas de dos peticiones empiezan a la vez")
     if harm.racy_lock:
-        return _("si dos copias del mensaje empiezan a la vez")
+        return _(_SIMULTANEOUS_STARTS[point.rival or Rival.REDELIVERY])
+    if point.rival is Rival.TICK and not point.effect:
+        return _("si espera en su cola más que el intervalo de {time}", time=spoken(point.interval))
     if point.rival is Rival.TICK:
         return _("si una ejecución dura más que su intervalo de {time}", time=spoken(point.interval))
     if point.rival is Rival.REQUEST:
@@ -124,13 +128,7 @@ def _tell_error(harm: Harm, failed: NextEffect | RequestEffect) -> Iterator[str]
     else:
         yield _("Cuando {task} {action}, {fault}.", **values)
     if harm.is_loss and harm.error and harm.error.failure:
-        if harm.failed_handler:
-            yield describe_failed_handler(harm.error)
-        elif point.trial.hits_web:
-            yield _("El cliente recibe `{error}`.", error=clean(harm.error.exception_name, 120))
-        else:
-            error = f"`{clean(harm.error.exception or harm.error.exception_name, 120)}`"
-            yield _("La tarea termina con {errors}.", errors=error)
+        yield _tell_failure(harm, harm.error)
     elif harm.kind is HarmKind.HALF_DONE:
         yield _("El código captura el error.")
     if harm.is_published_twice:
@@ -141,6 +139,16 @@ def _tell_error(harm: Harm, failed: NextEffect | RequestEffect) -> Iterator[str]
         yield _tell_next_tick(harm, harm.row.next_tick)
     elif harm.kind in _REACTIONS:
         yield _(_REACTIONS[harm.kind])
+
+
+def _tell_failure(harm: Harm, error: ErrorResult) -> str:
+    if error.failed_handler:
+        return describe_failed_handler(error)
+    if error.lost_retry is LostRetry.EXPIRED:
+        return _("El código pide un reintento, pero la tarea caduca (`expires`) durante la espera.")
+    if harm.trigger.trial.hits_web:
+        return _("El cliente recibe `{error}`.", error=clean(error.exception_name, 120))
+    return _("La tarea termina con {errors}.", errors=f"`{clean(error.exception or error.exception_name, 120)}`")
 
 
 def _tell_overlap(harm: Harm) -> str:
@@ -201,7 +209,7 @@ def _tell_result(harm: Harm, report: DiagnosisReport, told_lines: Sequence[list[
     work = [effect for effect in harm.effects if name_effect(effect.kind, effect.target) not in report.bookkeeping]
     effects = _drop_namesakes(work or harm.effects)
     task = effects[0].task
-    told = [effect for effect in effects if effect.task == task][:_MAX_RESULTS]
+    told = [_name_whole_loop(effect, report) for effect in effects if effect.task == task][:_MAX_RESULTS]
     conjunction = _(" y ") if harm.is_repeat or any(effect.count for effect in told) else _(" ni ")
     actions = [_describe_action(effect, with_lines=list_lines(effect) not in told_lines) for effect in told]
     if harm.restarts_batch:
@@ -218,6 +226,11 @@ def _tell_result(harm: Harm, report: DiagnosisReport, told_lines: Sequence[list[
             yield _("Esa repetición dejó otros datos en `{changed}`.", changed=clean(", ".join(columns), 300))
     elif harm.remedy.value == UPDATE_IN_PLACE.code:
         yield _("Así que una ejecución sobrescribe el cambio de la otra.")
+    elif len(told) == 1 and told[0].count:
+        times = {"n": count(told[0].count), "expected": count(told[0].expected)}
+        yield _(
+            "Así que {task} {action} solo {n} de {expected} veces.", task=_name_task(task), action=actions[0], **times
+        )
     elif any(effect.count for effect in told):
         yield _("Así que {task} {action} solo en parte.", task=_name_task(task), action=conjunction.join(actions))
     elif len(told) == 1 and harm.trigger.fault is Fault.UNAVAILABLE and list_lines(told[0]) in told_lines[-1:]:
@@ -226,6 +239,16 @@ def _tell_result(harm: Harm, report: DiagnosisReport, told_lines: Sequence[list[
         yield _("Así que {task} nunca {action}.", task=_name_task(task), action=conjunction.join(actions))
     if others := len(effects) - len(told):
         yield ngettext("Afecta a {n} efecto más.", "Afecta a {n} efectos más.", others, n=count(others))
+
+
+def _name_whole_loop(effect: EffectDifference, report: DiagnosisReport) -> EffectDifference:
+    """A line's difference has the target of its first turn. Return `POST hooks/*` for `hooks/crm` and `hooks/chat`."""
+    same_line = [usual for usual in report.request_effects if list_lines(usual) == list_lines(effect)]
+    targets = {usual.target for usual in same_line if usual.kind is effect.kind is EffectKind.HTTP}
+    if len(targets) < 2:
+        return effect
+    segments = zip(*(target.split("/") for target in targets), strict=False)
+    return replace(effect, target="/".join(same[0] if len(set(same)) == 1 else "*" for same in segments))
 
 
 def _drop_namesakes(effects: Sequence[EffectDifference]) -> list[EffectDifference]:

@@ -86,7 +86,7 @@ class GapFinder:
     def list_error_targets(self, run: Delivery | None) -> list[NextEffect]:
         """Return the effects and reads to fail in a run, or else in the web server.
 
-        In a loop, the last turn fails. So does the first, if the run has claimed a batch that the error may strand.
+        In a loop, the last turn fails. So does the first, if the run has a batch of rows that the error may strand.
         """
 
         def is_target(operation: Operation, _earlier: Sequence[Operation]) -> bool:
@@ -105,7 +105,10 @@ class GapFinder:
         connection = None
         for start, occurrence in _number_starts(records):
             effect = start.effects[0]
-            is_first_of_batch = occurrence == 1 and _has_claimed_batch(records[: records.index(start)])
+            is_message = effect.kind in (EffectKind.MAIL, EffectKind.HTTP)  # its loop may mark each row afterwards
+            is_first_of_batch = occurrence == 1 and _has_batch(
+                records if is_message else records[: records.index(start)]
+            )
             write = writes.get((effect.site, occurrence))
             if not write and is_first_of_batch and effect.site in first_gaps:
                 write = replace(first_gaps[effect.site], is_first_of_batch=True)
@@ -234,7 +237,7 @@ def _select_run_operations(observation: Observation, run: Delivery) -> list[Oper
     return [operation for operation in operations if operation.run in attempt_ids]
 
 
-def _has_claimed_batch(records: Sequence[Operation]) -> bool:
+def _has_batch(records: Sequence[Operation]) -> bool:
     """Return whether some operations changed or deleted several rows of one table."""
     rows = Counter[str]()
     for effect in list_effects(record for record in records if record.has_ended):

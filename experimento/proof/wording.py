@@ -28,6 +28,7 @@ from experimento.proof.model.row import (
     ErrorOutcome,
     ErrorResult,
     ExpiredKey,
+    LostRetry,
     OverlapResult,
     SecondRun,
     StaleLock,
@@ -191,8 +192,6 @@ def name_error_outcome(row: CrashRow) -> str:
 
 def describe_noted_error(row: CrashRow) -> str:
     """Say what followed an error that is worth knowing and did no harm."""
-    if row.error and row.error.has_unsent_retry:
-        return _("el código pide un reintento, pero publicarlo lanza `{error}`", error=clean(row.error.exception, 120))
     match row.error:
         case ErrorResult(ErrorOutcome.ENDLESS, attempts):
             return _("sigue reintentando tras {n} intentos", n=count(attempts))
@@ -200,25 +199,21 @@ def describe_noted_error(row: CrashRow) -> str:
             return ngettext("se rinde tras {n} intento", "se rinde tras {n} intentos", attempts, n=count(attempts))
         case ErrorResult(ErrorOutcome.LOCKED):
             return _("el trabajo queda hecho, pero su bloqueo no se libera")
+        case ErrorResult(ErrorOutcome.RECORDED) if row.point.lets_effect_happen:
+            return _("el código registra un fallo, aunque el efecto ocurrió")
         case ErrorResult(ErrorOutcome.RECORDED):
-            return _describe_recorded_failure(row)
+            return _("el código captura el error y registra el fallo")
     return _describe_visible_failure(row)
 
 
 def describe_failed_handler(error: ErrorResult) -> str:
     """Return a sentence about the line at which the code that handled an error raised another."""
     where = clean(error.failed_handler, 200)
-    if error.has_unsent_retry:
+    if error.lost_retry is LostRetry.UNSENT:
         name = clean(error.exception, 120)
         return _("El código pide un reintento ({where}), pero publicarlo lanza `{error}`.", error=name, where=where)
     failure = " ".join(clean(error.failure, 120).split())
     return _("El manejador del error lanza `{error}` en {where}.", error=failure, where=where)
-
-
-def _describe_recorded_failure(row: CrashRow) -> str:
-    if row.point.lets_effect_happen:
-        return _("el código registra un fallo, aunque el efecto ocurrió")
-    return _("el código captura el error y registra el fallo")
 
 
 def _describe_visible_failure(row: CrashRow) -> str:

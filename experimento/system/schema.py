@@ -66,7 +66,6 @@ _Kind = Literal[
     "lost",
     "failed",
     "repeated",
-    "unanswered",
     "expired",
     "batch",
     "swallowed",
@@ -426,11 +425,15 @@ class Accept(Table):
     """Makes it cover the errors of these effects, or `["*"]` for any, and no crash. It adds up with no other table."""
     overlaps: bool = False
     """Makes it cover two runs at once, and no crash or error."""
+    unanswered: bool = False
+    """Limits `errors` to a mail or a call that may have taken effect. A refusal or a 503 still fails."""
 
     @model_validator(mode="after")
     def _has_one_kind_of_fault(self) -> "Accept":
         if self.before and self.errors:
             raise ValueError(_("«before» es para caídas y «errors» para errores: escriba una tabla para cada uno"))
+        if self.unanswered and not self.errors:
+            raise ValueError(_("«unanswered» limita «errors», así que necesita esa clave"))
         if self.overlaps and self.errors:
             raise ValueError(_("«overlaps» es para solapes y «errors» para errores: escriba una tabla para cada uno"))
         return self

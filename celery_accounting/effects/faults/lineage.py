@@ -9,7 +9,7 @@ import math
 import sys
 import time
 from collections.abc import Callable
-from datetime import datetime
+from datetime import datetime, timezone
 from inspect import BoundArguments, signature
 from typing import Any
 
@@ -174,6 +174,8 @@ def _hurry_retry(
     active.log(FaultEventKind.HURRIED, RECORDER.process, seconds=delay)
     run.skipped_wait = delay
     call.arguments.update(countdown=None, eta=None)
+    if (expires := call.arguments.get("expires")) and _compute_lifetime(expires) < delay:
+        call.arguments["expires"] = datetime.now(timezone.utc)  # as it would be after its real wait
     return call
 
 
@@ -186,6 +188,11 @@ def _is_waiting(run: Run, active: ActiveFault) -> bool:
     is_polling = run.name in request.polling_tasks or run.name.startswith("celery.")  # such as `chord_unlock`
     precedes_fault = bool(request.site) and not active.has_marker(FAILED_RUN, 0)
     return is_polling or precedes_fault
+
+
+def _compute_lifetime(expires: float | datetime | str) -> float:
+    """Return the seconds until a message expires."""
+    return _compute_delay(None, expires) if isinstance(expires, (datetime, str)) else expires
 
 
 def _compute_delay(countdown: float | None, eta: datetime | str | None) -> float:

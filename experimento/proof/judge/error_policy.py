@@ -19,7 +19,12 @@ from experimento.proof.judge.model import Analysis, Handling, Verdict
 from experimento.proof.judge.repeats import find_plain_fix
 from experimento.proof.model.harm import LOSSES_AFTER_ERROR, Harm, HarmKind, describe_differences
 from experimento.proof.model.points import DOUBTS, Deviation, EffectDifference, NextEffect
-from experimento.proof.model.row import is_unsent_retry
+from experimento.proof.model.row import LostRetry
+
+_RETRY_FIXES: dict[LostRetry | None, Advice] = {
+    LostRetry.UNSENT: errors.PUBLISH_RETRY,
+    LostRetry.EXPIRED: errors.OUTLAST_RETRIES,
+}
 
 
 def decide(analysis: Analysis) -> Verdict:
@@ -119,6 +124,8 @@ def _judge_failure(analysis: Analysis) -> HarmKind:
     handling = analysis.handling
     if handling.records:
         outcome = _judge_recorded_failure(analysis)
+    elif analysis.evidence.lost_retry and analysis.missing:  # unlike a task without retries, it did not mean to give up
+        outcome = HarmKind.HALF_DONE
     elif analysis.evidence.is_single_error and analysis.own_missing and has_left_work(handling.left, analysis):
         outcome = _judge_half_done(analysis)
     else:
@@ -153,7 +160,7 @@ def _judge_recorded_failure(analysis: Analysis) -> HarmKind:
     lacks_write = any(effect.kind.is_store for effect in analysis.own_missing)
     if not analysis.evidence.is_single_error:
         return HarmKind.RECORDED
-    if _has_announced_lost_write(analysis):
+    if _has_announced_lost_write(analysis) or analysis.has_stranded_items:
         return HarmKind.HALF_DONE
     if lacks_write and _has_unrecorded_call(analysis.handling):
         outcome = _judge_half_done(analysis)
@@ -256,7 +263,7 @@ def _advise_on_lost_answer(failed: NextEffect, analysis: Analysis) -> Advice:
     work = [effect for effect in later if not (effect.is_read or effect.action is Action.CACHE or effect in locks)]
     if not work:
         return errors.NARROW_RETRY
-    only_marks = len(work) == 1 and is_stored(work[0])
+    only_marks = len({effect.site for effect in work}) == 1 and is_stored(work[0])
     if failed.kind is EffectKind.MAIL and not (only_marks or analysis.evidence.next_tick):
         return errors.SEPARATE_MAIL
     return advise_on_repeat(failed.kind)
@@ -268,8 +275,8 @@ def _advise_on_loss(outcome: HarmKind, analysis: Analysis) -> Advice:
         return _advise_on_swallowed_error(analysis)
     if analysis.evidence.failure and analysis.evidence.count_in_log(FaultEventKind.LIMIT_REACHED):
         return errors.END_BEFORE_LIMIT
-    if handler := analysis.evidence.failed_handler:
-        return errors.PUBLISH_RETRY if is_unsent_retry(analysis.evidence.failure, handler) else errors.FIX_HANDLER
+    if analysis.evidence.lost_retry or analysis.evidence.failed_handler:
+        return _RETRY_FIXES.get(analysis.evidence.lost_retry, errors.FIX_HANDLER)
     if _has_split_transaction(failed, analysis):
         return ONE_TRANSACTION
     if outcome is HarmKind.HALF_DONE:
@@ -315,12 +322,20 @@ def _advise_on_half_done(failed: NextEffect, analysis: Analysis) -> Advice:
     if failed.follows_early_publication or _has_announced_lost_write(analysis):
         return PUBLISH_ON_COMMIT
     if not analysis.point.trial.hits_web:
-        has_sent_nothing = all(effect.kind.is_store for _owner, effect in analysis.handling.left)
-        if analysis.handling.locks and has_sent_nothing:
-            return errors.RELEASE_ON_FAILURE
-        if failed.kind is EffectKind.MAIL and analysis.point.fault is not Fault.REFUSED:  # a retry could repeat it
-            remedy = _advise_on_lost_answer(failed, analysis)
-            return CHOOSE_MAIL if remedy is errors.NARROW_RETRY else remedy
-        return errors.RETRY_SAFELY if analysis.evidence.failure else errors.RETRY_IN_HANDLER
+        return _advise_on_half_done_task(failed, analysis)
     kinds = {analysis.own_missing[0].kind, analysis.handling.left[-1].effect.kind}
     return ONE_TRANSACTION if kinds == {EffectKind.SQL} else errors.DEFER_TO_OUTBOX
+
+
+def _advise_on_half_done_task(failed: NextEffect, analysis: Analysis) -> Advice:
+    has_sent_nothing = all(effect.kind.is_store for _owner, effect in analysis.handling.left)
+    if analysis.handling.locks and has_sent_nothing and not analysis.has_stranded_items:
+        return errors.RELEASE_ON_FAILURE
+    is_mail_in_doubt = failed.kind is EffectKind.MAIL and analysis.point.fault is not Fault.REFUSED
+    is_in_loop = failed.occurrence > 1 or failed.is_first_of_batch
+    if analysis.has_stranded_items or (is_mail_in_doubt and is_in_loop and not analysis.evidence.next_tick):
+        return errors.CONTINUE_BATCH
+    if is_mail_in_doubt:  # a retry could repeat it
+        remedy = _advise_on_lost_answer(failed, analysis)
+        return CHOOSE_MAIL if remedy is errors.NARROW_RETRY else remedy
+    return errors.RETRY_SAFELY if analysis.evidence.failure else errors.RETRY_IN_HANDLER

@@ -17,7 +17,7 @@ from celery_accounting.effects.record import CALLBACK_RUN, Action, Effect, Effec
 from celery_accounting.faults import FaultEvent, FaultEventKind
 from experimento.proof.compare.content import has_other_parts, list_changed_fields, list_parts, mentions_new_failure
 from experimento.proof.compare.request import ObservedRequest
-from experimento.proof.compare.row_history import RequestRows, Value
+from experimento.proof.compare.row_history import RequestRows, RowHistory, Value
 from experimento.proof.judge.excuses import RecordedFailure, find_bookkeeping_rule, list_changes, list_column_writes
 from experimento.proof.judge.model import Analysis, Handling
 from experimento.proof.model.points import Deviation, EffectDifference, NextEffect
@@ -259,7 +259,17 @@ def _set_aside_failed_attempts(effects: Sequence[OwnedEffect], owner: Owner) -> 
     rows = [row for row in RequestRows(effects, unread=()).histories if row.added_by and row.added_by.owner == owner]
     last_rows = {(row.added_by, row.table): row for row in rows}
     marked = {row.id for row in rows if not row.removal and any(site.owner is HANDLER for site in row.sites)}
-    abandoned = marked - {row.id for row in last_rows.values()}
+    additions: dict[str, int] = {}  # by row, its position among the effects
+    marks: dict[str, int] = {}
+    for position, (writer, effect) in enumerate(effects):
+        for change in effect.changes or ():
+            (marks if writer is HANDLER else additions).setdefault(change.row, position)
+
+    def has_successor(row: RowHistory) -> bool:
+        """The other rows of a batch were there before the mark."""
+        return additions[last_rows[row.added_by, row.table].id] > marks.get(row.id, additions[row.id])
+
+    abandoned = {row.id for row in rows if row.id in marked and has_successor(row)}
 
     def is_abandoned(effect: Effect) -> bool:
         changed_rows = {change.row for change in effect.changes or ()}

@@ -70,6 +70,17 @@ class Analysis:
         """The missing effects of the victim's own code, without the next steps of a canvas."""
         return [effect for effect in self.missing if effect.task == self.point.task and effect.where]
 
+    @property
+    def has_stranded_items(self) -> bool:
+        """Whether a loop over rows recorded the failure of one, and said nothing about others that it left undone."""
+        records = self.handling.records
+        for missing in self.own_missing:
+            if records and all(record.changes and record.target == missing.target for record in records):
+                rows = {row.row for usual in self.list_usual_effects_of(missing) for row in usual.changes or ()}
+                if sum(record.rows for record in records) < min(len(rows), missing.expected) - missing.count:
+                    return True
+        return False
+
     def list_effects_of(self, difference: EffectDifference) -> list[Effect]:
         """Return the request's effects that a difference is about, in order. It has none of a missing one."""
         effects = [effect for _owner, effect in self.effects if effect.where == difference.where]

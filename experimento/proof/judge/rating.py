@@ -76,9 +76,11 @@ def _find_damage_of_loss(harm: Harm, analysis: Analysis, usual: UsualRequest) ->
     if harm.trial.hits_web and (evidence.failure or evidence.is_unanswered):
         return Damage.SEEN
     if harm.kind is HarmKind.HALF_DONE:  # work that is stuck or skipped stays undone even if someone retries it
-        if analysis.handling.records:
+        is_unintended = analysis.has_stranded_items or evidence.lost_retry
+        if analysis.handling.records and not analysis.has_stranded_items:
             return Damage.RECORDED
-        if all(usual.is_bookkeeping(effect.kind, effect.target) for _owner, effect in analysis.handling.left):
+        left = [effect for _owner, effect in analysis.handling.left]
+        if not is_unintended and all(usual.is_bookkeeping(effect.kind, effect.target) for effect in left):
             return Damage.BOOKKEEPING
     work = [effect for effect in harm.effects if not usual.is_bookkeeping(effect.kind, effect.target)]
     if work and all(_is_replaced(effect, analysis) for effect in work):

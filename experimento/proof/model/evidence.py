@@ -24,7 +24,7 @@ from experimento.journal.workers import Worker
 from experimento.proof.model.harm import HarmKind
 from experimento.proof.model.points import BASELINE, CrashPoint
 from experimento.proof.model.recording import mask_ignored
-from experimento.proof.model.row import ExpiredKey, NextTick, SecondRun
+from experimento.proof.model.row import ExpiredKey, LostRetry, NextTick, SecondRun, find_lost_retry
 
 # An operation is stored as its line in the agent's file.
 _StoredOperation = Annotated[
@@ -274,3 +274,8 @@ class Evidence:
     def failed_handler(self) -> str:
         """The `file:line` at which the code that handled the error raised another, or ""."""
         return self.find_in_log(FaultEventKind.HANDLER_FAILED)
+
+    @property
+    def lost_retry(self) -> LostRetry | None:
+        """Why the retry after a single error never ran, if the code asked for one."""
+        return find_lost_retry(self.failure, self.failed_handler, self.skipped_wait) if self.is_single_error else None

@@ -20,7 +20,6 @@ from experimento.proof.model.points import (
     EffectDifference,
     NextEffect,
     RequestEffect,
-    list_lines,
 )
 from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorOutcome, ErrorResult
 from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating, Severity
@@ -209,13 +208,11 @@ class Harm:
         return self.remedy is Remedy(MARK_EACH_ITEM.code)
 
     @property
-    def repeats_unanswered_call(self) -> bool:
-        """Whether a mail or a call took effect without an answer, and that same line was then repeated."""
+    def follows_unanswered_call(self) -> bool:
+        """Whether a mail or a call failed so that the code cannot know if it took effect, unlike after a refusal."""
         failed = self.trigger.effect
-        if not (self.is_repeat and self.effects and failed and self.trigger.lets_effect_happen) or self.restarts_batch:
-            return False
-        is_outside = failed.kind in (EffectKind.MAIL, EffectKind.HTTP)
-        return is_outside and all(list_lines(effect) == list_lines(failed) for effect in self.effects)
+        is_outside = failed is not None and failed.kind in (EffectKind.MAIL, EffectKind.HTTP)
+        return is_outside and self.trigger.fault not in (None, Fault.REFUSED, Fault.UNAVAILABLE)
 
     @property
     def is_published_twice(self) -> bool:

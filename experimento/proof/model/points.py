@@ -100,7 +100,7 @@ class NextEffect:
     is_read: bool = False
     extra_faults: tuple[Fault, ...] = ()  # as in `Effect`
     connection: tuple[str, int] | None = None  # the site and the occurrence of the call that connects for this mail
-    is_first_of_batch: bool = False  # the first of several turns, after the run has claimed all their rows
+    is_first_of_batch: bool = False  # the first of several turns, in a run that claims or marks their rows
 
 
 @dataclass(frozen=True, slots=True)

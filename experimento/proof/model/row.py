@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from enum import StrEnum
+from enum import Enum, StrEnum, auto
 from typing import Any
 
 from celery_accounting.effects.record import EffectKind
@@ -46,6 +46,20 @@ def choose_worst(outcomes: Iterable[CrashOutcome]) -> CrashOutcome:
     return min(outcomes, key=list(CrashOutcome).index)
 
 
+class LostRetry(Enum):
+    """Why a retry that the code asked for never ran."""
+
+    UNSENT = auto()
+    EXPIRED = auto()
+
+
+def find_lost_retry(failure: str, failed_handler: str, skipped_wait: float) -> LostRetry | None:
+    """Tell it from how a task ended. Celery raises `Reject` if it cannot publish a retry."""
+    if failed_handler and failure.partition(": ")[0] == "Reject":
+        return LostRetry.UNSENT
+    return LostRetry.EXPIRED if failure == "expired" and skipped_wait else None
+
+
 @dataclass(frozen=True, slots=True)
 class ErrorResult:
     """What an application did about an injected error."""
@@ -65,13 +79,8 @@ class ErrorResult:
         return self.failure.partition(": ")[0]
 
     @property
-    def has_unsent_retry(self) -> bool:
-        return is_unsent_retry(self.failure, self.failed_handler)
-
-
-def is_unsent_retry(failure: str, failed_handler: str) -> bool:
-    """Return whether a handler failed to publish a retry. Celery then raises `Reject`, and drops the task."""
-    return bool(failed_handler) and failure.partition(": ")[0] == "Reject"
+    def lost_retry(self) -> LostRetry | None:
+        return find_lost_retry(self.failure, self.failed_handler, self.skipped_wait)
 
 
 class SecondRun(StrEnum):

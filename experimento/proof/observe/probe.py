@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
 from celery_accounting import faults
-from celery_accounting.event import CHORD_UNLOCK, Kind
+from celery_accounting.event import CHORD_UNLOCK, Event, Kind
 from comun.i18n.language import _
 from comun.secrets import mask
 from experimento.journal.deliveries import DeliveryState, has_queued_retry
@@ -219,6 +219,7 @@ class Probe(RequestLog):
     def _are_all_received(self, crash: Crash, due: DueDeliveries) -> bool:
         """Return whether workers have received the `due` messages, and those published since the crash."""
         recent = [event for event in self.events if int(event.time) > crash.time and event.name != CHORD_UNLOCK]
+        recent = list(map(_count_expiry_as_receipt, recent))
         published = Counter(event.task for event in recent if event.kind == Kind.PUBLISHED)
         received = Counter(event.task for event in recent if event.kind == Kind.RECEIVED)
         outstanding = published + Counter(due.by_task) - received
@@ -226,7 +227,7 @@ class Probe(RequestLog):
             return False
         # An unidentified message may be any client's, so every receipt counts.
         events = [*(entry.event for entry in self.entries), *self.postponed_events]
-        receipts = [event for event in events if event.kind == Kind.RECEIVED]
+        receipts = [event for event in map(_count_expiry_as_receipt, events) if event.kind == Kind.RECEIVED]
         recent_receipts = [receipt for receipt in receipts if int(receipt.time) > crash.time]
         return len(recent_receipts) >= due.unidentified + published.total()
 
@@ -242,3 +243,9 @@ class Probe(RequestLog):
         """Wait until `lateness` seconds, plus a margin, after the response. A web thread may still have effects."""
         until = self._answered_at + lateness + _LATE_SIBLING
         self.follow(until - time.monotonic())
+
+
+def _count_expiry_as_receipt(event: Event) -> Event:
+    """A worker records no receipt of a message that has already expired, only that it discards it."""
+    is_expiry = event.kind == Kind.REVOKED and event.detail == "expired"
+    return event._replace(kind=Kind.RECEIVED) if is_expiry else event

@@ -203,10 +203,12 @@ def test_an_expired_mark_and_a_lost_answer_are_two_findings_and_neither_table_co
         assert [finding.harms for finding in rank_findings(judge_errors(rows, *tables))] == [other.harms]
 
 
-def test_a_table_for_a_lost_answer_does_not_cover_a_repeat_after_a_refusal():
-    timeout, refusal = (
-        fail(0, ErrorOutcome.REPEATED, fault=fault, repeated=BODY[:1]) for fault in (Fault.ANSWER_LOST, Fault.REFUSED)
-    )
+@pytest.mark.parametrize(
+    ("outcome", "harm"),
+    [(ErrorOutcome.REPEATED, {"repeated": BODY[:1]}), (ErrorOutcome.HALF_DONE, {"missing": BODY[1:]})],
+)
+def test_a_table_for_a_lost_answer_does_not_cover_the_same_harm_after_a_refusal(outcome, harm):
+    timeout, refusal = (fail(0, outcome, fault=fault, **harm) for fault in (Fault.ANSWER_LOST, Fault.REFUSED))
     (finding,) = rank_findings(judge_errors([timeout]))
     assert choose_exit_code(judge_errors([timeout], *finding.offers)) is Exit.MET
     assert choose_exit_code(judge_errors([timeout, refusal], *finding.offers)) is Exit.NOT_MET
@@ -305,6 +307,11 @@ def test_a_mail_in_doubt_has_one_remedy_whether_the_task_retries_or_gives_up(lat
     assert list_remedies(lose_mail_answer([MAIL, *later], [MAIL], failure="TimeoutError")) == [remedy]
 
 
+def test_the_marks_of_parallel_tasks_are_no_further_work_of_one():
+    marks = [update("orders", "sent", 0, 5, line=8), update("orders", "sent", 0, 5, line=8)]
+    assert list_remedies(lose_mail_answer([MAIL, MAIL, *marks], [MAIL, MAIL, MAIL, *marks])) == ["choose_mail"]
+
+
 def test_a_retry_is_narrowed_only_if_nothing_follows_its_mail():
     assert list_remedies(lose_mail_answer([MAIL], [MAIL, MAIL])) == ["narrow_retry"]
 
@@ -312,10 +319,8 @@ def test_a_retry_is_narrowed_only_if_nothing_follows_its_mail():
 def test_a_retry_that_cannot_be_published_is_told_with_its_error():
     result = {"failure": "Reject: a1", "failed_handler": "work.py:9", "exception": "once.AlreadyQueued"}
     half_done = fail(2, ErrorOutcome.HALF_DONE, missing=BODY[2:], **result)
-    noted = fail(0, ErrorOutcome.FAILED, missing=BODY, **result)
-    text = render_in_english(judge_errors([half_done, noted]))
+    text = render_in_english(judge_errors([half_done]))
     assert "The code asks for a retry (work.py:9), but publishing it raises `once.AlreadyQueued`." in text
-    assert "Note · the code asks for a retry, but publishing it raises `once.AlreadyQueued`" in text
 
 
 def test_a_report_opens_with_what_was_fixed_and_what_is_new():
