@@ -14,6 +14,7 @@ from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.row_history import Value
 from experimento.proof.compare.ticks import list_lock_operations, list_standing_keys
 from experimento.proof.judge.model import Analysis, Verdict
+from experimento.proof.judge.totals import find_overwritten_total
 from experimento.proof.model.evidence import Evidence, Observation, Overlap
 from experimento.proof.model.harm import Harm, HarmKind, describe_differences
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference, is_payment
@@ -36,9 +37,12 @@ def compare_with_sequence(analysis: Analysis, request: ObservedRequest) -> Analy
     races = [difference for difference in together.differences if _needs_overlap(difference, together, sequence)]
     # Two batches in sequence send more than one batch does, yet nothing twice.
     surpluses = map(sequence.list_effects_of, sequence.select(Deviation.REPEATED))
+    races = races or list(_list_lost_updates(together, sequence))
+    if not any(race.deviation.is_harm for race in races) and (total := find_overwritten_total(together)):
+        races = [total, *(doubt for doubt in races if doubt.where != total.where)]
     return replace(
         together,
-        differences=races or list(_list_lost_updates(together, sequence)),
+        differences=races,
         repeats_in_sequence=any(map(_has_copies, surpluses)),
     )
 

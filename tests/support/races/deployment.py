@@ -115,6 +115,7 @@ class Races(CrashedApp):
                 counts[label] = connection.scalar(sqlalchemy.text(query), {"job": job}) or 0
         with redis.Redis.from_url(self.broker) as store:
             counts["push"] = store.llen(f"feed:{job}")
+            counts["sum"] = int(store.get(f"sum:{job}") or 0)
         return +counts
 
     def is_harmed(self, case, row):
