@@ -98,7 +98,12 @@ def describe_overlap_occasion(harm: Harm) -> str:
 def list_earlier_effects(harm: Harm, report: DiagnosisReport) -> list[RequestEffect]:
     """Return what the code had done before its fault, and did not undo."""
     own = [effect for effect in report.request_effects if effect.task == harm.trigger.task]
-    return list(takewhile(lambda effect: not harm.gap or effect.site != harm.gap.site, harm.left or own))
+    earlier = list(takewhile(lambda effect: not harm.gap or effect.site != harm.gap.site, harm.left or own))
+    if harm.trigger.effect and harm.trigger.effect.is_first_of_batch:  # what is left may lack the failed line
+        sites = [effect.site for effect in own]
+        later_sites = sites[sites.index(harm.trigger.effect.site) :] if harm.trigger.effect.site in sites else []
+        return [effect for effect in earlier if effect.site not in later_sites]
+    return earlier
 
 
 def _find_earlier_effect(harm: Harm, report: DiagnosisReport) -> RequestEffect | None:

@@ -38,7 +38,7 @@ MARKED_BATCH = """
         try:
             post(job, part, headers={{"Idempotency-Key": job + part}})
         except OSError:
-            sql("UPDATE jobs SET task = 'failed' WHERE id = :job", job + part)
+            sql("UPDATE jobs SET {failure} WHERE id = :job", job + part)
             {reaction}
         sql("UPDATE jobs SET task = 'sent' WHERE id = :job", job + part)
 """
@@ -49,8 +49,13 @@ RETRY = """
         raise self.retry(countdown=60, args=[{argument}])
 """
 ERRORS = {  # each with its options, its body, and the texts of its report
-    "stops": ("", MARKED_BATCH.format(reaction="return"), ["/hooks/*", "must not stop the others"]),
-    "goes_on": ("", MARKED_BATCH.format(reaction="continue"), []),
+    "stops": (
+        "",
+        MARKED_BATCH.format(failure="task = 'failed'", reaction="return"),
+        ["/hooks/*", "must not stop the others"],
+    ),
+    "goes_on": ("", MARKED_BATCH.format(failure="task = 'failed'", reaction="continue"), []),
+    "goes_on_with_a_code": ("", MARKED_BATCH.format(failure="points = 503", reaction="continue"), []),
     "expires": ("expires=30", RETRY.format(argument="job"), ["expires (`expires`) during", "Make `expires` longer"]),
     "outlasts": ("expires=600", RETRY.format(argument="job"), []),
     "unsendable": ("", RETRY.format(argument="object()"), ["`kombu.exceptions.EncodeError`", "must be serializable"]),

@@ -135,18 +135,27 @@ def _judge_failure(analysis: Analysis) -> HarmKind:
 
 def _judge_false_success(analysis: Analysis) -> HarmKind:
     handling = analysis.handling
-    has_retry_in_log = any(map(analysis.evidence.count_in_log, (FaultEventKind.PASSED, FaultEventKind.HURRIED)))
-    # A receiver runs for every task of the request, which is no retry.
-    was_retried = (handling.has_started_over or has_retry_in_log) and not _has_failed_in_receiver(analysis)
     has_cached_mark = any(owner == analysis.victim and effect.expiry for owner, effect in analysis.effects)
     has_mark = bool(handling.left) or (has_cached_mark and not (handling.records or handling.calls))
-    is_skipped = was_retried and has_mark and analysis.evidence.is_single_error
+    is_skipped = _was_retried(analysis) and has_mark and analysis.evidence.is_single_error
     if is_skipped and not handling.is_marked_failed:
         return HarmKind.SKIPPED
     if handling.records:
         return _judge_recorded_failure(analysis)
     # A handler's call may be an alert, or another way to do the work.
     return HarmKind.UNDECIDED if handling.calls else HarmKind.SWALLOWED
+
+
+def _was_retried(analysis: Analysis) -> bool:
+    """A receiver runs for every task of the request, and a loop goes on to its next item. Neither is a retry."""
+    evidence = analysis.evidence
+    if _has_failed_in_receiver(analysis):
+        return False
+    if evidence.count_in_log(FaultEventKind.HURRIED):
+        return True
+    if cast("NextEffect", analysis.point.effect).is_first_of_batch:
+        return analysis.extra_runs[analysis.point.task] > 0
+    return analysis.handling.has_started_over or evidence.count_in_log(FaultEventKind.PASSED) > 0
 
 
 def _has_failed_in_receiver(analysis: Analysis) -> bool:
@@ -293,8 +302,8 @@ def _advise_on_swallowed_error(analysis: Analysis) -> Advice:
 
 def _advise_on_claim(outcome: HarmKind, failed: NextEffect, analysis: Analysis) -> Advice:
     locks = analysis.handling.locks
-    if any(lock.effect.site == failed.site for lock in locks):
-        return errors.NAME_OWNER
+    if any(lock.effect.site == failed.site for lock in locks):  # the next tick has another id than the owner
+        return errors.RELEASE_ON_FAILURE if analysis.evidence.was_retried_by_tick else errors.NAME_OWNER
     left = {(effect.kind, effect.action) for _owner, effect in analysis.handling.left}
     if outcome is HarmKind.STUCK and left == {(EffectKind.FILE, Action.REMOVE)}:  # the next run misses the file
         return REPAIR_LEFTOVERS
