@@ -135,6 +135,7 @@ class RowChange(NamedTuple):
     unit_steps: Mapping[str, int] | None = None  # 1 or -1 for each column that changed by one; None before version 3
     parts: Mapping[str, str] = {}  # as in `Effect`, of the values in `after`
     leases: Mapping[str, int] = {}  # the seconds for which a column's time may claim the row; 0 if that is unknown
+    amounts: Mapping[str, str] = {}  # the digest of the difference of each number whose step is OWN_VALUE
 
 
 class Effect(NamedTuple):
@@ -339,6 +340,7 @@ def _parse_row_change(stored: RowChange) -> RowChange:
         unit_steps=None if stored.unit_steps is None else dict(stored.unit_steps),
         parts=dict(stored.parts),
         leases={column: int(seconds) for column, seconds in stored.leases.items()},
+        amounts={column: str(amount) for column, amount in stored.amounts.items()},
     )
 
 

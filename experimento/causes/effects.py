@@ -42,6 +42,14 @@ MARK_EACH_ITEM = Advice(
     ),
     N_("Una escritura por elemento. Sin una clave de idempotencia, aún puede repetirse el que estaba en curso."),
 )
+ADD_EACH_AMOUNT = Advice(
+    "add_each_amount",
+    N_(
+        "La suma que la tarea lleva en memoria se pierde con ella. Sume cada elemento al total en la misma transacción "
+        "que lo marca como hecho, con `SET total = total + importe`. O calcule el total a partir de las filas."
+    ),
+    N_("Una escritura más por elemento."),
+)
 SEND_IDEMPOTENCY_KEY = Advice(
     "send_idempotency_key",
     N_(
@@ -97,7 +105,7 @@ HALF_DONE = Cause(
     "half_done",
     N_("la segunda ejecución no termina el trabajo"),
     "faq.html#faq-acks-late-vs-retry",
-    [ONE_TRANSACTION, OUTBOX, CHOOSE_MAIL, SEND_IDEMPOTENCY_KEY, UNIQUE_KEY, FIXED_NAME, OUTLAST_LOCK],
+    [ONE_TRANSACTION, OUTBOX, CHOOSE_MAIL, SEND_IDEMPOTENCY_KEY, UNIQUE_KEY, FIXED_NAME, OUTLAST_LOCK, ADD_EACH_AMOUNT],
     Trial.WORKER_KILL,
     evidence={
         "effect_missing": N_("Falta el efecto de `{where}` ({kind} `{target}`): {n} de {expected}."),

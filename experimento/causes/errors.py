@@ -1,7 +1,7 @@
 """What an injected error reveals: a retry that repeats work, or work that stays undone. The remedies are in code."""
 
 from comun.i18n.language import N_
-from experimento.causes.effects import MARK_EACH_ITEM, ONE_TRANSACTION, REPAIR_LEFTOVERS, UNIQUE_KEY
+from experimento.causes.effects import ADD_EACH_AMOUNT, MARK_EACH_ITEM, ONE_TRANSACTION, REPAIR_LEFTOVERS, UNIQUE_KEY
 from experimento.causes.model import Advice, Cause
 from experimento.causes.trials import Trial
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
@@ -217,7 +217,7 @@ RETRY_SKIPS = Cause(
     "retry_skips",
     N_("el reintento omite el trabajo pendiente"),
     _RETRYING,
-    [MARK_LAST, NAME_OWNER, ONE_TRANSACTION],
+    [MARK_LAST, NAME_OWNER, ONE_TRANSACTION, ADD_EACH_AMOUNT],
     Trial.TASK_ERROR,
 )
 STUCK_AFTER_ERROR = Cause(

@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum, auto
+from itertools import takewhile
 from typing import NamedTuple
 
 from celery_accounting.effects.record import EffectKind
@@ -104,7 +105,7 @@ class RankedFinding:
         for harm in harms[:1]:
             paths += [[harm.racy_lock]] if harm.racy_lock else []
             if harm.cause in (Diagnosis.STUCK_AFTER_ERROR, Diagnosis.RETRY_SKIPS):
-                paths += [list_lines(effect) for effect in reversed(harm.left) if effect.kind.is_store]
+                paths += map(list_lines, _list_claims(harm))
         for verdict in self.verdicts:
             if verdict.risk and verdict.diagnosis.cause.is_observed:
                 paths += [[str(verdict.risk.fact.values.get(name, "?"))] for name in ("where", "written")]
@@ -171,6 +172,12 @@ def rank_effect(effect: EffectDifference) -> int:
     if is_payment(effect.kind, effect.target):
         return -1
     return _COSTLIEST_FIRST.index(effect.kind) if effect.kind in _COSTLIEST_FIRST else len(_COSTLIEST_FIRST)
+
+
+def _list_claims(harm: Harm) -> list[RequestEffect]:
+    """Return the writes that may turn the next run away, the latest first. Those after the gap are other items'."""
+    earlier = list(takewhile(lambda effect: not harm.gap or effect.site != harm.gap.site, harm.left))
+    return [effect for effect in reversed(earlier or harm.left) if effect.kind.is_store]
 
 
 def _split_repeat(harm: Harm) -> Iterator[Harm]:

@@ -231,6 +231,13 @@ def _tell_result(harm: Harm, report: DiagnosisReport, told_lines: Sequence[list[
             yield _("Esa repetición dejó otros datos en `{changed}`.", changed=clean(", ".join(columns), 300))
     elif harm.remedy.value == UPDATE_IN_PLACE.code:
         yield _("Así que una ejecución sobrescribe el cambio de la otra.")
+    elif told[0].is_partial_total:
+        yield _(
+            "Así que {task} {action}, pero `{total}` no incluye lo que hizo la primera ejecución.",
+            task=_name_task(task),
+            action=actions[0],
+            total=clean(", ".join(told[0].changed), 300),
+        )
     elif len(told) == 1 and told[0].count:
         times = {"n": count(told[0].count), "expected": count(told[0].expected)}
         yield _(

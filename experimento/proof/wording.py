@@ -307,7 +307,7 @@ def describe_difference(difference: EffectDifference, *, is_error: bool = False)
         effect = f"{effect} ({reason})"
     doubtful = _DOUBTFUL_AFTER_ERROR if is_error else _DOUBTFUL_DEVIATIONS
     if difference.deviation in doubtful:
-        was_seen = difference.doubt in (Doubt.SAME_PATCH, Doubt.LEASE, Doubt.OVERLAP)
+        was_seen = difference.doubt in (Doubt.SAME_PATCH, Doubt.LEASE, Doubt.OVERLAP, Doubt.SPLIT_TOTAL)
         return effect if was_seen else _(doubtful[difference.deviation], effect=effect)
     if not difference.count:
         return _("falta {effect}", effect=effect)

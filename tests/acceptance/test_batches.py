@@ -60,6 +60,55 @@ ERRORS = {  # each with its options, its body, and the texts of its report
     "outlasts": ("expires=600", RETRY.format(argument="job"), []),
     "unsendable": ("", RETRY.format(argument="object()"), ["`kombu.exceptions.EncodeError`", "must be serializable"]),
 }
+TICK = """
+
+@app.task(name="{name}", bind=True)
+def {name}(self):
+    sql = postgresql
+    collected = 0
+    for job in sql("SELECT id FROM jobs WHERE task = :job AND NOT done ORDER BY id", self.name):
+        amount = sql("SELECT points FROM jobs WHERE id = :job", job)[0]
+        {claim}
+        try:
+            post(job, "call", headers={{"Idempotency-Key": job}})
+        except OSError:
+            {handler}
+        with sql.transaction():
+            sql("UPDATE jobs SET done = TRUE WHERE id = :job", job)
+            {each}
+    {end}
+"""
+ADD = 'sql("UPDATE totals SET n = n + :n WHERE job = :job", self.name, n={})'
+ASSIGN = 'sql("UPDATE totals SET n = :n WHERE job = :job", self.name, n={})'
+READ = 'sql("SELECT n FROM totals WHERE job = :job", self.name)[0]'
+SUM = 'sum(sql("SELECT points FROM jobs WHERE done AND task = :job", self.name))'
+CLAIM = (
+    """if not sql("UPDATE jobs SET owner = :n WHERE id = :job AND owner = ''", job, n=os.urandom(8).hex()): continue"""
+)
+IN_EACH_TURN = {"claim": "", "handler": "raise", "each": ADD.format("amount"), "end": ""}
+AT_END = IN_EACH_TURN | {"each": "collected += amount", "end": ADD.format("collected")}
+TICKS = {  # each with its parts, its exit code, and a text of its report
+    "added_at_end": (AT_END, Exit.NOT_MET, "`totals.n` leaves out what the first run did"),
+    "assigned_at_end": (AT_END | {"end": ASSIGN.format(f"{READ} + collected")}, Exit.NOT_MET, "keeps in memory"),
+    "added_in_parts": (AT_END | {"handler": "continue"}, Exit.INCONCLUSIVE, "each run added another amount"),
+    "recomputed": (AT_END | {"end": ASSIGN.format(SUM)}, Exit.MET, "No high finding"),
+    "added_in_each_turn": (IN_EACH_TURN, Exit.MET, "No high finding"),
+    "names_its_task": (
+        IN_EACH_TURN | {"claim": 'sql("UPDATE jobs SET owner = :n WHERE id = :job", job, n=self.request.id)'},
+        Exit.MET,
+        "No high finding",
+    ),
+    "keeps_its_claim": (IN_EACH_TURN | {"claim": CLAIM}, Exit.NOT_MET, '| if not sql("UPDATE jobs SET owner'),
+    "releases_its_claim": (
+        IN_EACH_TURN | {"claim": CLAIM, "handler": """sql("UPDATE jobs SET owner = '' WHERE id = :job", job); raise"""},
+        Exit.MET,
+        "No high finding",
+    ),
+}
+DUES = """
+INSERT INTO jobs (id, task, points) VALUES ('{{id}}a', '{name}', 10), ('{{id}}b', '{name}', 25);
+INSERT INTO totals VALUES ('{name}', 0) ON CONFLICT DO NOTHING
+"""
 
 
 @pytest.fixture(scope="module")
@@ -67,6 +116,7 @@ def races(tmp_path_factory):
     sources = [TASK.format(name=name, options=options, body=body) for name, (options, body, _texts) in ERRORS.items()]
     for name, (amounts, addition, _is_racy) in TOTALS.items():
         sources.append(TASK.format(name=name, options="", body=SHARED_BATCH.format(amounts=amounts, addition=addition)))
+    sources += [TICK.format(name=name, **parts) for name, (parts, _code, _text) in TICKS.items()]
     with deploy_races(tmp_path_factory.mktemp("batches"), sources) as races:
         yield races
 
@@ -95,3 +145,14 @@ def test_work_that_one_error_strands_is_a_high_finding_until_it_is_fixed(races, 
 
     assert code == (Exit.NOT_MET if texts else Exit.MET), races.output
     assert all(text in " ".join(races.output.split()) for text in texts), races.output
+
+
+@pytest.mark.parametrize("name", TICKS)
+def test_a_tick_is_red_only_if_its_errors_leave_the_total_short(races, name):
+    _parts, expected_code, text = TICKS[name]
+    case = make_case(name)._replace(trigger="tick")
+    code = races.diagnose_case(case, "--errors", "--severity", "high", script=DUES.format(name=name))
+
+    assert code == expected_code, races.output
+    assert text in " ".join(races.output.split()), races.output
+    assert (races.count_work(case, name)["upsert"] < races.sum_points(case)) == (code == Exit.NOT_MET)

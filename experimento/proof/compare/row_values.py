@@ -160,7 +160,8 @@ class ValueComparison:
         later_writes: list[CellWrite] = []
         first_counts = Counter[Site]()
         seen_digests: dict[Site, set[str]] = defaultdict(set)
-        for index, write in enumerate(row.writes[column]):
+        start = self._find_fresh_start(row, column)
+        for index, write in enumerate(row.writes[column][start:], start):
             writer = _Writer(write.site, row.table, column)
             digests = _list_digests(write.value)
             is_seen = not seen_digests[write.site].isdisjoint(digests)
@@ -178,6 +179,17 @@ class ValueComparison:
                 is_extra = index == 0
             is_astray = compare_values(expected, write.value) is not Likeness.EQUAL
         return _Replay(expected, repeat, later_writes, is_extra)
+
+    def _find_fresh_start(self, row: RowHistory, column: str) -> int:
+        """Return the position of the write after a handler's `owner = ''`, which has undone the earlier ones."""
+        writes = row.writes[column]
+        first_value = row.initial.get(column, ())
+        for position in range(len(writes) - 1, 1, -1):
+            previous = writes[position - 1]
+            is_reset = bool(first_value) and compare_values(first_value, previous.value) is Likeness.EQUAL
+            if is_reset and previous.site in self._repeated_sites:
+                return position
+        return 0
 
     def _is_repeat(
         self, writer: _Writer, write: CellWrite, row: RowHistory, first_count: int, *, is_seen: bool

@@ -172,6 +172,8 @@ def _explain_missing(point: CrashPoint, missing: Sequence[EffectDifference]) -> 
     cause = effects.SPLIT_REQUEST if is_web else effects.HALF_DONE
     if is_web and point.effect and point.effect.follows_early_publication:
         remedy = PUBLISH_ON_COMMIT
+    elif missing[0].is_partial_total:
+        remedy = effects.ADD_EACH_AMOUNT
     elif not is_web and point.effect and point.effect.follows_lock:
         remedy = effects.OUTLAST_LOCK
     else:

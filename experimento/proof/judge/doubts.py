@@ -9,6 +9,7 @@ from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import Action, EffectKind
 from celery_accounting.faults import FaultEventKind
 from experimento.proof.judge.model import Analysis
+from experimento.proof.judge.totals import is_split_total
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference
 
 _RETRY_TIME = re.compile(r"(?i)schedul|retry_(?:at|on|time)|_after$|^next_|^due|programad|^proxim")
@@ -23,6 +24,8 @@ def add_doubts(analysis: Analysis) -> Analysis:
             return replace(difference, deviation=Deviation.UNSEEN, doubt=Doubt.LEASE)
         if difference.deviation is Deviation.REPEATED and _is_same_patch(difference, analysis):
             return replace(difference, deviation=Deviation.UNSEEN, doubt=Doubt.SAME_PATCH)
+        if difference.deviation is Deviation.REPEATED and is_split_total(difference, analysis):
+            return replace(difference, deviation=Deviation.UNSEEN, doubt=Doubt.SPLIT_TOTAL)
         return difference
 
     differences = list(map(add_doubt, analysis.differences))

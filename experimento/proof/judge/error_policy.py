@@ -9,7 +9,14 @@ from celery_accounting.effects.record import Action, EffectKind
 from celery_accounting.faults import Fault, FaultEventKind
 from comun.i18n.language import _
 from experimento.causes import errors
-from experimento.causes.effects import CHOOSE_MAIL, ONE_TRANSACTION, REPAIR_LEFTOVERS, UNIQUE_KEY, advise_on_repeat
+from experimento.causes.effects import (
+    ADD_EACH_AMOUNT,
+    CHOOSE_MAIL,
+    ONE_TRANSACTION,
+    REPAIR_LEFTOVERS,
+    UNIQUE_KEY,
+    advise_on_repeat,
+)
 from experimento.causes.model import Advice, Fact
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.proof.compare.ticks import is_deletion, list_lock_operations
@@ -73,6 +80,8 @@ def _judge_completion(analysis: Analysis) -> HarmKind:
     """Judge whether the work got done, whatever was repeated on the way."""
     if _has_outrun_expiry(analysis):
         return HarmKind.UNDECIDED
+    if analysis.lacks_amounts:
+        return HarmKind.SKIPPED
     is_done_by_next_tick = analysis.evidence.next_tick and not analysis.missing
     outcome = HarmKind.NONE if is_done_by_next_tick else _judge_seen_effects(analysis)
     if outcome in LOSSES_AFTER_ERROR:
@@ -232,7 +241,7 @@ def _list_harms(analysis: Analysis, completion: HarmKind) -> Iterator[Harm]:
         case = errors.RETRY_REPEATS.blame(injected, *describe_differences([repeat]), remedy=remedy)
         yield Harm.blame(HarmKind.REPEATED, point, case, [repeat])
     if diagnosis := LOSSES_AFTER_ERROR.get(completion):
-        remedy = _advise_on_loss(completion, analysis)
+        remedy = ADD_EACH_AMOUNT if analysis.lacks_amounts else _advise_on_loss(completion, analysis)
         case = diagnosis.cause.blame(injected, *describe_differences(analysis.missing), remedy=remedy)
         yield Harm.blame(completion, point, case, analysis.missing)
 

@@ -71,6 +71,10 @@ class Analysis:
         return [effect for effect in self.missing if effect.task == self.point.task and effect.where]
 
     @property
+    def lacks_amounts(self) -> bool:
+        return any(missing.is_partial_total for missing in self.missing)
+
+    @property
     def has_stranded_items(self) -> bool:
         """Whether a loop over rows recorded the failure of one, and said nothing about others that it left undone."""
         records = self.handling.records

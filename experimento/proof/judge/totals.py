@@ -1,15 +1,16 @@
-"""Find the update that is lost when two runs share a batch, and each adds its own items to one total.
+"""Find the amounts that a total lacks when two runs share a batch, at once or one after the other's fault.
 
 Every write happens as often as usual then, so only the numbers tell.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from celery_accounting.effects.record import OWN_VALUE, QUERIED, Action, Effect, EffectKind, RowChange
 from experimento.proof.judge.model import Analysis
 from experimento.proof.model.points import Deviation, EffectDifference
-from experimento.proof.model.recording import OwnedEffect
+from experimento.proof.model.recording import OwnedEffect, Recording, Site
 
 
 def find_overwritten_total(together: Analysis) -> EffectDifference | None:
@@ -23,18 +24,68 @@ def find_overwritten_total(together: Analysis) -> EffectDifference | None:
     usual = [select_writes(baseline.effects) for baseline in together.baselines]
     if not (writes and usual and all(usual)):
         return None
-    write = writes[-1]
     columns = tuple(_list_overwritten_columns(_list_updates(writes), list(map(_list_updates, usual))))
     if not (columns or _has_overwritten_key(writes, usual[-1])):
         return None
+    return _describe_loss(together.point.task, writes, columns)
+
+
+def add_partial_totals(analysis: Analysis) -> Analysis:
+    """A loop marks each row, and stores their sum at its end. After a fault, the next run adds only the other rows."""
+    if analysis.missing or len(analysis.baselines) < 2:
+        return analysis
+    recording = Recording(analysis.effects)
+    losses = []
+    for site in dict.fromkeys(owned.site for owned in analysis.baselines[-1].effects if owned.owner == analysis.victim):
+        writes = recording.select_site(site)
+        usual = [baseline.select_site(site) for baseline in analysis.baselines]
+        if any(len(others) != len(writes) for others in usual) or any(write.unread for write in writes):
+            continue
+        columns = tuple(_list_irregular_columns(_list_updates(writes), list(map(_list_updates, usual))))
+        if columns and _is_written_by_resumed_run(site, analysis):
+            losses.append(_describe_loss(analysis.point.task, writes, columns))
+    lines = {loss.where for loss in losses}
+    others = [difference for difference in analysis.differences if difference.where not in lines]
+    return replace(analysis, differences=[*others, *losses])
+
+
+def is_split_total(repeat: EffectDifference, analysis: Analysis) -> bool:
+    """A tick skips an item that fails, and adds 10. The next one adds 25. Neither has added the usual 35 again."""
+    if not repeat.changed or len(analysis.baselines) < 2:
+        return False
+    updates = _list_updates(analysis.list_effects_of(repeat))
+    sites = {effect.site for effect in analysis.list_effects_of(repeat)}
+    usual = [
+        _list_updates([effect for _owner, effect in baseline.effects if effect.site in sites])
+        for baseline in analysis.baselines
+    ]
+    if not set(repeat.changed) <= set(_list_irregular_columns(updates, usual)):
+        return False
+    return not any(_count_amounts(updates, name) & _count_amounts(usual[-1], name) for name in repeat.changed)
+
+
+def _is_written_by_resumed_run(site: Site, analysis: Analysis) -> bool:
+    """Return whether a site's last run skipped usual work. A total that is computed anew may differ in any request."""
+    operations = analysis.evidence.observation.operations if analysis.evidence.observation else ()
+    calls_by_run: dict[str, Counter[str]] = defaultdict(Counter)
+    for operation in operations:
+        if operation.has_ended and operation.name == site.owner:
+            calls_by_run[operation.run].update(effect.site for effect in operation.effects)
+    writers = [calls for calls in calls_by_run.values() if calls[site.call]]
+    usual = Counter(effect.site for owner, effect in analysis.baselines[-1].effects if owner == site.owner)
+    return len(calls_by_run) > 1 and bool(writers) and all(usual - calls for calls in writers)
+
+
+def _describe_loss(task: str, writes: Sequence[Effect], columns: tuple[str, ...]) -> EffectDifference:
+    write = writes[-1]
     return EffectDifference(
         Deviation.MISSING,
-        together.point.task,
+        task,
         write.kind,
         write.target,
         write.where,
-        count=len(usual[-1]) - 1,
-        expected=len(usual[-1]),
+        count=len(writes) - 1,
+        expected=len(writes),
         changed=columns,
         own_line=write.own_line,
     )
@@ -45,26 +96,33 @@ def _list_updates(writes: Sequence[Effect]) -> list[RowChange]:
     return [change for change in changes if change.before is not None and change.after is not None]
 
 
-def _list_overwritten_columns(updates: Sequence[RowChange], usual: Sequence[Sequence[RowChange]]) -> Iterator[str]:
+def _list_irregular_columns(updates: Sequence[RowChange], usual: Sequence[Sequence[RowChange]]) -> Iterator[str]:
     """Yield each total that every normal request changes by the same amounts, and that got other amounts this time."""
-    if len(updates) != len(usual[-1]):
-        return
-    for table, column in sorted({(update.table, column) for update in usual[-1] for column in update.steps}):
-        amounts, *usual_amounts = [_count_amounts(changes, table, column) for changes in (updates, *usual)]
+    for name in sorted({f"{update.table}.{column}" for update in usual[-1] for column in update.steps}):
+        amounts, *usual_amounts = [_count_amounts(changes, name) for changes in (updates, *usual)]
         is_regular = all(other == usual_amounts[0] for other in usual_amounts)
-        is_computed_by_server = not usual_amounts[0].keys().isdisjoint((OWN_VALUE, QUERIED))
-        is_total = is_regular and not is_computed_by_server and _is_accumulated(usual[-1], table, column)
-        if is_total and amounts != usual_amounts[0]:
-            yield f"{table}.{column}"
+        are_known = (amounts + usual_amounts[0]).keys().isdisjoint((OWN_VALUE, QUERIED))
+        if is_regular and are_known and amounts != usual_amounts[0]:
+            yield name
 
 
-def _count_amounts(updates: Sequence[RowChange], table: str, column: str) -> Counter[str]:
-    return Counter(update.steps[column] for update in updates if update.table == table and column in update.steps)
-
-
-def _is_accumulated(updates: Sequence[RowChange], table: str, column: str) -> bool:
-    """Return whether a request changes one row several times, and leaves it changed. Progress ends where it began."""
+def _count_amounts(updates: Sequence[RowChange], name: str) -> Counter[str]:
+    table, _dot, column = name.rpartition(".")
     changes = [update for update in updates if update.table == table and column in update.steps]
+    return Counter(change.amounts.get(column, change.steps[column]) for change in changes)
+
+
+def _list_overwritten_columns(updates: Sequence[RowChange], usual: Sequence[Sequence[RowChange]]) -> Iterator[str]:
+    if len(updates) == len(usual[-1]):
+        yield from (name for name in _list_irregular_columns(updates, usual) if _is_accumulated(usual[-1], name))
+
+
+def _is_accumulated(updates: Sequence[RowChange], name: str) -> bool:
+    """Return whether the code itself computes a cell several times, and leaves it changed, unlike progress."""
+    table, _dot, column = name.rpartition(".")
+    changes = [update for update in updates if update.table == table and column in update.steps]
+    if any(change.steps[column] == OWN_VALUE for change in changes):
+        return False
     row, turns = Counter(change.row for change in changes).most_common(1)[0]
     own = [change for change in changes if change.row == row]
     return turns > 1 and (own[0].before or {}).get(column) != (own[-1].after or {}).get(column)

@@ -18,6 +18,7 @@ from experimento.proof.judge.handling import separate_handlers
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.rating import rate_verdict
 from experimento.proof.judge.stale_locks import add_stale_locks
+from experimento.proof.judge.totals import add_partial_totals
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
 from experimento.proof.model.points import EffectDifference
@@ -84,7 +85,7 @@ def analyze(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> A
     analysis = excuse_differences(policy.compare(analysis, request))
     if analysis.excused_names:  # a repeat hides lesser differences, such as another total beside `attempts + 1`
         analysis = excuse_differences(policy.compare(analysis, request))
-    return analysis
+    return analysis if evidence.overlap else add_partial_totals(analysis)
 
 
 def judge_trial(evidence: Evidence, usual: UsualRequest | None) -> CrashRow:

@@ -273,5 +273,5 @@ def describe_differences(differences: Sequence[EffectDifference]) -> Iterator[Fa
             n=difference.count,
             expected=difference.expected,
         )
-        if difference.changed not in ((), (difference.target,)):
+        if difference.changed not in ((), (difference.target,)) and not difference.is_partial_total:
             yield Fact.of("effect_left", changed=", ".join(difference.changed))

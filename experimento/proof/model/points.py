@@ -43,6 +43,7 @@ class Doubt(StrEnum):
     SAME_PATCH = "same_patch"  # an identical PATCH may set a value again, or add something again
     OVERLAP = "overlap"  # only two runs at once have it, and it may just record that one was turned away
     LEASE = "lease"  # a time in a row may have turned away a run that the proof did not let wait
+    SPLIT_TOTAL = "split_total"  # two runs added unusual amounts, whose digests cannot be added up
 
 
 DOUBTS = {
@@ -58,6 +59,7 @@ DOUBTS = {
     Doubt.SAME_PATCH: N_("se envió otra vez el mismo PATCH, y solo el servicio sabe si eso cambia algo"),
     Doubt.OVERLAP: N_("solo ocurre con dos ejecuciones a la vez"),
     Doubt.LEASE: N_("una fila tiene una reserva que pudo caducar durante la espera omitida"),
+    Doubt.SPLIT_TOTAL: N_("cada ejecución sumó otra cantidad que la normal, y no se sabe si juntas dan el total"),
 }
 
 
@@ -76,6 +78,11 @@ class EffectDifference:
     changed: tuple[str, ...] = ()  # where a repeated statement left other data: `orders.points`, or `audit` for rows
     doubt: Doubt | None = None  # why its rows are undecided
     own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
+
+    @property
+    def is_partial_total(self) -> bool:
+        """Whether a write took place, but its total lacks some amounts."""
+        return self.deviation is Deviation.MISSING and bool(self.changed)
 
     @property
     def is_uncountable(self) -> bool:

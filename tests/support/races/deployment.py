@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until
 
 _TABLES = (
     "jobs (id TEXT PRIMARY KEY, task TEXT, done BOOLEAN DEFAULT FALSE, points INTEGER DEFAULT 0, "
-    "is_busy BOOLEAN DEFAULT FALSE)",
+    "is_busy BOOLEAN DEFAULT FALSE, owner TEXT DEFAULT '')",
     "notes (id {serial} PRIMARY KEY, job TEXT)",
     "visits (id {serial} PRIMARY KEY, job TEXT)",
     "claims (job TEXT PRIMARY KEY)",
@@ -85,9 +85,9 @@ class Races(CrashedApp):
     def overlap(self, case, *options, every="60s"):
         return self.diagnose_case(case, "--overlaps", *options, every=every)
 
-    def diagnose_case(self, case, *options, every="60s"):
-        """Write a case's experiment file, and return the exit code of its proof."""
-        script = f"UPDATE jobs SET task = ''; INSERT INTO jobs (id, task) VALUES ('{{id}}', '{case.name}')"  # noqa: S608
+    def diagnose_case(self, case, *options, every="60s", script=None):
+        """Write a case's experiment file, and return the exit code of its proof. `script` prepares each request."""
+        script = script or f"UPDATE jobs SET task = ''; INSERT INTO jobs (id, task) VALUES ('{{id}}', '{case.name}')"  # noqa: S608
         text = _EXPERIMENT.format(
             broker=self.broker,
             task=case.name,
@@ -117,6 +117,12 @@ class Races(CrashedApp):
             counts["push"] = store.llen(f"feed:{job}")
             counts["sum"] = int(store.get(f"sum:{job}") or 0)
         return +counts
+
+    def sum_points(self, case):
+        """Return the points of all the jobs that were prepared for a case."""
+        query = sqlalchemy.text("SELECT sum(points) FROM jobs WHERE task = :task")
+        with self._engines[case.database].connect() as connection:
+            return connection.scalar(query, {"task": case.name})
 
     def is_harmed(self, case, row):
         counts = self.count_work(case, row.request)

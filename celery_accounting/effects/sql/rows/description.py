@@ -6,16 +6,19 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from decimal import Decimal
 from typing import Any
+from uuid import UUID
 
 from celery_accounting.effects.digests import Digests, normalise
 from celery_accounting.effects.parts import BLANK, describe_parts
 from celery_accounting.effects.record import OWN_VALUE, QUERIED, RowChange
+from celery_accounting.effects.runs import current_run
 from celery_accounting.effects.sql.rows.reader import Difference, Reader, Table
 from celery_accounting.effects.sql.statements import Statement
 from celery_accounting.effects.sql.tokens import Tokens, get_word, has_word, simplify_expression
 
 _UUID = re.compile(r"[0-9a-f]{32}")  # as `normalise` writes it
 _TOKEN = re.compile(r"[0-9A-Za-z]{16}")  # the random part of a key such as a ULID
+_OWN_TASK = "task"  # a second digest of the running task's id, so that two ticks' `owner = request.id` are equal
 _MAX_DETAILED_ROWS = 8  # of one statement
 _LEASE_NAME = re.compile(r"(?i)(?<![a-z])(?:leas|lock|claim|until|expir|heartbeat|reserv|bloque|hasta|caduc|vence)")
 _KEY_NAME = re.compile(r"(?:.*_)?(?:id|pk|uid|uuid|key)")
@@ -58,11 +61,12 @@ class RowDescriber:
                 yield RowChange(table.name, row, describe_values(before), None)
             else:
                 changed = {name: after[name] for name in writable or after if after.get(name) != before.get(name)}
-                steps = _describe_steps(before, changed, digests)
-                steps |= {name: step for name, step in named_steps.items() if step and name in changed}
+                amounts = _describe_steps(before, changed, digests)
+                steps = amounts | {name: step for name, step in named_steps.items() if step and name in changed}
                 values = describe_values(changed)
                 # A time that is moved by a few seconds is a new time, although it is as many minutes from now.
                 values |= {name: values[name][:1] for name in shifted if name in values}
+                values |= {name: (*values[name], _OWN_TASK) for name in changed if _is_own_task_id(changed[name])}
                 change = RowChange(
                     table.name,
                     row,
@@ -71,6 +75,7 @@ class RowDescriber:
                     steps,
                     references=table.references,
                     unit_steps=_find_unit_steps(before, changed),
+                    amounts={name: amount for name, amount in amounts.items() if steps[name] == OWN_VALUE},
                 )
                 written = changed | {name: after[name] for name in assignments if after.get(name) in ("", 0)}
                 yield self._add_details(change, written) if position < _MAX_DETAILED_ROWS else change
@@ -87,6 +92,11 @@ class RowDescriber:
                     leases[column] = 0 if time.is_present else round(time.lead)
         blanks = {f"{BLANK} {column}": "" for column, value in values.items() if value in ("", 0)}
         return change._replace(parts=describe_parts(self._digests, values) | blanks, leases=leases)
+
+
+def _is_own_task_id(value: object) -> bool:
+    run = current_run.get()
+    return bool(run and run.task and isinstance(value, (str, UUID)) and normalise(value) == normalise(run.task))
 
 
 def _may_be_lease(column: str, tokens: Tokens) -> bool:
