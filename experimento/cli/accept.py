@@ -214,6 +214,7 @@ def _print_verdict(adoption: Adoption, file: Path, folder: Path) -> None:
     report = adoption.after
     if added := len(adoption.tables):
         echo(ngettext("Se añadió {n} tabla a {file}.", "Se añadieron {n} tablas a {file}.", added, n=added, file=file))
+        echo(_("Para deshacerlo, borre del final del archivo lo añadido."))
     else:
         echo(_("{file} queda como estaba.", file=file))
     code = int(choose_exit_code(report))

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
-from pathlib import PurePath
+from pathlib import Path
 from typing import NamedTuple
 
 from rich.console import Console
@@ -103,8 +103,7 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
     ends_with_findings = is_brief and bool(report.crashes)
     advice = [*build_findings(report, findings, is_brief=is_brief), *([] if ends_with_findings else changes)]
     news = list(list_changed_findings(before, report, findings)) if before and report.is_proved else []
-    return [
-        _build_answer(report, [Paragraph(news), *advice]),
+    details: Document = [
         *_build_crashes(report, is_brief=is_brief),
         *error_text.build_errors(report.error_rows, is_brief=is_brief),
         *crash_table.build_overlaps(report.overlap_rows, is_brief=is_brief),
@@ -117,6 +116,9 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
         *(changes if ends_with_findings else []),
         OnPage([Details(_("Ajustes registrados"), [settings] if settings.rows else [])]),
     ]
+    if report.lacks_work or report.has_failed_to_begin:  # the reason must not scroll out of the terminal
+        return [_build_answer(report, [OnPage(advice, [])]), OnPage(details, [])]
+    return [_build_answer(report, [Paragraph(news), *advice]), *details]
 
 
 def print_text(screen: Console, report: DiagnosisReport, before: DiagnosisReport | None) -> None:
@@ -222,7 +224,8 @@ def _suggest_accepting(report: DiagnosisReport) -> list[Text]:
 
 def _spell_command(report: DiagnosisReport) -> str:
     implies_errors = report.with_crashes and report.is_high_only
-    file = PurePath(report.file).name
+    path = terminal.shorten_path(Path(report.file))
+    file = path.name if path.is_absolute() or not report.file else str(path)
     options = {
         shell_join("--experiment", clean(file, 200)): file not in ("", "experiment.toml"),
         "--prove": report.with_crashes,

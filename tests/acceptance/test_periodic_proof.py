@@ -141,6 +141,7 @@ def test_a_proof_stops_if_its_task_has_no_work_or_cannot_be_ticked_alone(tmp_pat
         done, _report = app.prove()
         assert done.returncode == Exit.INCONCLUSIVE
         assert "no such table" in done.stdout
+        assert len(done.stdout.splitlines()) < 20, done.stdout
 
         write_file(app, "mark_quietly")
         (tmp_path / "often.py").write_text(

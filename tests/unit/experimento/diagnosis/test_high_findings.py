@@ -141,6 +141,12 @@ def test_the_next_step_names_a_file_that_is_not_the_default(file, option):
     assert f"`diagnose {option}--errors`" in render_in_english(diagnosis)
 
 
+def test_the_next_step_keeps_the_folder_of_a_file_below_the_working_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    diagnosis = replace(judge_errors([RECOVERED]), file=str(tmp_path / "shop/experiment.toml"), is_errors_only=True)
+    assert "`diagnose --experiment shop/experiment.toml --errors`" in render_in_english(diagnosis)
+
+
 def test_a_pass_says_that_an_effect_could_not_be_made_to_fail():
     unexamined = (Fact.of("uninjectable", lines="`work.py:3`"),)
     diagnosis = replace(judge_errors([RECOVERED], is_high_only=True), unexamined=unexamined)
