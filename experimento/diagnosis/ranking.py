@@ -103,7 +103,7 @@ class RankedFinding:
         paths += [[harm.failed_handler] for harm in self.harms if harm.failed_handler]
         harms = sorted(self.harms, key=_rank_harm)
         for harm in harms[:1]:
-            paths += [[harm.racy_lock]] if harm.racy_lock else []
+            paths += [harm.racy_lock.split(" → ")] if harm.racy_lock else []
             if harm.cause in (Diagnosis.STUCK_AFTER_ERROR, Diagnosis.RETRY_SKIPS):
                 paths += map(list_lines, _list_claims(harm))
         for verdict in self.verdicts:

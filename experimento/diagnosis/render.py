@@ -433,6 +433,8 @@ def _count_high_findings(report: DiagnosisReport) -> str:
         parts.append(ngettext("se omitió {n} fallo raro", "se omitieron {n} fallos raros", omitted, n=count(omitted)))
     if any(fact.code == "uninjectable" for fact in report.unexamined):
         parts.append(_("algún efecto no se pudo hacer fallar"))
+    if any(fact.code == "low_overlaps" for fact in report.unexamined):
+        parts.append(_("no se probó ningún solape"))
     if not report.with_errors:
         parts.append(_("no se probaron los errores") if report.is_proved else _("sin `--prove`, solo los ajustes"))
     return "; ".join(parts)

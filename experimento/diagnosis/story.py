@@ -28,6 +28,7 @@ _ACTIONS = {
     EffectKind.PUBLISH: N_("publica `{target}`"),
     EffectKind.PROCESS: N_("ejecuta `{target}`"),
 }
+_REMOVALS = {EffectKind.SQL: N_("borra filas de `{target}`"), EffectKind.FILE: N_("borra `{target}`")}
 _OTHER_ACTION = N_("usa `{target}`")
 _REFUSALS = {
     EffectKind.SQL: N_("la base de datos falla"),
@@ -72,11 +73,11 @@ def tell_story(harm: Harm, report: DiagnosisReport) -> str:
     if harm.is_overlap:
         told_lines = [list_lines(harm.gap)] if harm.gap and not harm.racy_lock else []
         occasion = _("Ocurre {occasion}.", occasion=describe_overlap_occasion(harm))
-        return " ".join([_tell_overlap(harm), *_tell_result(harm, report, told_lines), occasion])
+        return " ".join([_tell_overlap(harm, report), *_tell_result(harm, report, told_lines), occasion])
     sentences = []
     if earlier := _find_earlier_effect(harm, report):
-        sentences.append(f"{_name_task(earlier.task)} {_describe_action(earlier)}.")
-    sentences += _tell_error(harm, harm.gap) if harm.is_error and harm.gap else _tell_crash(harm)
+        sentences.append(f"{_name_task(earlier.task)} {_describe_action(earlier, report)}.")
+    sentences += _tell_error(harm, harm.gap, report) if harm.is_error and harm.gap else _tell_crash(harm, report)
     sentences += _tell_result(harm, report, [list_lines(effect) for effect in (earlier, harm.gap) if effect])
     return " ".join(sentences)
 
@@ -121,13 +122,13 @@ def _find_earlier_effect(harm: Harm, report: DiagnosisReport) -> RequestEffect |
     return (work or done)[-1] if done else None
 
 
-def _tell_error(harm: Harm, failed: NextEffect | RequestEffect) -> Iterator[str]:
+def _tell_error(harm: Harm, failed: NextEffect | RequestEffect, report: DiagnosisReport) -> Iterator[str]:
     point = harm.trigger
     refusal = _REFUSALS.get(failed.kind) if point.fault is Fault.REFUSED else None
     fault = _(refusal or _FAULTS[point.fault or Fault.REFUSED])
     if point.is_permanent:
         fault = _("{fault} en cada intento", fault=fault)
-    values = {"task": _name_task(point.task), "action": _describe_turn(harm, failed), "fault": fault}
+    values = {"task": _name_task(point.task), "action": _describe_turn(harm, failed, report), "fault": fault}
     if point.lets_effect_happen:
         yield _("{task} {action}. Eso surte efecto, pero {fault}.", **values)
     else:
@@ -156,13 +157,13 @@ def _tell_failure(harm: Harm, error: ErrorResult) -> str:
     return _("La tarea termina con {errors}.", errors=f"`{clean(error.exception or error.exception_name, 120)}`")
 
 
-def _tell_overlap(harm: Harm) -> str:
+def _tell_overlap(harm: Harm, report: DiagnosisReport) -> str:
     task = _name_task(harm.trigger.task)
     if harm.racy_lock:
         return _(
             "Dos ejecuciones de {task} encuentran libre su bloqueo o su marca, y las dos lo toman ({where}).",
             task=task,
-            where=clean(harm.racy_lock, 200),
+            where=clean(harm.racy_lock, 400),
         )
     if harm.row and harm.row.overlap and harm.row.overlap.foreign_release:
         return _(
@@ -175,7 +176,7 @@ def _tell_overlap(harm: Harm) -> str:
     return _(
         "Justo antes del paso en que {task} {action}, empieza otra ejecución, y encuentra los mismos datos.",
         task=task,
-        action=_describe_action(harm.gap),
+        action=_describe_action(harm.gap, report),
     )
 
 
@@ -189,11 +190,12 @@ def _tell_next_tick(harm: Harm, tick: NextTick) -> str:
     return _("El siguiente tic hace el mismo trabajo.")
 
 
-def _tell_crash(harm: Harm) -> Iterator[str]:
+def _tell_crash(harm: Harm, report: DiagnosisReport) -> Iterator[str]:
     point = harm.trigger
     values = {"crash": _(_CRASHES.get(point.trial, _WORKER_CRASH)), "task": _name_task(point.task)}
     if harm.gap:
-        yield _("{crash} antes del paso en que {task} {action}.", action=_describe_turn(harm, harm.gap), **values)
+        action = _describe_turn(harm, harm.gap, report)
+        yield _("{crash} antes del paso en que {task} {action}.", action=action, **values)
     elif point.step.has_begun:
         yield _("{crash} antes de que Celery dé {task} por terminada.", **values)
     elif point.step.is_in_pool:
@@ -216,7 +218,7 @@ def _tell_result(harm: Harm, report: DiagnosisReport, told_lines: Sequence[list[
     task = effects[0].task
     told = [_name_whole_loop(effect, report) for effect in effects if effect.task == task][:_MAX_RESULTS]
     conjunction = _(" y ") if harm.is_repeat or any(effect.count for effect in told) else _(" ni ")
-    actions = [_describe_action(effect, with_lines=list_lines(effect) not in told_lines) for effect in told]
+    actions = [_describe_action(effect, report, with_lines=list_lines(effect) not in told_lines) for effect in told]
     if harm.restarts_batch:
         yield _(
             "Así que {task} empieza su lote de nuevo, y {action} {n} veces en vez de {expected}.",
@@ -268,16 +270,21 @@ def _drop_namesakes(effects: Sequence[EffectDifference]) -> list[EffectDifferenc
     return list({(effect.task, effect.kind, effect.target): effect for effect in effects}.values())
 
 
-def _describe_turn(harm: Harm, gap: NextEffect | RequestEffect) -> str:
+def _describe_turn(harm: Harm, gap: NextEffect | RequestEffect, report: DiagnosisReport) -> str:
     """Return the action that a fault hit, with its turn if a loop had already done it."""
-    action = _describe_action(gap)
+    action = _describe_action(gap, report)
     turn = harm.trigger.effect.occurrence if harm.trigger.effect else 1
     return _("{action} en la vuelta {n} de su bucle", action=action, n=count(turn)) if turn > 1 else action
 
 
-def _describe_action(effect: EffectDifference | NextEffect | RequestEffect, *, with_lines: bool = True) -> str:
+def _describe_action(
+    effect: EffectDifference | NextEffect | RequestEffect, report: DiagnosisReport, *, with_lines: bool = True
+) -> str:
     """Return what the code does and its own line, such as "writes to `orders` (store.py:79)"."""
-    action = _(_ACTIONS.get(effect.kind, _OTHER_ACTION), target=clean(effect.target, 120))
+    place = (effect.kind, effect.target, list_lines(effect))
+    usual = [other for other in report.request_effects if (other.kind, other.target, list_lines(other)) == place]
+    actions = _ACTIONS | _REMOVALS if usual and all(other.is_removal for other in usual) else _ACTIONS
+    action = _(actions.get(effect.kind, _OTHER_ACTION), target=clean(effect.target, 120))
     if effect.kind is EffectKind.SQL and not effect.target:
         action = _("toma su bloqueo")
     lines = list_lines(effect) if with_lines else []

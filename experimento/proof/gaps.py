@@ -13,7 +13,16 @@ from experimento.journal.tasks import SECOND
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import NextEffect
-from experimento.proof.model.recording import WEB, Owner, Site, is_cache, is_ignored, list_effects, select_outside_tasks
+from experimento.proof.model.recording import (
+    WEB,
+    Owner,
+    Site,
+    is_cache,
+    is_ignored,
+    list_effects,
+    removes_file,
+    select_outside_tasks,
+)
 from experimento.proof.model.steps import CrashStep
 
 
@@ -92,7 +101,7 @@ class GapFinder:
         def is_target(operation: Operation, _earlier: Sequence[Operation]) -> bool:
             effect = operation.effects[0]
             is_retry = effect.kind is EffectKind.PUBLISH and effect.target == operation.name
-            return bool(effect.where) and not _is_exempt(operation) and not is_retry
+            return bool(effect.where) and not (_is_exempt(operation) or is_retry or removes_file(effect))
 
         owner = run.name if run else WEB
         records = _select_run_operations(self._baseline.observation, run) if run else self._baseline.web_calls

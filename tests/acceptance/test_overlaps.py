@@ -27,6 +27,8 @@ EXAMPLES = {  # each with a text of its report
     Case("racy_key", "check_work_mark", "racy_key", trigger="tick"): "if two ticks that waited in the queue start",
     Case("racy_row", "check_work_mark", "racy_row", database="postgresql"): "Check and take the lock in one step",
     Case("racy_file", "check_work_mark", "racy_file"): "Check and take the lock in one step",
+    Case("queued", "check_work_mark", "racy_row", trigger="tick"): "the queue only has to fall behind",
+    Case("traced", "check_work_mark", "racy_key"): "both take it (generated.py:",
     Case("racy_update", "read_and_write", "racy_retry", database="postgresql", is_atomic=True): "both take it",
     Case("two_locks", "check_work_mark", "racy_twice", trigger="tick"): "both take it",
     Case("three_locks", "check_work_mark", "racy_thrice", database="postgresql"): "both take it",

@@ -190,7 +190,14 @@ class UsualRequest:
             caller = self.reference.find_caller(effect)
             described.append(
                 RequestEffect(
-                    task, effect.kind, effect.target, effect.where, effect.site, caller, own_line=effect.own_line
+                    task,
+                    effect.kind,
+                    effect.target,
+                    effect.where,
+                    effect.site,
+                    caller,
+                    own_line=effect.own_line,
+                    is_removal=effect.action is Action.REMOVE,
                 )
             )
         return list(dict.fromkeys(described))

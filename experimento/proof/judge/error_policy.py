@@ -26,6 +26,7 @@ from experimento.proof.judge.model import Analysis, Handling, Verdict
 from experimento.proof.judge.repeats import find_plain_fix
 from experimento.proof.model.harm import LOSSES_AFTER_ERROR, Harm, HarmKind, describe_differences
 from experimento.proof.model.points import DOUBTS, Deviation, EffectDifference, NextEffect
+from experimento.proof.model.recording import removes_file
 from experimento.proof.model.row import LostRetry
 
 _RETRY_FIXES: dict[LostRetry | None, Advice] = {
@@ -313,9 +314,9 @@ def _advise_on_claim(outcome: HarmKind, failed: NextEffect, analysis: Analysis) 
     locks = analysis.handling.locks
     if any(lock.effect.site == failed.site for lock in locks):  # the next tick has another id than the owner
         return errors.RELEASE_ON_FAILURE if analysis.evidence.was_retried_by_tick else errors.NAME_OWNER
-    left = {(effect.kind, effect.action) for _owner, effect in analysis.handling.left}
-    if outcome is HarmKind.STUCK and left == {(EffectKind.FILE, Action.REMOVE)}:  # the next run misses the file
-        return REPAIR_LEFTOVERS
+    earlier = list(takewhile(lambda owned: owned.effect.site != failed.site, analysis.handling.left))
+    if outcome is HarmKind.STUCK and earlier and all(removes_file(effect) for _owner, effect in earlier):
+        return REPAIR_LEFTOVERS  # the next run misses the file
     if failed.kind is EffectKind.MAIL and analysis.point.fault is not Fault.REFUSED and not locks:
         return CHOOSE_MAIL  # the code cannot tell this error from one after which the mail has left
     return errors.RELEASE_ON_FAILURE if outcome is HarmKind.STUCK and locks else errors.MARK_LAST

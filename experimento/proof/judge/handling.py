@@ -108,7 +108,8 @@ class _HandlerFinder:
         records = [
             record for record in records if not (self._is_metric(record) or _is_overwritten(record, own_effects))
         ]
-        if any(effect.kind.is_store for _owner, effect in left):
+        is_plain_error_page = self._failed.owner is WEB and bool(self._analysis.evidence.failure) and not left
+        if is_plain_error_page or any(effect.kind.is_store for _owner, effect in left):
             records = [record for record in records if not self._is_alert(record)]
         usual_states = _list_updated_columns(
             owned.effect for usual in self._analysis.baselines for owned in usual.effects

@@ -19,6 +19,8 @@ from experimento.proof.model.severity import Damage, Occasion, Rating
 def rate_verdict(verdict: Verdict, analysis: Analysis, usual: UsualRequest | None) -> Verdict:
     """Return a verdict with the rating of each harm, and of whatever it leaves undecided."""
     occasion = find_occasion(analysis.point, usual)
+    if occasion is Occasion.SHORT_INTERVAL and analysis.evidence.overlap and analysis.evidence.overlap.guard:
+        occasion = Occasion.QUEUED_TICKS  # its lock stops a later run, but not a simultaneous one
     is_any_error = occasion is Occasion.MIDWAY and is_under_claim(analysis.point, usual)
     harms = []
     for harm in verdict.harms:

@@ -191,7 +191,7 @@ class Overlap:
     second_run: SecondRun
     operations_before_release: int = 0
     limit: str = ""  # names the expiry or the timeout that the hold may have reached
-    guard: str = ""  # the line before which the first run waited, while the second went past it and was held
+    guard: str = ""  # the lines before which the first run waited, while the second went past it and was held
     foreign_release: str = ""  # the line at which the second run deleted the first one's lock. A third run followed
 
 

@@ -121,6 +121,7 @@ class RequestEffect:
     site: str  # `Effect.site`, which identifies the effect across requests
     caller: str = ""  # the calling line, if `where` is in a helper that has several callers
     own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
+    is_removal: bool = False
 
 
 class Rival(StrEnum):

@@ -72,6 +72,10 @@ def has_idempotency_key(effect: Effect) -> bool:
     return effect.kind is EffectKind.HTTP and effect.action is Action.SET and not effect.values
 
 
+def removes_file(effect: Effect) -> bool:
+    return effect.kind is EffectKind.FILE and effect.action is Action.REMOVE
+
+
 def list_effects(operations: Iterable[Operation]) -> list[Effect]:
     """Return the effects of some records in order, those of start records too."""
     return [effect for operation in operations for effect in operation.effects]

@@ -101,7 +101,7 @@ class OverlapResult:
     failure: str = ""  # the exception with which one of them ended
     repeats_in_sequence: bool = False
     brief_expiry: float = 0.0  # that of a lock in Redis, if it would be gone by the next tick
-    racy_lock: str = ""  # the line that turns a later run away, but let two simultaneous runs pass
+    racy_lock: str = ""  # the lines that turn a later run away, but let two simultaneous runs pass
     foreign_release: str = ""  # the line at which a run that was turned away deleted the other's lock
 
 

@@ -34,6 +34,7 @@ class Occasion(_Column):
     OUTSIDE_CALL = "outside_call", Severity.HIGH, N_("basta con que falle o tarde una llamada o un proceso hijo")
     TIME_LIMIT = "time_limit", Severity.HIGH, N_("basta con que venza un límite de tiempo")
     SHORT_INTERVAL = "short_interval", Severity.HIGH, N_("basta con que el trabajo dure más que un intervalo corto")
+    QUEUED_TICKS = "queued_ticks", Severity.HIGH, N_("basta con que la cola se retrase más que un intervalo corto")
     TWO_REQUESTS = "two_requests", Severity.HIGH, N_("bastan dos peticiones seguidas")
     DEPLOY = "deploy", Severity.HIGH, N_("basta un despliegue")
     OUTAGE = "outage", Severity.HIGH, N_("basta con que no esté disponible una base de datos, el broker o el disco")

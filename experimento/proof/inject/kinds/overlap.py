@@ -30,7 +30,7 @@ from experimento.proof.inject.task_crasher import TaskHolder, find_worker
 from experimento.proof.judge.occasion import list_written_places
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import Crash, Evidence, Observation, Overlap
-from experimento.proof.model.points import CrashPoint, NextEffect, Rival
+from experimento.proof.model.points import CrashPoint, NextEffect, Rival, list_lines
 from experimento.proof.model.recording import list_effects
 from experimento.proof.model.row import CrashOutcome, SecondRun
 from experimento.proof.model.steps import CrashStep
@@ -174,7 +174,7 @@ class Overlapper(TaskHolder):
             self._control.advance_run(lagging_run, crash.task, stop)
             limit = self._find_limit(hold)  # the other run has taken a lock
             second_run = self._follow_other_run(hold, limit)
-            passed_guard = "" if stop else guards[0].where
+            passed_guard = "" if stop else _trace_guard(guards[0], sequence)
 
         released_at = len(probe.operations)
         release_time = time.time()
@@ -280,6 +280,13 @@ def _is_other_running(crash: Crash, probe: Probe) -> bool:
 
 def _have_others_ended(crash: Crash, probe: Probe) -> bool:
     return len(probe.unended_deliveries) <= 1 and not _is_other_running(crash, probe)
+
+
+def _trace_guard(guard: NextEffect, sequence: Observation) -> str:
+    """Return the lines that take a lock, from the outside in. A decorator's lock has no line in the task itself."""
+    stacks = (effect.stack for effect in list_effects(sequence.operations) if effect.site == guard.site)
+    lines = list_lines(guard) if guard.own_line else reversed(next(stacks, (guard.where,)))
+    return " → ".join(lines)
 
 
 def _find_foreign_release(probe: Probe, held: NextEffect, sequence: Observation) -> str:

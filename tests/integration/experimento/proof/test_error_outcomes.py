@@ -113,7 +113,7 @@ def run_order(bench, module, task):
     return Observation(operations, reads=reads, own_tasks={task: TASK}), answer.get("error", "")
 
 
-def inject_error(bench, code, error, **options):
+def inject_error(bench, code, error, occurrence=1, **options):
     """Run some code, whose lines `|` separates. `error` is like `retried 2 refused`: the second effect is refused."""
     *modes, position, fault = error.split()
     body = "def work():\n" + "".join(f"    {line}\n" for line in code.split(" | "))
@@ -121,7 +121,7 @@ def inject_error(bench, code, error, **options):
     baselines = [Baseline(run_order(bench, module, uuid.uuid4().hex)[0], frozenset()) for _baseline in range(2)]
     failed = baselines[0].recording.effects[int(position) - 1].effect
     task = uuid.uuid4().hex
-    bench.request_fault(task, failed.site, fault, **options)
+    bench.request_fault(task, failed.site, fault, occurrence=occurrence, **options)
     observation, failure = run_order(bench, module, task)
 
     log = bench.read_fault_log()
@@ -289,9 +289,10 @@ def test_autoretry_is_advised_only_for_an_error_that_leaves_the_task(bench, code
     assert harm.remedy.value == remedy
 
 
-def test_a_task_that_is_stuck_on_a_removed_file_is_not_said_to_have_a_mark(bench):
-    code = "name = get_id() | os.mknod(name) | os.remove(name) | become('deleted')"
-    analysis = inject_error(bench, code, "2 refused")
+@pytest.mark.parametrize("turn", [1, 2])
+def test_a_task_that_is_stuck_on_a_removed_file_is_not_said_to_have_a_mark(bench, turn):
+    code = "for part in 'ab': |     name = get_id() + part |     os.mknod(name) |     os.remove(name) |     log(part)"
+    analysis = inject_error(bench, code, "2 refused", occurrence=turn)
 
     (harm,) = ERROR_POLICY.decide(replace(analysis, rerun=analysis)).harms
     assert (harm.cause.value, harm.remedy.value) == ("stuck_after_error", "repair_leftovers")

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from celery_accounting.effects.record import Action, EffectKind
+from celery_accounting.effects.record import CALLBACK_RUN, Action, EffectKind
 from celery_accounting.faults import Fault
 from comun.i18n.language import use_language
 from experimento.causes.model import Deployment, Expected, Fact
@@ -151,6 +151,28 @@ def test_a_pass_says_that_an_effect_could_not_be_made_to_fail():
     unexamined = (Fact.of("uninjectable", lines="`work.py:3`"),)
     diagnosis = replace(judge_errors([RECOVERED], is_high_only=True), unexamined=unexamined)
     assert "No high finding; an effect could not be made to fail" in render_in_english(diagnosis)
+
+
+def test_a_pass_says_that_every_overlap_was_left_out():
+    diagnosis = replace(judge_errors([RECOVERED], is_high_only=True), unexamined=(Fact("low_overlaps"),))
+    assert "No high finding; no overlap was tried" in render_in_english(diagnosis)
+
+
+def test_a_story_calls_a_deletion_by_its_name():
+    diagnosis = judge_errors([fail(2, ErrorOutcome.STUCK, missing=[BODY[2]])], is_high_only=True)
+    removals = tuple(replace(effect, is_removal=True) for effect in BODY)
+
+    assert "`work` writes to" in render_in_english(diagnosis)
+    assert "`work` deletes rows from" in render_in_english(replace(diagnosis, request_effects=removals))
+
+
+def test_a_cached_error_page_is_no_record_of_a_failure():
+    page = call("redis", "SET errors:*", Action.CACHE, line=9)
+    evidence, usual = make_trial([update("orders", "n", 1, 2)], [page], Trial.WEB_ERROR, failure="HTTP 500")
+    operations = [operation._replace(run=CALLBACK_RUN) for operation in evidence.observation.operations]
+    evidence = replace(evidence, observation=replace(evidence.observation, operations=operations))
+
+    assert judge_trial(evidence, usual).error.outcome is ErrorOutcome.FAILED
 
 
 def test_a_high_finding_is_told_in_order_and_a_low_one_takes_a_line():
