@@ -37,6 +37,7 @@ _PLAIN_WORDS = re.compile(
 )
 _API_PREFIX = re.compile(r"v\d{1,2}|api")
 _PREFIXED_ID = re.compile(r"(?P<word>[a-z]{1,20})(?P<separator>[_.-])[^@]+")  # `order-17`, but no mail address
+_TEMPORARY_NAME = re.compile(r"tmp_(?!\d+$)[a-z0-9_]{7}")  # one in 37 of `tempfile`'s names looks like a prefixed id
 _EXTENSION = re.compile(r"\.(?:[a-z]{1,4}|mp[34]|jsonl|sqlite3?)$")
 _COMMON_WORDS = frozenset(("tmp", "var", "data", "media", "static", "uploads", "cache"))
 _COMMON_EXTENSIONS = frozenset(
@@ -213,6 +214,8 @@ def _generalise_part(part: str, files: tuple[str, ...], route: str) -> str:
     """Return `orders` as it is, `order-17` as `order-*`, and a value as `*`."""
     if _is_from_code(part, files, route):
         return part
+    if _TEMPORARY_NAME.fullmatch(part):
+        return "*"
     match = _PREFIXED_ID.fullmatch(part)
     if match and _is_from_code(match["word"], files, route):
         return f"{match['word']}{match['separator']}*"

@@ -51,10 +51,14 @@ _MAX_NAMED_CRASHES = 3  # that have no result for one reason
 
 def summarize_crashes(rows: Sequence[CrashRow]) -> str:
     """Count the crashes by outcome."""
-    outcomes = Counter(row.outcome for row in rows if row.point != BASELINE)
-    counts = ", ".join(f"{_(title)}: {count(outcomes[key])}" for key, title in OUTCOME_TITLES.items() if outcomes[key])
-    total = ngettext("{n} caída", "{n} caídas", outcomes.total(), n=count(outcomes.total()))
-    return f"{total} ({counts})" if counts else total
+    crashes = [row for row in rows if row.point != BASELINE]
+    total = ngettext("{n} caída", "{n} caídas", len(crashes), n=count(len(crashes)))
+    return f"{total} ({', '.join(_count_outcomes(crashes))})" if crashes else total
+
+
+def _count_outcomes(rows: Sequence[CrashRow]) -> list[str]:
+    outcomes = Counter(row.outcome for row in rows)
+    return [f"{_(title)}: {count(outcomes[key])}" for key, title in OUTCOME_TITLES.items() if outcomes[key]]
 
 
 def describe_coverage(rows: Sequence[CrashRow], effects: int, unexamined: Sequence[Fact]) -> str:
@@ -174,8 +178,9 @@ def build_overlaps(rows: Sequence[CrashRow], *, is_brief: bool) -> Document:
         return [Table(titles, cells, is_prose=True, is_boxed=not is_brief)] if cells else []
 
     notable = [row for row in rows if choose_tone(row) is not Tone.GOOD]
-    counts = {"n": count(len(rows)), "harmless": count(len(rows) - len(notable))}
-    title = ngettext("{n} solape (sin daño: {harmless})", "{n} solapes (sin daño: {harmless})", len(rows), **counts)
+    counts = [*_count_outcomes(notable), f"{_('sin daño')}: {count(len(rows) - len(notable))}"]
+    total = ngettext("{n} solape", "{n} solapes", len(rows), n=count(len(rows)))
+    title = f"{total} ({', '.join(counts)})"
     whole = tabulate(rows, lambda point: map(Untrusted, list_point_cells(point)))
     return [Section(title, [OnPage(whole, tabulate(notable, _list_short_cells) if is_brief else whole)])]
 

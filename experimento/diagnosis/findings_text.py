@@ -167,10 +167,11 @@ class _FindingWriter:
         if not (harm := finding.main_harm):
             return ""
         left = list_earlier_effects(harm, self._report) if harm.is_loss and harm.is_in_code else []
-        for effects in (finding.effects, harm.left or left):
+        for effects, is_left in ((finding.effects, False), (harm.left or left, True)):
             entries = list(dict.fromkeys(name_effect(effect.kind, effect.target) for effect in effects))
             if entries and set(entries) <= set(self._report.bookkeeping):
-                return suggest_ignoring(entries)
+                leftovers = _("Solo deja {effects}.", effects=clean(", ".join(entries), 400)) + " " if is_left else ""
+                return leftovers + suggest_ignoring(entries)
         return ""
 
     def _make_title(self, number: int, finding: RankedFinding) -> Text:

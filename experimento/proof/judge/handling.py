@@ -114,6 +114,8 @@ class _HandlerFinder:
         usual_states = _list_updated_columns(
             owned.effect for usual in self._analysis.baselines for owned in usual.effects
         )
+        is_bookkeeping = self._request.usual.is_bookkeeping
+        first = next((owned for owned in left if not is_bookkeeping(owned.effect.kind, owned.effect.target)), None)
         result = Handling(
             left,
             locks=[owned for owned in left if owned.site in held_sites],
@@ -121,7 +123,7 @@ class _HandlerFinder:
             effects=[owned.effect for owned in handling],
             compensated=compensated,
             is_marked_failed=not usual_states.isdisjoint(_list_updated_columns(records)),
-            has_claim=bool(left) and left[0].effect.kind.is_store and left[0].site not in self._later_sites,
+            has_claim=first is not None and first.effect.kind.is_store and first.site not in self._later_sites,
             has_started_over=any(call in self._earlier_calls for call, *_content in suspects),
         )
         return replace(self._analysis, differences=differences, handling=result)

@@ -5,7 +5,7 @@ from types import ModuleType
 
 import pytest
 
-from celery_accounting.effects.targets import _generalise_url, name_request
+from celery_accounting.effects.targets import _generalise_url, generalise_path, name_request
 
 
 @pytest.mark.parametrize("start", ['"https://bank.test', 'f"{BANK}', 'BANK + "'])
@@ -18,3 +18,8 @@ def test_a_route_is_kept_only_if_a_url_in_the_settings_has_it(tmp_path, monkeypa
     monkeypatch.setitem(sys.modules, settings.__name__, settings)
     assert name_request("POST", "bank.test", "/v1/authorisations", (), tmp_path) == "POST bank.test/v1/authorisations"
     assert name_request("POST", "bank.test", "/v1/garcia", (), tmp_path) == "POST bank.test/v1/*"
+
+
+def test_every_temporary_folder_has_one_target():
+    names = ["tmpk3x9a0bq", "tmp_3x9a0bq", "tmp__x9a0b_", "tmpk_x9a0bq"]
+    assert {generalise_path(f"data/{name}/cache.txt", ()) for name in names} == {"data/*/cache.txt"}

@@ -283,6 +283,14 @@ def test_a_recorded_failure_calls_for_another_run_if_the_work_began_with_a_claim
     assert may_be_stuck(inject_error(bench, code, error)) is needs_rerun
 
 
+@pytest.mark.parametrize(
+    ("start", "remedy"), [("become('told')", "record_failure"), ("announce('started')", "surface_error")]
+)
+def test_a_progress_message_before_a_swallowed_error_is_no_claim(bench, start, remedy):
+    (harm,) = ERROR_POLICY.decide(inject_error(bench, f"{start} | with suppress(OSError): mail()", "2 refused")).harms
+    assert harm.remedy.value == remedy
+
+
 @pytest.mark.parametrize(("code", "remedy"), [(PAY, "retry_safely"), (PAY_OR_MARK, "retry_in_handler")])
 def test_autoretry_is_advised_only_for_an_error_that_leaves_the_task(bench, code, remedy):
     (harm,) = ERROR_POLICY.decide(inject_error(bench, code, "1 answer_lost")).harms

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from celery_accounting.effects.parts import FAILURE
 from celery_accounting.effects.record import CALLBACK_RUN, Action, EffectKind
 from celery_accounting.faults import Fault
 from comun.i18n.language import use_language
@@ -167,7 +168,7 @@ def test_a_story_calls_a_deletion_by_its_name():
 
 
 def test_a_cached_error_page_is_no_record_of_a_failure():
-    page = call("redis", "SET errors:*", Action.CACHE, line=9)
+    page = call("redis", "SET errors:*", Action.CACHE, line=9, parts={FAILURE: "error"})
     evidence, usual = make_trial([update("orders", "n", 1, 2)], [page], Trial.WEB_ERROR, failure="HTTP 500")
     operations = [operation._replace(run=CALLBACK_RUN) for operation in evidence.observation.operations]
     evidence = replace(evidence, observation=replace(evidence.observation, operations=operations))
