@@ -116,8 +116,8 @@ def _find_earlier_effect(harm: Harm, report: DiagnosisReport) -> RequestEffect |
         repeat = harm.effects[0]
         done = [effect for effect in done if effect.target == repeat.task or list_lines(effect) == list_lines(repeat)]
     else:  # the gap may be a write to a cache, which is not among the request's effects
-        absent = {(effect.where, effect.target) for effect in harm.effects if not effect.count}
-        done = [effect for effect in done if (effect.where, effect.target) not in absent]
+        absent = {(effect.task, effect.target, *list_lines(effect)) for effect in harm.effects if not effect.count}
+        done = [effect for effect in done if (effect.task, effect.target, *list_lines(effect)) not in absent]
     work = [effect for effect in done if name_effect(effect.kind, effect.target) not in report.bookkeeping]
     return (work or done)[-1] if done else None
 
