@@ -36,13 +36,14 @@ from experimento.proof.model.row import CrashOutcome, SecondRun
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe.effects import EffectWatcher
 from experimento.proof.observe.in_worker import publish_copy
-from experimento.proof.observe.probe import CONFIRMATION, Probe
+from experimento.proof.observe.probe import Probe
 from experimento.proof.observe.sending import Missed
 
 # The second run counts as waiting once it has had this much time to get as far as the first, plus a margin.
 _SLOWDOWN = 1.5
 _MARGIN = 1.5  # seconds; well within SQLite's default timeout of 5
 _MIN_MARGIN = 0.3  # seconds, if a limit allows no more
+_SLOT_WAIT = 15.0  # seconds; with `worker_max_tasks_per_child`, a slot is empty while its next process starts
 _TIMEOUT_ERROR = re.compile(r"(?i)is locked|timeout|timed out|TimeLimit")
 
 
@@ -227,7 +228,9 @@ class Overlapper(TaskHolder):
         if _have_others_ended(crash, probe):
             return SecondRun.ENDED
         if not _is_other_running(crash, probe) and time.time() < deadline:  # the tick ran, and its child is queued
-            raise _make_slot_error()
+            if not probe.wait(lambda: _is_other_running(crash, probe) or _have_others_ended(crash, probe), _SLOT_WAIT):
+                raise _make_slot_error()
+            return self._follow_other_run(hold, limit)
         return SecondRun.WAITED if has_been_silent(_MIN_MARGIN) else SecondRun.CUT_SHORT
 
     def _start_second_run(self, crash: Crash, probe: Probe) -> bool:
@@ -237,7 +240,7 @@ class Overlapper(TaskHolder):
         starts = len(probe.trace.events(Kind.STARTED))
         if not self._publish_rival(crash, probe):
             return False
-        if not probe.wait(lambda: len(probe.trace.events(Kind.STARTED)) > starts, 2 * CONFIRMATION):
+        if not probe.wait(lambda: len(probe.trace.events(Kind.STARTED)) > starts, _SLOT_WAIT):
             raise _make_slot_error()
         return True
 
