@@ -49,5 +49,10 @@ def test_each_event_goes_to_its_delivery(lines, states):
     ],
 )
 def test_a_retry_is_queued_until_its_own_receipt(kinds, is_queued):
-    events = [Event("1", "p", "1", "0", kind, "id", "", "", "", "task", "") for kind in kinds.split()]
+    events = [Event("1", "p", "1", "0", kind, "id", "", "id", "", "task", "") for kind in kinds.split()]
     assert has_queued_retry(events) == is_queued
+
+
+def test_a_parent_that_records_its_publication_late_queues_no_retry():
+    kinds = ["received", "started", "published", "finished"]
+    assert not has_queued_retry(Event("1", "p", "1", "0", kind, "id", "", "parent", "", "task", "") for kind in kinds)
