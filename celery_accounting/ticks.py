@@ -11,6 +11,7 @@ The files are in the journal's folder, and count only under the opt-in and the l
 from __future__ import annotations
 
 import json
+import os
 import re
 import threading
 import time
@@ -27,6 +28,7 @@ from celery_accounting.settings import records_effects
 
 TICK = "tick"  # it names files, as the steps of a pause do
 _POLL = 0.02  # seconds
+_FORK_WAIT = 10.0  # seconds; a publication may itself be waiting for a task
 _IDLE_POLL = 0.25  # seconds, outside a proof
 _REFUSAL = re.compile("Already|Duplicate|Lock")  # celery-once: `AlreadyQueued`; celery-singleton: `DuplicateTaskError`
 
@@ -41,10 +43,30 @@ class TickOutcome(_StrEnum):
     FAILED = "failed"
 
 
+class _ForkGuard:
+    """Delays a fork while a thread has `lock`. A new pool process would inherit that thread's locks, held for ever."""
+
+    def __init__(self) -> None:
+        self._renew()
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(before=self._acquire, after_in_parent=self._release, after_in_child=self._renew)
+
+    def _renew(self) -> None:
+        self.lock = threading.RLock()
+
+    def _acquire(self) -> None:
+        self.lock.acquire(timeout=_FORK_WAIT)
+
+    def _release(self) -> None:
+        with suppress(RuntimeError):  # the wait timed out
+            self.lock.release()
+
+
 class Ticks:
     """Serves the requests from a thread of the worker's main process, so it needs no slot of the pool."""
 
     _journal: pause.Writer
+    _fork_guard: _ForkGuard
 
     def listen(self, journal: pause.Writer) -> None:
         """Connect the receivers. Safe to repeat."""
@@ -55,6 +77,7 @@ class Ticks:
         signals.after_task_publish.connect(self._after_publish, weak=False)
 
     def _on_worker_ready(self, sender: Any, **_others: Any) -> None:
+        self._fork_guard = _ForkGuard()
         threading.Thread(target=self._poll, args=(sender.app,), name=__name__, daemon=True).start()
 
     def _after_publish(self, **_others: Any) -> None:
@@ -81,7 +104,8 @@ class Ticks:
         outcome = TickOutcome.REFUSED
         error = ""
         try:
-            _publish_tick(app, request)
+            with self._fork_guard.lock:
+                _publish_tick(app, request)
         except Exception as exc:  # noqa: BLE001 - the suite reports it
             error = type(exc).__name__  # its text may quote the arguments
             if not _REFUSAL.search(error):
