@@ -54,7 +54,8 @@ SEND_IDEMPOTENCY_KEY = Advice(
     "send_idempotency_key",
     N_(
         "Envíe con la llamada una cabecera `Idempotency-Key` que sea igual en cada ejecución, como el id del pedido, "
-        "y marque el trabajo como hecho solo después. A un `PUT` le basta una URL que no cambie (docs/es/remedies.md)."
+        "y marque el trabajo como hecho solo después. En un cobro periódico, añada el periodo. A un `PUT` le basta una "
+        "URL que no cambie (docs/es/remedies.md)."
     ),
     N_("El otro servicio debe respetar esa clave, y suele recordarla solo un tiempo limitado."),
 )

@@ -89,7 +89,9 @@ def find_earlier_report(out: Path, report: DiagnosisReport) -> DiagnosisReport |
 
 
 def _is_empty_proof(report: DiagnosisReport) -> bool:
-    """Return whether a proof followed no request at all, as when the application was not running."""
+    """Return whether a proof tried nothing, as when the application was not running or its task had no work."""
+    if report.lacks_work or report.has_failed_to_begin:
+        return True
     return report.is_proved and not report.crashes and all(proof.error for proof in report.proofs)
 
 

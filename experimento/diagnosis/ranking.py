@@ -104,6 +104,7 @@ class RankedFinding:
         harms = sorted(self.harms, key=_rank_harm)
         for harm in harms[:1]:
             paths += [harm.racy_lock.split(" → ")] if harm.racy_lock else []
+            paths += [list_lines(effect) for effect in harm.effects if effect.is_partial_total]
             if harm.cause in (Diagnosis.STUCK_AFTER_ERROR, Diagnosis.RETRY_SKIPS):
                 paths += map(list_lines, _list_claims(harm))
         for verdict in self.verdicts:
@@ -177,7 +178,7 @@ def rank_effect(effect: EffectDifference) -> int:
 def _list_claims(harm: Harm) -> list[RequestEffect]:
     """Return the writes that may turn the next run away, the latest first. Those after the gap are other items'."""
     earlier = list(takewhile(lambda effect: not harm.gap or effect.site != harm.gap.site, harm.left))
-    return [effect for effect in reversed(earlier or harm.left) if effect.kind.is_store]
+    return [effect for effect in reversed(earlier or harm.left[:1]) if effect.kind.is_store]
 
 
 def _split_repeat(harm: Harm) -> Iterator[Harm]:

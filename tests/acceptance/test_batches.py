@@ -15,6 +15,7 @@ def {name}(self, job):
 {body}
 """
 SHARED_BATCH = """
+    total = sql("SELECT points FROM jobs WHERE id = :job", job)[0]
     for part, amount in {amounts}:
         if sql("INSERT INTO claims VALUES (:job) ON CONFLICT DO NOTHING", job + part):
             {addition}
@@ -25,9 +26,14 @@ WRITE = (
     'sql("UPDATE jobs SET points = :points WHERE id = :job", job, '
     'points=sql("SELECT points FROM jobs WHERE id = :job{lock}", job)[0] + amount)'
 )
+READ_ONCE = (
+    'with sql.transaction(): sql("INSERT INTO notes (job) VALUES (:job)", job + part); total += amount; '
+    'sql("UPDATE jobs SET points = :points WHERE id = :job", job, points=total)'
+)
 TOTALS = {  # each with its amounts, its addition, and whether that can lose an update
     "equal_amounts": (EQUAL, WRITE.format(lock=""), True),
     "unequal_amounts": (UNEQUAL, WRITE.format(lock=""), True),
+    "read_once": (UNEQUAL, READ_ONCE, True),
     "in_redis": (EQUAL, 'store.set(f"sum:{job}", int(store.get(f"sum:{job}") or 0) + amount)', True),
     "locked_total": (UNEQUAL, "with sql.transaction(): " + WRITE.format(lock=" FOR UPDATE"), False),
     "in_place": (UNEQUAL, 'sql("UPDATE jobs SET points = points + :n WHERE id = :job", job, n=amount)', False),
@@ -117,6 +123,7 @@ def races(tmp_path_factory):
     for name, (amounts, addition, _is_racy) in TOTALS.items():
         sources.append(TASK.format(name=name, options="", body=SHARED_BATCH.format(amounts=amounts, addition=addition)))
     sources += [TICK.format(name=name, **parts) for name, (parts, _code, _text) in TICKS.items()]
+    sources.append(TICK.format(name="swallows", **IN_EACH_TURN | {"handler": "pass"}))
     with deploy_races(tmp_path_factory.mktemp("batches"), sources) as races:
         yield races
 
@@ -156,3 +163,11 @@ def test_a_tick_is_red_only_if_its_errors_leave_the_total_short(races, name):
     assert code == expected_code, races.output
     assert text in " ".join(races.output.split()), races.output
     assert (races.count_work(case, name)["upsert"] < races.sum_points(case)) == (code == Exit.NOT_MET)
+
+
+def test_a_tick_that_marks_an_item_after_its_error_has_swallowed_that_error(races):
+    case = make_case("swallows")._replace(trigger="tick")
+    races.diagnose_case(case, "--errors", "--severity", "high", script=DUES.format(name=case.name))
+
+    causes = {finding.diagnosis.value for row in races.report.error_rows for finding in row.findings}
+    assert causes == {"error_swallowed"}, races.output

@@ -164,7 +164,8 @@ def _was_retried(analysis: Analysis) -> bool:
     if evidence.count_in_log(FaultEventKind.HURRIED):
         return True
     if cast("NextEffect", analysis.point.effect).is_first_of_batch:
-        return analysis.extra_runs[analysis.point.task] > 0
+        next_ticks = evidence.observation.next_ticks if evidence.observation and evidence.was_retried_by_tick else 0
+        return analysis.extra_runs[analysis.point.task] > next_ticks
     return analysis.handling.has_started_over or evidence.count_in_log(FaultEventKind.PASSED) > 0
 
 

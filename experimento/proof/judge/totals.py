@@ -10,35 +10,34 @@ from dataclasses import replace
 from celery_accounting.effects.record import OWN_VALUE, QUERIED, Action, Effect, EffectKind, RowChange
 from experimento.proof.judge.model import Analysis
 from experimento.proof.model.points import Deviation, EffectDifference
-from experimento.proof.model.recording import OwnedEffect, Recording, Site
+from experimento.proof.model.recording import Recording, Site
 
 
 def find_overwritten_total(together: Analysis) -> EffectDifference | None:
-    """Return the held write if it undid the other run's. Its value was computed before the hold."""
-    held = together.point.effect
+    """Return the write by which one run undid the other's. Its value was computed from one read before the hold."""
+    for _site, writes, usual in _list_writes_by_site(together):
+        if not (writes and all(usual)):
+            continue
+        columns = tuple(_list_overwritten_columns(_list_updates(writes), list(map(_list_updates, usual))))
+        if columns or _has_overwritten_key(writes, usual[-1]):
+            return _describe_loss(together.point.task, writes, columns)
+    return None
 
-    def select_writes(effects: Sequence[OwnedEffect]) -> list[Effect]:
-        return [effect for _owner, effect in effects if held and effect.site == held.site]
 
-    writes = select_writes(together.effects)
-    usual = [select_writes(baseline.effects) for baseline in together.baselines]
-    if not (writes and usual and all(usual)):
-        return None
-    columns = tuple(_list_overwritten_columns(_list_updates(writes), list(map(_list_updates, usual))))
-    if not (columns or _has_overwritten_key(writes, usual[-1])):
-        return None
-    return _describe_loss(together.point.task, writes, columns)
+def _list_writes_by_site(analysis: Analysis) -> Iterator[tuple[Site, list[Effect], list[list[Effect]]]]:
+    """Yield each usual site of the task that had the fault, with its effects now and in each baseline."""
+    recording = Recording(analysis.effects)
+    usual_effects = analysis.baselines[-1].effects if analysis.baselines else ()
+    for site in dict.fromkeys(owned.site for owned in usual_effects if owned.owner == analysis.victim):
+        yield site, recording.select_site(site), [baseline.select_site(site) for baseline in analysis.baselines]
 
 
 def add_partial_totals(analysis: Analysis) -> Analysis:
     """A loop marks each row, and stores their sum at its end. After a fault, the next run adds only the other rows."""
     if analysis.missing or len(analysis.baselines) < 2:
         return analysis
-    recording = Recording(analysis.effects)
     losses = []
-    for site in dict.fromkeys(owned.site for owned in analysis.baselines[-1].effects if owned.owner == analysis.victim):
-        writes = recording.select_site(site)
-        usual = [baseline.select_site(site) for baseline in analysis.baselines]
+    for site, writes, usual in _list_writes_by_site(analysis):
         if any(len(others) != len(writes) for others in usual) or any(write.unread for write in writes):
             continue
         columns = tuple(_list_irregular_columns(_list_updates(writes), list(map(_list_updates, usual))))
