@@ -48,6 +48,8 @@ class _ForkGuard:
 
     def __init__(self) -> None:
         self._renew()
+
+    def register(self) -> None:
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(before=self._acquire, after_in_parent=self._release, after_in_child=self._renew)
 
@@ -66,7 +68,9 @@ class Ticks:
     """Serves the requests from a thread of the worker's main process, so it needs no slot of the pool."""
 
     _journal: pause.Writer
-    _fork_guard: _ForkGuard
+
+    def __init__(self) -> None:
+        self._fork_guard = _ForkGuard()
 
     def listen(self, journal: pause.Writer) -> None:
         """Connect the receivers. Safe to repeat."""
@@ -77,7 +81,7 @@ class Ticks:
         signals.after_task_publish.connect(self._after_publish, weak=False)
 
     def _on_worker_ready(self, sender: Any, **_others: Any) -> None:
-        self._fork_guard = _ForkGuard()
+        self._fork_guard.register()
         threading.Thread(target=self._poll, args=(sender.app,), name=__name__, daemon=True).start()
 
     def _after_publish(self, **_others: Any) -> None:

@@ -73,6 +73,7 @@ def has_idempotency_key(effect: Effect) -> bool:
 
 
 def removes_file(effect: Effect) -> bool:
+    """Return whether an effect deletes a file, which no injected error can refuse."""
     return effect.kind is EffectKind.FILE and effect.action is Action.REMOVE
 
 
