@@ -275,6 +275,9 @@ class Restarter:
             for restart in restarts:
                 instance = restart.instance
                 instance.kill()  # an interrupt may have come in the middle of a deploy
+                previous = self._service_launches.get(instance.process.name)
+                if previous and previous.command:
+                    previous.command.poll()  # gunicorn does not start while its PID file names a zombie
                 errors = None
                 if instance.process.has_commands:
                     errors = stack.enter_context(tempfile.TemporaryFile())

@@ -24,6 +24,7 @@ _MAX_ERROR = 400  # characters
 _STDOUT_AND_STDERR = (1, 2)
 # The line after a traceback's frames. gunicorn adds a traceback of its own, which only says that a worker failed.
 _EXCEPTION = re.compile(r'^  File ".*\n(?:    .*\n)*(?!gunicorn\.errors\.HaltServer)(\S.*)', re.MULTILINE)
+_ERROR_LINE = re.compile(r"^(?:error|fatal): .*\S", re.MULTILINE | re.IGNORECASE)
 _SYNTAX_ERROR = re.compile(r'^  File "(.*)", line (\d+)\n(?:    .*\n)*(?:Syntax|Indentation|Tab)Error.*', re.MULTILINE)
 
 
@@ -48,13 +49,13 @@ class StartOutput:
         self._old_endings = {log: _read_ending(log) for log in logs}
 
     def read_error(self) -> str:
-        """Return the last exception, or else the last line, without secrets; empty if nothing was written."""
+        """Return the last exception or error, or else the last line, without secrets; empty if nothing was written."""
         size = self.stream.seek(0, os.SEEK_END)
         self.stream.seek(max(0, size - _TAIL))
         outputs = [*map(self._read_addition, self._old_endings), self.stream.read()]
         text = mask(b"\n".join(outputs).decode(errors="replace"))
         text = _SYNTAX_ERROR.sub(r"\g<0> (\1:\2)", text)  # its message does not say where it is
-        lines = _EXCEPTION.findall(text) or text.strip().splitlines()
+        lines = _EXCEPTION.findall(text) or _ERROR_LINE.findall(text) or text.strip().splitlines()
         return clean(lines[-1], _MAX_ERROR) if lines else ""
 
     def describe(self) -> str:

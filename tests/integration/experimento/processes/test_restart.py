@@ -154,3 +154,24 @@ def test_a_start_that_fails_is_reported_with_its_error_and_its_log(app, redirect
         restarter.stop(find_instances(system, "worker"))
     with pytest.raises(SuiteError, match=f"código 3.*{ending}"):
         restarter.start_all()
+
+
+def test_an_error_in_one_log_is_preferred_to_the_last_line_of_another(tmp_path):
+    output = StartOutput([tmp_path / "web.log", tmp_path / "other.log"])
+    (tmp_path / "web.log").write_text("Error: Already running on PID 7\n\n")
+    (tmp_path / "other.log").write_text("WARNING unsupported selector\n")
+    assert output.read_error() == "Error: Already running on PID 7"
+
+
+def test_a_killed_service_leaves_no_zombie_for_its_successor_to_find(app):
+    system = describe(app, "relay", "kill -0 $(cat last) && exit 1; echo $$ | tee last > relay.pid; exec sleep 60")
+    restarter = Restarter(system, system.folder)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as first:
+        (app.folder / "relay.pid").write_text(str(first.pid))
+        restarter.kill(*find_instances(system, "relay"))
+
+    for _restart in range(2):
+        restarter.start_all()
+        (successor,) = find_instances(system, "relay")
+        assert successor.top == int((app.folder / "relay.pid").read_text())
+        restarter.kill(successor)
