@@ -26,6 +26,7 @@ RERUN = "rerun"
 CLOCK = "pause.clock"
 CLOCK_LOG = "pause.clock.log"
 ANY_TASK = "*"  # among the `tasks` of a `ClockEvent`: the id of a tick may be unknown until it runs
+EVERY_TIME = "_every_time"  # follows the code of a permanent fault in an experiment file
 HEADER = "X-Celery-Accounting-Fault"
 MAX_ATTEMPTS = 25  # a permanent fault ends after this many runs, or this many attempts in one run
 MAX_HURRIED = MAX_ATTEMPTS + 5  # the retries of one request that are brought forward
@@ -70,7 +71,8 @@ class FaultEventKind(_StrEnum):
     PASSED = "passed"  # it let a later attempt at that site through: the fault was single, or had reached its limit
     UNSUPPORTED = "unsupported"  # this library cannot be made to fail in this way, so the operation went on
     HURRIED = "hurried"  # it brought a retry forward
-    HANDLER_FAILED = "handler_failed"  # the task ended because the code that handled the error raised another
+    HANDLER_FAILED = "handler_failed"  # the code that handled the error raised another
+    CALLBACK_RAISED = "callback_raised"  # that code is `on_failure`, or a receiver of `task_failure`
     RAISED = "raised"  # the task ended with an exception
     LIMIT_REACHED = "limit_reached"  # a call is waiting for the pool to enforce a time limit
     LIMIT_ENFORCED = "limit_enforced"  # the pool has done so, and has called the task's handlers

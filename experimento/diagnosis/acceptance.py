@@ -15,6 +15,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from celery_accounting.effects.record import EffectKind
+from celery_accounting.faults import EVERY_TIME
 from experimento.account.outcomes import Outcome
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import to_document
@@ -118,7 +119,7 @@ class Coverage:
         if outline.risk:
             tasks = {harm.finding.task for harm in harms}
             return replace(outline, tasks=tuple(sorted(tasks)) if all(tasks) else ())
-        outline = replace(outline, unanswered=all(harm.follows_unanswered_call for harm in harms))
+        outline = replace(outline, faults=_list_faults(harms))
         gaps = () if outline.overlaps else _list_gaps(harms)  # a race shows at several holds
         table = replace(outline, errors=gaps or outline.errors) if outline.errors else replace(outline, before=gaps)
         wanted = {_shorten(spell_item(effect.kind, effect.target)) for harm in harms for effect in harm.effects}
@@ -258,6 +259,12 @@ def _outline_table(harm: Harm) -> Offer | None:
     return replace(
         table, task=harm.task, outcome=outcome, errors=(ANY_CRASH,) if harm.is_error else (), overlaps=harm.is_overlap
     )
+
+
+def _list_faults(harms: Sequence[Harm]) -> tuple[str, ...]:
+    """Return the `faults` of a new table. `refused` also stands for `refused_every_time`."""
+    codes = {harm.trigger.fault_code for harm in harms if harm.trigger.fault}
+    return tuple(sorted(codes - {code + EVERY_TIME for code in codes}))
 
 
 def _list_gaps(harms: Sequence[Harm]) -> tuple[str, ...]:

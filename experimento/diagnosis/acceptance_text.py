@@ -22,7 +22,7 @@ _KEYS = (
     "changes",
     "before",
     "errors",
-    "unanswered",
+    "faults",
     "overlaps",
     "kind",
     "severity",
@@ -68,7 +68,6 @@ def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]
             table.task,
             table.kind or table.outcome,
             table.severity,
-            "unanswered" if table.unanswered else "",
             "overlaps" if table.overlaps else "",
         ),
     )
@@ -76,8 +75,8 @@ def _describe_table(report: DiagnosisReport, table: Acceptance) -> Iterator[str]
     yield f"{title}{effects}: {clean(table.reason, 500).rstrip('.')}."
     if table.tasks:
         yield f"`tasks`: {format_task_names(table.tasks)}."
-    for key, names in (("before", table.before), ("errors", table.errors), ("changes", table.changes)):
-        if names:
+    for key in ("before", "errors", "faults", "changes"):
+        if names := getattr(table, key):
             yield f"`{key}`: {clean(', '.join(names), 500)}."
     if table.count:
         yield ngettext("Cubre {n} caso.", "Cubre {n} casos.", table.count, n=count(table.count))

@@ -58,7 +58,7 @@ class Acceptance:
     tasks: tuple[str, ...] = ()
     detail: str = ""
     overlaps: bool = False  # it is about overlaps, and neither crashes nor errors
-    unanswered: bool = False  # it is only about the errors that leave a mail or a call in doubt
+    faults: tuple[str, ...] = ()  # how its `errors` fail; in any way if it has none
 
     @property
     def is_exact(self) -> bool:
@@ -71,7 +71,7 @@ class Acceptance:
 
     def matches_fault(self, harm: Harm) -> bool:
         """Return whether it is about a harm's kind of fault: a crash, an error or an overlap."""
-        if self.unanswered and not harm.follows_unanswered_call:
+        if self.faults and {harm.trigger.fault, harm.trigger.fault_code}.isdisjoint(self.faults):
             return False
         return bool(self.errors) == harm.is_error and self.overlaps == harm.is_overlap
 

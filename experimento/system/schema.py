@@ -14,6 +14,7 @@ from typing import Annotated, Any, Literal, get_args
 from pydantic import AfterValidator, Field, ValidationInfo, field_validator, model_validator
 
 from celery_accounting.effects.record import EffectKind
+from celery_accounting.faults import EVERY_TIME, Fault
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs.typed_file import Scalar, Table
@@ -425,15 +426,15 @@ class Accept(Table):
     """Makes it cover the errors of these effects, or `["*"]` for any, and no crash. It adds up with no other table."""
     overlaps: bool = False
     """Makes it cover two runs at once, and no crash or error."""
-    unanswered: bool = False
-    """Limits `errors` to a mail or a call that may have taken effect. A refusal or a 503 still fails."""
+    faults: tuple[str, ...] = ()
+    """Limits `errors` to these ways of failing, such as `answer_lost` or `refused_every_time`."""
 
     @model_validator(mode="after")
     def _has_one_kind_of_fault(self) -> "Accept":
         if self.before and self.errors:
             raise ValueError(_("«before» es para caídas y «errors» para errores: escriba una tabla para cada uno"))
-        if self.unanswered and not self.errors:
-            raise ValueError(_("«unanswered» limita «errors», así que necesita esa clave"))
+        if self.faults and not self.errors:
+            raise ValueError(_("«{one}» necesita «{other}»", one="faults", other="errors"))
         if self.overlaps and self.errors:
             raise ValueError(_("«overlaps» es para solapes y «errors» para errores: escriba una tabla para cada uno"))
         return self
@@ -456,6 +457,18 @@ class Accept(Table):
     @classmethod
     def _spell_own_effects(cls, effects: tuple[str, ...], info: ValidationInfo) -> tuple[str, ...]:
         return _spell_effects(effects, with_unseen=bool(info.data.get("kind")))
+
+    @field_validator("faults")
+    @classmethod
+    def _spell_faults(cls, texts: tuple[str, ...]) -> tuple[str, ...]:
+        codes = tuple(text.strip().lower() for text in texts)
+        known = [fault.value for fault in Fault]
+        if not codes or any(code.removesuffix(EVERY_TIME) not in known for code in codes):
+            message = _(
+                "escriba algunos de estos, con o sin «{suffix}»: {codes}", suffix=EVERY_TIME, codes=", ".join(known)
+            )
+            raise ValueError(message)
+        return codes
 
     @field_validator("risk")
     @classmethod

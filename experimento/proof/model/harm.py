@@ -208,13 +208,6 @@ class Harm:
         return self.remedy is Remedy(MARK_EACH_ITEM.code)
 
     @property
-    def follows_unanswered_call(self) -> bool:
-        """Whether a mail or a call failed so that the code cannot know if it took effect, unlike after a refusal."""
-        failed = self.trigger.effect
-        is_outside = failed is not None and failed.kind in (EffectKind.MAIL, EffectKind.HTTP)
-        return is_outside and self.trigger.fault not in (None, Fault.REFUSED, Fault.UNAVAILABLE)
-
-    @property
     def is_published_twice(self) -> bool:
         """Whether a later task repeated an effect because a publication's answer was lost."""
         if not (self.is_repeat and self.gap):

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from celery_accounting.effects.record import EffectKind
-from celery_accounting.faults import Fault
+from celery_accounting.faults import EVERY_TIME, Fault
 from comun.i18n.language import N_
 from experimento.causes.trials import Trial
 from experimento.proof.model.steps import CrashStep
@@ -147,6 +147,12 @@ class CrashPoint:
     is_permanent: bool = False  # it fails on every attempt
     rival: Rival | None = None  # set only in an overlap
     interval: float = 0.0  # the seconds between two ticks, if the rival is one
+
+    @property
+    def fault_code(self) -> str:
+        """Its error as an `[[accept]]` table names it; empty for a crash."""
+        code = self.fault.value if self.fault else ""
+        return code + EVERY_TIME if self.is_permanent else code
 
     @property
     def lets_effect_happen(self) -> bool:

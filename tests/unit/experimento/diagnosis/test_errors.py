@@ -250,6 +250,19 @@ def test_a_table_covers_either_errors_or_crashes(row, table, code):
     assert choose_exit_code(judge_errors([row], table)) is code
 
 
+@pytest.mark.parametrize(
+    ("keys", "message"),
+    [
+        ('faults = ["refused"]', "necesita «errors»"),
+        ('errors = ["*"]\nfaults = ["503"]', "unavailable"),
+        ('errors = ["*"]\nfaults = []', "unavailable"),  # it would cover every error
+    ],
+)
+def test_a_table_with_wrong_faults_is_refused(tmp_path, keys, message):
+    with pytest.raises(ConfigurationError, match=message):
+        read_tables(tmp_path, f'[[accept]]\ntask = "a"\noutcome = "lost"\nreason = "b"\n{keys}')
+
+
 def test_a_table_for_both_errors_and_crashes_is_refused(tmp_path):
     with pytest.raises(ConfigurationError, match="una tabla para cada uno"):
         read_tables(tmp_path, '[[accept]]\ntask = "a"\noutcome = "lost"\nreason = "b"\nbefore = ["*"]\nerrors = ["*"]')

@@ -275,6 +275,17 @@ def test_only_an_effects_own_mark_is_blamed_for_expiring(trial, effects, is_blam
     assert row.outcome == "effect_twice"
 
 
+def test_a_table_covers_only_its_own_error_and_the_lasting_form_of_a_single_one():
+    faults = (Fault.REFUSED, Fault.UNAVAILABLE, Fault.CUT)
+    rows = [fail(3, ErrorOutcome.SWALLOWED, fault=fault, missing=[BODY[3]]) for fault in faults]
+    rows += [replace(row, point=replace(row.point, is_permanent=True)) for row in rows]
+
+    for accepted in rows:
+        (finding,) = rank_findings(judge_errors([accepted]))
+        covered = {row.point for row in rows if choose_exit_code(judge_errors([row], *finding.offers)) is Exit.MET}
+        assert covered == {accepted.point, replace(accepted.point, is_permanent=True)}
+
+
 LAST = call("http", "POST done", line=9)
 
 
