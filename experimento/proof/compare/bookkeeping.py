@@ -4,7 +4,7 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 
-from celery_accounting.effects.record import Action, Effect, EffectKind
+from celery_accounting.effects.record import OWN_VALUE, Action, Effect, EffectKind
 from experimento.proof.model.points import name_effect
 from experimento.proof.model.recording import OwnedEffect
 
@@ -45,8 +45,12 @@ def _is_bookkeeping(effect: Effect) -> bool:
 
 
 def _takes_serial_number(effect: Effect) -> bool:
-    """Return whether a statement does no more than `SET last_ticket_id = last_ticket_id + 1`."""
+    """Return whether a statement does no more than `SET last_ticket_id = last_ticket_id + 1`.
+
+    A cursor that is assigned the next id also grows by one, but it marks work as done.
+    """
     columns = [(row, column) for row in effect.changes or () for column, value in (row.after or {}).items() if value]
     return bool(columns) and all(
-        _SERIAL.search(name) and (row.unit_steps or {}).get(name) == 1 for row, name in columns
+        _SERIAL.search(name) and row.steps.get(name) == OWN_VALUE and (row.unit_steps or {}).get(name) == 1
+        for row, name in columns
     )

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from celery_accounting.effects.digests import shorten_to_word
 from celery_accounting.effects.record import Action, Effect, EffectKind, RowChange
-from experimento.proof.model.recording import WEB, Owner, Recording, Site
+from experimento.proof.model.recording import WEB, Owner, Recording, Site, removes_file
 
 _PRIMARY_KEY = "id"  # two tables may count in step, so it links nothing
 
@@ -78,11 +78,13 @@ class _Sample(NamedTuple):
 class Pattern:
     """What one site does to one target in every baseline."""
 
-    def __init__(self, site: Site, samples: Sequence[_Sample]) -> None:
+    def __init__(self, site: Site, samples: Sequence[_Sample], *, site_writes: bool) -> None:
+        """A site that both writes and removes files may remove any number of older ones, as a search index does."""
         self.site = site
         self.example = samples[0].pieces[0]
         self.count = max(len(sample.pieces) for sample in samples)
-        self.is_steady = all(len(sample.pieces) == self.count for sample in samples)
+        may_compact = site_writes and removes_file(self.example.effect)
+        self.is_steady = not may_compact and all(len(sample.pieces) == self.count for sample in samples)
         self._samples = samples
         self._pieces = [piece for sample in samples for piece in sample.pieces]
 
@@ -168,9 +170,10 @@ class Patterns:
         self._by_target: dict[tuple[EffectKind, str], list[Pattern]] = defaultdict(list)
         self.adders: dict[str, Owner] = {}  # the owner that first adds rows to each table
         self.has_anonymous_task = False  # a task gets the same arguments in every request, so it must look for its work
+        writing_sites = {key.site for key in samples[0] if key.action is not Action.REMOVE}
         for key in samples[0]:
             if all(key in sample for sample in samples):
-                self._add(Pattern(key.site, [sample[key] for sample in samples]))
+                self._add(Pattern(key.site, [sample[key] for sample in samples], site_writes=key.site in writing_sites))
 
     def _add(self, pattern: Pattern) -> None:
         example = pattern.example
