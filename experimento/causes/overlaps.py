@@ -9,8 +9,9 @@ LOCK_BEFORE_CHECK = Advice(
     "lock_before_check",
     N_(
         "En la tarea que hace el trabajo, bloquee la fila con `SELECT … FOR UPDATE`, o tome un bloqueo que dure hasta "
-        "después del commit, y compruebe luego si está hecho. O reclámelo con un `UPDATE` condicional, y siga solo si "
-        "cambió una fila; si el trabajo falla, deshaga ese cambio (docs/es/periodic-tasks.md)."
+        "después del commit, y compruebe luego si está hecho: lo leído antes del bloqueo ya no vale. O reclámelo con "
+        "un `UPDATE` condicional, y siga solo si cambió una fila; si el trabajo falla, deshaga ese cambio "
+        "(docs/es/periodic-tasks.md)."
     ),
     N_("Un bloqueo debe durar todo el trabajo. Si la tarea muere tras reclamarlo, el trabajo se pierde."),
 )

@@ -16,6 +16,7 @@ from experimento.diagnosis.model import DiagnosisReport
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import EffectDifference, NextEffect, RequestEffect, Rival, list_lines, name_effect
 from experimento.proof.model.row import ErrorResult, LostRetry, NextTick
+from experimento.proof.model.severity import Damage
 from experimento.proof.wording import describe_failed_handler
 
 _MAX_RESULTS = 2  # the missing or repeated effects that a story names
@@ -115,6 +116,8 @@ def _find_earlier_effect(harm: Harm, report: DiagnosisReport) -> RequestEffect |
     if harm.is_repeat:
         repeat = harm.effects[0]
         done = [effect for effect in done if effect.target == repeat.task or list_lines(effect) == list_lines(repeat)]
+    elif harm.rating.damage is Damage.EARLY_PUBLICATION:
+        done = [effect for effect in done if effect.kind is EffectKind.PUBLISH]
     else:  # the gap may be a write to a cache, which is not among the request's effects
         absent = {(effect.task, effect.target, *list_lines(effect)) for effect in harm.effects if not effect.count}
         done = [effect for effect in done if (effect.task, effect.target, *list_lines(effect)) not in absent]
@@ -173,6 +176,12 @@ def _tell_overlap(harm: Harm, report: DiagnosisReport) -> str:
         )
     if not harm.gap:
         return _("Mientras {task} espera su turno, el tic siguiente encuentra el mismo trabajo pendiente.", task=task)
+    if harm.gap.kind is EffectKind.SQL and harm.gap.target:  # a lock around that line may be gone by the commit
+        return _(
+            "{task} {action}. Antes de su commit empieza otra ejecución, y encuentra los datos anteriores.",
+            task=task,
+            action=_describe_action(harm.gap, report),
+        )
     return _(
         "Justo antes del paso en que {task} {action}, empieza otra ejecución, y encuentra los mismos datos.",
         task=task,

@@ -201,8 +201,9 @@ def describe_noted_error(row: CrashRow) -> str:
             return _("el trabajo queda hecho, pero su bloqueo no se libera")
         case ErrorResult(ErrorOutcome.RECORDED) if row.point.lets_effect_happen:
             return _("el código registra un fallo, aunque el efecto ocurrió")
-        case ErrorResult(ErrorOutcome.RECORDED):
-            return _("el código captura el error y registra el fallo")
+        case ErrorResult(ErrorOutcome.RECORDED, failure=failure):
+            caught = _("el código captura el error y registra el fallo")
+            return _("el código registra o notifica el fallo") if failure else caught
     return _describe_visible_failure(row)
 
 
@@ -212,7 +213,7 @@ def describe_failed_handler(error: ErrorResult) -> str:
     if error.lost_retry is LostRetry.UNSENT:
         name = clean(error.exception, 120)
         return _("El código pide un reintento ({where}), pero publicarlo lanza `{error}`.", error=name, where=where)
-    failure = " ".join(clean(error.failure, 120).split())
+    failure = " ".join(clean(error.callback_exception or error.failure, 120).split())
     return _("El manejador del error lanza `{error}` en {where}.", error=failure, where=where)
 
 

@@ -19,6 +19,7 @@ EXAMPLES = {  # each with a text of its report
     Case("fan_out", "tick_checks", trigger="child"): "So `fan_out_child` sends the mail",
     Case("late_lock", "check_work_mark", "skip_locked", True, database="postgresql"): "takes its lock",
     Case("points", "check_mark_work", work=("increment",), database="postgresql", is_atomic=True): "jobs.points",
+    Case("twins", "get_or_create", database="postgresql", is_atomic=True): "Before its commit, another run starts",
     Case("counted", "check_work_mark"): "2 overlaps (effect twice: 2, no harm: 0)",
     Case("lost_update", "read_and_write", database="postgresql", is_atomic=True): "overwrites the other's change",
     Case("claim", "conditional_update", is_atomic=True): "the second run waits",

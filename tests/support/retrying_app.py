@@ -7,6 +7,7 @@ from pathlib import Path
 from urllib.request import urlopen
 
 from celery import Celery
+from celery.signals import task_failure
 
 app = Celery("retrying_app", broker=os.environ["BROKER_URL"], backend=os.environ["RESULT_URL"])
 
@@ -96,3 +97,24 @@ def fall_back(url):
         int(url)
     except ValueError:
         Path("fallback").write_text(url)
+
+
+def fail_in_callback(_task, error, *_args):
+    if isinstance(error, OSError):  # Celery calls it again with its own error, and a second one ends a solo worker
+        int("callback")
+
+
+@app.task(name="with_on_failure", on_failure=fail_in_callback)
+def with_on_failure(url):
+    post(url)
+
+
+@app.task(name="with_receiver")
+def with_receiver(url):
+    post(url)
+
+
+@task_failure.connect
+def fail_in_receiver(sender, **_signal):
+    if sender.name == "with_receiver":
+        int("callback")

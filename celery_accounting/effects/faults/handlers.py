@@ -11,7 +11,13 @@ from pathlib import Path
 from traceback import walk_tb
 from types import TracebackType
 
-from celery_accounting.effects.modules import FILES_BY_LABEL, get_module_name
+from celery_accounting.effects.modules import (
+    FILES_BY_LABEL,
+    classify_module,
+    get_module_name,
+    get_package,
+    is_application,
+)
 
 _MAX_CAUSES = 8  # exceptions of a chain that are examined
 _REDIS_ERROR = re.compile(r"(?i)redis|valkey|\bConnectionError")
@@ -35,6 +41,15 @@ def locate_failed_handler(error: BaseException, site: str) -> str:
     line = next((where for where, entry in reversed(entries) if entry.tb_frame is catch.tb_frame), "")
     is_usual_effect = f" {line} " in f"{site} "  # every request may have it inside an `except` block
     return "" if is_usual_effect else line
+
+
+def locate_failed_callback(error: BaseException, task_module: str) -> str:
+    """Return the application's outermost `file:line` in an error of `on_failure` or of a receiver, or ""."""
+    for frame, line in walk_tb(error.__traceback__):
+        module = classify_module(frame.f_globals)
+        if is_application(module, get_package(task_module)):
+            return f"{module.label}:{line}"
+    return ""
 
 
 def find_publication_error(rejection: BaseException) -> BaseException | None:

@@ -13,7 +13,12 @@ from datetime import datetime, timezone
 from inspect import BoundArguments, signature
 from typing import Any
 
-from celery_accounting.effects.faults.handlers import find_publication_error, locate_failed_handler, locate_retry
+from celery_accounting.effects.faults.handlers import (
+    find_publication_error,
+    locate_failed_callback,
+    locate_failed_handler,
+    locate_retry,
+)
 from celery_accounting.effects.injection import DESCENDANT, FAILED_RUN, ActiveFault, marked_request
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.recorder import RECORDER, guard
@@ -36,7 +41,8 @@ def watch_application(module: Any) -> None:
 def watch_tracer(module: Any) -> None:
     wrap(module, "send_prerun", _send_prerun)
     wrap(module, "send_postrun", _send_postrun)
-    watch_before(module.TraceInfo, "handle_failure", _log_failure)
+    wrap(module.TraceInfo, "handle_failure", _handle_failure)
+    wrap(module.signals.task_failure, "send", _send_failure)
     watch_before(module.TraceInfo, "handle_reject", _log_unsent_retry)
 
 
@@ -110,7 +116,36 @@ def _release_waiting_runs(task: Any) -> None:
         active.remove_marker(_RUNNING, getattr(task.request, "accounting_turn", None))
 
 
-def _log_failure(_info: Any, task: Any, *_args: Any, **_kwargs: Any) -> None:
+def _handle_failure(handle: Callable[..., Any], info: Any, task: Any, /, *args: Any, **kwargs: Any) -> Any:
+    guard(_log_failure, task)
+    failure = sys.exc_info()[1]
+    try:
+        return handle(info, task, *args, **kwargs)
+    except Exception as error:
+        if error is not failure:
+            guard(_log_failed_callback, task, error)
+        raise
+
+
+def _send_failure(send: Callable[..., Any], /, *args: Any, **signal: Any) -> Any:
+    """Celery catches a receiver's error, and returns it as that receiver's response."""
+    responses = send(*args, **signal)
+    for _receiver, response in responses or ():
+        if isinstance(response, Exception) and response is not signal.get("exception"):
+            guard(_log_failed_callback, signal.get("sender"), response)
+    return responses
+
+
+def _log_failed_callback(task: Any, error: BaseException) -> None:
+    active = RECORDER.read_fault()
+    if not (active and active.request.task == task.request.id and RECORDER.read_version() >= 3):
+        return
+    if where := locate_failed_callback(error, task.__module__):
+        _log_exception(active, error, FaultEventKind.CALLBACK_RAISED)
+        _log_failed_handler(active, where)
+
+
+def _log_failure(task: Any) -> None:
     error = sys.exc_info()[1]
     active = RECORDER.read_fault()
     if not (error and active and active.request.task == task.request.id):
@@ -131,9 +166,9 @@ def _log_unsent_retry(_info: Any, task: Any, *_args: Any, **_kwargs: Any) -> Non
         _log_failed_handler(active, locate_retry(rejection, active.request.site))
 
 
-def _log_exception(active: ActiveFault, error: BaseException) -> None:
+def _log_exception(active: ActiveFault, error: BaseException, kind: FaultEventKind = FaultEventKind.RAISED) -> None:
     name = f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
-    active.log(FaultEventKind.RAISED, RECORDER.process, detail=name)
+    active.log(kind, RECORDER.process, detail=name)
 
 
 def _log_failed_handler(active: ActiveFault, where: str) -> None:

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
+from celery_accounting.faults import FaultEventKind
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.proof.compare.usual import UsualRequest
@@ -11,9 +12,12 @@ from experimento.proof.judge.excuses import list_column_writes
 from experimento.proof.judge.handling import drop_released_cache_locks
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.occasion import find_occasion, is_near_payment, is_under_claim, list_payments
+from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference, is_payment
 from experimento.proof.model.severity import Damage, Occasion, Rating
+
+_CONNECTION_ERRORS = (".InterfaceError", ".OperationalError")  # as PEP 249 names them
 
 
 def rate_verdict(verdict: Verdict, analysis: Analysis, usual: UsualRequest | None) -> Verdict:
@@ -22,6 +26,7 @@ def rate_verdict(verdict: Verdict, analysis: Analysis, usual: UsualRequest | Non
     if occasion is Occasion.SHORT_INTERVAL and analysis.evidence.overlap and analysis.evidence.overlap.guard:
         occasion = Occasion.QUEUED_TICKS  # its lock stops a later run, but not a simultaneous one
     is_any_error = occasion is Occasion.MIDWAY and is_under_claim(analysis.point, usual)
+    is_any_error = is_any_error and not _has_handler_lost_connection(analysis.evidence)
     harms = []
     for harm in verdict.harms:
         needed = Occasion.UNDER_CLAIM if is_any_error and harm.kind is HarmKind.STUCK else occasion
@@ -29,6 +34,15 @@ def rate_verdict(verdict: Verdict, analysis: Analysis, usual: UsualRequest | Non
     doubt_rating = Rating(occasion, _find_possible_damage(verdict.effects, analysis, usual))
     worst_case = verdict.worst_case and rate_verdict(verdict.worst_case, analysis, usual)
     return replace(verdict, harms=harms, doubt_rating=doubt_rating, worst_case=worst_case)
+
+
+def _has_handler_lost_connection(evidence: Evidence) -> bool:
+    """A handler that fails on the connection which the fault broke says nothing about any other exception."""
+    failed = evidence.point.effect
+    if not (evidence.failed_handler and failed and failed.kind is EffectKind.SQL):
+        return False
+    error = evidence.find_in_log(FaultEventKind.CALLBACK_RAISED) or evidence.find_in_log(FaultEventKind.RAISED)
+    return error.endswith(_CONNECTION_ERRORS) and not error.startswith("sqlite3.")
 
 
 def _find_damage(harm: Harm, analysis: Analysis, usual: UsualRequest | None) -> Damage:

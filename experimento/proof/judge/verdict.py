@@ -151,4 +151,5 @@ def _describe_error(verdict: Verdict, evidence: Evidence, usual: UsualRequest | 
         evidence.failed_handler,
         exception=evidence.find_in_log(FaultEventKind.RAISED),
         time_limit=evidence.find_in_log(FaultEventKind.LIMIT_REACHED),
+        callback_exception=evidence.find_in_log(FaultEventKind.CALLBACK_RAISED),
     )

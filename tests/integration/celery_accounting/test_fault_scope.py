@@ -168,6 +168,17 @@ def test_a_retry_that_cannot_be_published_is_located_with_its_error(bench, task,
     assert source[int(details["handler_failed"].rpartition(":")[2]) - 1].strip() == statement
 
 
+@pytest.mark.parametrize("name", ["with_on_failure", "with_receiver"])
+def test_a_callback_that_fails_is_located_with_its_own_error(bench, task, name):
+    bench.request_fault(task, record_effect(bench, name).site)
+    start(bench, name, task_id=task)
+    wait_until(lambda: any(event.kind == "handler_failed" for event in bench.read_fault_log()), 60)
+    details = {event.kind: event.detail for event in bench.read_fault_log()}
+    source = (accounted.ROOT / "tests/support/retrying_app.py").read_text().splitlines()
+    assert details["callback_raised"] == "ValueError"
+    assert source[int(details["handler_failed"].rpartition(":")[2]) - 1].strip() == 'int("callback")'
+
+
 def test_a_usual_effect_inside_an_except_block_is_no_failed_handler(bench, task):
     bench.request_fault(task, record_effect(bench, "fall_back").site)
     start(bench, "fall_back", task_id=task)

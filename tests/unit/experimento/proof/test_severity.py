@@ -6,7 +6,7 @@ import pytest
 
 from celery_accounting.effects.record import Action, Operation
 from celery_accounting.event import Event
-from celery_accounting.faults import Fault
+from celery_accounting.faults import Fault, FaultEvent, FaultEventKind
 from experimento.causes.trials import Trial
 from experimento.journal.deliveries import Delivery
 from experimento.proof.compare.usual import Baseline, UsualRequest
@@ -112,6 +112,26 @@ def test_a_write_between_a_claim_and_its_release_is_always_made_to_fail(effects,
     assert [effect for effect in effects if can_be_high(make_point(effect, Fault.REFUSED), usual)] == tried
 
 
+@pytest.mark.parametrize("kind", [FaultEventKind.RAISED, FaultEventKind.CALLBACK_RAISED])
+@pytest.mark.parametrize(
+    ("handler", "error", "severity"),
+    [
+        ("", "psycopg.OperationalError", "high"),
+        ("tasks.py:20", "NameError", "high"),
+        ("tasks.py:20", "sqlalchemy.exc.PendingRollbackError", "high"),  # any error of the database leads to it
+        ("tasks.py:20", "django.db.utils.InterfaceError", "low"),
+    ],
+)
+def test_a_stuck_claim_is_low_only_if_its_handler_met_the_broken_connection(kind, handler, error, severity):
+    evidence, usual = make_trial([STARTED, LOG, DONE], [STARTED], Trial.TASK_ERROR, failure="Error")
+    events = [FaultEvent("", kind, detail=error), FaultEvent("", FaultEventKind.HANDLER_FAILED, detail=handler)]
+    crash = replace(evidence.crash, point=make_point(LOG, Fault.REFUSED))
+    evidence = replace(evidence, crash=crash, fault_log=[*evidence.fault_log, *events], rerun=evidence.observation)
+
+    row = judge_trial(evidence, usual)
+    assert (row.error.outcome, row.diagnoses[0]["severity"]) == ("stuck", severity)
+
+
 def test_a_loop_of_quick_turns_is_one_long_stretch():
     usual = make_usual(time_run(*[MAIL, ROW, 0.02] * 50))
     assert can_be_high(make_point(MAIL, occurrence=50), usual)
@@ -174,6 +194,25 @@ def test_an_unseen_write_may_be_what_records_a_payment():
 )
 def test_likely_bookkeeping_gets_its_entries_of_ignore_effects(effects, entries):
     assert make_usual(time_run(*effects)).bookkeeping == entries
+
+
+def test_a_cursor_that_is_assigned_the_next_id_is_no_serial_number():
+    increment = update("cursors", "last_id", 1, 2)
+    assignment = increment._replace(changes=[increment.changes[0]._replace(steps={"last_id": "one"})])
+    assert make_usual(time_run(assignment)).bookkeeping == []
+
+
+def test_an_index_that_merges_older_files_now_and_then_repeats_and_loses_nothing():
+    def commit(written, removed):
+        writes = [call("file", "index/*", Action.SET)._replace(item=name) for name in written]
+        return writes + [call("file", "index/*", Action.REMOVE)._replace(item=name) for name in removed]
+
+    plain = commit("a", "x")
+    merging = commit("a", "xyz")
+    assert judge_trial(*make_trial(plain, merging)).outcome == "once"
+    assert judge_trial(*make_trial(merging, plain)).outcome == "once"
+    assert judge_trial(*make_trial(plain, commit("ab", "x"))).outcome == "effect_twice"
+    assert judge_trial(*make_trial(commit("", "xy"), commit("", "x"))).outcome == "lost"
 
 
 def test_a_tick_that_only_writes_its_lock_file_lacks_work():
