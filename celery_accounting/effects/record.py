@@ -17,6 +17,7 @@ VERSION = 3  # since celery_accounting 1.9
 _EFFECT_FIELDS = {1: 8, 2: 15, 3: 25}  # how many fields an effect has in each version
 _VERSION_2_ROW_FIELDS = 7
 SUFFIX = ".effects.jsonl"
+QUERY_PREFIX = "SELECT "  # precedes the table in the target of a query
 CALLBACK_RUN = "callback"  # the run of the handlers that a worker calls when a time limit expires
 RUN_BOUNDARY = 0  # the number of the two records without effects that enclose a run and its signal receivers
 OWN_VALUE = "own"  # the step of a column that is computed from its own value, whatever the difference
@@ -218,8 +219,8 @@ class Operation(NamedTuple):
         return bool(self.effects) and self.effects[0].is_read
 
     @property
-    def is_lock_attempt(self) -> bool:
-        """Whether it is a query such as `SELECT … SKIP LOCKED`. No other query is recorded."""
+    def is_query(self) -> bool:
+        """Whether it is a query before which `--overlaps` may hold a run. No other query is recorded."""
         return self.is_read and self.effects[0].kind is EffectKind.SQL
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import takewhile
 
-from celery_accounting.effects.record import EffectKind
+from celery_accounting.effects.record import QUERY_PREFIX, EffectKind
 from celery_accounting.faults import Fault
 from comun.config.durations import spoken
 from comun.i18n.figures import count
@@ -176,7 +176,8 @@ def _tell_overlap(harm: Harm, report: DiagnosisReport) -> str:
         )
     if not harm.gap:
         return _("Mientras {task} espera su turno, el tic siguiente encuentra el mismo trabajo pendiente.", task=task)
-    if harm.gap.kind is EffectKind.SQL and harm.gap.target:  # a lock around that line may be gone by the commit
+    is_read = harm.trigger.effect and harm.trigger.effect.is_read
+    if harm.gap.kind is EffectKind.SQL and not is_read:  # a lock around that line may be gone by the commit
         return _(
             "{task} {action}. Antes de su commit empieza otra ejecución, y encuentra los datos anteriores.",
             task=task,
@@ -296,6 +297,8 @@ def _describe_action(
     action = _(actions.get(effect.kind, _OTHER_ACTION), target=clean(effect.target, 120))
     if effect.kind is EffectKind.SQL and not effect.target:
         action = _("toma su bloqueo")
+    elif effect.kind is EffectKind.SQL and effect.target.startswith(QUERY_PREFIX):
+        action = _("lee `{table}`", table=clean(effect.target.removeprefix(QUERY_PREFIX), 120))
     lines = list_lines(effect) if with_lines else []
     return f"{action} ({clean(' → '.join(dict.fromkeys([lines[0], lines[-1]])), 300)})" if lines else action
 

@@ -39,7 +39,7 @@ class SeenEffects:
     def read(self) -> _Effects:
         for entry in self._tail.read():
             for effect in entry.operation.effects:
-                if effect.is_read and not effect.target:  # a mail's connection
+                if entry.operation.is_query or (effect.is_read and not effect.target):  # or a mail's connection
                     continue
                 tables = [change.table for change in effect.changes or ()]
                 self._effects.update((effect.kind, target) for target in (effect.target, *tables, *effect.unread))

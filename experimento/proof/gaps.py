@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import cache
 from typing import NamedTuple
 
-from celery_accounting.effects.record import Action, EffectKind, Operation
+from celery_accounting.effects.record import OWN_VALUE, QUERIED, QUERY_PREFIX, Action, EffectKind, Operation
 from celery_accounting.event import Kind
 from experimento.journal.deliveries import Delivery
 from experimento.journal.tasks import SECOND
@@ -68,16 +68,14 @@ class GapFinder:
         return self._list_gaps(WEB, self._baseline.web_operations, is_gap)
 
     def list_holds(self, run: Delivery) -> list[NextEffect]:
-        """Return where to hold a run for an overlap: before each effect and each attempt at a lock.
+        """Return where to hold a run for an overlap: before each effect, and before some queries.
 
         A write to a cache counts, since it may be the lock. If a loop's length varies, only its first turn does.
         """
         observation = self._baseline.observation
-        records = _select_run_operations(replace(observation, reads=observation.lock_attempts), run)
+        records = _select_run_operations(replace(observation, reads=observation.queries), run)
         places = list(_pair_starts_with_ends(records))
-        places += [
-            _CompletedOperation(start, start, number) for start, number in _number_starts(records) if start.is_read
-        ]
+        places += [_CompletedOperation(query, query, 1) for query in _select_held_queries(records)]
         places.sort(key=lambda place: place.start.time)
         sites = [place.start.effects[0].site for place in places]
         holds = []
@@ -89,7 +87,9 @@ class GapFinder:
             )
             is_steady = not place.start.is_read and self._is_stable(*site)
             if place.start.effects[0].where and is_always_there and (is_steady or index == sites.index(sites[index])):
-                holds.append(self._describe_gap(place, [earlier.end for earlier in places[:index]]))
+                holds.append(
+                    self._describe_gap(place, [earlier.end for earlier in places[:index] if not earlier.end.is_read])
+                )
         return holds
 
     def list_error_targets(self, run: Delivery | None) -> list[NextEffect]:
@@ -244,6 +244,22 @@ def _select_run_operations(observation: Observation, run: Delivery) -> list[Oper
     run_ids = list(dict.fromkeys(operation.run for operation in operations))
     attempt_ids = run_ids[run.attempt - 1 : run.attempt]
     return [operation for operation in operations if operation.run in attempt_ids]
+
+
+def _select_held_queries(records: Sequence[Operation]) -> Iterator[Operation]:
+    """Yield each attempt at a lock, and each read of a table in which the run later overwrites a number.
+
+    A run checks a refund, reads the balance and saves it. It pays twice only if another run ends before that read.
+    """
+    overwritten_tables: set[str] = set()
+    for record in reversed(records):
+        for effect in record.effects:
+            rows = [row for row in effect.changes or () if set(row.steps.values()) - {OWN_VALUE, QUERIED}]
+            overwritten_tables.update(row.table.rpartition(".")[2].lower() for row in rows)
+        if record.is_query:
+            table = record.effects[0].target.removeprefix(QUERY_PREFIX)
+            if not table or table in overwritten_tables:
+                yield record
 
 
 def _has_batch(records: Sequence[Operation]) -> bool:

@@ -163,6 +163,8 @@ class ProofSession:
             echo(_("Registrando los efectos de unas peticiones sin ninguna caída…"))
         else:
             echo(_("Registrando los efectos de unas peticiones normales…"))
+        if self._request.with_overlaps:
+            control.record_queries()
         plan = self._follower.record_effects(control.mark_request)
         if self._system.tables.put.every and self._follower.watcher:
             record_idle_tick(self._follower, self._follower.watcher, control)

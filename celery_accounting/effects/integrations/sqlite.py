@@ -27,6 +27,7 @@ from celery_accounting.effects.sql.statements import PLAIN_READ, Statement, Verb
 from celery_accounting.effects.sql.transactions import (
     Savepoint,
     Transaction,
+    describe_query,
     open_writes,
 )
 from celery_accounting.effects.sql.writes import UNKNOWN_ROWS, Write, prepare_statement
@@ -223,6 +224,7 @@ def _execute(
             result = _run_write(cursor, partial(execute, *args), write, is_script=is_script)
             guard(note_statement, store, text)
             return result
+        RECORDER.record(guard(describe_query, text, store))
         result = execute(*args)
         guard(note_statement, store, text)
         if statement.verb is Verb.WRITE and statement.returns_rows:

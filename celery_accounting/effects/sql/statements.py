@@ -290,6 +290,17 @@ def is_repeatable(tokens: Tokens) -> bool:
     return all(_is_built_in(name) or name.startswith("django_") for name in list_calls(tokens))
 
 
+@lru_cache(maxsize=256)
+def find_queried_table(sql: str) -> str:
+    """Return the table after a statement's outermost `FROM`, or ""."""
+    tokens = list(tokenize(sql))
+    try:
+        table, _end = _read_table(tokens, find_word(tokens, "from"))
+    except IndexError:
+        return ""
+    return table
+
+
 def _read_table(tokens: Tokens, verb_index: int = 0) -> tuple[str, int]:
     """Return the table that follows a verb (`*` if it is not a name), and the index after the table."""
     index = verb_index + 1

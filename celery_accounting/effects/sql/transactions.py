@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import AbstractContextManager
@@ -9,11 +10,12 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, NamedTuple
 
+from celery_accounting import pause
 from celery_accounting.effects.faults.cuts import conclude_attempts
 from celery_accounting.effects.faults.sql_faults import Cutter
 from celery_accounting.effects.patching import call_watched
-from celery_accounting.effects.queries import note_statement
-from celery_accounting.effects.record import Action, Effect, EffectKind, Obstacle
+from celery_accounting.effects.queries import has_queried, note_statement
+from celery_accounting.effects.record import QUERY_PREFIX, Action, Effect, EffectKind, Obstacle
 from celery_accounting.effects.recorder import (
     RECORDER,
     Intent,
@@ -21,10 +23,11 @@ from celery_accounting.effects.recorder import (
     in_watched_call,
     mark_unsure,
 )
+from celery_accounting.effects.runs import current_run
 from celery_accounting.effects.sql.rows.mysql import MysqlReader, SecondConnection
 from celery_accounting.effects.sql.rows.postgres import PostgresReader
 from celery_accounting.effects.sql.rows.reader import Reader, UnreadableError
-from celery_accounting.effects.sql.statements import PLAIN_READ, Statement, Verb
+from celery_accounting.effects.sql.statements import PLAIN_READ, Statement, Verb, find_queried_table
 from celery_accounting.effects.sql.writes import UNKNOWN_ROWS, prepare_statement
 
 _FAILED_TRANSACTION = 3  # libpq's PQTRANS_INERROR: a commit then rolls back
@@ -169,7 +172,7 @@ class Connection:
         if statement.verb is Verb.COMMIT:
             return self.commit(lambda: send(parameters), getattr(cursor, "connection", None), backend.translation)
         if not write:
-            RECORDER.record(guard(_describe_lock_attempt, text))
+            RECORDER.record(guard(describe_query, text, self._store))
             result = call_watched(None, send, parameters)
             if statement.verb not in (Verb.READ, Verb.WRITE):
                 self.transaction.apply_control(statement)
@@ -259,14 +262,28 @@ def is_watched(raw_connection: Any) -> bool:
     return in_watched_call.get() or hasattr(innermost, "_accounting_transaction")
 
 
-def _describe_lock_attempt(text: object) -> Intent | None:
-    """Describe a query that takes a lock without waiting. It is no effect, but `--overlaps` holds a run before it."""
-    if not _LOCK_ATTEMPT.search(str(text)) or RECORDER.read_version() < 3:
+def describe_query(text: object, store: Hashable) -> Intent | None:
+    """Describe a query before which `--overlaps` may hold a run, once for each line. It is no effect.
+
+    It takes a lock without waiting, or reads a table after an earlier query that may have been a check.
+    """
+    run = current_run.get()
+    if not run or not os.access(RECORDER.folder / pause.QUERIES, os.F_OK) or RECORDER.read_version() < 3:
+        return None
+    if _LOCK_ATTEMPT.search(str(text)):
+        target = ""
+    elif has_queried(store) and (table := find_queried_table(str(text))):
+        target = QUERY_PREFIX + table
+    else:
         return None
     caller = RECORDER.find_caller()
     if not caller:
         return None
-    return Intent(caller.make_effect(EffectKind.SQL, "", Action.CACHE)._replace(is_read=True))
+    effect = caller.make_effect(EffectKind.SQL, target, Action.CACHE)._replace(is_read=True)
+    if effect.site in run.query_sites:
+        return None
+    run.query_sites.add(effect.site)
+    return Intent(effect)
 
 
 def _count_rows(statement: Statement, cursor: Any) -> int:

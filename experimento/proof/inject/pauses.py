@@ -65,6 +65,7 @@ class PauseControl:
         self._is_over.set()
         self._renewer.join()
         self._remove(pause.LEASE)
+        self._remove(pause.QUERIES)
         self._remove(f"{faults.CLOCK}*")
         self._remove("pause-*")
 
@@ -79,6 +80,11 @@ class PauseControl:
         self._remove(f"{faults.CLOCK}*")
         for folder in self._folders:
             self._write(folder / pause.LEASE, f"{self._salt}\n{time.time():.0f}")
+
+    def record_queries(self) -> None:
+        """Have the agents record the queries before which an overlap may hold a run. Raises OSError."""
+        for folder in self._folders:
+            self._write(folder / pause.QUERIES, "")
 
     def request(self, step: str, **task: Any) -> None:
         """Ask for one pause at a step, of a task with these properties. Raises OSError."""

@@ -146,7 +146,7 @@ class Observation:
     beats: frozenset[str] = frozenset()  # the ids of the beat processes
     includes_relayed: bool = False  # a new task that is named like one of the request's may be a relay's, for it
     reads: Sequence[_StoredOperation] = ()  # the calls that changed nothing, and can fail
-    lock_attempts: Sequence[_StoredOperation] = ()
+    queries: Sequence[_StoredOperation] = ()  # those before which an overlap may hold a run
     next_ticks: int = 0  # how many ticks followed the fault, and count as part of the request
 
     @property

@@ -156,3 +156,7 @@ def post(job, label, **options):
 
 postgresql = Database(os.environ["POSTGRESQL"])
 sqlite = Database("sqlite:///app.db")
+
+
+def read_credit(sql, job):
+    return sql("SELECT credit FROM jobs WHERE id = :job", job)[0]

@@ -13,6 +13,7 @@ WORK = {
     "keyed_call": 'post(job, "keyed_call", headers={"Idempotency-Key": job})',
     "insert": 'sql("INSERT INTO notes (job) VALUES (:job)", job)',
     "increment": 'sql("UPDATE jobs SET points = points + 1 WHERE id = :job", job)',
+    "credit": 'sql("UPDATE jobs SET credit = :n WHERE id = :job", job, n=read_credit(sql, job) + 1)',
     "upsert": 'sql("INSERT INTO totals VALUES (:job, 1) ON CONFLICT (job) DO UPDATE SET n = totals.n + 1", job)',
     "push": 'store.rpush(f"feed:{job}", "news")',
 }

@@ -19,13 +19,14 @@ from tests.support.waiting import wait_until
 
 _TABLES = (
     "jobs (id TEXT PRIMARY KEY, task TEXT, done BOOLEAN DEFAULT FALSE, points INTEGER DEFAULT 0, "
-    "is_busy BOOLEAN DEFAULT FALSE, owner TEXT DEFAULT '')",
+    "is_busy BOOLEAN DEFAULT FALSE, owner TEXT DEFAULT '', credit INTEGER DEFAULT 0)",
     "notes (id {serial} PRIMARY KEY, job TEXT)",
     "visits (id {serial} PRIMARY KEY, job TEXT)",
     "claims (job TEXT PRIMARY KEY)",
     "totals (job TEXT PRIMARY KEY, n INTEGER)",
 )
 _COUNTS = {
+    "credit": "SELECT credit FROM jobs WHERE id = :job",
     "insert": "SELECT count(*) FROM notes WHERE job = :job",
     "visit": "SELECT count(*) FROM visits WHERE job = :job",
     "increment": "SELECT points FROM jobs WHERE id = :job",

@@ -296,7 +296,8 @@ def _find_foreign_release(probe: Probe, held: NextEffect, sequence: Observation)
     """Return the line at which a run that was turned away changed a key, column or file that the first set, or ""."""
     operations = probe.operations
     second_start = probe.operations_before_fault
-    if _is_whole_work(count_turns(operations[second_start:], held.site), held, sequence):
+    has_made_held_query = any(read.site == held.site for read in list_effects(probe.reads))
+    if has_made_held_query or _is_whole_work(count_turns(operations[second_start:], held.site), held, sequence):
         return ""
 
     def list_writes(records: Sequence[Operation]) -> list[Effect]:
@@ -328,7 +329,9 @@ def _has_passed_hold(evidence: Evidence, held: NextEffect) -> bool:
 
 
 def _is_whole_work(turns: Counter[str], effect: NextEffect, sequence: Observation) -> bool:
-    """Return whether some run had an effect as often as an undisturbed run has it."""
+    """Return whether some run had an effect as often as an undisturbed run has it. A query is no work."""
+    if effect.is_read:
+        return False
     usual_turns = count_turns(sequence.operations, effect.site)
     return max(turns.values(), default=0) >= max(usual_turns.values(), default=0)
 
