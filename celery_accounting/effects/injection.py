@@ -170,6 +170,12 @@ def find_injection(active: ActiveFault, run: Run, site: str, process: str, numbe
     return None
 
 
+def has_met_fault(run: Run) -> bool:
+    """Return whether an operation of the calling run or web request has been made to fail."""
+    tallies = [marked_request.get(), *run.fault_tallies.values()]
+    return any(tally.failures for tally in tallies if tally)
+
+
 def _find_tally(active: ActiveFault, run: Run) -> FaultTally | None:
     """Return the tally of the calling run or web request; None if the fault does not cover it."""
     token = active.request.token

@@ -24,6 +24,7 @@ from celery_accounting.effects.injection import (
     ActiveFault,
     Injection,
     find_injection,
+    has_met_fault,
     marked_request,
     read_fault,
 )
@@ -203,6 +204,8 @@ class Recorder:
         run = guard(self._choose_run, intent.effect)
         if not run:
             return None
+        if intent.uncommitted and has_met_fault(run):  # a later diagnosis would take a handler's write for a usual one
+            intent = intent._replace(uncommitted=None)
         self._pause_before(intent.effect, run)
         number = next(self._numbers)
         if not intent.effect.is_read:

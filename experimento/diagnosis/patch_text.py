@@ -109,7 +109,10 @@ SENTENCES = {
         "`errors = true` en `[app]`."
     ),
     "no_overlaps": N_("Dos ejecuciones de una tarea a la vez. Añada `--overlaps`."),
-    "low_overlaps": N_("Los solapes, porque aquí ninguno puede ser grave. Para probarlos, quite `--severity high`."),
+    "low_overlaps": N_(
+        "Los solapes, porque aquí ninguno puede ser grave: cada tarea se publica una vez, o su intervalo supera los 15 "
+        "min y mil veces su duración. Para probarlos, quite `--severity high`."
+    ),
     "other_races": N_("Las carreras entre peticiones o tareas distintas, y las que dependen de la hora."),
     "no_injection": N_(
         "No se han examinado los errores, porque {node} no puede hacer fallar sus efectos. Necesita celery_accounting "

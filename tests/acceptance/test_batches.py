@@ -111,6 +111,14 @@ TICKS = {  # each with its parts, its exit code, and a text of its report
         "No high finding",
     ),
 }
+WRITING_HANDLER = """
+    with sql.transaction():
+        try:
+            post(job, "first")
+        except OSError:
+            sql("UPDATE jobs SET task = 'failed' WHERE id = :job", job)
+        outlasts.delay(job)
+"""
 DUES = """
 INSERT INTO jobs (id, task, points) VALUES ('{{id}}a', '{name}', 10), ('{{id}}b', '{name}', 25);
 INSERT INTO totals VALUES ('{name}', 0) ON CONFLICT DO NOTHING
@@ -124,6 +132,7 @@ def races(tmp_path_factory):
         sources.append(TASK.format(name=name, options="", body=SHARED_BATCH.format(amounts=amounts, addition=addition)))
     sources += [TICK.format(name=name, **parts) for name, (parts, _code, _text) in TICKS.items()]
     sources.append(TICK.format(name="swallows", **IN_EACH_TURN | {"handler": "pass"}))
+    sources.append(TASK.format(name="handles", options="", body=WRITING_HANDLER))
     with deploy_races(tmp_path_factory.mktemp("batches"), sources) as races:
         yield races
 
@@ -171,3 +180,11 @@ def test_a_tick_that_marks_an_item_after_its_error_has_swallowed_that_error(race
 
     causes = {finding.diagnosis.value for row in races.report.error_rows for finding in row.findings}
     assert causes == {"error_swallowed"}, races.output
+
+
+def test_a_write_that_only_an_injected_error_causes_is_no_early_publication_in_the_next_diagnosis(races):
+    races.diagnose_case(make_case("handles"), "--errors", "--severity", "high", "--task", "handles")
+    assert races.report.error_rows
+
+    races.call("diagnose")
+    assert "published_before_commit" not in {risk.diagnosis.value for risk in races.report.risks}
