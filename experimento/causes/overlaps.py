@@ -37,6 +37,14 @@ JUDGE_NEW_EFFECT = Advice(
     ),
     N_("`ignore_effects` también oculta los demás efectos con ese destino."),
 )
+CHECK_UNSEEN_DATA = Advice(
+    "check_unseen_data",
+    N_(
+        "El agente no ve qué hicieron ahí las dos ejecuciones. Solo lee el SQL que pasa por Django, SQLAlchemy o "
+        "`sqlite3` (docs/es/effects.md). Revise los datos que dejó la prueba y, si están bien, use `accept`."
+    ),
+    N_("La prueba no verá una carrera nueva en esas líneas."),
+)
 UPDATE_IN_PLACE = Advice(
     "update_in_place",
     N_(
@@ -57,6 +65,7 @@ RACE = Cause(
         UPDATE_IN_PLACE,
         SEND_IDEMPOTENCY_KEY,
         JUDGE_NEW_EFFECT,
+        CHECK_UNSEEN_DATA,
     ],
     Trial.OVERLAP,
 )

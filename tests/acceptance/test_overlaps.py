@@ -54,6 +54,7 @@ LOGGED_SKIP = Case("logged_skip", "check_work_mark", "redis_skip")
 LOG = 'sql("INSERT INTO notes (job) VALUES (:job)", job + "{}")'
 BRIEF_MARK = Case("brief_mark", "get_then_set", trigger="tick")
 PAYMENT = Case("payment", "check_work_mark", work=("call",))
+UNSEEN = {Case("unseen", "none"): Exit.INCONCLUSIVE, Case("unseen_once", "conditional_update"): Exit.MET}
 SLOW_CHILD = Case("slow", "check_work_mark", trigger="child")
 
 
@@ -68,6 +69,7 @@ def races(tmp_path_factory):
     )
     sources.append(PAYMENT.source.replace('"call"', '"charges"'))
     sources.append(SLOW_CHILD.source.replace("send_mail(job)", "time.sleep(0.3); send_mail(job)"))
+    sources += [case.source.replace("send_mail(job)", 'os.system("true")') for case in UNSEEN]
     with deploy_races(tmp_path_factory.mktemp("races"), sources) as races:
         yield races
 
@@ -116,6 +118,12 @@ def test_a_lock_that_expires_during_the_hold_is_undecided(races):
 def test_a_row_that_only_a_skipped_run_writes_is_no_race(races):
     assert races.overlap(LOGGED_SKIP) == Exit.INCONCLUSIVE, races.output
     assert [finding.main_harm.remedy.value for finding in rank_findings(races.report)] == ["judge_new_effect"]
+
+
+@pytest.mark.parametrize("case", UNSEEN, ids=lambda case: case.name)
+def test_an_unseen_effect_is_undecided_unless_only_one_run_has_it(races, case):
+    assert races.overlap(case) == UNSEEN[case], races.output
+    assert all(finding.main_harm.remedy.value == "check_unseen_data" for finding in rank_findings(races.report))
 
 
 def test_a_mark_that_expires_before_the_next_tick_gets_a_note(races):

@@ -42,7 +42,7 @@ def compare_with_sequence(analysis: Analysis, request: ObservedRequest) -> Analy
         races = [total, *(doubt for doubt in races if doubt.where != total.where)]
     return replace(
         together,
-        differences=races,
+        differences=races or _list_shared_blind_spots(together, request),
         repeats_in_sequence=any(map(_has_copies, surpluses)),
     )
 
@@ -107,6 +107,8 @@ def _list_harms(analysis: Analysis, effects: Sequence[EffectDifference]) -> Iter
             yield replace(Harm.blame(kind, point, case), effects=tuple(group))
     if effects and not any(effect.deviation.is_harm for effect in effects):
         remedy = overlaps.JUDGE_NEW_EFFECT if all(effect.doubt is Doubt.OVERLAP for effect in effects) else None
+        if not all(effect.kind.is_seen for effect in effects):
+            remedy = overlaps.CHECK_UNSEEN_DATA
         case = UNDECIDED.blame(*describe_differences(effects), remedy=remedy)
         yield Harm.blame(HarmKind.UNDECIDED, point, case, effects)
 
@@ -146,6 +148,18 @@ def _needs_overlap(difference: EffectDifference, together: Analysis, sequence: A
         return True
     is_in_every_run = len(in_sequence) >= 2 * len(sequence.list_usual_effects_of(difference))
     return len(effects) > len(in_sequence) and not is_in_every_run
+
+
+def _list_shared_blind_spots(together: Analysis, request: ObservedRequest) -> list[EffectDifference]:
+    """Two runs use psycopg directly. They do so in sequence too, but nothing shows that they leave the same data."""
+
+    def count_runs(unseen: EffectDifference, observation: Observation) -> int:
+        own = [record for record in observation.operations if record.name == unseen.task]
+        return len({record.run for record in own for effect in record.effects if effect.target == unseen.target})
+
+    blind_spots = [difference for difference in together.differences if not difference.kind.is_seen]
+    usual = request.usual.last.observation
+    return [unseen for unseen in blind_spots if count_runs(unseen, request.observation) > count_runs(unseen, usual)]
 
 
 def _list_lost_updates(together: Analysis, sequence: Analysis) -> Iterator[EffectDifference]:

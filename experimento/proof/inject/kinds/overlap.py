@@ -92,7 +92,7 @@ class Overlapper(TaskHolder):
         if _has_passed_hold(evidence, point.effect):
             self._guards[unheld].append((point.effect,))
             return evidence
-        if evidence.overlap.second_run is SecondRun.REFUSED or not self._is_harmless(evidence):
+        if evidence.overlap.second_run is SecondRun.REFUSED or not self._may_hide_race(evidence):
             return evidence
         began = time.monotonic()
         result = self._overlap_past_guards(point, point.effect) or evidence
@@ -120,6 +120,11 @@ class Overlapper(TaskHolder):
                     candidates.append((*guards, effect))
                 return None
         return None
+
+    def _may_hide_race(self, evidence: Evidence) -> bool:
+        """Return whether an overlap showed no harm, and no doubt other than an effect that the agent cannot see."""
+        effects = judge_trial(evidence, self._follower.usual).effects
+        return not any(effect.kind.is_seen for effect in effects) if effects else self._is_harmless(evidence)
 
     def _is_harmless(self, evidence: Evidence) -> bool:
         return judge_trial(evidence, self._follower.usual).outcome in (CrashOutcome.ONCE, CrashOutcome.NOTED)
