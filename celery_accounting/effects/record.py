@@ -18,6 +18,7 @@ _EFFECT_FIELDS = {1: 8, 2: 15, 3: 25}  # how many fields an effect has in each v
 _VERSION_2_ROW_FIELDS = 7
 SUFFIX = ".effects.jsonl"
 QUERY_PREFIX = "SELECT "  # precedes the table in the target of a query
+AFTER_UNLOCK = "AFTER COMMIT"  # the target of the statement after a commit that released row locks
 CALLBACK_RUN = "callback"  # the run of the handlers that a worker calls when a time limit expires
 RUN_BOUNDARY = 0  # the number of the two records without effects that enclose a run and its signal receivers
 OWN_VALUE = "own"  # the step of a column that is computed from its own value, whatever the difference

@@ -22,7 +22,7 @@ class Run:
         self.id = os.urandom(6).hex() if task else ""
         self.read_paths: set[str] = set()  # the files that it has opened for reading
         self.queried_stores: set[object] = set()  # see the module `queries`
-        self.query_sites: set[str] = set()  # those that it has recorded
+        self.recorded_queries: set[tuple[str, str]] = set()  # the site and the target of each
         self.last_effect: object = None  # the first effect of its latest operation
         self.fault_tallies: dict[str, Any] = {}  # its `FaultTally` for each token
         self.limits: dict[str, float] | None = None  # the seconds of its `soft` and `hard` limits, if known

@@ -210,6 +210,7 @@ def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Ite
 
 def _find_unretried_errors(rows: Sequence[CrashRow]) -> dict[CrashPoint, str]:
     """Return the exception of each outage that ends a task, although the same call is retried after another error."""
+    rows = [row for row in rows if not (row.point.effect and row.point.effect.is_first_of_batch)]  # its loop goes on
     retried = {(row.point.task, row.point.effect, row.point.fault) for row in rows if row.point.is_permanent}
     exceptions = {}
     for row in rows:

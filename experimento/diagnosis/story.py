@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import takewhile
 
-from celery_accounting.effects.record import QUERY_PREFIX, EffectKind
+from celery_accounting.effects.record import AFTER_UNLOCK, QUERY_PREFIX, EffectKind
 from celery_accounting.faults import Fault
 from comun.config.durations import spoken
 from comun.i18n.figures import count
@@ -101,10 +101,10 @@ def list_earlier_effects(harm: Harm, report: DiagnosisReport) -> list[RequestEff
     """Return what the code had done before its fault, and did not undo."""
     own = [effect for effect in report.request_effects if effect.task == harm.trigger.task]
     earlier = list(takewhile(lambda effect: not harm.gap or effect.site != harm.gap.site, harm.left or own))
-    if harm.trigger.effect and harm.trigger.effect.is_first_of_batch:  # what is left may lack the failed line
-        sites = [effect.site for effect in own]
-        later_sites = sites[sites.index(harm.trigger.effect.site) :] if harm.trigger.effect.site in sites else []
-        return [effect for effect in earlier if effect.site not in later_sites]
+    failed = harm.trigger.effect
+    sites = list(dict.fromkeys(effect.site for effect in own))
+    if failed and failed.occurrence == 1 and failed.site in sites:  # other items and tasks may have left later lines
+        return [effect for effect in earlier if effect.site not in sites[sites.index(failed.site) :]]
     return earlier
 
 
@@ -297,6 +297,8 @@ def _describe_action(
     action = _(actions.get(effect.kind, _OTHER_ACTION), target=clean(effect.target, 120))
     if effect.kind is EffectKind.SQL and not effect.target:
         action = _("toma su bloqueo")
+    elif effect.kind is EffectKind.SQL and effect.target == AFTER_UNLOCK:
+        action = _("continúa sin los bloqueos que liberó su commit")
     elif effect.kind is EffectKind.SQL and effect.target.startswith(QUERY_PREFIX):
         action = _("lee `{table}`", table=clean(effect.target.removeprefix(QUERY_PREFIX), 120))
     lines = list_lines(effect) if with_lines else []

@@ -74,23 +74,19 @@ class GapFinder:
         """
         observation = self._baseline.observation
         records = _select_run_operations(replace(observation, reads=observation.queries), run)
-        places = list(_pair_starts_with_ends(records))
-        places += [_CompletedOperation(query, query, 1) for query in _select_held_queries(records)]
-        places.sort(key=lambda place: place.start.time)
-        sites = [place.start.effects[0].site for place in places]
-        holds = []
+        completed = list(_pair_starts_with_ends(records))
+        sites = [operation.start.effects[0].site for operation in completed]
+        places = list(_select_held_queries(records))
         for index in _list_first_and_last_indexes(sites):
-            place = places[index]
-            site = Site(run.name, place.end.effects[0].site)
-            is_always_there = place.start.is_read or all(
-                usual.select_site(site) for usual in self._reference.recordings
-            )
-            is_steady = not place.start.is_read and self._is_stable(*site)
-            if place.start.effects[0].where and is_always_there and (is_steady or index == sites.index(sites[index])):
-                holds.append(
-                    self._describe_gap(place, [earlier.end for earlier in places[:index] if not earlier.end.is_read])
-                )
-        return holds
+            site = Site(run.name, completed[index].end.effects[0].site)
+            is_always_there = all(usual.select_site(site) for usual in self._reference.recordings)
+            if is_always_there and (self._is_stable(*site) or index == sites.index(sites[index])):
+                places.append(completed[index])
+        holds = []
+        for place in sorted(places, key=lambda place: place.start.time):
+            earlier = [operation.end for operation in completed if operation.start.time < place.start.time]
+            holds.append(self._describe_gap(place, earlier))
+        return [hold for hold in holds if hold.where]
 
     def list_error_targets(self, run: Delivery | None) -> list[NextEffect]:
         """Return the effects and reads to fail in a run, or else in the web server.
@@ -246,20 +242,20 @@ def _select_run_operations(observation: Observation, run: Delivery) -> list[Oper
     return [operation for operation in operations if operation.run in attempt_ids]
 
 
-def _select_held_queries(records: Sequence[Operation]) -> Iterator[Operation]:
-    """Yield each attempt at a lock, and each read of a table in which the run later overwrites a number.
+def _select_held_queries(records: Sequence[Operation]) -> Iterator[_CompletedOperation]:
+    """Yield the recorded queries. A plain read counts only if the run later overwrites a number in its table.
 
     A run checks a refund, reads the balance and saves it. It pays twice only if another run ends before that read.
     """
-    overwritten_tables: set[str] = set()
-    for record in reversed(records):
-        for effect in record.effects:
-            rows = [row for row in effect.changes or () if set(row.steps.values()) - {OWN_VALUE, QUERIED}]
-            overwritten_tables.update(row.table.rpartition(".")[2].lower() for row in rows)
-        if record.is_query:
-            table = record.effects[0].target.removeprefix(QUERY_PREFIX)
-            if not table or table in overwritten_tables:
-                yield record
+    overwritten_at = {}  # by the target of a query on that table
+    for record in records:
+        for row in (row for effect in record.effects for row in effect.changes or ()):
+            if set(row.steps.values()) - {OWN_VALUE, QUERIED}:
+                overwritten_at[QUERY_PREFIX + row.table.rpartition(".")[2].lower()] = record.time
+    for query, occurrence in _number_starts([record for record in records if record.is_query]):
+        target = query.effects[0].target
+        if not target.startswith(QUERY_PREFIX) or query.time < overwritten_at.get(target, 0):
+            yield _CompletedOperation(query, query, occurrence)
 
 
 def _has_batch(records: Sequence[Operation]) -> bool:

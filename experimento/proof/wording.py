@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from celery_accounting.effects.record import QUERY_PREFIX, EffectKind
+from celery_accounting.effects.record import AFTER_UNLOCK, QUERY_PREFIX, EffectKind
 from celery_accounting.faults import Fault
 from comun.config.durations import spoken
 from comun.i18n.figures import count
@@ -339,6 +339,8 @@ def describe_effect(kind: EffectKind, target: str) -> str:
     """Name an effect without its source line, such as "write to orders"."""
     if kind is EffectKind.SQL and not target:
         return _("bloqueo SQL")
+    if kind is EffectKind.SQL and target == AFTER_UNLOCK:
+        return _("sentencia tras un commit")
     if kind is EffectKind.SQL and target.startswith(QUERY_PREFIX):
         return _("lectura de {table}", table=clean(target.removeprefix(QUERY_PREFIX), 120))
     if kind is EffectKind.SQL and target == "*":  # such as `SELECT credit(17)`

@@ -119,6 +119,19 @@ WRITING_HANDLER = """
             sql("UPDATE jobs SET task = 'failed' WHERE id = :job", job)
         outlasts.delay(job)
 """
+LOCKED_TICK = """
+
+@app.task(name="{name}", bind=True)
+def {name}(self):
+    with postgresql._engine.connect() as connection:
+        due = "SELECT id, points FROM jobs WHERE task = %s AND NOT done ORDER BY id FOR UPDATE"
+        for job, amount in connection.exec_driver_sql(due, (self.name,)).all():
+            connection.exec_driver_sql("UPDATE totals SET n = n + %s WHERE job = %s", (amount, self.name))
+            connection.exec_driver_sql("UPDATE jobs SET done = TRUE WHERE id = %s", (job,))
+            {each}
+        connection.commit()
+"""
+COMMITS = {"commits_each_row": "connection.commit()", "commits_once": ""}
 DUES = """
 INSERT INTO jobs (id, task, points) VALUES ('{{id}}a', '{name}', 10), ('{{id}}b', '{name}', 25);
 INSERT INTO totals VALUES ('{name}', 0) ON CONFLICT DO NOTHING
@@ -133,6 +146,7 @@ def races(tmp_path_factory):
     sources += [TICK.format(name=name, **parts) for name, (parts, _code, _text) in TICKS.items()]
     sources.append(TICK.format(name="swallows", **IN_EACH_TURN | {"handler": "pass"}))
     sources.append(TASK.format(name="handles", options="", body=WRITING_HANDLER))
+    sources += [LOCKED_TICK.format(name=name, each=each) for name, each in COMMITS.items()]
     with deploy_races(tmp_path_factory.mktemp("batches"), sources) as races:
         yield races
 
@@ -188,3 +202,14 @@ def test_a_write_that_only_an_injected_error_causes_is_no_early_publication_in_t
 
     races.call("diagnose")
     assert "published_before_commit" not in {risk.diagnosis.value for risk in races.report.risks}
+
+
+@pytest.mark.parametrize("name", COMMITS)
+def test_a_locked_batch_races_only_if_it_commits_before_its_last_row(races, name):
+    case = make_case(name)._replace(trigger="tick")
+    code = races.diagnose_case(case, "--overlaps", script=DUES.format(name=name))
+
+    is_racy = bool(COMMITS[name])
+    assert code == (Exit.NOT_MET if is_racy else Exit.MET), races.output
+    assert (races.count_work(case, name)["upsert"] > races.sum_points(case)) == is_racy
+    assert any(row.findings and row.point.effect.is_read for row in races.report.overlap_rows) == is_racy

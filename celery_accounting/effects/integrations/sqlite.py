@@ -22,12 +22,12 @@ from celery_accounting.effects.queries import note_statement
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Intent, guard, locate_call, mark_unsure
 from celery_accounting.effects.runtime.drivers import is_transient
+from celery_accounting.effects.sql.holds import describe_query
 from celery_accounting.effects.sql.rows.sqlite import SqliteReader
 from celery_accounting.effects.sql.statements import PLAIN_READ, Statement, Verb
 from celery_accounting.effects.sql.transactions import (
     Savepoint,
     Transaction,
-    describe_query,
     open_writes,
 )
 from celery_accounting.effects.sql.writes import UNKNOWN_ROWS, Write, prepare_statement

@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import os
-import re
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, NamedTuple
 
-from celery_accounting import pause
 from celery_accounting.effects.faults.cuts import conclude_attempts
 from celery_accounting.effects.faults.sql_faults import Cutter
 from celery_accounting.effects.patching import call_watched
-from celery_accounting.effects.queries import has_queried, note_statement
-from celery_accounting.effects.record import QUERY_PREFIX, Action, Effect, EffectKind, Obstacle
+from celery_accounting.effects.queries import note_statement
+from celery_accounting.effects.record import Effect, Obstacle
 from celery_accounting.effects.recorder import (
     RECORDER,
     Intent,
@@ -23,15 +20,14 @@ from celery_accounting.effects.recorder import (
     in_watched_call,
     mark_unsure,
 )
-from celery_accounting.effects.runs import current_run
+from celery_accounting.effects.sql.holds import RowLocks, describe_query
 from celery_accounting.effects.sql.rows.mysql import MysqlReader, SecondConnection
 from celery_accounting.effects.sql.rows.postgres import PostgresReader
 from celery_accounting.effects.sql.rows.reader import Reader, UnreadableError
-from celery_accounting.effects.sql.statements import PLAIN_READ, Statement, Verb, find_queried_table
+from celery_accounting.effects.sql.statements import PLAIN_READ, Statement, Verb
 from celery_accounting.effects.sql.writes import UNKNOWN_ROWS, prepare_statement
 
 _FAILED_TRANSACTION = 3  # libpq's PQTRANS_INERROR: a commit then rolls back
-_LOCK_ATTEMPT = re.compile(r"(?i)\b(?:skip\s+locked|nowait|pg_try_advisory\w+|get_lock)\b")
 
 open_writes: ContextVar[tuple[Callable[[], Effect | None], ...]] = ContextVar("open_writes", default=())
 """For each transaction that wrote in this context, a function that returns its first write until it ends."""
@@ -149,6 +145,7 @@ class Connection:
         self.transaction = Transaction()
         self._second_connection = SecondConnection()
         self._cutter = Cutter()
+        self._row_locks = RowLocks()
 
     def close(self) -> None:
         """Forget the uncommitted writes, and close the connection that read their rows, if there is one."""
@@ -171,6 +168,7 @@ class Connection:
         statement, write = prepared or (PLAIN_READ, None)
         if statement.verb is Verb.COMMIT:
             return self.commit(lambda: send(parameters), getattr(cursor, "connection", None), backend.translation)
+        RECORDER.record(guard(self._row_locks.describe_statement, text))
         if not write:
             RECORDER.record(guard(describe_query, text, self._store))
             result = call_watched(None, send, parameters)
@@ -226,6 +224,7 @@ class Connection:
             return call_watched(intent, commit)
         finally:
             self.transaction.clear()
+            self._row_locks.release()
 
     def _make_reader(self, backend: Backend, cursor: Any, table: str, *, is_committed: bool) -> Reader:
         """Return the reader of a database's rows. Raises UnreadableError if there is none."""
@@ -260,30 +259,6 @@ def is_watched(raw_connection: Any) -> bool:
     async_connection = getattr(raw_connection, "_connection", None)
     innermost = getattr(async_connection, "_connection", None) or raw_connection
     return in_watched_call.get() or hasattr(innermost, "_accounting_transaction")
-
-
-def describe_query(text: object, store: Hashable) -> Intent | None:
-    """Describe a query before which `--overlaps` may hold a run, once for each line. It is no effect.
-
-    It takes a lock without waiting, or reads a table after an earlier query that may have been a check.
-    """
-    run = current_run.get()
-    if not run or not os.access(RECORDER.folder / pause.QUERIES, os.F_OK) or RECORDER.read_version() < 3:
-        return None
-    if _LOCK_ATTEMPT.search(str(text)):
-        target = ""
-    elif has_queried(store) and (table := find_queried_table(str(text))):
-        target = QUERY_PREFIX + table
-    else:
-        return None
-    caller = RECORDER.find_caller()
-    if not caller:
-        return None
-    effect = caller.make_effect(EffectKind.SQL, target, Action.CACHE)._replace(is_read=True)
-    if effect.site in run.query_sites:
-        return None
-    run.query_sites.add(effect.site)
-    return Intent(effect)
 
 
 def _count_rows(statement: Statement, cursor: Any) -> int:

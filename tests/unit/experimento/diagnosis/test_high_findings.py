@@ -286,6 +286,15 @@ def test_a_table_covers_only_its_own_error_and_the_lasting_form_of_a_single_one(
         assert covered == {accepted.point, replace(accepted.point, is_permanent=True)}
 
 
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_the_next_item_of_a_batch_is_not_called_a_retry_of_other_errors(is_batch):
+    refusal = fail(3, ErrorOutcome.FAILED, exception="ConnectionError")
+    point = replace(refusal.point, effect=replace(refusal.point.effect, is_first_of_batch=is_batch))
+    lasting = replace(point, fault=Fault.UNAVAILABLE, is_permanent=True)
+    text = render_in_english(judge_errors([replace(refusal, point=point), replace(refusal, point=lasting)]))
+    assert ("it retries other errors" in text) != is_batch
+
+
 LAST = call("http", "POST done", line=9)
 
 
