@@ -77,6 +77,9 @@ class GapFinder:
         completed = list(_pair_starts_with_ends(records))
         sites = [operation.start.effects[0].site for operation in completed]
         places = list(_select_held_queries(records))
+        for baseline in self._usual.baselines:  # a query that fills a cache does not come in every request
+            queried_sites = {query.site for query in list_effects(baseline.observation.queries)}
+            places = [place for place in places if place.start.effects[0].site in queried_sites]
         for index in _list_first_and_last_indexes(sites):
             site = Site(run.name, completed[index].end.effects[0].site)
             is_always_there = all(usual.select_site(site) for usual in self._reference.recordings)

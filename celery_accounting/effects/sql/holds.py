@@ -25,7 +25,7 @@ class RowLocks:
         self._former_holder: Run | None = None
 
     def describe_statement(self, text: object) -> Intent | None:
-        """Describe a statement if its run has just lost its locks, and it takes no new ones."""
+        """Describe a statement if its run has just lost its locks."""
         run = _find_recorded_run()
         has_lost_locks = run is self._former_holder
         self._former_holder = None
@@ -33,7 +33,6 @@ class RowLocks:
             return None
         if _LOCK_UNTIL_COMMIT.search(str(text)):
             self._holder = run
-            return None
         return _describe_once(run, AFTER_UNLOCK) if has_lost_locks else None
 
     def release(self) -> None:

@@ -128,12 +128,14 @@ def make_case(seed):
     database = choices.choice(["sqlite", "postgresql"])
     guard = choices.choice([*GUARDS, "tick_checks", *_CHECKING_GUARDS])
     locks = [name for name in LOCKS if database == "postgresql" or name not in _POSTGRESQL_LOCKS]
+    is_unchecked = guard in ("none", "tick_checks")  # a credit is then the lost update of `read_and_write`
+    work = [name for name in WORK if not (is_unchecked and name == "credit")]
     return Case(
         f"seed_{seed}",
         guard,
         lock=choices.choice([*locks, "none", "none", "none"]),
         is_lock_late=guard in _CHECKING_GUARDS and choices.random() < 0.4,
-        work=tuple(choices.sample(list(WORK), choices.randint(1, 2))),
+        work=tuple(choices.sample(work, choices.randint(1, 2))),
         trigger=choices.choice(["tick", "child"] if guard == "tick_checks" else ["once", "tick", "child"]),
         database=database,
         is_atomic=choices.random() < 0.4,
