@@ -10,7 +10,7 @@ from typing import NamedTuple
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.effects import OUTBOX, OUTLAST_LOCK, advise_on_repeat
-from experimento.causes.errors import DEFER_TO_OUTBOX
+from experimento.causes.errors import DEFER_TO_OUTBOX, NAME_OWNER, RELEASE_ON_FAILURE
 from experimento.causes.trials import Trial
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.diagnosis.acceptance import Coverage, Offer
@@ -22,6 +22,7 @@ from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating, 
 
 _COSTLIEST_FIRST = (EffectKind.HTTP, EffectKind.MAIL, EffectKind.PUBLISH, EffectKind.SQL, EffectKind.REDIS)
 _UNACKNOWLEDGED = (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD)  # one change of the settings removes both
+_HELD_CLAIM = (RELEASE_ON_FAILURE.code, NAME_OWNER.code)  # for `processing`, unlike a `done` that came too early
 
 
 class Priority(IntEnum):
@@ -132,6 +133,10 @@ class _Piece(NamedTuple):
     verdict: RiskVerdict
     harm: Harm | None  # None if no fault demonstrated the risk
     keys: set[Hashable]
+
+    @property
+    def is_low(self) -> bool:
+        return self.harm is not None and self.harm.severity is Severity.LOW
 
 
 def rank_findings(report: DiagnosisReport) -> list[RankedFinding]:
@@ -256,7 +261,7 @@ def _list_loss_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
         yield OUTBOX.code if harm.remedy.value == DEFER_TO_OUTBOX.code else harm.remedy.value
         yield from ((missing.target, *list_lines(missing)) for missing in harm.effects[:1])
         if harm.kind is HarmKind.STUCK:  # one claim turns the next run away, wherever the first one stopped
-            yield harm.kind
+            yield harm.kind, harm.remedy.value in _HELD_CLAIM
     if not (harm.gap and all(peer.gap for peer in peers if peer.is_error == harm.is_error)):
         yield "at any step"
         return
@@ -266,17 +271,32 @@ def _list_loss_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
 
 
 def _connect(pieces: Sequence[_Piece]) -> Iterable[list[_Piece]]:
-    """Group the pieces that share a key, directly or through other pieces. Their order is kept."""
-    key_sets: list[set[Hashable]] = []
-    for piece in pieces:
-        joined = piece.keys.union(*(keys for keys in key_sets if keys & piece.keys))
-        key_sets = [keys for keys in key_sets if not keys & joined]
-        key_sets.append(joined)
+    """Group the pieces that share a key, directly or through other pieces. Their order is kept.
+
+    A low harm does not join two high findings, which would hide the story of one. It goes with the more similar one.
+    """
+    families = _join_key_sets(piece.keys for piece in pieces)
+    high_cores = _join_key_sets(piece.keys for piece in pieces if not piece.is_low)
+
+    def choose_group(piece: _Piece) -> frozenset[Hashable]:
+        family = next(keys for keys in families if piece.keys <= keys)
+        cores = [core for core in high_cores if core <= family]
+        return max(cores, key=lambda core: len(core & piece.keys), default=family)
+
     groups = defaultdict(list)
     for piece in pieces:
-        position = next(position for position, keys in enumerate(key_sets) if piece.keys <= keys)
-        groups[position].append(piece)
+        groups[choose_group(piece)].append(piece)
     return groups.values()
+
+
+def _join_key_sets(key_sets: Iterable[set[Hashable]]) -> list[frozenset[Hashable]]:
+    """Unite the sets that overlap, until none do."""
+    unions: list[frozenset[Hashable]] = []
+    for keys in key_sets:
+        joined = frozenset(keys).union(*(union for union in unions if union & keys))
+        unions = [union for union in unions if not union & joined]
+        unions.append(joined)
+    return unions
 
 
 def _merge_pieces(pieces: Sequence[_Piece], coverage: Coverage, report: DiagnosisReport) -> RankedFinding:
