@@ -232,8 +232,8 @@ def _tell_result(harm: Harm, report: DiagnosisReport, told_lines: Sequence[list[
     if harm.restarts_batch:
         yield _(
             "Así que {task} empieza su lote de nuevo, y {action} {n} veces en vez de {expected}.",
-            task=_name_task(task),
-            action=actions[0],
+            task=_name_task(harm.trigger.task),
+            action=actions[0] if task == harm.trigger.task else f"{_name_task(task)} {actions[0]}",
             n=count(told[0].count),
             expected=count(told[0].expected),
         )

@@ -17,15 +17,38 @@ def find_plain_fix(repeat: EffectDifference, analysis: Analysis) -> Advice | Non
 
 
 def _has_restarted_batch(repeat: EffectDifference, analysis: Analysis) -> bool:
-    """Return whether a loop sent more items again than its faults left in doubt, which is one for each.
+    """Return whether a loop sent more items again than its faults left in doubt.
 
     A payment needs an idempotency key even so, and an upload a fixed address.
     """
     is_call = repeat.kind is EffectKind.HTTP and not repeat.target.startswith("PUT ")
     is_message = repeat.kind is EffectKind.MAIL or (is_call and not is_payment(repeat.kind, repeat.target))
-    is_own_loop = repeat.task == analysis.point.task and repeat.expected > 1
-    doubtful_items = max(1, analysis.evidence.failed_attempts)
-    return is_message and is_own_loop and repeat.count - repeat.expected > doubtful_items
+    loop_lines = _list_loop_lines(repeat, analysis)
+    if not (is_message and loop_lines):
+        return False
+    return repeat.count - repeat.expected > _count_doubtful_items(loop_lines, analysis)
+
+
+def _list_loop_lines(repeat: EffectDifference, analysis: Analysis) -> set[str]:
+    """Return the lines at which the faulty task sends each item, itself or by publishing a task for it."""
+    if repeat.expected <= 1:
+        return set()
+    if repeat.task == analysis.point.task:
+        return {repeat.where}
+    if not analysis.extra_runs[analysis.point.task]:
+        return set()
+    usual = [effect for owner, effect in analysis.baselines[-1].effects if owner == analysis.victim]
+    lines = [effect.where for effect in usual if effect.kind is EffectKind.PUBLISH and effect.target == repeat.task]
+    return set(lines) if len(lines) > 1 else set()
+
+
+def _count_doubtful_items(loop_lines: set[str], analysis: Analysis) -> int:
+    """Each fault leaves one item in doubt. But just before its second mail, a loop has finished the first."""
+    point = analysis.point
+    is_at_next_item = point.effect is not None and point.effect.where in loop_lines and point.effect.occurrence > 1
+    if is_at_next_item and not point.lets_effect_happen:
+        return 0
+    return max(1, analysis.evidence.failed_attempts)
 
 
 def _has_expired_mark(repeat: EffectDifference, analysis: Analysis) -> bool:
