@@ -1,7 +1,14 @@
 """What an injected error reveals: a retry that repeats work, or work that stays undone. The remedies are in code."""
 
 from comun.i18n.language import N_
-from experimento.causes.effects import ADD_EACH_AMOUNT, MARK_EACH_ITEM, ONE_TRANSACTION, REPAIR_LEFTOVERS, UNIQUE_KEY
+from experimento.causes.effects import (
+    ADD_EACH_AMOUNT,
+    MARK_EACH_ITEM,
+    ONE_TRANSACTION,
+    OUTBOX,
+    REPAIR_LEFTOVERS,
+    UNIQUE_KEY,
+)
 from experimento.causes.model import Advice, Cause
 from experimento.causes.trials import Trial
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
@@ -12,7 +19,8 @@ KEEP_KEY = Advice(
     "keep_key",
     N_(
         "Envíe una cabecera `Idempotency-Key` que sobreviva al reintento: derívela del id del pedido, y no la genere "
-        "dentro de la tarea (docs/es/remedies.md)."
+        "dentro de la tarea (docs/es/remedies.md). Si el servicio no admite esa clave, acepte la repetición con "
+        "`accept`."
     ),
     N_(
         "El otro servicio debe respetar esa clave, y recordarla hasta el último reintento. Cada llamada distinta "
@@ -157,8 +165,8 @@ CONTINUE_BATCH = Advice(
 MARK_LAST = Advice(
     "mark_last",
     N_(
-        "Otra ejecución encuentra una marca o un bloqueo de la primera, y termina. Compruebe cada efecto por "
-        "separado, marque el trabajo como hecho solo al final, y libere los bloqueos en `finally` "
+        "Otra ejecución encuentra lo que escribió la primera, y da el trabajo por hecho. Compruebe cada efecto por "
+        "separado, y marque el trabajo como hecho solo al final, para que un reintento haga lo que falta "
         "(docs/es/remedies.md)."
     ),
     N_("La siguiente ejecución repite lo ya hecho, así que debe ser idempotente."),
@@ -217,14 +225,23 @@ RETRY_SKIPS = Cause(
     "retry_skips",
     N_("el reintento omite el trabajo pendiente"),
     _RETRYING,
-    [MARK_LAST, NAME_OWNER, ONE_TRANSACTION, ADD_EACH_AMOUNT],
+    [MARK_LAST, RELEASE_ON_FAILURE, NAME_OWNER, ONE_TRANSACTION, ADD_EACH_AMOUNT],
     Trial.TASK_ERROR,
 )
 STUCK_AFTER_ERROR = Cause(
     "stuck_after_error",
     N_("un error deja el trabajo atascado"),
     "userguide/tasks.html#handlers",
-    [RELEASE_ON_FAILURE, FIX_HANDLER, NAME_OWNER, MARK_LAST, END_BEFORE_LIMIT, ONE_TRANSACTION, REPAIR_LEFTOVERS],
+    [
+        RELEASE_ON_FAILURE,
+        FIX_HANDLER,
+        NAME_OWNER,
+        MARK_LAST,
+        END_BEFORE_LIMIT,
+        ONE_TRANSACTION,
+        OUTBOX,
+        REPAIR_LEFTOVERS,
+    ],
     Trial.TASK_ERROR,
 )
 ERROR_HALF_DONE = Cause(

@@ -119,6 +119,12 @@ WRITING_HANDLER = """
             sql("UPDATE jobs SET task = 'failed' WHERE id = :job", job)
         outlasts.delay(job)
 """
+FAN_OUT = """
+    for part in "ab":
+        notifies.delay(job + part)
+    post(job, "end", headers={"Idempotency-Key": job})
+"""
+RETRIES = "autoretry_for=(OSError,), max_retries=1"
 LOCKED_TICK = """
 
 @app.task(name="{name}", bind=True)
@@ -146,6 +152,8 @@ def races(tmp_path_factory):
     sources += [TICK.format(name=name, **parts) for name, (parts, _code, _text) in TICKS.items()]
     sources.append(TICK.format(name="swallows", **IN_EACH_TURN | {"handler": "pass"}))
     sources.append(TASK.format(name="handles", options="", body=WRITING_HANDLER))
+    sources.append(TASK.format(name="fans_out", options=RETRIES, body=FAN_OUT))
+    sources.append(TASK.format(name="notifies", options=RETRIES, body='    post(job, "item")'))
     sources += [LOCKED_TICK.format(name=name, each=each) for name, each in COMMITS.items()]
     with deploy_races(tmp_path_factory.mktemp("batches"), sources) as races:
         yield races
@@ -186,6 +194,22 @@ def test_a_tick_is_red_only_if_its_errors_leave_the_total_short(races, name):
     assert code == expected_code, races.output
     assert text in " ".join(races.output.split()), races.output
     assert (races.count_work(case, name)["upsert"] < races.sum_points(case)) == (code == Exit.NOT_MET)
+
+
+def test_a_call_that_took_effect_and_is_marked_as_failed_is_half_done_in_any_turn(races):
+    races.diagnose_case(make_case("goes_on"), "--errors", "--severity", "high")
+
+    rows = [row for row in races.report.error_rows if not row.point.is_permanent]
+    outcomes = {row.point.effect.occurrence: row.error.outcome for row in rows if row.point.fault == "answer_lost"}
+    assert outcomes == {1: "half_done", 2: "half_done"}, races.output
+
+
+def test_a_parent_that_publishes_its_items_again_has_restarted_its_batch(races):
+    races.diagnose_case(make_case("fans_out"), "--errors", "--severity", "high")
+
+    assert "`fans_out` starts its batch again, and `notifies` calls" in " ".join(races.output.split()), races.output
+    exhausted = [row for row in races.report.error_rows if row.error.outcome == "gave_up"]
+    assert {row.error.left for row in exhausted if row.point.task == "notifies"} == {()}  # its sibling made the call
 
 
 def test_a_tick_that_marks_an_item_after_its_error_has_swallowed_that_error(races):

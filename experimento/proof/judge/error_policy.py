@@ -5,7 +5,7 @@ from itertools import takewhile
 from typing import cast
 
 from celery_accounting.effects.digests import NULL
-from celery_accounting.effects.record import Action, EffectKind
+from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.faults import Fault, FaultEventKind
 from comun.i18n.language import _
 from experimento.causes import errors
@@ -13,6 +13,7 @@ from experimento.causes.effects import (
     ADD_EACH_AMOUNT,
     CHOOSE_MAIL,
     ONE_TRANSACTION,
+    OUTBOX,
     REPAIR_LEFTOVERS,
     UNIQUE_KEY,
     advise_on_repeat,
@@ -22,11 +23,11 @@ from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.proof.compare.ticks import is_deletion, list_lock_operations
 from experimento.proof.judge.excuses import has_left_work, list_column_writes
 from experimento.proof.judge.handling import is_stored, may_undo
-from experimento.proof.judge.model import Analysis, Handling, Verdict
+from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.repeats import find_plain_fix
 from experimento.proof.model.harm import LOSSES_AFTER_ERROR, Harm, HarmKind, describe_differences
 from experimento.proof.model.points import DOUBTS, Deviation, EffectDifference, NextEffect
-from experimento.proof.model.recording import removes_file
+from experimento.proof.model.recording import OwnedEffect, list_effects, removes_file
 from experimento.proof.model.row import LostRetry
 
 _RETRY_FIXES: dict[LostRetry | None, Advice] = {
@@ -47,7 +48,7 @@ def decide(analysis: Analysis) -> Verdict:
         effects,
         is_counted=is_decided and all(effect.deviation.is_harm for effect in effects),
         why="" if is_decided else _explain_doubt(analysis),
-        left=analysis.handling.left if analysis.own_missing else (),
+        left=_select_shown_leftovers(analysis, completion),
     )
 
 
@@ -182,7 +183,7 @@ def _judge_recorded_failure(analysis: Analysis) -> HarmKind:
         return HarmKind.RECORDED
     if _has_announced_lost_write(analysis) or analysis.has_stranded_items:
         return HarmKind.HALF_DONE
-    if lacks_write and _has_unrecorded_call(analysis.handling):
+    if lacks_write and _has_unrecorded_call(analysis):
         outcome = _judge_half_done(analysis)
         if outcome is HarmKind.HALF_DONE or not analysis.point.is_permanent:
             return outcome
@@ -202,11 +203,12 @@ def _has_announced_lost_write(analysis: Analysis) -> bool:
     return bool(pending)
 
 
-def _has_unrecorded_call(handling: Handling) -> bool:
+def _has_unrecorded_call(analysis: Analysis) -> bool:
     """Return whether no write follows some call. An upload is like a file, and "failed" replaces a sent "started"."""
+    handling = analysis.handling
     report_targets = {record.target for record in handling.records}
     uploads = {effect.target for _owner, effect in handling.left if effect.is_new}
-    for _owner, effect in reversed(handling.left):
+    for _owner, effect in reversed(_drop_later_turns(analysis)):
         is_upload = effect.target in uploads or (effect.target.startswith("PUT ") and not effect.values)
         if effect.target in report_targets and not effect.changes:
             continue
@@ -215,6 +217,15 @@ def _has_unrecorded_call(handling: Handling) -> bool:
         if effect.kind is EffectKind.HTTP and not is_upload:
             return True
     return False
+
+
+def _drop_later_turns(analysis: Analysis) -> list[OwnedEffect]:
+    """Return what a loop had left when it recorded a failure. The next item's write does not record that call."""
+    handling = analysis.handling
+    if not cast("NextEffect", analysis.point.effect).is_in_loop:
+        return list(handling.left)
+    earlier = takewhile(lambda owned: owned.effect not in handling.records, analysis.effects)
+    return [owned for owned in earlier if owned in handling.left]
 
 
 def _judge_half_done(analysis: Analysis) -> HarmKind:
@@ -232,6 +243,20 @@ def _select_shown_effects(analysis: Analysis, completion: HarmKind) -> list[Effe
     if repeats and completion not in LOSSES_AFTER_ERROR:
         return repeats
     return [*repeats, *analysis.missing]
+
+
+def _select_shown_leftovers(analysis: Analysis, completion: HarmKind) -> list[OwnedEffect]:
+    """Return what stays of unfinished work. A task that gave up did not leave the mail of another with its name."""
+    left = list(analysis.handling.left) if analysis.own_missing else []
+    observation = analysis.evidence.observation
+    if completion is not HarmKind.GAVE_UP or not observation:
+        return left
+    log = analysis.evidence.fault_log
+    failures = {(event.process, event.number) for event in log if event.kind is FaultEventKind.INJECTED}
+    failed_tasks = {call.task for call in observation.calls if (call.process, call.number) in failures}
+    own_effects = list_effects(call for call in observation.calls if call.has_ended and call.task in failed_tasks)
+    own_sites = {effect.site for effect in own_effects}
+    return [owned for owned in left if owned.effect.site in own_sites]
 
 
 def _list_harms(analysis: Analysis, completion: HarmKind) -> Iterator[Harm]:
@@ -320,7 +345,23 @@ def _advise_on_claim(outcome: HarmKind, failed: NextEffect, analysis: Analysis) 
         return REPAIR_LEFTOVERS  # the next run misses the file
     if failed.kind is EffectKind.MAIL and analysis.point.fault is not Fault.REFUSED and not locks:
         return CHOOSE_MAIL  # the code cannot tell this error from one after which the mail has left
-    return errors.RELEASE_ON_FAILURE if outcome is HarmKind.STUCK and locks else errors.MARK_LAST
+    if _list_releasable_locks(analysis):
+        return errors.RELEASE_ON_FAILURE
+    lacks_publication = any(effect.kind is EffectKind.PUBLISH for effect in analysis.own_missing[:1])
+    has_commit = any(effect.kind is EffectKind.SQL for _owner, effect in analysis.handling.left)
+    return OUTBOX if outcome is HarmKind.STUCK and has_commit and lacks_publication else errors.MARK_LAST
+
+
+def _list_releasable_locks(analysis: Analysis) -> list[OwnedEffect]:
+    """A row that is inserted with `sid = NULL` and completed later has no earlier state to restore."""
+    usual_rows = [row for _owner, effect in analysis.baselines[-1].effects for row in effect.changes or ()]
+    emptied_tables = {row.table for row in usual_rows if row.after is None}
+
+    def adds_lasting_rows(effect: Effect) -> bool:
+        rows = effect.changes or ()
+        return bool(rows) and all(row.before is None and row.table not in emptied_tables for row in rows)
+
+    return [lock for lock in analysis.handling.locks if not adds_lasting_rows(lock.effect)]
 
 
 def _has_split_transaction(failed: NextEffect, analysis: Analysis) -> bool:
@@ -349,11 +390,10 @@ def _advise_on_half_done(failed: NextEffect, analysis: Analysis) -> Advice:
 
 def _advise_on_half_done_task(failed: NextEffect, analysis: Analysis) -> Advice:
     has_sent_nothing = all(effect.kind.is_store for _owner, effect in analysis.handling.left)
-    if analysis.handling.locks and has_sent_nothing and not analysis.has_stranded_items:
+    if _list_releasable_locks(analysis) and has_sent_nothing and not analysis.has_stranded_items:
         return errors.RELEASE_ON_FAILURE
     is_mail_in_doubt = failed.kind is EffectKind.MAIL and analysis.point.fault is not Fault.REFUSED
-    is_in_loop = failed.occurrence > 1 or failed.is_first_of_batch
-    if analysis.has_stranded_items or (is_mail_in_doubt and is_in_loop and not analysis.evidence.next_tick):
+    if analysis.has_stranded_items or (is_mail_in_doubt and failed.is_in_loop and not analysis.evidence.next_tick):
         return errors.CONTINUE_BATCH
     if is_mail_in_doubt:  # a retry could repeat it
         remedy = _advise_on_lost_answer(failed, analysis)

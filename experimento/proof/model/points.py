@@ -109,6 +109,10 @@ class NextEffect:
     connection: tuple[str, int] | None = None  # the site and the occurrence of the call that connects for this mail
     is_first_of_batch: bool = False  # the first of several turns, in a run that claims or marks their rows
 
+    @property
+    def is_in_loop(self) -> bool:
+        return self.occurrence > 1 or self.is_first_of_batch
+
 
 @dataclass(frozen=True, slots=True)
 class RequestEffect:

@@ -297,6 +297,30 @@ def test_autoretry_is_advised_only_for_an_error_that_leaves_the_task(bench, code
     assert harm.remedy.value == remedy
 
 
+COMPLETE_ROW = "log(None) | post() | sql('UPDATE history SET text = 1 WHERE ref = :id')"
+
+
+@pytest.mark.parametrize(
+    ("code", "half_done_remedy", "stuck_remedy"),
+    [
+        (COMPLETE_ROW, "retry_safely", "mark_last"),
+        ("become('done') | post()", "retry_safely", "mark_last"),
+        ("become('busy') | post() | become('done')", "release_on_failure", "release_on_failure"),
+        (
+            "log('lock') | post() | sql('DELETE FROM history WHERE ref = :id')",
+            "release_on_failure",
+            "release_on_failure",
+        ),
+    ],
+)
+def test_only_a_task_that_holds_a_claim_is_told_to_release_it(bench, code, half_done_remedy, stuck_remedy):
+    analysis = inject_error(bench, code, "2 refused")
+    (half_done,) = ERROR_POLICY.decide(analysis).harms
+    (stuck,) = ERROR_POLICY.decide(replace(analysis, rerun=analysis)).harms
+
+    assert (half_done.remedy.value, stuck.remedy.value) == (half_done_remedy, stuck_remedy)
+
+
 @pytest.mark.parametrize("turn", [1, 2])
 def test_a_task_that_is_stuck_on_a_removed_file_is_not_said_to_have_a_mark(bench, turn):
     code = "for part in 'ab': |     name = get_id() + part |     os.mknod(name) |     os.remove(name) |     log(part)"

@@ -208,6 +208,26 @@ def test_a_view_with_two_gaps_has_two_findings_whatever_triggers_them():
     assert [len(finding.harms) for finding in rank_findings(judge_errors(rows))] == [3, 3]
 
 
+def test_a_low_harm_does_not_join_two_high_findings():
+    def get_stuck(gap, remedy):
+        return change_harms(fail(gap, ErrorOutcome.STUCK, missing=BODY[gap:]), remedy=remedy)
+
+    crashes = [make_low(change_harms(crash(BODY, gap, missing=BODY[gap:]), remedy="one_transaction")) for gap in (1, 3)]
+    findings = rank_findings(judge_errors([get_stuck(1, "release_on_failure"), get_stuck(3, "mark_last"), *crashes]))
+
+    assert len(rank_findings(judge_errors(crashes))) == 1
+    assert sorted([harm.gap.where for harm in finding.harms] for finding in findings) == [
+        ["work.py:2", "work.py:2"],
+        ["work.py:4", "work.py:4"],
+    ]
+
+
+def test_a_task_that_is_stuck_between_its_commit_and_its_publication_needs_an_outbox():
+    mark = update("reminders", "sent", 0, 5)
+    evidence, usual = make_trial([mark, call("publish", "send", line=2)], [mark], Trial.TASK_ERROR, failure="OSError")
+    assert list_remedies(judge_trial(replace(evidence, rerun=evidence.observation), usual)) == ["outbox"]
+
+
 def test_a_finding_about_bookkeeping_offers_to_ignore_it():
     for repeated, is_offered in ((BODY[1], True), (BODY[2], False)):
         diagnosis = judge_errors([crash(BODY, 3, repeated=[repeated])], bookkeeping=(SQL,))
@@ -316,6 +336,14 @@ def test_a_batch_is_blamed_if_it_repeats_more_than_the_item_in_doubt(trial, item
     row = judge_trial(*make_trial([*[item] * 3, LAST], [*[item] * sent, LAST], trial))
     assert row.outcome == "effect_twice"
     assert ("mark_each_item" in list_remedies(row)) == is_blamed
+
+
+@pytest.mark.parametrize(("fault", "is_blamed"), [(Fault.REFUSED, True), (Fault.ANSWER_LOST, False)])
+def test_an_item_that_was_refused_is_not_in_doubt(fault, is_blamed):
+    evidence, usual = make_trial([MAIL] * 2, [MAIL] * 3, Trial.TASK_ERROR)
+    point = replace(evidence.point, effect=replace(evidence.point.effect, occurrence=2), fault=fault)
+    row = judge_trial(replace(evidence, crash=replace(evidence.crash, point=point)), usual)
+    assert (list_remedies(row) == ["mark_each_item"]) == is_blamed
 
 
 def test_a_restarted_batch_leads_its_finding_and_a_table_for_one_item_does_not_cover_it():
