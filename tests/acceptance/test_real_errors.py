@@ -258,6 +258,7 @@ def test_severity_high_crashes_a_task_only_where_it_spends_its_time(jobs):
     [
         ("mail_to_a_closed_port", "failing_call"),
         ("bill_with_a_fixed_key", "fixed_key"),
+        ("bill_items_with_one_key", "fixed_key"),
         ("find_nothing_to_do", "idle_tasks"),
     ],
 )

@@ -239,6 +239,12 @@ def mail_to_a_closed_port(job):
     become(job, "done")
 
 
+@app.task(autoretry_for=(OSError,), max_retries=1)
+def bill_items_with_one_key(job):
+    for item in ("book", "lamp"):
+        call("POST", job, params={"item": item}, headers={"Idempotency-Key": job})
+
+
 @app.task
 def bill_with_a_fixed_key(job):
     call("POST", job, headers={"Idempotency-Key": "job-{job}"})

@@ -1,6 +1,6 @@
 """What a request does without a fault, as its baselines show."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -264,6 +264,9 @@ class UsualRequest:
         last = self.reference.recordings[-1]
         has_other_arguments = _list_arguments(first) != _list_arguments(last)
         uploads = {effect.target for _owner, effect in last.effects if effect.is_new}
+        contents = defaultdict(set)
+        for owned in last.effects:
+            contents[owned.site, owned.effect.item].add(tuple(owned.effect.content))
         calls = []
         for owned in last.effects:
             effect = owned.effect
@@ -271,7 +274,8 @@ class UsualRequest:
                 continue
             same_key = [other for other in first.select_site(owned.site) if other.item == effect.item]
             is_other_payment = has_other_arguments and is_payment(effect.kind, effect.target)
-            if any(is_other_payment or other.content != effect.content for other in same_key):
+            is_fixed = any(is_other_payment or other.content != effect.content for other in same_key)
+            if is_fixed or len(contents[owned.site, effect.item]) > 1:  # as when all recipients get the order's key
                 calls.append(owned)
         return self.describe_effects(calls)
 
