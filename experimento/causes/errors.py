@@ -19,8 +19,8 @@ KEEP_KEY = Advice(
     "keep_key",
     N_(
         "Envíe una cabecera `Idempotency-Key` que sobreviva al reintento: derívela del id del pedido, y no la genere "
-        "dentro de la tarea (docs/es/remedies.md). Si el servicio no admite esa clave, acepte la repetición con "
-        "`accept`."
+        "dentro de la tarea (docs/es/remedies.md). Cada destinatario o elemento necesita la suya. Si el servicio no "
+        "admite claves, acepte la repetición."
     ),
     N_(
         "El otro servicio debe respetar esa clave, y recordarla hasta el último reintento. Cada llamada distinta "
@@ -225,7 +225,7 @@ RETRY_SKIPS = Cause(
     "retry_skips",
     N_("el reintento omite el trabajo pendiente"),
     _RETRYING,
-    [MARK_LAST, RELEASE_ON_FAILURE, NAME_OWNER, ONE_TRANSACTION, ADD_EACH_AMOUNT],
+    [MARK_LAST, RELEASE_ON_FAILURE, NAME_OWNER, ONE_TRANSACTION, OUTBOX, ADD_EACH_AMOUNT],
     Trial.TASK_ERROR,
 )
 STUCK_AFTER_ERROR = Cause(

@@ -280,11 +280,16 @@ MATCH_IDS = Advice(
     ),
     GATHER_EVIDENCE.price,
 )
+CHECK_BY_HAND = Advice(
+    "check_by_hand",
+    N_("Mire en sus datos qué dejó ese efecto tras el fallo. Si es correcto, acepte este hallazgo con `accept`."),
+    N_("La prueba no notará si ese resultado cambia."),
+)
 UNDECIDED = Cause(
     "undecided",
     N_("la evidencia no decide la causa"),
     "",
-    [GATHER_EVIDENCE, MATCH_IDS],
+    [GATHER_EVIDENCE, MATCH_IDS, CHECK_BY_HAND],
     evidence={
         "ids_unknown": N_(
             "El testigo no tiene su efecto. Los diarios tienen tareas, pero no conocen ninguno de estos ids, ni "

@@ -6,7 +6,7 @@ from dataclasses import replace
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import RETRIED
-from experimento.causes.model import UNDECIDED, Fact
+from experimento.causes.model import CHECK_BY_HAND, GATHER_EVIDENCE, UNDECIDED, Fact
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
 from experimento.proof.model.points import (
@@ -129,7 +129,8 @@ def has_unknown_task(row: CrashRow) -> bool:
 
 
 def _make_doubt(row: CrashRow, evidence: Fact, effects: Sequence[EffectDifference]) -> Harm:
-    doubt = Harm.blame(HarmKind.UNDECIDED, row.point, UNDECIDED.blame(evidence), effects)
+    remedy = CHECK_BY_HAND if effects and not has_unknown_task(row) else GATHER_EVIDENCE
+    doubt = Harm.blame(HarmKind.UNDECIDED, row.point, UNDECIDED.blame(evidence, remedy=remedy), effects)
     return replace(doubt, rating=row.doubt_rating)
 
 

@@ -14,8 +14,9 @@ WEAK_BASELINES = {  # with `--severity high`, these are notes
         "está parado o responde con un error: mire su log. Si eso es normal, póngalo en `[app] ignore_effects`."
     ),
     "fixed_key": N_(
-        "`{effect}` ({where}) lleva la misma clave de idempotencia en peticiones distintas, así que el servicio solo "
-        "atendería la primera. Derive la clave del id del trabajo o, si viene de la petición, varíela en el archivo."
+        "`{effect}` ({where}) lleva la misma clave de idempotencia en llamadas distintas, así que el servicio solo "
+        "atendería la primera. Derive la clave del id del trabajo y del de cada elemento o, si viene de la petición, "
+        "varíela en el archivo."
     ),
     "no_work": N_(
         "No hubo efectos en {tasks}, así que no se provocó ningún fallo. `[put] prepare` debe crear en cada petición "

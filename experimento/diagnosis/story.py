@@ -139,7 +139,7 @@ def _tell_error(harm: Harm, failed: NextEffect | RequestEffect, report: Diagnosi
     if harm.is_loss and harm.error and harm.error.failure:
         yield _tell_failure(harm, harm.error)
     elif harm.kind is HarmKind.HALF_DONE:
-        yield _("El código captura el error.")
+        yield _("El código captura el error, y anota un fallo.")
     if harm.is_published_twice:
         yield _("Celery la publica de nuevo, y se ejecutan las dos copias.")
     elif harm.row and harm.row.next_tick:

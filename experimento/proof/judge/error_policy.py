@@ -349,7 +349,7 @@ def _advise_on_claim(outcome: HarmKind, failed: NextEffect, analysis: Analysis) 
         return errors.RELEASE_ON_FAILURE
     lacks_publication = any(effect.kind is EffectKind.PUBLISH for effect in analysis.own_missing[:1])
     has_commit = any(effect.kind is EffectKind.SQL for _owner, effect in analysis.handling.left)
-    return OUTBOX if outcome is HarmKind.STUCK and has_commit and lacks_publication else errors.MARK_LAST
+    return OUTBOX if has_commit and lacks_publication else errors.MARK_LAST
 
 
 def _list_releasable_locks(analysis: Analysis) -> list[OwnedEffect]:

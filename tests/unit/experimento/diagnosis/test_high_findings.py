@@ -466,6 +466,11 @@ def test_an_undecided_finding_and_a_risk_without_a_proof_give_their_accept_comma
     assert "`--prove --severity high`" in text
 
 
+def test_an_undecided_effect_is_to_be_checked_in_the_data():
+    altered = EffectDifference(Deviation.ALTERED, "work", EffectKind.HTTP, "POST sms", "work.py:9")
+    assert "Remedy: Look in your data" in render_in_english(judge_errors([replace(UNDECIDED, effects=(altered,))]))
+
+
 def test_a_risk_is_not_new_only_because_a_proof_failed_to_time_it():
     timed = replace(EARLY, rating=Rating(Occasion.BRIEF_CRASH, Damage.LOSS))
     failed = judge_errors([], risks=(EARLY,), notes=(Fact("request_failed"),))
