@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Hashable, Iterable, Sequence
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from experimento.proof.model.points import EffectDifference
+from experimento.proof.model.points import EffectDifference, is_payment
 from experimento.proof.model.recording import OwnedEffect, Recording, Site
 
 
@@ -16,12 +16,19 @@ class TickRoutine:
         self._usual = usual
         self._usual_counts = _count_sites(usual.effects)
         self._allowed = _count_sites(list(idle.effects) * ticks)
+        owed = _count_sites(owned for owned in idle.effects if _is_owed_by_each_tick(owned.effect))
+        self._rounds = {site: size for site, size in owed.items() if size == self._usual_counts[site]}
         # One line may do both: `POST []` in an idle tick, and `POST [{"id": 7}]` for a due row.
         self._work = set(map(_describe_shape, usual.effects)) - set(map(_describe_shape, idle.effects))
 
     def drop_from(self, effects: Sequence[OwnedEffect]) -> list[OwnedEffect]:
         """Return the effects of several ticks with the routine of only the last."""
-        spare = (_count_sites(effects) - self._usual_counts) & self._allowed
+        counts = _count_sites(effects)
+        spare = (counts - self._usual_counts) & self._allowed
+        for site, size in self._rounds.items():
+            # Two of today's three digests and all of tomorrow's are five mails, and one is still missing.
+            if size < counts[site] < 2 * size:
+                spare[site] = size
         kept = []
         for owned in effects:
             if spare[owned.site] and _describe_shape(owned) not in self._work:
@@ -44,6 +51,11 @@ class TickRoutine:
         return all(
             counts[owned.site] == self._usual_counts[owned.site] <= self._allowed[owned.site] for owned in on_line
         )
+
+
+def _is_owed_by_each_tick(effect: Effect) -> bool:
+    """Tomorrow's ping replaces today's, but tomorrow's mail or payment does not."""
+    return effect.kind is EffectKind.MAIL or is_payment(effect.kind, effect.target)
 
 
 def _count_sites(effects: Iterable[OwnedEffect]) -> Counter[Site]:
