@@ -157,6 +157,16 @@ def mark_under_lock(seconds):
 
 
 @periodic()
+def mark_under_forgiving_lock():
+    """A tick that is turned away deletes the lock too."""
+    try:
+        if store.set("lock", 1, nx=True):
+            mark_quietly.run()
+    finally:
+        store.delete("lock")
+
+
+@periodic()
 def fan_out():
     for key in list_due():
         remind.delay(key)

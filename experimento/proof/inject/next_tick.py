@@ -40,12 +40,15 @@ def send_next_tick(
     """
     interval = probe.sources.system.tables.put.every
     follows_repeat = bool(watcher.list_differences(probe, crash, Deviation.REPEATED))
+    was_locked = any(not 0 < lock.expiry <= interval for lock in _list_stale_locks(watcher, probe, crash))
     _skip_wait(control, probe, interval)
     has_ended = _follow_tick(probe, has_settled)
     locks = _list_stale_locks(watcher, probe, crash) if has_ended else []
     if longest := max((lock.expiry for lock in locks), default=0.0):
         _skip_wait(control, probe, longest, locks)
         has_ended = _follow_tick(probe, has_settled)
+    elif was_locked and has_ended and not locks and watcher.list_differences(probe, crash, Deviation.MISSING):
+        has_ended = _follow_tick(probe, has_settled)  # the tick that was turned away deleted the lock in its `finally`
     if watcher.list_differences(probe, crash, Deviation.MISSING):
         watcher.note_unfinished_request(probe)
     stale = dict.fromkeys(StaleLock(lock.target.partition(" ")[2], lock.expiry, lock.where) for lock in locks)
