@@ -105,6 +105,15 @@ RECORD_FAILURE = Advice(
     ),
     N_("Alguien debe revisar los fallos guardados. Si se retoma el trabajo, un timeout puede repetir el efecto."),
 )
+RETRY_WRITE = Advice(
+    "retry_write",
+    N_(
+        "Dejar salir el error no basta, porque lo anterior ya ocurrió. Cierre la conexión y reintente solo esa "
+        "escritura, o llévela a una tarea propia con `autoretry_for`. Si es opcional, acéptelo con `accept` "
+        "(docs/es/remedies.md)."
+    ),
+    N_("Si se pierde la respuesta, la escritura se repite, así que debe ser idempotente."),
+)
 MOVE_OUT_OF_RECEIVER = Advice(
     "move_out_of_receiver",
     N_(
@@ -218,7 +227,7 @@ ERROR_SWALLOWED = Cause(
     "error_swallowed",
     N_("un error se silencia"),
     _RETRYING,
-    [SURFACE_ERROR, RECORD_FAILURE, MOVE_OUT_OF_RECEIVER],
+    [SURFACE_ERROR, RECORD_FAILURE, RETRY_WRITE, MOVE_OUT_OF_RECEIVER],
     Trial.TASK_ERROR,
 )
 RETRY_SKIPS = Cause(

@@ -7,7 +7,7 @@ from celery_accounting.effects.record import EffectKind
 from experimento.causes.model import Deployment, Fact
 from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.error_text import list_unexamined_errors
-from experimento.diagnosis.harms import drop_isolation_doubts
+from experimento.diagnosis.harms import drop_isolation_doubts, list_harms
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.diagnosis.patch_text import WEAK_BASELINES
 from experimento.diagnosis.risk_rating import rate_risk
@@ -15,6 +15,7 @@ from experimento.diagnosis.risk_text import format_task_names
 from experimento.diagnosis.unmatched import check_effect_names
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.points import Doubt, name_effect
+from experimento.proof.model.severity import Severity
 from experimento.system.reading import System
 
 _DOUBTS = ("undecided_errors", "unread_repeat")
@@ -27,8 +28,8 @@ def add_usual_effects(
     if usual is None:
         return report
     return replace(
-        _note_weak_baselines(report, usual),
-        risks=tuple(replace(risk, rating=rate_risk(risk, deployment, usual)) for risk in report.risks),
+        _note_possible_sweepers(_note_weak_baselines(report, usual), usual, deployment),
+        risks=tuple(replace(risk, rating=rate_risk(risk, deployment, usual, report.crashes)) for risk in report.risks),
         effects=usual.effect_count,
         request_effects=tuple(usual.list_effects()),
         bookkeeping=tuple(usual.bookkeeping),
@@ -49,6 +50,16 @@ def _note_weak_baselines(report: DiagnosisReport, usual: UsualRequest) -> Diagno
         facts.append(Fact.of("idle_tasks", tasks=format_task_names(list(usual.runs))))
     (notes if report.is_high_only or usual.needs_work else unexamined).extend(facts)
     return replace(report, notes=tuple(notes), unexamined=tuple(unexamined))
+
+
+def _note_possible_sweepers(report: DiagnosisReport, usual: UsualRequest, deployment: Deployment) -> DiagnosisReport:
+    """A task that recovers old jobs every hour is a real fix, which the proof does not wait for."""
+    unexamined = [fact for fact in report.unexamined if fact.code != "late_sweepers"]  # a replay has the old one
+    periodic_tasks = {task for worker in deployment.workers for task in worker.intervals} - usual.runs.keys()
+    has_high_loss = any(harm.is_loss and harm.severity is Severity.HIGH for harm in list_harms(report))
+    if periodic_tasks and has_high_loss:
+        unexamined.append(Fact.of("late_sweepers", tasks=format_task_names(sorted(periodic_tasks))))
+    return replace(report, unexamined=tuple(unexamined))
 
 
 def apply_experiment_file(

@@ -343,7 +343,7 @@ def _describe_consequences(harms: Sequence[Harm]) -> Iterator[str]:
 def _choose_consequence(harm: Harm) -> str:
     if harm.is_loss and harm.row and harm.row.is_only_in_records:
         return N_("Todos los efectos ocurren, pero Celery no registra el éxito de la tarea")
-    if harm.is_loss:
+    if harm.is_loss or (harm.kind is HarmKind.DELAYED and harm.effects):
         return N_("La petición queda sin terminar")
     if harm.is_repeat:
         return N_("Un efecto ocurre dos veces")

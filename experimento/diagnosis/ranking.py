@@ -336,7 +336,7 @@ def _rate_harm(harm: Harm) -> Priority:
         return Priority.FAILS_WITHOUT_CRASH
     if harm.is_error and harm.row and (harm.kind is HarmKind.HALF_DONE or not harm.trigger.is_permanent):
         return _rate_single_error(harm)
-    if harm.cause is Diagnosis.BREAKS_LATER_REQUESTS:
+    if harm.cause is Diagnosis.BREAKS_LATER_REQUESTS or (harm.cause is Diagnosis.STALE_LOCK and harm.effects):
         return Priority.BREAKS_LATER_REQUESTS
     if harm.is_loss:
         return Priority.ONLY_IN_RECORDS if harm.row and harm.row.is_only_in_records else Priority.LOSES_WORK
@@ -366,4 +366,12 @@ def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:
         cost = len(finding.effects)
     is_low = finding.severity is Severity.LOW
     rarity = list(Occasion).index(finding.rating.occasion)
-    return is_low, finding.priority, needs_kill, is_client_told, not is_plain_bug, rarity, cost, -len(finding.harms)
+    is_easy_to_repair = all(map(_can_be_run_again, finding.worst_harms))
+    urgency = (is_low, finding.priority, needs_kill, is_client_told, not is_plain_bug, is_easy_to_repair)
+    return *urgency, rarity, cost, -len(finding.harms)
+
+
+def _can_be_run_again(harm: Harm) -> bool:
+    """Return whether Celery shows a task's failure, and neither a mark nor a payment stands in a second run's way."""
+    has_failed_visibly = harm.kind is HarmKind.HALF_DONE and harm.error is not None and bool(harm.error.failure)
+    return has_failed_visibly and harm.rating.damage is Damage.LOSS

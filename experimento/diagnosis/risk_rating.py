@@ -1,13 +1,20 @@
 """Give each risk of the settings its severity. A harm that demonstrates the risk may raise it."""
 
+from collections.abc import Sequence
+
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Deployment
+from experimento.causes.trials import Trial
+from experimento.diagnosis.harms import list_row_harms
 from experimento.diagnosis.model import Risk
 from experimento.proof.compare.usual import UsualRequest
-from experimento.proof.judge.occasion import find_broker_occasion, find_task_occasion
+from experimento.proof.judge.occasion import ORDINARY_DELAY, find_broker_occasion, find_task_occasion
+from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating
 
 _NEGLIGIBLE = 0.01  # share of a timeout
+_KILLS = {Diagnosis.EARLY_ACK: (Trial.CHILD_KILL, Trial.WORKER_KILL), Diagnosis.KILLED_CHILD: (Trial.CHILD_KILL,)}
+_FINISHED = (CrashOutcome.ONCE, CrashOutcome.RAN_TWICE, CrashOutcome.HELD)
 _RATINGS = {
     Diagnosis.PUBLISHED_BEFORE_COMMIT: Rating(Occasion.NO_FAULT, Damage.EARLY_PUBLICATION),
     Diagnosis.ETA_BEYOND_TIMEOUT: Rating(Occasion.NO_FAULT, Damage.REPEAT),
@@ -22,20 +29,43 @@ _RATINGS = {
 }
 
 
-def rate_risk(risk: Risk, deployment: Deployment, usual: UsualRequest | None = None) -> Rating:
-    """Return a risk's rating. One that needs a crash is low only if a proof has timed all that it exposes."""
+def rate_risk(
+    risk: Risk, deployment: Deployment, usual: UsualRequest | None = None, rows: Sequence[CrashRow] = ()
+) -> Rating:
+    """Return a risk's rating. One that needs a crash is low only if a proof saw no long work that it loses."""
     if usual and risk.diagnosis is Diagnosis.BROKER_RESTART:
         return Rating(find_broker_occasion(usual), Damage.LOSS)
-    if usual and risk.diagnosis in (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD):
-        occasions = [find_task_occasion(task, usual) for task in risk.tasks]
-        if deployment.expected.longest or not occasions:  # a task may take longer than with the test's data
+    if usual and risk.diagnosis in _KILLS:
+        frequent_tasks = _list_frequent_tasks(deployment) - usual.runs.keys()
+        exposed = [task for task in risk.tasks if task not in frequent_tasks and not _is_taken_over(task, risk, rows)]
+        occasions = [find_task_occasion(task, usual) for task in exposed]
+        if deployment.expected.longest or not risk.tasks:  # a task may take longer than with the test's data
             occasions.append(Occasion.UNTIMED_CRASH)
+        if not occasions:
+            return Rating(damage=Damage.TAKEN_OVER)
         return Rating(min(occasions, key=list(Occasion).index), Damage.LOSS)
     if usual and risk.fact.code == "long_wait" and _rests_on_time_limits(risk, deployment):
         return Rating(Occasion.SLOW_RUNS, Damage.REPEAT)
     if risk.fact.code == "never_restored":
         return UNRATED
     return _RATINGS.get(risk.diagnosis, UNRATED)
+
+
+def _list_frequent_tasks(deployment: Deployment) -> set[str]:
+    """Return the periodic tasks whose next tick soon replaces a lost one."""
+    schedule = [entry for worker in deployment.workers for entry in worker.intervals.items()]
+    return {task for task, interval in schedule if interval and interval <= ORDINARY_DELAY}
+
+
+def _is_taken_over(task: str, risk: Risk, rows: Sequence[CrashRow]) -> bool:
+    """Return whether a task was killed, and each time a tick or a sweeper did its work or recorded its failure."""
+    kills = [row for row in rows if row.point.task == task and row.point.trial in _KILLS[risk.diagnosis]]
+
+    def is_settled(row: CrashRow) -> bool:
+        damages = {harm.rating.damage for harm in list_row_harms(row, ())} - {Damage.DELAY}
+        return row.outcome in _FINISHED or damages == {Damage.RECORDED}
+
+    return any(row.point.step.is_in_pool for row in kills) and all(map(is_settled, kills))
 
 
 def _rests_on_time_limits(risk: Risk, deployment: Deployment) -> bool:

@@ -55,7 +55,7 @@ def test_a_task_is_proved_by_its_name_and_the_next_tick_repeats_its_mail(tmp_pat
         check_mails(app, report, mails)
         app.check_replay()
     assert "El siguiente tic hace el mismo trabajo." in done.stdout
-    assert "1 de 14 tareas examinadas" in done.stdout
+    assert "1 de 15 tareas examinadas" in done.stdout
     assert "init --task reminders.fan_out" in next(tmp_path.glob("runs/*/diagnosis.html")).read_text()
     (early_ack,) = (risk for risk in report.risks if risk.diagnosis.value == "early_ack")
     assert "reminders.send_then_mark" not in early_ack.tasks
@@ -72,6 +72,7 @@ def test_a_task_is_proved_by_its_name_and_the_next_tick_repeats_its_mail(tmp_pat
         ("mark_and_count", [], "gevent", set()),
         ("mark_under_lock", [], "prefork", {"stale_lock"}),
         ("mark_under_lock", ["--args", "[60]"], "threads", set()),  # it expires before the next tick
+        ("mark_under_forgiving_lock", [], "prefork", set()),
         ("mark_once", [], "prefork", {"stale_lock"}),
     ],
 )
@@ -161,6 +162,7 @@ def test_a_command_can_be_the_tick(tmp_path):
         (tmp_path / "experiment.toml").write_text(f'{text}\n[request]\nid.task = "{task}"\n')
         done = run(app, "diagnose", "--errors", "--experiment", "experiment.toml")
         assert list_causes(app.read_report()) == {"stuck_after_error"}, done.stdout
+        assert "late_sweepers" in {fact.code for fact in app.read_report().unexamined}
         check_mails(app, app.read_report(), mails)
 
 

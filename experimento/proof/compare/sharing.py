@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from experimento.proof.compare.actors import Actor, Party
+from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.compare.patterns import Pattern, Patterns, Piece, RowValues, split_effect
 from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Site
 
@@ -44,6 +45,7 @@ class Share(NamedTuple):
     is_mixed: bool  # some task is known to have worked for a request that did not start it
     rows: set[str]  # the rows that it added
     swept_rows: set[str]  # the rows, of any request, that work in the background advanced
+    is_failed_by_sweeper: bool  # such work made the last change of one of its rows, and stored `failed`
 
 
 class _Claim(Enum):
@@ -168,7 +170,15 @@ class Attribution:
             is_mixed=any(entry.is_task_work for entry in moved),
             rows=self._rows,
             swept_rows={entry.piece.change.row for entry in swept if entry.piece.change},
+            is_failed_by_sweeper=self._is_failed_by_sweeper(),
         )
+
+    def _is_failed_by_sweeper(self) -> bool:
+        own_changes = [entry for entry in self._entries if entry.is_own_row]
+        last_acts = {entry.piece.change.row: entry.act for entry in own_changes if entry.piece.change}
+        sweeps = [act for act in last_acts.values() if act.actor.party is Party.BACKGROUND and act.is_after_crash]
+        usual = [entry.act.effect for entry in own_changes if entry.act.actor.party.is_request]
+        return any(mentions_new_failure(act.effect, usual) for act in sweeps)
 
     def _enter(self, position: int, act: Act, piece: Piece) -> _Entry:
         """Note whose row a piece changes, and give it the claim that holds without further evidence."""

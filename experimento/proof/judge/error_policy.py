@@ -333,6 +333,11 @@ def _advise_on_swallowed_error(analysis: Analysis) -> Advice:
     """An error that is only let out would strand the work that the code has already claimed."""
     if _has_failed_in_receiver(analysis):
         return errors.MOVE_OUT_OF_RECEIVER
+    failed = cast("NextEffect", analysis.point.effect)
+    usual = [effect for owner, effect in analysis.baselines[-1].effects if owner == analysis.victim]
+    earlier_kinds = {effect.kind for effect in takewhile(lambda effect: effect.site != failed.site, usual)}
+    if failed.kind is EffectKind.SQL and earlier_kinds & {EffectKind.HTTP, EffectKind.MAIL}:
+        return errors.RETRY_WRITE
     return errors.RECORD_FAILURE if analysis.handling.has_claim else errors.SURFACE_ERROR
 
 
@@ -393,7 +398,8 @@ def _advise_on_half_done_task(failed: NextEffect, analysis: Analysis) -> Advice:
     if _list_releasable_locks(analysis) and has_sent_nothing and not analysis.has_stranded_items:
         return errors.RELEASE_ON_FAILURE
     is_mail_in_doubt = failed.kind is EffectKind.MAIL and analysis.point.fault is not Fault.REFUSED
-    if analysis.has_stranded_items or (is_mail_in_doubt and failed.is_in_loop and not analysis.evidence.next_tick):
+    can_tick_resume = analysis.evidence.next_tick and any(is_stored(owned.effect) for owned in analysis.handling.left)
+    if analysis.has_stranded_items or (is_mail_in_doubt and failed.is_in_loop and not can_tick_resume):
         return errors.CONTINUE_BATCH
     if is_mail_in_doubt:  # a retry could repeat it
         remedy = _advise_on_lost_answer(failed, analysis)

@@ -48,6 +48,7 @@ class Analysis:
     excused_names: Collection[str] = ()  # the targets and the `table.column`s whose repeats are all excused
     rerun: "Analysis | None" = None  # the same request, after its task ran once more
     repeats_in_sequence: bool = False  # a second run repeats some effect even without an overlap
+    is_failed_by_sweeper: bool = False  # as in `Share`
 
     @property
     def point(self) -> CrashPoint:

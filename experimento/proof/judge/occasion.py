@@ -20,7 +20,7 @@ from experimento.proof.model.severity import Occasion, Severity
 _LONG_RUN = 1.0  # seconds; a shorter run has no long stretch
 _LONG_STRETCH = 0.5  # seconds
 _LONG_SHARE = 0.2  # of a long run. Unlike a duration, a share stays the same on a busy machine
-_SHORT_INTERVAL = 900.0  # seconds that a backlog or a slow server can hold up any task
+ORDINARY_DELAY = 900.0  # seconds that a backlog or a slow server can hold up any task
 _GROWTH = 1_000  # how much longer a tick may take with real data
 _OWN_SERVICES = (EffectKind.SQL, EffectKind.REDIS, EffectKind.PUBLISH, EffectKind.FILE)
 
@@ -83,7 +83,7 @@ def _find_overlap_occasion(point: CrashPoint, usual: UsualRequest) -> Occasion:
     if point.rival is not Rival.TICK:
         return Occasion.TWO_REQUESTS if point.rival is Rival.REQUEST else Occasion.REDELIVERY
     work = min(sum(map(_measure_run, _list_runs(baseline))) for baseline in usual.baselines)
-    is_short = point.interval <= max(_SHORT_INTERVAL, _GROWTH * work)
+    is_short = point.interval <= max(ORDINARY_DELAY, _GROWTH * work)
     return Occasion.SHORT_INTERVAL if is_short else Occasion.LONG_INTERVAL
 
 

@@ -11,10 +11,16 @@ from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.excuses import list_column_writes
 from experimento.proof.judge.handling import drop_released_cache_locks
 from experimento.proof.judge.model import Analysis, Verdict
-from experimento.proof.judge.occasion import find_occasion, is_near_payment, is_under_claim, list_payments
+from experimento.proof.judge.occasion import (
+    ORDINARY_DELAY,
+    find_occasion,
+    is_near_payment,
+    is_under_claim,
+    list_payments,
+)
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind
-from experimento.proof.model.points import Deviation, EffectDifference, is_payment
+from experimento.proof.model.points import Deviation, Doubt, EffectDifference, is_payment
 from experimento.proof.model.severity import Damage, Occasion, Rating
 
 _CONNECTION_ERRORS = (".InterfaceError", ".OperationalError")  # as PEP 249 names them
@@ -49,8 +55,7 @@ def _find_damage(harm: Harm, analysis: Analysis, usual: UsualRequest | None) -> 
     if harm.remedy.value == PUBLISH_ON_COMMIT.code:
         return Damage.EARLY_PUBLICATION
     if harm.kind is HarmKind.DELAYED:
-        is_stuck = analysis.evidence.crash.is_stranded or harm.cause is Diagnosis.STALE_LOCK
-        return Damage.LOSS if is_stuck else Damage.DELAY
+        return _find_damage_of_delay(harm, analysis, usual)
     if harm.cause is Diagnosis.BREAKS_LATER_REQUESTS:
         return Damage.UNKNOWN
     if harm.effects or not harm.is_loss:
@@ -60,6 +65,16 @@ def _find_damage(harm: Harm, analysis: Analysis, usual: UsualRequest | None) -> 
     if harm.is_loss:
         return _find_damage_of_loss(harm, analysis, usual) if usual else Damage.LOSS
     return Damage.REPEAT if harm.is_repeat else Damage.UNKNOWN
+
+
+def _find_damage_of_delay(harm: Harm, analysis: Analysis, usual: UsualRequest | None) -> Damage:
+    """A lock that stays for a minute delays the work. One that stays for a day leaves it stuck."""
+    tick = analysis.evidence.next_tick
+    if not (tick and harm.cause is Diagnosis.STALE_LOCK):
+        return Damage.LOSS if analysis.evidence.crash.is_stranded else Damage.DELAY
+    if usual and _harms_payment(harm.effects, analysis, usual):
+        return Damage.PAYMENT
+    return Damage.DELAY if all(0 < lock.expiry <= ORDINARY_DELAY for lock in tick.locks) else Damage.LOSS
 
 
 def _find_possible_damage(
@@ -72,7 +87,8 @@ def _find_possible_damage(
         return Damage.PAYMENT
     if all(usual.is_bookkeeping(effect.kind, effect.target) for effect in effects):
         return Damage.BOOKKEEPING
-    return Damage.UNKNOWN
+    is_only_undone = all(effect.deviation is Deviation.MISSING or effect.doubt is Doubt.SHARED for effect in effects)
+    return Damage.RECORDED if analysis.is_failed_by_sweeper and is_only_undone else Damage.UNKNOWN
 
 
 def _harms_payment(effects: Sequence[EffectDifference], analysis: Analysis, usual: UsualRequest) -> bool:

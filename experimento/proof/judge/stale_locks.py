@@ -21,11 +21,15 @@ def add_stale_locks(verdict: Verdict, evidence: Evidence) -> Verdict:
     facts = [_describe_lock(lock) for lock in tick.locks if not 0 < lock.expiry <= tolerated]
     if not facts:
         return verdict
-    harm = Harm.blame(HarmKind.DELAYED, evidence.point, STALE_LOCK.blame(*facts))
+    # No setting helps while the lock of a dead run stays for ever, so that lock accounts for the missing work.
+    is_sole_cause = evidence.point.trial.is_crash and not all(lock.expiry for lock in tick.locks)
+    losses = [harm for harm in verdict.harms if is_sole_cause and harm.is_loss]
+    missing = [effect for loss in losses for effect in loss.effects]
+    harm = Harm.blame(HarmKind.DELAYED, evidence.point, STALE_LOCK.blame(*facts), missing)
     return replace(
         verdict,
         kind=min(verdict.kind, harm.kind, key=list(HarmKind).index),
-        harms=[*verdict.harms, harm],
+        harms=[*(other for other in verdict.harms if other not in losses), harm],
         worst_case=verdict.worst_case and add_stale_locks(verdict.worst_case, evidence),
     )
 

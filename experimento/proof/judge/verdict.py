@@ -78,6 +78,7 @@ def analyze(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> A
         usual.reference.recordings,
         usual.ignored_effects,
         request.count_extra_runs(evidence.crash),
+        is_failed_by_sweeper=request.share.is_failed_by_sweeper,
     )
     if evidence.rerun:
         after_rerun = replace(evidence, observation=evidence.rerun, rerun=None)

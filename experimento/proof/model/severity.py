@@ -67,6 +67,7 @@ class Damage(_Column):
     RECORDED = "recorded", Severity.LOW, N_("los datos registran el fallo")
     REPLACED = "replaced", Severity.LOW, N_("una escritura posterior sustituye a la que falta")
     BOOKKEEPING = "bookkeeping", Severity.LOW, N_("solo afecta a registros auxiliares")
+    TAKEN_OVER = "taken_over", Severity.LOW, N_("otra tarea retoma el trabajo o registra su fallo")
     DELAY = "delay", Severity.LOW, N_("el trabajo solo se retrasa")
 
     @property

@@ -228,6 +228,27 @@ def test_a_task_that_is_stuck_between_its_commit_and_its_publication_needs_an_ou
     assert list_remedies(judge_trial(replace(evidence, rerun=evidence.observation), usual)) == ["outbox"]
 
 
+def test_a_swallowed_error_comes_before_a_task_that_fails_visibly_and_can_be_run_again():
+    half_done = fail(1, ErrorOutcome.HALF_DONE, missing=BODY[1:], failure="OSError")
+    visible = change_harms(half_done, harmed_task="work", effects=[0], takes="outside_call", leaves="loss")
+    findings = rank_findings(judge_errors([visible, SWALLOWED]))
+    assert [finding.main_harm.kind for finding in findings] == [HarmKind.SWALLOWED, HarmKind.HALF_DONE]
+
+
+def test_a_swallowed_write_after_a_call_is_to_be_retried():
+    row = judge_trial(*make_trial([LAST, update("hooks", "state", 0, 5)], [LAST], Trial.TASK_ERROR))
+    assert list_remedies(row) == ["retry_write"]
+
+
+@pytest.mark.parametrize(("leaves", "severity"), [("recorded", "low"), ("loss", "high")])
+def test_the_early_acknowledgement_of_a_long_task_is_low_if_every_kill_was_made_up_for(leaves, severity):
+    deployment = Deployment([], Expected(5.0), append_only=True)
+    finished = judge_differences(REPEATED_MAIL.point, [])
+    lost = change_harms(crash(BODY, 1, missing=BODY[1:]), takes="long_crash", leaves=leaves)
+    rating = rate_risk(replace(EARLY, tasks=("work",)), deployment, make_usual(time_run(2.0)), [finished, lost])
+    assert rating.severity == severity
+
+
 def test_a_finding_about_bookkeeping_offers_to_ignore_it():
     for repeated, is_offered in ((BODY[1], True), (BODY[2], False)):
         diagnosis = judge_errors([crash(BODY, 3, repeated=[repeated])], bookkeeping=(SQL,))

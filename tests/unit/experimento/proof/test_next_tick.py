@@ -37,6 +37,9 @@ def judge_ticks(usual_effects, idle_effects, effects, trial=Trial.CHILD_KILL, lo
         ([MARK, MAIL], [], [MARK], "lost"),
         ([PING, MARK], [PING], [PING, PING, MARK], "once"),  # every tick pings
         ([MAIL], [MAIL], [MAIL, MAIL, MAIL], "effect_twice"),  # two ticks explain only two digests
+        ([MAIL] * 3, [MAIL] * 3, [MAIL] * 5, "lost"),  # one recipient never gets today's digest
+        ([MAIL] * 3, [MAIL] * 3, [MAIL] * 6, "once"),
+        ([PING] * 3, [PING] * 3, [PING] * 5, "once"),
         ([BATCH, MARK], [EMPTY_BATCH], [BATCH, MARK, EMPTY_BATCH], "once"),
         ([BATCH, MARK], [EMPTY_BATCH], [BATCH, BATCH, MARK], "effect_twice"),  # the same line, but with work
     ],
@@ -49,6 +52,19 @@ def test_two_ticks_owe_the_work_once_and_may_each_do_their_routine(usual, idle, 
 def test_a_lock_is_harm_only_if_it_outlasts_a_few_ticks(expiry, causes):
     row = judge_ticks([MARK], [], [MARK], locks=(StaleLock("lock", expiry, "tasks.py:1"),))
     assert [finding.diagnosis.value for finding in row.findings] == causes
+
+
+@pytest.mark.parametrize(("expiry", "damage"), [(60, "delay"), (86_400, "loss"), (0, "loss")])
+def test_a_stale_lock_that_soon_expires_only_delays_the_work(expiry, damage):
+    tick = NextTick(TASK, 5, (StaleLock("lock", expiry, "tasks.py:1"),))
+    (harm,) = judge_trial(*make_trial([MARK], [MARK], next_tick=tick)).diagnoses
+    assert harm["leaves"] == damage
+
+
+def test_a_lock_that_never_expires_is_the_one_cause_of_the_work_that_a_crash_left():
+    row = judge_ticks([MARK], [], [], locks=(StaleLock("lock", 0, "tasks.py:1"),))
+    assert row.outcome == "lost"
+    assert [finding.diagnosis.value for finding in row.findings] == ["stale_lock"]
 
 
 def test_a_lost_mail_is_named_before_a_doubled_log():

@@ -3,6 +3,7 @@
 import pytest
 
 from celery_accounting.effects.digests import Digests
+from celery_accounting.effects.parts import FAILURE
 from celery_accounting.effects.record import Action, Effect, EffectKind, RowChange
 from experimento.proof.compare.actors import Actor, Party
 from experimento.proof.compare.patterns import Patterns
@@ -95,3 +96,22 @@ def test_mails_that_do_not_match_the_rows_are_told_apart_only_by_recipient(steps
 
 def test_rows_prove_nothing_if_another_client_may_have_added_them():
     assert find_share({NEXT: "mail 7, mail 8, mark 7 8"}, is_identical=False, has_overlap=True) == "mail? mark?"
+
+
+@pytest.mark.parametrize(
+    ("actor", "step", "parts", "is_failed"),
+    [
+        (PERIODIC, "expire 7", {FAILURE: "failed"}, True),
+        (PERIODIC, "expire 6", {FAILURE: "failed"}, False),  # another request's row
+        (PERIODIC, "view 7", {}, False),
+        (TASK, "expire 7", {FAILURE: "failed"}, False),  # its own handler
+    ],
+)
+def test_a_sweeper_records_the_failure_only_of_the_row_that_it_marks(actor, step, parts, is_failed):
+    addition = make_effect("add 7", is_identical=False)
+    mark = make_effect(step, is_identical=False)
+    mark = mark._replace(changes=[row._replace(parts=parts) for row in mark.changes])
+    baseline = Recording([OwnedEffect(WEB, addition)])
+
+    attribution = Attribution(Patterns([baseline] * 2), [Act(VIEW, addition), Act(actor, mark)])
+    assert attribution.find_share(baseline.count_sites()).is_failed_by_sweeper is is_failed
