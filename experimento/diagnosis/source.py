@@ -1,11 +1,9 @@
 """Read the source lines around an effect, from the very file that the application loaded."""
 
 import ast
-import json
 import re
 import tokenize
 import warnings
-from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -15,13 +13,13 @@ from io import StringIO
 from itertools import pairwise
 from pathlib import Path
 
-from celery_accounting.effects.loaded_files import SUFFIX, LoadedLine, hash_source
+from celery_accounting.effects.loaded_files import LoadedLine, hash_source
 from celery_accounting.masking import mask_message
 from celery_accounting.secret_patterns import MASK, is_secret_field
 from comun import files
 from comun.secrets import mask
 from comun.text import escape_lines
-from experimento.journal.containers import find_record_files
+from experimento.journal.loaded_files import read_loaded_lines
 from experimento.system.reading import System
 
 CONTEXT_LINES = 2  # on either side
@@ -44,7 +42,7 @@ class SourceExcerpt:
 
 def read_excerpts(system: System, places: Iterable[str]) -> list[SourceExcerpt]:
     """Return an excerpt for each distinct `file:line`. Skip those whose file is unknown, ambiguous or edited."""
-    records_by_place = _read_records(system.journals)
+    records_by_place = read_loaded_lines(system.journals)
     read_lines = cache(lambda path, digest: _read_masked_lines(system, Path(path), digest))
     excerpts = []
     for place in dict.fromkeys(places):
@@ -59,21 +57,6 @@ def read_excerpts(system: System, places: Iterable[str]) -> list[SourceExcerpt]:
             shown_lines = lines[first_line - 1 : number + CONTEXT_LINES]
             excerpts.append(SourceExcerpt(place, first_line, tuple(map(_format_line, shown_lines))))
     return excerpts
-
-
-def _read_records(folders: Iterable[Path]) -> dict[str, list[LoadedLine]]:
-    """Return what the agents recorded about each place, oldest first."""
-    contents = []
-    for path in find_record_files(folders, SUFFIX):
-        with suppress(OSError):
-            contents.append((path.stat().st_mtime, files.read_bytes(path)))
-    records_by_place = defaultdict(list)
-    for _time, content in sorted(contents):
-        for line in content.splitlines():
-            with suppress(ValueError, TypeError, RecursionError):
-                record = LoadedLine(*map(str, json.loads(line)))
-                records_by_place[record.place].append(record)
-    return records_by_place
 
 
 def _choose_record(records: Sequence[LoadedLine]) -> LoadedLine | None:

@@ -5,6 +5,7 @@ import time
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.causes.model import Fact
+from experimento.journal.loaded_files import find_last_edit
 from experimento.output.terminal import GrowingLine, echo
 from experimento.processes.instance import Instance, list_workers
 from experimento.processes.restarter import Restarter
@@ -135,19 +136,20 @@ class ProofSession:
         return True
 
     def _enable_pauses(self) -> None:
-        """Restart the processes that lack `CELERY_ACCOUNTING_PAUSES=1`.
+        """Restart the processes that lack `CELERY_ACCOUNTING_PAUSES=1`, or all if their code has changed.
 
         None is restarted if a worker that needs it has no `start` command, or too old an agent.
         """
+        is_outdated = self._runs_old_code()
         instances = []
         for instance in self._follower.list_instances():
             self._worker_start_seconds = max(self._worker_start_seconds, instance.measure_start())
-            if not all(worker.can_pause for worker in instance.workers):
+            if (is_outdated and instance.process.start) or not all(worker.can_pause for worker in instance.workers):
                 instances.append(instance)
         if not all(map(_can_enable_pauses, instances)):
             return
-        services = find_services(self._system)
-        instances += [service for service in services if service.process.start and not has_pauses_enabled(service)]
+        services = [service for service in find_services(self._system) if service.process.start]
+        instances += [service for service in services if is_outdated or not has_pauses_enabled(service)]
         if not instances:
             return
         for instance in instances:
@@ -156,6 +158,11 @@ class ProofSession:
         began = time.monotonic()
         self._restarter.start_all()
         self._worker_start_seconds = time.monotonic() - began
+
+    def _runs_old_code(self) -> bool:
+        """A trial's restart would load the edited code, whose effects would not match those of the baselines."""
+        edited_at = find_last_edit(self._system.journals)
+        return any(worker.started < edited_at for worker in list_workers(self._follower.list_instances()))
 
     def _replan_with_effects(self, control: PauseControl) -> CrashPlan:
         """Record the request's effects, and return a plan that also has the crashes between them."""

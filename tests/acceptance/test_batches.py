@@ -1,5 +1,7 @@
 """A task that works through several rows, and a retry that never runs."""
 
+import json
+
 import pytest
 
 from experimento.exits import Exit
@@ -237,3 +239,17 @@ def test_a_locked_batch_races_only_if_it_commits_before_its_last_row(races, name
     assert code == (Exit.NOT_MET if is_racy else Exit.MET), races.output
     assert (races.count_work(case, name)["upsert"] > races.sum_points(case)) == is_racy
     assert any(row.findings and row.point.effect.is_read for row in races.report.overlap_rows) == is_racy
+
+
+def test_a_worker_with_pauses_is_restarted_only_if_its_code_was_edited(tmp_path):
+    options, body, _texts = ERRORS["stops"]
+    with deploy_races(tmp_path, [TASK.format(name="stops", options=options, body=body)]) as races:
+        assert races.diagnose_case(make_case("stops"), "--errors", "--severity", "high") == Exit.NOT_MET
+        with (tmp_path / "experiment.toml").open("a") as file:
+            file.write(f"start = {json.dumps(races.worker_command)}\n")
+        source = tmp_path / "generated.py"
+        source.write_text(source.read_text().replace("return", "continue"))
+
+        for is_restarted in (True, False):
+            assert races.call("diagnose", "--errors", "--severity", "high") == Exit.MET, races.output
+            assert ("Restarting" in races.output) == is_restarted

@@ -77,10 +77,11 @@ class Races(CrashedApp):
         imports = "import time\nfrom contextlib import suppress\nfrom tests.support.races.app import *\n"
         (self.folder / "generated.py").write_text(imports + "".join(sources))
         self.start_redis("--appendonly", "yes", "--appendfsync", "always")
-        self.run(
+        self.worker_command = (
             f"CELERY_ACCOUNTING_PAUSES=1 exec {shlex.quote(sys.executable)} -m celery -A tests.support.races.app "
             f"worker {pool} --without-mingle --without-gossip --pidfile worker.pid >>log 2>&1"
         )
+        self.run(self.worker_command)
         wait_until(lambda: any(worker.queues for worker in self.list_workers()), 60, step=0.1)
 
     def overlap(self, case, *options, every="60s"):

@@ -1,0 +1,36 @@
+"""Read which source files the agents saw behind the application's effects."""
+
+import json
+from collections import defaultdict
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from celery_accounting.effects.loaded_files import SUFFIX, LoadedLine
+from comun import files
+from experimento.journal.containers import find_record_files
+
+
+def read_loaded_lines(folders: Iterable[Path]) -> dict[str, list[LoadedLine]]:
+    """Return what the agents recorded about each place, oldest first."""
+    contents = []
+    for path in find_record_files(folders, SUFFIX):
+        with suppress(OSError):
+            contents.append((path.stat().st_mtime, files.read_bytes(path)))
+    records_by_place = defaultdict(list)
+    for _time, content in sorted(contents):
+        for line in content.splitlines():
+            with suppress(ValueError, TypeError, RecursionError):
+                record = LoadedLine(*map(str, json.loads(line)))
+                records_by_place[record.place].append(record)
+    return records_by_place
+
+
+def find_last_edit(folders: Iterable[Path]) -> float:
+    """Return when one of those files last changed; 0 if none is on this machine."""
+    paths = {record.path for records in read_loaded_lines(folders).values() for record in records}
+    times = []
+    for path in paths:
+        with suppress(OSError, ValueError):
+            times.append(Path(path).stat().st_mtime)
+    return max(times, default=0.0)
