@@ -152,3 +152,15 @@ def test_each_injected_error_reports_the_mails_that_the_server_received(mailroom
     assert {mailroom.count_mails(row) for row in rows} == counts
     assert not any(row.is_undecided for row in rows)
     assert done.returncode == 1
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize(("shape", "damage"), [("own sweep gives_up", "recorded"), ("own report", "loss")])
+def test_a_loss_is_recorded_only_if_a_sweeper_marks_its_row_as_failed(mailroom, shape, damage):
+    mailroom.start(shape)
+    argv = mailroom.make_command("diagnose", "--errors", "--task", "deliver")
+    done = forks.run(argv, cwd=mailroom.folder, env=mailroom.environment, timeout=380)
+
+    harms = [harm for row in mailroom.read_report().error_rows for harm in row.diagnoses]
+    assert {(harm["outcome"], harm["leaves"]) for harm in harms} == {("lost", damage)}, done.stdout

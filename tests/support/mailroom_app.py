@@ -75,6 +75,8 @@ def deliver(own_ref=None):
 @app.task(name="sweep")
 def sweep():
     due = time.time() - SWEPT_AGE
+    if "gives_up" in SHAPE:
+        execute("UPDATE mails SET state = 'failed' WHERE state = 'waiting' AND created < ?", due)
     for ref, recipient in execute("SELECT ref, recipient FROM mails WHERE state = 'waiting' AND created < ?", due):
         send(ref, recipient)
         execute("UPDATE mails SET state = 'sent' WHERE ref = ?", ref)

@@ -155,7 +155,8 @@ class Attribution:
                 if pattern.site in compared:
                     for entry, claim in zip(entries, self._judge_pieces(job, pattern), strict=True):
                         entry.claim = claim
-        doubts = [pattern for pattern in self._list_doubts() if pattern.site in compared]
+        failure_marks = self._list_failure_marks()
+        doubts = [pattern for pattern in self._list_doubts(failure_marks) if pattern.site in compared]
         moved = [entry for entry in self._entries if _has_changed_hands(entry)]
         adopted = [entry for entry in moved if not entry.act.actor.party.is_request]
         replaced = doubts + [entry.pattern for entry in adopted if entry.pattern]
@@ -170,15 +171,16 @@ class Attribution:
             is_mixed=any(entry.is_task_work for entry in moved),
             rows=self._rows,
             swept_rows={entry.piece.change.row for entry in swept if entry.piece.change},
-            is_failed_by_sweeper=self._is_failed_by_sweeper(),
+            is_failed_by_sweeper=bool(failure_marks),
         )
 
-    def _is_failed_by_sweeper(self) -> bool:
+    def _list_failure_marks(self) -> list[Act]:
+        """Return the writes with which a sweeper gave up the request's rows. They do none of its work."""
         own_changes = [entry for entry in self._entries if entry.is_own_row]
         last_acts = {entry.piece.change.row: entry.act for entry in own_changes if entry.piece.change}
         sweeps = [act for act in last_acts.values() if act.actor.party is Party.BACKGROUND and act.is_after_crash]
         usual = [entry.act.effect for entry in own_changes if entry.act.actor.party.is_request]
-        return any(mentions_new_failure(act.effect, usual) for act in sweeps)
+        return [act for act in sweeps if mentions_new_failure(act.effect, usual)]
 
     def _enter(self, position: int, act: Act, piece: Piece) -> _Entry:
         """Note whose row a piece changes, and give it the claim that holds without further evidence."""
@@ -276,7 +278,7 @@ class Attribution:
             return _Claim.UNKNOWN if has_surplus else _Claim.FOREIGN
         return _Claim.SUBSTITUTE if entry.claim is _Claim.SUBSTITUTE else _Claim.POSSIBLE_SUBSTITUTE
 
-    def _list_doubts(self) -> list[Pattern]:
+    def _list_doubts(self, failure_marks: Collection[Act]) -> list[Pattern]:
         """Return the patterns of which the request may have more pieces than are known to be its own."""
         counts = Counter(entry.pattern for entry in self._entries if entry.is_kept)
         # A sweeper with its own code may skip a usual step, or word a mail in another way.
@@ -286,7 +288,7 @@ class Attribution:
         for entry in self._entries:
             if entry.claim is _Claim.UNKNOWN and entry.pattern:
                 doubts.append(entry.pattern)
-            elif entry.claim is _Claim.POSSIBLE_SUBSTITUTE:
+            elif entry.claim is _Claim.POSSIBLE_SUBSTITUTE and entry.act not in failure_marks:
                 patterns = [entry.pattern] if entry.pattern else self._patterns.list_on_target(entry.piece)
                 candidates += [(pattern, entry) for pattern in patterns]
         for pattern, entry in candidates:

@@ -20,7 +20,7 @@ from experimento.proof.judge.occasion import (
 )
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind
-from experimento.proof.model.points import Deviation, Doubt, EffectDifference, is_payment
+from experimento.proof.model.points import Deviation, EffectDifference, is_payment
 from experimento.proof.model.severity import Damage, Occasion, Rating
 
 _CONNECTION_ERRORS = (".InterfaceError", ".OperationalError")  # as PEP 249 names them
@@ -87,7 +87,7 @@ def _find_possible_damage(
         return Damage.PAYMENT
     if all(usual.is_bookkeeping(effect.kind, effect.target) for effect in effects):
         return Damage.BOOKKEEPING
-    is_only_undone = all(effect.deviation is Deviation.MISSING or effect.doubt is Doubt.SHARED for effect in effects)
+    is_only_undone = all(effect.deviation is Deviation.MISSING for effect in effects)
     return Damage.RECORDED if analysis.is_failed_by_sweeper and is_only_undone else Damage.UNKNOWN
 
 

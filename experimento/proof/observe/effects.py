@@ -15,6 +15,7 @@ from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState, 
 from experimento.journal.tasks import SECOND
 from experimento.journal.worker_records import read_beats
 from experimento.proof.compare.actors import Party
+from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.gaps import GapFinder
@@ -175,8 +176,19 @@ class EffectWatcher:
         probe.wait(_reuse_until_news(probe, have_all_ended))
 
     def has_swept(self, probe: Probe) -> bool:
-        """Return whether a periodic task or another process has done to some row what the request's tasks do."""
-        return any(map(self.usual.patterns.is_progress, self.list_background_effects(probe)))
+        """Return whether a periodic task or another process has advanced some row as usual, or marked it as failed."""
+        patterns = self.usual.patterns
+        usual_effects = [effect for _owner, effect in self.usual.last.recording.effects]
+
+        def marks_failure(effect: Effect) -> bool:
+            is_own_table = any(
+                row.before and row.after and row.table in patterns.adders for row in effect.changes or ()
+            )
+            return is_own_table and mentions_new_failure(effect, usual_effects)
+
+        return any(
+            patterns.is_progress(effect) or marks_failure(effect) for effect in self.list_background_effects(probe)
+        )
 
     def list_background_effects(self, probe: Probe) -> list[Effect]:
         """Return the effects of periodic tasks, and of anything else but the request's view and tasks."""
