@@ -24,6 +24,15 @@ ONE_TRANSACTION = Advice(
     ),
     N_("La transacción mantiene sus bloqueos más tiempo, y lo que queda fuera de ella puede repetirse."),
 )
+RESUME_CLAIM = Advice(
+    "resume_claim",
+    N_(
+        "El trabajo se queda en un estado intermedio, como `processing`. Reintente la tarea, y deje que su segunda "
+        "ejecución continúe desde ese estado. O añada una tarea periódica que publique otra vez los trabajos antiguos, "
+        "o los marque como fallidos (docs/es/remedies.md)."
+    ),
+    N_("La siguiente ejecución repite lo ya hecho, así que debe ser idempotente."),
+)
 CHOOSE_MAIL = Advice(
     "choose_mail",
     N_(
@@ -106,7 +115,17 @@ HALF_DONE = Cause(
     "half_done",
     N_("la segunda ejecución no termina el trabajo"),
     "faq.html#faq-acks-late-vs-retry",
-    [ONE_TRANSACTION, OUTBOX, CHOOSE_MAIL, SEND_IDEMPOTENCY_KEY, UNIQUE_KEY, FIXED_NAME, OUTLAST_LOCK, ADD_EACH_AMOUNT],
+    [
+        ONE_TRANSACTION,
+        OUTBOX,
+        CHOOSE_MAIL,
+        SEND_IDEMPOTENCY_KEY,
+        UNIQUE_KEY,
+        FIXED_NAME,
+        OUTLAST_LOCK,
+        RESUME_CLAIM,
+        ADD_EACH_AMOUNT,
+    ],
     Trial.WORKER_KILL,
     evidence={
         "effect_missing": N_("Falta el efecto de `{where}` ({kind} `{target}`): {n} de {expected}."),

@@ -9,7 +9,7 @@ from celery_accounting.effects.record import EffectKind
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
-from experimento.causes.catalogue import Remedy, respell_settings
+from experimento.causes.catalogue import Diagnosis, Remedy, respell_settings
 from experimento.causes.findings import format_count, format_fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis.acceptance_text import build_offers
@@ -134,7 +134,8 @@ class _FindingWriter:
             return [quote(story)]
         risk = finding.verdicts[0].risk
         cause = [explain_risk(risk)] if risk and not risk.is_tradeoff else []
-        facts = [*_list_namesake_lines(finding, harm), *_describe_keys(finding), *_list_evidence(finding, [harm])]
+        told = [harm, *(other for other in finding.harms if other.cause is Diagnosis.STALE_LOCK)]
+        facts = [*_list_namesake_lines(finding, harm), *_describe_keys(finding), *_list_evidence(finding, told)]
         return [quote(" ".join([*cause, story, *facts]))]
 
     def _advise(self, number: int, finding: RankedFinding, *, with_price: bool) -> list[Text]:
@@ -152,7 +153,13 @@ class _FindingWriter:
         if self._needs_accept_command(finding):
             rows.append((_("Para aceptarlo"), _("`accept {number} --reason MOTIVO`", number=number)))
         rows.append((_("Nota"), self._suggest_ignoring(finding)))
+        if self._may_be_swept(finding):
+            rows.append((_("Nota"), _("Si una tarea periódica ya recupera este trabajo, vea «No se examinó».")))
         return label_texts((label, text) for label, text in rows if text)
+
+    def _may_be_swept(self, finding: RankedFinding) -> bool:
+        is_abandoned = any(harm.is_dropped or harm.kind in (HarmKind.LOST, HarmKind.STUCK) for harm in finding.harms)
+        return is_abandoned and any(fact.code == "late_sweepers" for fact in self._report.unexamined)
 
     def _needs_accept_command(self, finding: RankedFinding) -> bool:
         """Without a proof, the released title has no number. For an undecided finding, there may be nothing to fix."""

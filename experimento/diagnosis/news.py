@@ -130,6 +130,6 @@ def _identify_fault(point: CrashPoint) -> Hashable:
 def _identify_harm(harm: Harm) -> set[Hashable]:
     """Identify a harm by what it repeats, or by where the work stops."""
     if harm.gap and not harm.is_repeat:
-        return {(harm.task, harm.is_loss, name_effect(harm.gap.kind, harm.gap.target))}
+        return {(harm.task, "stops", harm.is_loss, name_effect(harm.gap.kind, harm.gap.target))}
     repeats = [name_effect(effect.kind, effect.target) for effect in harm.effects if harm.is_repeat]
     return {(harm.task, harm.has_expired_mark, name) for name in repeats or [harm.cause.value]}

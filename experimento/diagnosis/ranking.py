@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.catalogue import Diagnosis, Remedy
-from experimento.causes.effects import OUTBOX, OUTLAST_LOCK, advise_on_repeat
+from experimento.causes.effects import OUTBOX, OUTLAST_LOCK, RESUME_CLAIM, advise_on_repeat
 from experimento.causes.errors import DEFER_TO_OUTBOX, NAME_OWNER, RELEASE_ON_FAILURE
 from experimento.causes.trials import Trial
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
@@ -22,7 +22,8 @@ from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating, 
 
 _COSTLIEST_FIRST = (EffectKind.HTTP, EffectKind.MAIL, EffectKind.PUBLISH, EffectKind.SQL, EffectKind.REDIS)
 _UNACKNOWLEDGED = (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD)  # one change of the settings removes both
-_HELD_CLAIM = (RELEASE_ON_FAILURE.code, NAME_OWNER.code)  # for `processing`, unlike a `done` that came too early
+# The remedies for a task that stays in `processing`, unlike one that wrote `done` too early.
+_HELD_CLAIM = (RELEASE_ON_FAILURE.code, NAME_OWNER.code, RESUME_CLAIM.code)
 
 
 class Priority(IntEnum):
@@ -148,7 +149,7 @@ def rank_findings(report: DiagnosisReport) -> list[RankedFinding]:
     pieces = []
     for harm in harms:
         verdict = _find_verdict(harm, verdicts, report)
-        pieces.append(_Piece(verdict, harm, _choose_keys(harm, verdict, harms, coverage)))
+        pieces.append(_Piece(verdict, harm, _choose_keys(harm, verdict, harms, coverage) | _list_lock_keys(harm)))
 
     for verdict in verdicts:
         if not verdict.findings:
@@ -200,12 +201,11 @@ def _split_repeat(harm: Harm) -> Iterator[Harm]:
 
 def _blame_stale_locks(harms: Sequence[Harm]) -> list[Harm]:
     """If a task's lock alone stops its second run, give that remedy also to the crashes later in the task."""
-    remedy = Remedy(OUTLAST_LOCK.code)
-    locked_tasks = {harm.task for harm in harms if harm.remedy is remedy}
+    locked_tasks = {harm.task for harm in harms if harm.remedy.value == OUTLAST_LOCK.code}
     blamed = []
     for harm in harms:
         is_locked_out = harm.task in locked_tasks and harm.cause is Diagnosis.HALF_DONE
-        blamed.append(replace(harm, finding=replace(harm.finding, remedy=remedy)) if is_locked_out else harm)
+        blamed.append(harm.with_remedy(OUTLAST_LOCK) if is_locked_out else harm)
     return blamed
 
 
@@ -231,6 +231,13 @@ def _choose_keys(harm: Harm, verdict: RiskVerdict, harms: Sequence[Harm], covera
     peers = [peer for peer in peers if not peer.is_overlap]
     keys = _list_repeat_keys(harm, peers) if harm.is_repeat else _list_loss_keys(harm, peers)
     return {(harm.task, outcome, harm.has_expired_mark, key) for key in keys}
+
+
+def _list_lock_keys(harm: Harm) -> set[Hashable]:
+    """A lock that never expires stops its own work, the next ticks and the later requests. One fix ends all three."""
+    locks = harm.row.stale_locks if harm.row else ()
+    is_stopped = harm.is_loss or harm.cause is Diagnosis.STALE_LOCK
+    return {lock for lock in locks if is_stopped and not lock.expiry}
 
 
 def _identify_setting(verdict: RiskVerdict) -> Hashable:

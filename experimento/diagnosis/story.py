@@ -10,6 +10,7 @@ from comun.config.durations import spoken
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
+from experimento.causes.errors import RETRY_WRITE
 from experimento.causes.overlaps import UPDATE_IN_PLACE
 from experimento.causes.trials import Trial
 from experimento.diagnosis.model import DiagnosisReport
@@ -79,7 +80,9 @@ def tell_story(harm: Harm, report: DiagnosisReport) -> str:
     if earlier := _find_earlier_effect(harm, report):
         sentences.append(f"{_name_task(earlier.task)} {_describe_action(earlier, report)}.")
     sentences += _tell_error(harm, harm.gap, report) if harm.is_error and harm.gap else _tell_crash(harm, report)
-    sentences += _tell_result(harm, report, [list_lines(effect) for effect in (earlier, harm.gap) if effect])
+    told = [effect for effect in (earlier, harm.gap) if effect]
+    are_namesakes = len({effect.target for effect in told}) < len(told)  # only their lines tell them apart
+    sentences += _tell_result(harm, report, [] if are_namesakes else [*map(list_lines, told)])
     return " ".join(sentences)
 
 
@@ -110,7 +113,8 @@ def list_earlier_effects(harm: Harm, report: DiagnosisReport) -> list[RequestEff
 
 def _find_earlier_effect(harm: Harm, report: DiagnosisReport) -> RequestEffect | None:
     """Return the effect before the fault that matters most: the one that repeats, or else the last that stays."""
-    if not harm.trigger.step.has_begun or harm.kind is HarmKind.SWALLOWED or harm.is_published_twice:
+    stands_alone = harm.kind is HarmKind.SWALLOWED and harm.remedy.value != RETRY_WRITE.code
+    if not harm.trigger.step.has_begun or stands_alone or harm.is_published_twice:
         return None
     done = list_earlier_effects(harm, report)
     if harm.is_repeat:

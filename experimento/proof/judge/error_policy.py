@@ -306,6 +306,8 @@ def _advise_on_lost_answer(failed: NextEffect, analysis: Analysis) -> Advice:
     later = takewhile(lambda effect: effect.site != failed.site, reversed(usual))
     locks = list_lock_operations(usual)
     work = [effect for effect in later if not (effect.is_read or effect.action is Action.CACHE or effect in locks)]
+    if not work and failed.kind is EffectKind.MAIL and failed.is_in_loop:  # giving up would strand the other items
+        return CHOOSE_MAIL
     if not work:
         return errors.NARROW_RETRY
     only_marks = len({effect.site for effect in work}) == 1 and is_stored(work[0])

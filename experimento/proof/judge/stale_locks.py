@@ -1,13 +1,16 @@
-"""Judge the locks that outlast a fault, and turn a periodic task's next ticks away."""
+"""Judge the locks and claims that outlast a fault, and turn later runs away."""
 
 from dataclasses import replace
 
-from experimento.causes.effects import STALE_LOCK
+from experimento.causes.effects import ONE_TRANSACTION, RESUME_CLAIM, STALE_LOCK
 from experimento.causes.model import Fact
-from experimento.proof.judge.model import Verdict
+from experimento.proof.compare.usual import UsualRequest
+from experimento.proof.judge.model import Analysis, Verdict
+from experimento.proof.judge.occasion import find_task_occasion, list_written_places
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.row import StaleLock
+from experimento.proof.model.severity import Occasion
 
 _TOLERATED_INTERVALS = 3  # a lock has to outlast a slow run, so it may cost a few ticks
 
@@ -32,6 +35,20 @@ def add_stale_locks(verdict: Verdict, evidence: Evidence) -> Verdict:
         harms=[*(other for other in verdict.harms if other not in losses), harm],
         worst_case=verdict.worst_case and add_stale_locks(verdict.worst_case, evidence),
     )
+
+
+def advise_on_long_claim(verdict: Verdict, analysis: Analysis, usual: UsualRequest | None) -> Verdict:
+    """One transaction around a long job would hide its `processing`, and hold its row locks all the while."""
+    split = [harm for harm in verdict.harms if harm.remedy.value == ONE_TRANSACTION.code]
+    if not (split and usual and find_task_occasion(analysis.point.task, usual) is Occasion.LONG_CRASH):
+        return verdict
+    absent = [effect for missing in analysis.own_missing for effect in analysis.list_usual_effects_of(missing)]
+    own = [effect for owner, effect in analysis.baselines[-1].effects if owner == analysis.victim]
+    claimed = {place for effect in own if effect not in absent for place in list_written_places(effect)}
+    if all(claimed.isdisjoint(list_written_places(effect)) for effect in absent):
+        return verdict
+    harms = [harm.with_remedy(RESUME_CLAIM) if harm in split else harm for harm in verdict.harms]
+    return replace(verdict, harms=harms)
 
 
 def _describe_lock(lock: StaleLock) -> Fact:

@@ -12,7 +12,7 @@ from experimento.causes.catalogue import DIAGNOSES, Diagnosis, Remedy
 from experimento.causes.effects import MARK_EACH_ITEM
 from experimento.causes.errors import OUTLAST_WAIT
 from experimento.causes.findings import Finding, from_documents, to_document
-from experimento.causes.model import Case, Fact
+from experimento.causes.model import Advice, Case, Fact
 from experimento.causes.trials import Trial
 from experimento.proof.model.points import (
     CrashPoint,
@@ -144,6 +144,9 @@ class Harm:
             "takes": self.rating.occasion.value,
             "leaves": self.rating.damage.value,
         }
+
+    def with_remedy(self, advice: Advice) -> Self:
+        return replace(self, finding=replace(self.finding, remedy=Remedy(advice.code)))
 
     @property
     def severity(self) -> Severity:

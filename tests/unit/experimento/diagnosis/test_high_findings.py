@@ -22,7 +22,7 @@ from experimento.exits import Exit
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.harm import HarmKind
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference, NextEffect
-from experimento.proof.model.row import ErrorOutcome, ExpiredKey
+from experimento.proof.model.row import ErrorOutcome, ExpiredKey, NextTick, StaleLock
 from experimento.proof.model.severity import Damage, Occasion, Rating, Severity
 from experimento.system.reading import read_system
 from tests.support.shops.recordings import list_recordings, load_recording
@@ -249,6 +249,28 @@ def test_the_early_acknowledgement_of_a_long_task_is_low_if_every_kill_was_made_
     assert rating.severity == severity
 
 
+@pytest.mark.parametrize(
+    ("seconds", "column", "remedy"),
+    [(2.0, "state", "resume_claim"), (2.0, "total", "one_transaction"), (0.01, "state", "one_transaction")],
+)
+def test_a_long_job_with_a_claim_is_not_told_to_hold_a_transaction(seconds, column, remedy):
+    claim = update("jobs", "state", 0, 5)
+    last = update("jobs", column, 5, 9, line=2)
+    evidence, _usual = make_trial([claim, last], [claim])
+    assert list_remedies(judge_trial(evidence, make_usual(time_run(claim, seconds, last)))) == [remedy]
+
+
+def test_all_that_a_lock_without_an_expiry_stops_is_one_finding():
+    lock = call("redis", "SET lock", Action.SET)
+    tick = NextTick("work", 60, (StaleLock("lock", 0, lock.where),))
+    fields = {"failure": "OSError", "next_tick": tick, "later_failure": "no mail"}
+    row = judge_trial(*make_trial([lock, MAIL], [lock], Trial.TASK_ERROR, **fields))
+    diagnosis = judge_errors([row], is_high_only=True)
+
+    assert [len(finding.harms) for finding in rank_findings(diagnosis)] == [3]
+    assert "until someone deletes it" in render_in_english(diagnosis)
+
+
 def test_a_finding_about_bookkeeping_offers_to_ignore_it():
     for repeated, is_offered in ((BODY[1], True), (BODY[2], False)):
         diagnosis = judge_errors([crash(BODY, 3, repeated=[repeated])], bookkeeping=(SQL,))
@@ -359,12 +381,12 @@ def test_a_batch_is_blamed_if_it_repeats_more_than_the_item_in_doubt(trial, item
     assert ("mark_each_item" in list_remedies(row)) == is_blamed
 
 
-@pytest.mark.parametrize(("fault", "is_blamed"), [(Fault.REFUSED, True), (Fault.ANSWER_LOST, False)])
-def test_an_item_that_was_refused_is_not_in_doubt(fault, is_blamed):
+@pytest.mark.parametrize(("fault", "remedy"), [(Fault.REFUSED, "mark_each_item"), (Fault.ANSWER_LOST, "choose_mail")])
+def test_an_item_that_was_refused_is_not_in_doubt(fault, remedy):
     evidence, usual = make_trial([MAIL] * 2, [MAIL] * 3, Trial.TASK_ERROR)
     point = replace(evidence.point, effect=replace(evidence.point.effect, occurrence=2), fault=fault)
     row = judge_trial(replace(evidence, crash=replace(evidence.crash, point=point)), usual)
-    assert (list_remedies(row) == ["mark_each_item"]) == is_blamed
+    assert list_remedies(row) == [remedy]
 
 
 def test_a_restarted_batch_leads_its_finding_and_a_table_for_one_item_does_not_cover_it():
