@@ -302,7 +302,7 @@ def _advise_on_repeat(repeat: EffectDifference, analysis: Analysis) -> Advice:
 
 def _advise_on_lost_answer(failed: NextEffect, analysis: Analysis) -> Advice:
     """Advise on an effect that may have happened. Giving up is safe only if it is the last one of its task."""
-    usual = [effect for owner, effect in analysis.baselines[-1].effects if owner == analysis.victim]
+    usual = analysis.usual_own_effects
     later = takewhile(lambda effect: effect.site != failed.site, reversed(usual))
     locks = list_lock_operations(usual)
     work = [effect for effect in later if not (effect.is_read or effect.action is Action.CACHE or effect in locks)]
@@ -336,7 +336,7 @@ def _advise_on_swallowed_error(analysis: Analysis) -> Advice:
     if _has_failed_in_receiver(analysis):
         return errors.MOVE_OUT_OF_RECEIVER
     failed = cast("NextEffect", analysis.point.effect)
-    usual = [effect for owner, effect in analysis.baselines[-1].effects if owner == analysis.victim]
+    usual = analysis.usual_own_effects
     earlier_kinds = {effect.kind for effect in takewhile(lambda effect: effect.site != failed.site, usual)}
     if failed.kind is EffectKind.SQL and earlier_kinds & {EffectKind.HTTP, EffectKind.MAIL}:
         return errors.RETRY_WRITE
@@ -373,7 +373,7 @@ def _list_releasable_locks(analysis: Analysis) -> list[OwnedEffect]:
 
 def _has_split_transaction(failed: NextEffect, analysis: Analysis) -> bool:
     """Return whether a task stopped between two commits, and has no call, lock or file that a rollback would miss."""
-    usual = [effect for owner, effect in analysis.baselines[-1].effects if owner == analysis.victim]
+    usual = analysis.usual_own_effects
     usual_kinds = {effect.kind for effect in usual}
     left_kinds = {effect.kind for _owner, effect in analysis.handling.left}
     reads = analysis.evidence.observation.reads if analysis.evidence.observation else ()

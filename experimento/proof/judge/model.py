@@ -59,6 +59,11 @@ class Analysis:
         """The task or the web server that had the fault."""
         return WEB if self.point.trial.hits_web else self.point.task
 
+    @property
+    def usual_own_effects(self) -> list[Effect]:
+        """The victim's effects in the last baseline."""
+        return [effect for owner, effect in self.baselines[-1].effects if owner == self.victim]
+
     def select(self, *deviations: Deviation) -> list[EffectDifference]:
         return [difference for difference in self.differences if difference.deviation in deviations]
 

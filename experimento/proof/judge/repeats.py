@@ -37,7 +37,7 @@ def _list_loop_lines(repeat: EffectDifference, analysis: Analysis) -> set[str]:
         return {repeat.where}
     if not analysis.extra_runs[analysis.point.task]:
         return set()
-    usual = [effect for owner, effect in analysis.baselines[-1].effects if owner == analysis.victim]
+    usual = analysis.usual_own_effects
     lines = [effect.where for effect in usual if effect.kind is EffectKind.PUBLISH and effect.target == repeat.task]
     return set(lines) if len(lines) > 1 else set()
 

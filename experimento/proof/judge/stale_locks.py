@@ -43,7 +43,7 @@ def advise_on_long_claim(verdict: Verdict, analysis: Analysis, usual: UsualReque
     if not (split and usual and find_task_occasion(analysis.point.task, usual) is Occasion.LONG_CRASH):
         return verdict
     absent = [effect for missing in analysis.own_missing for effect in analysis.list_usual_effects_of(missing)]
-    own = [effect for owner, effect in analysis.baselines[-1].effects if owner == analysis.victim]
+    own = analysis.usual_own_effects
     claimed = {place for effect in own if effect not in absent for place in list_written_places(effect)}
     if all(claimed.isdisjoint(list_written_places(effect)) for effect in absent):
         return verdict

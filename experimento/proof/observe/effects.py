@@ -181,14 +181,11 @@ class EffectWatcher:
         usual_effects = [effect for _owner, effect in self.usual.last.recording.effects]
 
         def marks_failure(effect: Effect) -> bool:
-            is_own_table = any(
-                row.before and row.after and row.table in patterns.adders for row in effect.changes or ()
-            )
-            return is_own_table and mentions_new_failure(effect, usual_effects)
+            updated_tables = {row.table for row in effect.changes or () if row.before and row.after}
+            return not updated_tables.isdisjoint(patterns.adders) and mentions_new_failure(effect, usual_effects)
 
-        return any(
-            patterns.is_progress(effect) or marks_failure(effect) for effect in self.list_background_effects(probe)
-        )
+        effects = self.list_background_effects(probe)
+        return any(patterns.is_progress(effect) or marks_failure(effect) for effect in effects)
 
     def list_background_effects(self, probe: Probe) -> list[Effect]:
         """Return the effects of periodic tasks, and of anything else but the request's view and tasks."""
