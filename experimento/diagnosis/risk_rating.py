@@ -14,7 +14,7 @@ from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating
 
 _NEGLIGIBLE = 0.01  # share of a timeout
 _KILLS = {Diagnosis.EARLY_ACK: (Trial.CHILD_KILL, Trial.WORKER_KILL), Diagnosis.KILLED_CHILD: (Trial.CHILD_KILL,)}
-_FINISHED = (CrashOutcome.ONCE, CrashOutcome.RAN_TWICE, CrashOutcome.HELD)
+_FINISHED = (CrashOutcome.ONCE, CrashOutcome.RAN_TWICE, CrashOutcome.EFFECT_TWICE, CrashOutcome.HELD)
 _RATINGS = {
     Diagnosis.PUBLISHED_BEFORE_COMMIT: Rating(Occasion.NO_FAULT, Damage.EARLY_PUBLICATION),
     Diagnosis.ETA_BEYOND_TIMEOUT: Rating(Occasion.NO_FAULT, Damage.REPEAT),

@@ -245,7 +245,8 @@ def test_the_early_acknowledgement_of_a_long_task_is_low_if_every_kill_was_made_
     deployment = Deployment([], Expected(5.0), append_only=True)
     finished = judge_differences(REPEATED_MAIL.point, [])
     lost = change_harms(crash(BODY, 1, missing=BODY[1:]), takes="long_crash", leaves=leaves)
-    rating = rate_risk(replace(EARLY, tasks=("work",)), deployment, make_usual(time_run(2.0)), [finished, lost])
+    rows = [finished, REPEATED_MAIL, lost]
+    rating = rate_risk(replace(EARLY, tasks=("work",)), deployment, make_usual(time_run(2.0)), rows)
     assert rating.severity == severity
 
 
