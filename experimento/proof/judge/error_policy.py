@@ -27,7 +27,7 @@ from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.repeats import find_plain_fix
 from experimento.proof.model.harm import LOSSES_AFTER_ERROR, Harm, HarmKind, describe_differences
 from experimento.proof.model.points import DOUBTS, Deviation, EffectDifference, NextEffect
-from experimento.proof.model.recording import OwnedEffect, list_effects, removes_file
+from experimento.proof.model.recording import RELAY, OwnedEffect, list_effects, removes_file
 from experimento.proof.model.row import LostRetry
 
 _RETRY_FIXES: dict[LostRetry | None, Advice] = {
@@ -89,7 +89,11 @@ def _judge_completion(analysis: Analysis) -> HarmKind:
     if outcome in LOSSES_AFTER_ERROR:
         return outcome
     is_altered = outcome is HarmKind.NONE and analysis.select(Deviation.ALTERED, Deviation.UNEXPECTED)
-    return HarmKind.UNDECIDED if is_altered or analysis.select(Deviation.UNSEEN) else outcome
+    # A task fails, and a sweeper publishes it again with other arguments.
+    is_republished = analysis.extra_runs or any(owner is RELAY for owner, _effect in analysis.effects)
+    is_redone = outcome is HarmKind.FAILED_VISIBLY and is_republished and not analysis.missing
+    is_redone_differently = is_redone and analysis.select(Deviation.ALTERED)
+    return HarmKind.UNDECIDED if is_altered or is_redone_differently or analysis.select(Deviation.UNSEEN) else outcome
 
 
 def _judge_seen_effects(analysis: Analysis) -> HarmKind:

@@ -19,9 +19,10 @@ from experimento.diagnosis.replay import NeedsNewTrials, choose_severity, replay
 from experimento.diagnosis.risk_rating import rate_risk
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.exits import Exit
-from experimento.proof.judge.verdict import judge_trial
+from experimento.proof.judge.verdict import ERROR_POLICY, analyze, judge_trial
 from experimento.proof.model.harm import HarmKind
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference, NextEffect
+from experimento.proof.model.recording import RELAY, OwnedEffect
 from experimento.proof.model.row import ErrorOutcome, ExpiredKey, NextTick, StaleLock
 from experimento.proof.model.severity import Damage, Occasion, Rating, Severity
 from experimento.system.reading import read_system
@@ -270,6 +271,15 @@ def test_all_that_a_lock_without_an_expiry_stops_is_one_finding():
 
     assert [len(finding.harms) for finding in rank_findings(diagnosis)] == [3]
     assert "until someone deletes it" in render_in_english(diagnosis)
+
+
+@pytest.mark.parametrize(("is_altered", "kind"), [(True, HarmKind.UNDECIDED), (False, HarmKind.FAILED_VISIBLY)])
+def test_failed_work_that_another_run_finishes_with_other_content_is_undecided(is_altered, kind):
+    evidence, usual = make_trial([MAIL], [MAIL], Trial.TASK_ERROR, failure="OSError")
+    altered = [EffectDifference(Deviation.ALTERED, "work", MAIL.kind, MAIL.target, MAIL.where)] if is_altered else []
+    effects = [OwnedEffect(RELAY, call("publish", "work")), OwnedEffect("work", MAIL)]
+    analysis = replace(analyze(evidence, ERROR_POLICY, usual), differences=altered, effects=effects)
+    assert ERROR_POLICY.decide(analysis).kind is kind
 
 
 def test_a_finding_about_bookkeeping_offers_to_ignore_it():
