@@ -21,7 +21,7 @@ from celery_accounting.effects.injection import Injection
 from celery_accounting.effects.origin import find_calling_frame
 from celery_accounting.effects.record import SUFFIX, Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Caller, Intent, locate_call
-from celery_accounting.effects.runs import RUNS, Run
+from celery_accounting.effects.runs import RUNS, Run, get_thread
 from celery_accounting.effects.targets import name_file
 from celery_accounting.faults import FAULT, Fault
 
@@ -47,6 +47,13 @@ class _Opening(NamedTuple):
 
     effect: Effect
     run: Run | None  # the run whose own code opened it; None for an import
+    thread: object  # the thread that opened it
+
+    def may_be_in_use_beside(self, run: Run) -> bool:
+        """Return whether other code may be using it while a run goes on: another task, or the worker's own thread."""
+        if self.run is None:
+            return self.thread is not get_thread()
+        return self.run is not run and self.run in RUNS.running
 
 
 _temporary: set[str] = set()  # the files and directories that `tempfile` made
@@ -82,7 +89,7 @@ def _on_open_for_writing(path: str, mode: str | None, flags: int) -> Intent | No
     caller = Caller(origin, RECORDER.read_digests())
     effect = _make_effect(caller, path, _judge_open(path, flags), is_append=bool(flags & os.O_APPEND))
     if len(_opened) < _MAX_OPENED:
-        _opened[path] = _Opening(effect, None if origin.is_background else _find_only_run())
+        _opened[path] = _Opening(effect, None if origin.is_background else _find_only_run(), get_thread())
     if origin.is_background:
         _watch_new_file(path, flags)
         return None
@@ -167,8 +174,7 @@ def watch_held_files(run: Run) -> None:
     for descriptor, (held_info, opening) in list(_held.items()):
         info = _stat(descriptor)
         if info and os.path.samestat(info, held_info):
-            is_another_runs = opening.run is not run and opening.run in RUNS.running
-            check = _check_if_still_open if is_another_runs else _check_held_file
+            check = _check_if_still_open if opening.may_be_in_use_beside(run) else _check_held_file
             run.at_end[descriptor] = partial(check, run, descriptor, info, opening.effect)
         else:  # it has been closed
             _held.pop(descriptor, None)
@@ -178,10 +184,11 @@ def _update_held_files() -> None:
     """Move the files that are still open from `_opened` to `_held`, except stdout and stderr. Drop the rest."""
     opening_by_inode = {}
     while _opened:
-        path, (effect, run) = _opened.popitem()
+        path, opening = _opened.popitem()
         if info := _stat(path):
+            effect = opening.effect
             unsure_write = Effect(effect.kind, effect.target, effect.stack[:1], Action.UNSURE)
-            opening_by_inode[info.st_dev, info.st_ino] = _Opening(unsure_write, run)
+            opening_by_inode[info.st_dev, info.st_ino] = opening._replace(effect=unsure_write)
     if not opening_by_inode:
         return
     for descriptor in _STDOUT_AND_STDERR:
@@ -208,7 +215,7 @@ def _check_held_file(run: Run, descriptor: int, before: os.stat_result, effect: 
 
 
 def _check_if_still_open(run: Run, descriptor: int, before: os.stat_result, effect: Effect) -> None:
-    """Check a file that a concurrent task opened. If it is closed by now, it was only that task's."""
+    """Check a file that concurrent code opened. If it is closed by now, only that code used it."""
     after = _stat(descriptor)
     if after and os.path.samestat(before, after):
         _check_held_file(run, descriptor, before, effect)

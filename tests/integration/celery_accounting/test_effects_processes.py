@@ -93,6 +93,30 @@ both.wait(60)
     assert [summarise(bench.finish(sent)[1]) for sent in (writer, bystander)] == ["file add", ""]
 
 
+def test_a_file_that_the_workers_own_thread_opens_and_closes_is_no_effect_of_a_task(bench):
+    """The first task ends, and the second starts, while the receiver for the third has its file open."""
+    bench.start_worker("-P", "threads", "-c", "1")
+    setup = """
+from celery.signals import task_received
+is_open, has_begun, is_closed = threading.Event(), threading.Event(), threading.Event()
+received = []
+@task_received.connect
+def hold_file(**_):
+    received.append(1)
+    if len(received) == 2:
+        with open("heartbeat", "w") as file:
+            is_open.set(), has_begun.wait(60), file.write("alive")
+        is_closed.set()
+"""
+    first = bench.write("open('ready', 'x').close(); is_open.wait(60)", SETUP + setup)
+    bench.send(first)
+    wait_until((bench.folder / "ready").exists, 60)
+    second = bench.send(bench.write("shared.has_begun.set(); shared.is_closed.wait(60)", f"import {first} as shared"))
+    bench.send(bench.write("pass"))
+    assert bench.finish(second)[1] == []
+    assert (bench.folder / "heartbeat").read_text() == "alive"
+
+
 def test_a_thread_of_no_task_is_unseen_in_each_task_that_it_may_serve(bench):
     bench.start_worker("-P", "threads", "-c", "2")
     body = "both.wait(20); jobs.put(1); jobs.join(); both.wait(20)"
