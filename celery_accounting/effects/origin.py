@@ -17,7 +17,7 @@ from celery_accounting.effects.modules import (
     is_application,
     is_entry_point,
 )
-from celery_accounting.effects.record import CALLBACK_RUN, Effect
+from celery_accounting.effects.record import CALLBACK_RUN, WORKER_LOST_RUN, Effect
 from celery_accounting.effects.runs import Run
 from celery_accounting.effects.trail import OVERRIDDEN_METHODS, Trail, read_trail
 
@@ -139,7 +139,8 @@ class _StackReader:
                 if role is Role.LOGGING and not _is_autoflush(innermost, frame):
                     return Origin(is_private=True, is_background=True)
                 if is_entry_point(frame, role):
-                    self._note_entry_point(Role.TRACER if role is Role.WORKER and run.id == CALLBACK_RUN else role)
+                    is_handler = role is Role.WORKER and run.id in (CALLBACK_RUN, WORKER_LOST_RUN)
+                    self._note_entry_point(Role.TRACER if is_handler else role)
                     break
                 self._note_library(frame, role)
             callee = frame

@@ -16,7 +16,7 @@ from typing import Any
 from celery_accounting.effects.injection import ActiveFault, Injection
 from celery_accounting.effects.modules import get_package
 from celery_accounting.effects.patching import watch_before, wrap
-from celery_accounting.effects.record import CALLBACK_RUN, Effect
+from celery_accounting.effects.record import CALLBACK_RUN, WORKER_LOST_RUN, Effect
 from celery_accounting.effects.recorder import RECORDER, guard
 from celery_accounting.effects.runs import RUNS, Run, current_run
 from celery_accounting.faults import Fault, FaultEventKind
@@ -115,23 +115,30 @@ def _note_limits(task: Any) -> None:
 
 
 def _apply_task(apply: Callable[..., Any], pool: Any, /, *args: Any, **options: Any) -> Any:
-    """Give a task to the pool. While a time limit is requested, watch for the task's marker."""
+    """Give a task to the pool, and record its handlers. While a time limit is requested, watch for its marker."""
     active = guard(RECORDER.read_fault)
     request = getattr(options.get("timeout_callback"), "__self__", None)
     if not (active and request and active.request.fault is Fault.TIME_LIMIT):
+        if request and (guard(RECORDER.read_version) or 1) >= 3:
+            options |= _record_handlers(request, WORKER_LOST_RUN, options)
         return apply(pool, *args, **options)
-    for name in options.keys() & {"timeout_callback", "error_callback"}:
-        options[name] = partial(copy_context().run, _call_handlers, request, options[name])
+    options |= _record_handlers(request, CALLBACK_RUN, options)
     job = apply(pool, *args, **options)
     if job is not None:
         guard(_poll_markers, active, str(request.id), job, options.get("timeout"))
     return job
 
 
-def _call_handlers(request: Any, callback: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+def _record_handlers(request: Any, run_id: str, options: dict[str, Any]) -> dict[str, Any]:
+    """Return the pool's callbacks for a failure, each wrapped so that it has a run with this id."""
+    names = [name for name in ("timeout_callback", "error_callback") if options.get(name)]
+    return {name: partial(copy_context().run, _call_handlers, request, run_id, options[name]) for name in names}
+
+
+def _call_handlers(request: Any, run_id: str, callback: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     """Record what `on_timeout`, `on_failure` or an errback does in the main process as the task's."""
     run = Run(str(request.id), request.type, get_package(type(request.task).__module__))
-    run.id = CALLBACK_RUN
+    run.id = run_id
     current_run.set(run)
     return callback(*args, **kwargs)
 

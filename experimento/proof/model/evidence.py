@@ -148,6 +148,7 @@ class Observation:
     reads: Sequence[_StoredOperation] = ()  # the calls that changed nothing, and can fail
     queries: Sequence[_StoredOperation] = ()  # those before which an overlap may hold a run
     next_ticks: int = 0  # how many ticks followed the fault, and count as part of the request
+    after_worker_lost: Sequence[_StoredOperation] = ()  # what handlers did when a pool process died; never compared
 
     @property
     def calls(self) -> list[Operation]:

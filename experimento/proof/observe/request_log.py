@@ -4,7 +4,7 @@ import time
 from collections import Counter
 from collections.abc import Collection, Sequence
 
-from celery_accounting.effects.record import RUN_BOUNDARY, Operation
+from celery_accounting.effects.record import RUN_BOUNDARY, WORKER_LOST_RUN, Operation
 from celery_accounting.event import CHORD_UNLOCK, Event, Kind
 from comun.inputs.id_spelling import canonical
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
@@ -58,6 +58,7 @@ class RequestLog:
         self.operations: list[Operation] = []  # what all processes have recorded since its creation
         self._run_boundaries: dict[str, Operation] = {}  # the latest of each run
         self.reads: list[Operation] = []
+        self._after_worker_lost: list[Operation] = []
         self.operations_before_response = 0
         self.operations_before_fault: int | None = None
         self.next_ticks = 0  # as in `Observation`
@@ -97,6 +98,7 @@ class RequestLog:
             reads=tuple(read for read in self.reads if not read.is_query),
             queries=tuple(read for read in self.reads if read.is_query),
             next_ticks=self.next_ticks,
+            after_worker_lost=tuple(self._after_worker_lost),
             has_id=bool(self.id),
             operations_before_response=self.operations_before_response,
             operations_before_fault=self.operations_before_fault,
@@ -222,6 +224,8 @@ class RequestLog:
         for _folder, _host, operation in self._effects.read():
             if operation.number == RUN_BOUNDARY:
                 self._run_boundaries[operation.run] = operation
+            elif operation.run == WORKER_LOST_RUN:
+                self._after_worker_lost.append(mask_ignored(operation, ignored))
             elif operation.task not in postponed:  # an earlier request's may fall due during this one
                 records = self.reads if operation.is_read else self.operations
                 records.append(mask_ignored(operation, ignored))
