@@ -12,6 +12,7 @@ from comun.i18n.language import N_, _
 from experimento.causes.model import Fact
 from experimento.journal.worker_records import read_beats
 from experimento.processes.services import find_services
+from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.inject.crasher import CrashContext, Crasher, CrashRequest, NotInjectable
 from experimento.proof.model.evidence import Crash, Evidence
 from experimento.proof.model.points import CrashPoint, NextEffect, has_missing
@@ -93,8 +94,13 @@ class ErrorInjector(Crasher):
         has_relay = self._watcher.expects_relay if is_view else self._follower.has_relay and not analysis.own_missing
         may_be_relayed = has_stored and has_relay
         may_be_swept = self._watcher.has_sweeper and (has_stored or not is_view)
+
+        def is_done(request: ObservedRequest) -> bool:
+            """The line that usually saves `sent` has saved `failed`. That write is still missing."""
+            return not self._follower.analyze(replace(evidence, observation=request.observation)).missing
+
         if analysis.missing and (may_be_relayed or may_be_swept):
-            self._watcher.wait_for_relay(probe, evidence.crash)
+            self._watcher.wait_for_work(probe, is_done)
             self._watcher.wait_for_tasks(probe)
 
 

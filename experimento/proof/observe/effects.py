@@ -128,11 +128,14 @@ class EffectWatcher:
 
     def wait_for_relay(self, probe: Probe, crash: Crash, seconds: float = math.inf) -> bool:
         """Return whether another process produces the missing effects within `seconds`, and by the deadline."""
+        return self.wait_for_work(probe, lambda request: not has_missing(request.compare(crash)), seconds)
 
-        def has_all_effects() -> bool:
-            return not has_missing(self._learn_from(probe, with_relayed=True).compare(crash))
-
-        return probe.wait(_reuse_until_news(probe, has_all_effects), min(seconds, self._deadline), is_relay=True)
+    def wait_for_work(
+        self, probe: Probe, is_done: Callable[[ObservedRequest], bool], seconds: float = math.inf
+    ) -> bool:
+        """Return whether a request, with what others do for it, is done within `seconds` and by the deadline."""
+        check = _reuse_until_news(probe, lambda: is_done(self._learn_from(probe, with_relayed=True)))
+        return probe.wait(check, min(seconds, self._deadline), is_relay=True)
 
     def wait_for_helpers(self, probe: Probe) -> None:
         """Give other tasks time to finish the work that they took from a request without a crash."""
