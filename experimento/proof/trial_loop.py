@@ -96,7 +96,7 @@ class TrialLoop:
                     self._add_rows(crashers[point.trial], point, f"[{number}/{len(points)}]")
                 remaining = points[number:]
                 is_broken = any(row.breaks_later_requests for row in rows[first_new:])
-                if remaining and is_broken and not self._recover_for_restarts(remaining):
+                if remaining and is_broken and not self._recover(point, remaining):
                     return False
                 if point in errors[-1:]:
                     sweeper_watch.close()
@@ -113,13 +113,13 @@ class TrialLoop:
         wasted = relays.wasted_seconds - wasted_before
         forecast.record(point, time.monotonic() - began - wasted)
 
-    def _recover_for_restarts(self, remaining: Sequence[CrashPoint]) -> bool:
-        """Restart the workers if a trial that went ahead of their crashes broke them. Return whether that helped.
+    def _recover(self, point: CrashPoint, remaining: Sequence[CrashPoint]) -> bool:
+        """Restart the workers if an error, or a trial ahead of their crashes, broke them. Return whether that helped.
 
         For example, an error may leave a worker's only connection closed.
         """
         instances = [instance for instance in self._follower.list_instances() if instance.process.start]
-        if not (instances and any(map(is_plain_restart, remaining))):
+        if not (instances and (point.fault or any(map(is_plain_restart, remaining)))):
             return False
         for instance in instances:
             echo(_("Reiniciando «{name}» con pausas…", name=instance.process.name))
