@@ -145,13 +145,14 @@ SPLIT_REQUEST = Cause(
 )
 STALE_LOCK = Cause(
     "stale_lock",
-    N_("un bloqueo abandonado detiene una tarea periódica"),
+    N_("un bloqueo abandonado detiene el trabajo"),
     "tutorials/task-cookbook.html",
     [SHORTEN_LOCK],
     Trial.WORKER_KILL,
     evidence={
         "lock_expires": N_("El bloqueo `{key}` (`{where}`) rechaza cada tic hasta que caduca, tras {seconds}."),
         "lock_stays": N_("El bloqueo `{key}` (`{where}`) no caduca, y rechaza cada tic hasta que alguien lo borre."),
+        "lock_left": N_("La tarea muere con el bloqueo `{key}` (`{where}`), que no caduca, y nada lo libera."),
     },
 )
 BREAKS_LATER_REQUESTS = Cause(

@@ -7,7 +7,7 @@ from celery_accounting.effects.record import EffectKind
 from experimento.causes.model import Deployment, Fact
 from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.error_text import list_unexamined_errors
-from experimento.diagnosis.harms import drop_isolation_doubts, list_harms
+from experimento.diagnosis.harms import drop_isolation_doubts, drop_lone_abandoned_lock, list_harms
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.diagnosis.patch_text import WEAK_BASELINES
 from experimento.diagnosis.risk_rating import rate_risk
@@ -75,7 +75,9 @@ def set_aside_unexamined(report: DiagnosisReport) -> DiagnosisReport:
     """List under "Not examined" the doubts that count only with `--severity high`."""
     unexamined = [fact for fact in report.unexamined if fact.code not in _DOUBTS]  # a replay has the old ones
     unexamined += [*list_unexamined_errors(report.error_rows), *_list_unread_repeats(report)]
-    rows = report.crashes if report.is_high_only else tuple(map(drop_isolation_doubts, report.crashes))
+    rows = report.crashes
+    if not report.is_high_only:
+        rows = tuple(drop_lone_abandoned_lock(drop_isolation_doubts(row)) for row in rows)
     return replace(report, crashes=rows, unexamined=tuple(unexamined))
 
 

@@ -184,6 +184,9 @@ def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Ite
         note = _("reintenta otros errores, pero no `{error}`: añádalo a `autoretry_for` o al `except`", error=exception)
         line = _format_line(cast("NextEffect", point.effect))
         lines_by_note[note].append(_("si falla: {effect} ({faults})", effect=line, faults=describe_fault(point)))
+        row = next(row for row in report.error_rows if row.point == point)
+        if row.error and row.error.outcome is ErrorOutcome.FAILED:  # nothing records what is lost
+            lines_by_note[note].append(describe_noted_error(row))
         if _also_follows_lost_answer(point, exception, report.error_rows):
             lines_by_note[note].append(
                 _("un corte tras el efecto lanza lo mismo, así que la llamada debe ser idempotente")

@@ -39,7 +39,7 @@ from experimento.output.document import (
 )
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference, RequestEffect, list_lines, name_effect
-from experimento.proof.model.severity import Rating, Severity
+from experimento.proof.model.severity import Damage, Rating, Severity
 from experimento.proof.wording import (
     describe_difference,
     describe_effect,
@@ -130,6 +130,8 @@ class _FindingWriter:
         harm = finding.main_harm
         if not (harm and (story := tell_story(harm, self._report))):
             return []
+        if harm.rating.damage is Damage.HANDLED and finding.severity is Severity.HIGH:
+            story = _("Un manejador registra la muerte de un proceso del pool, pero no la del trabajador entero.")
         if not with_facts:
             return [quote(story)]
         risk = finding.verdicts[0].risk
@@ -192,12 +194,18 @@ class _FindingWriter:
         excerpts = [self._excerpts[place] for place in dict.fromkeys(places) if place in self._excerpts]
         return [_to_listing(excerpt, context) for excerpt in excerpts]
 
-    def _list_main_source(self, finding: RankedFinding) -> list[Listing]:
-        """Return the code around a finding's first line. If that only calls a helper, add the helper's line."""
+    def _list_main_source(self, finding: RankedFinding) -> list[Text | Listing]:
+        """Return the code around a finding's first line. If that only calls a helper, add the helper's line.
+
+        Lines of two files get their files' names.
+        """
         if not finding.paths:
             return []
         *callers, line = self._choose_main_path(finding)
-        return self._list_source(callers[:1], context=0) + self._list_source([line], context=1)
+        listings = self._list_source(callers[:1], context=0) + self._list_source([line], context=1)
+        if len({listing.caption.rpartition(":")[0] for listing in listings}) < 2:
+            return [*listings]
+        return [part for listing in listings for part in (quote(f"`{clean(listing.caption, 200)}`"), listing)]
 
     def _choose_main_path(self, finding: RankedFinding) -> list[str]:
         """Return the first call that is no progress message or other bookkeeping. A lock file may be the cause."""

@@ -122,6 +122,12 @@ def drop_isolation_doubts(row: CrashRow) -> CrashRow:
     )
 
 
+def drop_lone_abandoned_lock(row: CrashRow) -> CrashRow:
+    """Release 1.5 did not look for a dropped task's lock. A file that accepted that task's loss must still pass."""
+    causes = {finding.diagnosis for finding in row.findings}
+    return replace(row, diagnoses=()) if causes == {Diagnosis.STALE_LOCK} and not row.next_tick else row
+
+
 def has_unknown_task(row: CrashRow) -> bool:
     """Return whether a trial did not show how some task ended. More than an effect is then in doubt."""
     is_own_unknown = row.outcome is CrashOutcome.UNKNOWN and bool(row.why) and not row.error

@@ -58,7 +58,7 @@ def _name_progress(finding: RankedFinding, present: "_Search") -> str:
         return _("Ahora de gravedad baja")
     if finding.severity is Severity.LOW and not all(present.check_absent(finding, Severity.HIGH)):  # it may be worse
         return ""
-    return _("Corregido en parte") if any(present.check_absent(finding, Severity.LOW, by_trigger=True)) else ""
+    return _("Corregido en parte") if any(present.check_absent(finding, finding.severity, by_trigger=True)) else ""
 
 
 class _Search:

@@ -35,8 +35,11 @@ class Priority(IntEnum):
     ERROR_LOSES_WORK = auto()
     ERROR_REPEATS_WORK = auto()
     BREAKS_LATER_REQUESTS = auto()
+    REPEATS_BATCH = auto()  # the settings that end a loss would make this more common
     LOSES_WORK = auto()
     REPEATS_WORK = auto()
+    NEEDS_OUTAGE = auto()  # a database, the broker or the disk has to be down, which is rarer than a worker's death
+    NEEDS_LOST_ANSWER = auto()  # a call has to take effect and still fail, which is rarer than a plain failure
     DELAYS_WORK = auto()
     PREDICTED = auto()  # the settings allow harm, and no crash showed it
     ONLY_IN_RECORDS = auto()  # every effect happened, but Celery did not record a success
@@ -109,6 +112,8 @@ class RankedFinding:
             paths += [list_lines(effect) for effect in harm.effects if effect.is_partial_total]
             if harm.cause in (Diagnosis.STUCK_AFTER_ERROR, Diagnosis.RETRY_SKIPS):
                 paths += map(list_lines, _list_claims(harm))
+            if harm.cause is Diagnosis.STALE_LOCK:
+                paths += [[str(fact.values.get("where", "?"))] for fact in harm.finding.evidence]
         for verdict in self.verdicts:
             if verdict.risk and verdict.diagnosis.cause.is_observed:
                 paths += [[str(verdict.risk.fact.values.get(name, "?"))] for name in ("where", "written")]
@@ -341,13 +346,27 @@ def _rate_harm(harm: Harm) -> Priority:
         return Priority.UNDECIDED
     if not harm.trial.is_fault:
         return Priority.FAILS_WITHOUT_CRASH
+    if priority := _rate_rare_error(harm):
+        return priority
     if harm.is_error and harm.row and (harm.kind is HarmKind.HALF_DONE or not harm.trigger.is_permanent):
         return _rate_single_error(harm)
     if harm.cause is Diagnosis.BREAKS_LATER_REQUESTS or (harm.cause is Diagnosis.STALE_LOCK and harm.effects):
         return Priority.BREAKS_LATER_REQUESTS
     if harm.is_loss:
         return Priority.ONLY_IN_RECORDS if harm.row and harm.row.is_only_in_records else Priority.LOSES_WORK
+    if harm.restarts_batch:
+        return Priority.REPEATS_BATCH
     return Priority.REPEATS_WORK if harm.is_repeat else Priority.DELAYS_WORK
+
+
+def _rate_rare_error(harm: Harm) -> Priority | None:
+    """A retry sends a webhook again because its answer timed out. With a payment, that keeps its usual rank."""
+    if harm.rating.damage.is_always_high:
+        return None
+    if harm.rating.occasion is Occasion.OUTAGE:
+        return Priority.NEEDS_OUTAGE
+    is_lost_answer = harm.rating.occasion is Occasion.OUTSIDE_CALL and harm.trigger.lets_effect_happen
+    return Priority.NEEDS_LOST_ANSWER if is_lost_answer else None
 
 
 def _rate_single_error(harm: Harm) -> Priority:
@@ -366,7 +385,7 @@ def _may_explain(finding: RankedFinding, failing_tasks: set[str]) -> bool:
 def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:
     """Within a priority, put first what an ordinary deploy causes, and last what the client gets an error for."""
     needs_kill = all(harm.trial is not Trial.DEPLOY for harm in finding.harms)
-    is_client_told = all(harm.trial.hits_web and not harm.is_published_twice for harm in finding.harms)
+    is_client_told = all(map(_is_seen_by_client, finding.harms))
     is_plain_bug = any(harm.failed_handler or harm.has_expired_mark or harm.restarts_batch for harm in finding.harms)
     cost = min(map(rank_effect, finding.effects), default=0)
     if is_client_told:  # the later the crash, the less is missing, and the more stays behind half done
@@ -374,8 +393,13 @@ def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:
     is_low = finding.severity is Severity.LOW
     rarity = list(Occasion).index(finding.rating.occasion)
     is_easy_to_repair = all(map(_can_be_run_again, finding.worst_harms))
+    loses_nothing = not any(harm.is_loss for harm in finding.worst_harms)
     urgency = (is_low, finding.priority, needs_kill, is_client_told, not is_plain_bug, is_easy_to_repair)
-    return *urgency, rarity, cost, -len(finding.harms)
+    return *urgency, loses_nothing, rarity, cost, -len(finding.harms)
+
+
+def _is_seen_by_client(harm: Harm) -> bool:
+    return harm.trial.hits_web and not harm.is_published_twice and harm.kind is not HarmKind.SWALLOWED
 
 
 def _can_be_run_again(harm: Harm) -> bool:

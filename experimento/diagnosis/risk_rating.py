@@ -63,7 +63,9 @@ def _is_taken_over(task: str, risk: Risk, rows: Sequence[CrashRow]) -> bool:
 
     def is_settled(row: CrashRow) -> bool:
         damages = {harm.rating.damage for harm in list_row_harms(row, ())} - {Damage.DELAY}
-        return row.outcome in _FINISHED or damages == {Damage.RECORDED}
+        # A handler runs only if the worker survives, and early acknowledgement also loses work if it does not.
+        is_handled = damages == {Damage.HANDLED} and risk.diagnosis is Diagnosis.KILLED_CHILD
+        return row.outcome in _FINISHED or damages == {Damage.RECORDED} or is_handled
 
     return any(row.point.step.is_in_pool for row in kills) and all(map(is_settled, kills))
 

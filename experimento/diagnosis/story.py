@@ -82,6 +82,12 @@ def tell_story(harm: Harm, report: DiagnosisReport) -> str:
     sentences += _tell_error(harm, harm.gap, report) if harm.is_error and harm.gap else _tell_crash(harm, report)
     told = [effect for effect in (earlier, harm.gap) if effect]
     are_namesakes = len({effect.target for effect in told}) < len(told)  # only their lines tell them apart
+    is_rolled_back = harm.rating.damage is Damage.EARLY_PUBLICATION and not harm.trigger.lets_effect_happen
+    if is_rolled_back and earlier and earlier.kind is EffectKind.PUBLISH:
+        result = _(
+            "Así que esa transacción nunca se confirma, pero {task} ya está publicada.", task=_name_task(earlier.target)
+        )
+        return " ".join([*sentences, result])
     sentences += _tell_result(harm, report, [] if are_namesakes else [*map(list_lines, told)])
     return " ".join(sentences)
 

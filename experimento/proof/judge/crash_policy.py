@@ -159,12 +159,18 @@ def _explain_deploy(crash: Crash, state: ComparedState, harms: Sequence[Harm]) -
 
 
 def _explain_effects(crash: Crash, state: ComparedState) -> Iterator[Harm]:
-    """Yield the harms of the differing effects. A task that was lost or failed already explains the missing ones."""
+    """Yield the harms of the differing effects.
+
+    A task that was lost or failed already explains the missing ones. If it ran only once, it repeated no unseen one.
+    """
     missing = state.list_differences(Deviation.MISSING)
     if missing and has_ended_well(crash, state):
         yield _explain_missing(crash.point, missing)
     yield from _explain_repeats(crash.point, state)
-    yield from _explain_doubts(crash.point, state.doubts)
+    doubts = state.doubts
+    if judge_branch(crash, state) in (HarmKind.LOST, HarmKind.FAILED) and not was_restarted(crash, state.events):
+        doubts = [doubt for doubt in doubts if (doubt.deviation, doubt.task) != (Deviation.UNSEEN, crash.point.task)]
+    yield from _explain_doubts(crash.point, doubts)
 
 
 def _explain_missing(point: CrashPoint, missing: Sequence[EffectDifference]) -> Harm:

@@ -1,6 +1,7 @@
 """Judge a request after one of its effects was made to fail. After an error, a missing effect is often right."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from itertools import takewhile
 from typing import cast
 
@@ -26,7 +27,7 @@ from experimento.proof.judge.handling import is_stored, may_undo
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.repeats import find_plain_fix
 from experimento.proof.model.harm import LOSSES_AFTER_ERROR, Harm, HarmKind, describe_differences
-from experimento.proof.model.points import DOUBTS, Deviation, EffectDifference, NextEffect
+from experimento.proof.model.points import DOUBTS, Deviation, Doubt, EffectDifference, NextEffect
 from experimento.proof.model.recording import RELAY, OwnedEffect, list_effects, removes_file
 from experimento.proof.model.row import LostRetry
 
@@ -40,6 +41,8 @@ def decide(analysis: Analysis) -> Verdict:
     """Return a harm for each repeat, and one for the work that stayed undone."""
     completion = _judge_completion(analysis)
     kind = HarmKind.REPEATED if analysis.select(Deviation.REPEATED) else completion
+    if kind is HarmKind.FAILED_VISIBLY and (redone := _list_redone_differently(analysis)):
+        return Verdict(HarmKind.UNDECIDED, effects=redone, why=_(DOUBTS[Doubt.REDONE]))
     is_decided = kind is not HarmKind.UNDECIDED
     effects = _select_shown_effects(analysis, completion)
     return Verdict(
@@ -89,11 +92,15 @@ def _judge_completion(analysis: Analysis) -> HarmKind:
     if outcome in LOSSES_AFTER_ERROR:
         return outcome
     is_altered = outcome is HarmKind.NONE and analysis.select(Deviation.ALTERED, Deviation.UNEXPECTED)
-    # A task fails, and a sweeper publishes it again with other arguments.
+    return HarmKind.UNDECIDED if is_altered or analysis.select(Deviation.UNSEEN) else outcome
+
+
+def _list_redone_differently(analysis: Analysis) -> list[EffectDifference]:
+    """A task fails, and a sweeper publishes it again with other arguments."""
     is_republished = analysis.extra_runs or any(owner is RELAY for owner, _effect in analysis.effects)
-    is_redone = outcome is HarmKind.FAILED_VISIBLY and is_republished and not analysis.missing
-    is_redone_differently = is_redone and analysis.select(Deviation.ALTERED)
-    return HarmKind.UNDECIDED if is_altered or is_redone_differently or analysis.select(Deviation.UNSEEN) else outcome
+    if analysis.missing or not is_republished:
+        return []
+    return [replace(effect, doubt=Doubt.REDONE) for effect in analysis.select(Deviation.ALTERED)]
 
 
 def _judge_seen_effects(analysis: Analysis) -> HarmKind:
@@ -344,6 +351,9 @@ def _advise_on_swallowed_error(analysis: Analysis) -> Advice:
     earlier_kinds = {effect.kind for effect in takewhile(lambda effect: effect.site != failed.site, usual)}
     if failed.kind is EffectKind.SQL and earlier_kinds & {EffectKind.HTTP, EffectKind.MAIL}:
         return errors.RETRY_WRITE
+    has_commit = any(effect.kind is EffectKind.SQL for _owner, effect in analysis.handling.left)
+    if failed.kind is EffectKind.PUBLISH and has_commit:
+        return errors.DEFER_TO_OUTBOX if analysis.point.trial.hits_web else OUTBOX
     return errors.RECORD_FAILURE if analysis.handling.has_claim else errors.SURFACE_ERROR
 
 

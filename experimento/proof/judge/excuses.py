@@ -202,9 +202,13 @@ class AttemptCounter(Excuse):
     _DETAIL = re.compile(r"(?i)last|ultim|error|reason|motivo|token|_(?:id|uuid|status|state|log)$")
 
     def covers(self, difference: EffectDifference, analysis: Analysis) -> bool:
+        return bool(analysis.point.fault) and self.counts_attempts(difference, analysis)
+
+    def counts_attempts(self, difference: EffectDifference, analysis: Analysis) -> bool:
+        """Return whether a repeat only counts or logs another attempt. After a crash, that is a low harm."""
         effects = analysis.list_effects_of(difference)
         is_repeat = difference.deviation is Deviation.REPEATED and difference.kind.is_store
-        if not (analysis.point.fault and is_repeat and effects):
+        if not (is_repeat and effects):
             return False
         if difference.kind is EffectKind.REDIS:
             return all(map(self._is_named_key, effects)) and self._are_counting_keys(effects)

@@ -23,6 +23,7 @@ _LONG_SHARE = 0.2  # of a long run. Unlike a duration, a share stays the same on
 ORDINARY_DELAY = 900.0  # seconds that a backlog or a slow server can hold up any task
 _GROWTH = 1_000  # how much longer a tick may take with real data
 _OWN_SERVICES = (EffectKind.SQL, EffectKind.REDIS, EffectKind.PUBLISH, EffectKind.FILE)
+_MESSAGES = (EffectKind.MAIL, EffectKind.HTTP, EffectKind.PUBLISH)
 
 
 class Payment(NamedTuple):
@@ -94,7 +95,14 @@ def _find_kill_occasion(point: CrashPoint, usual: UsualRequest) -> Occasion:
         is_late = all(point.effect and point.effect.site in baseline.late_sites for baseline in usual.baselines)
         return Occasion.UNKNOWN if is_late else Occasion.BRIEF_CRASH
     is_long = all(_is_in_long_stretch(point, baseline) for baseline in usual.baselines)
-    return Occasion.LONG_CRASH if is_long else Occasion.BRIEF_CRASH
+    if is_long:
+        return Occasion.LONG_CRASH
+    return Occasion.BATCH_CRASH if _is_between_turns(point.effect) else Occasion.BRIEF_CRASH
+
+
+def _is_between_turns(gap: NextEffect | None) -> bool:
+    """A loop that mails two test users in a moment mails thousands in production."""
+    return gap is not None and gap.occurrence > 1 and gap.kind in _MESSAGES
 
 
 def find_broker_occasion(usual: UsualRequest) -> Occasion:

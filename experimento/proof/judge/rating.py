@@ -7,9 +7,10 @@ from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.faults import FaultEventKind
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
+from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.compare.usual import UsualRequest
-from experimento.proof.judge.excuses import list_column_writes
-from experimento.proof.judge.handling import drop_released_cache_locks
+from experimento.proof.judge.excuses import AttemptCounter, list_column_writes
+from experimento.proof.judge.handling import drop_released_cache_locks, is_stored
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.occasion import (
     ORDINARY_DELAY,
@@ -21,6 +22,7 @@ from experimento.proof.judge.occasion import (
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference, is_payment
+from experimento.proof.model.recording import list_effects
 from experimento.proof.model.severity import Damage, Occasion, Rating
 
 _CONNECTION_ERRORS = (".InterfaceError", ".OperationalError")  # as PEP 249 names them
@@ -70,8 +72,10 @@ def _find_damage(harm: Harm, analysis: Analysis, usual: UsualRequest | None) -> 
 def _find_damage_of_delay(harm: Harm, analysis: Analysis, usual: UsualRequest | None) -> Damage:
     """A lock that stays for a minute delays the work. One that stays for a day leaves it stuck."""
     tick = analysis.evidence.next_tick
-    if not (tick and harm.cause is Diagnosis.STALE_LOCK):
+    if harm.cause is not Diagnosis.STALE_LOCK:
         return Damage.LOSS if analysis.evidence.crash.is_stranded else Damage.DELAY
+    if not tick:  # only a lock without an expiry is reported then
+        return Damage.LOSS
     if usual and _harms_payment(harm.effects, analysis, usual):
         return Damage.PAYMENT
     return Damage.DELAY if all(0 < lock.expiry <= ORDINARY_DELAY for lock in tick.locks) else Damage.LOSS
@@ -85,10 +89,23 @@ def _find_possible_damage(
         return Damage.PAYMENT if is_near_payment(analysis.point, usual) else Damage.UNKNOWN
     if _harms_payment(effects, analysis, usual):
         return Damage.PAYMENT
-    if all(usual.is_bookkeeping(effect.kind, effect.target) for effect in effects):
+    work = [effect for effect in effects if not usual.is_bookkeeping(effect.kind, effect.target)]
+    if all(AttemptCounter().counts_attempts(effect, analysis) for effect in work):
         return Damage.BOOKKEEPING
-    is_only_undone = all(effect.deviation is Deviation.MISSING for effect in effects)
-    return Damage.RECORDED if analysis.is_failed_by_sweeper and is_only_undone else Damage.UNKNOWN
+    if any(effect.deviation is not Deviation.MISSING for effect in effects):
+        return Damage.UNKNOWN
+    if analysis.is_failed_by_sweeper:
+        return Damage.RECORDED
+    return Damage.HANDLED if _is_failed_by_handler(analysis) else Damage.UNKNOWN
+
+
+def _is_failed_by_handler(analysis: Analysis) -> bool:
+    """A pool process dies, and a receiver of `task_failure` in the worker's main process stores `failed`."""
+    evidence = analysis.evidence
+    operations = evidence.observation.after_worker_lost if evidence.observation else ()
+    own = [operation for operation in operations if operation.has_ended and operation.task == evidence.crash.task]
+    usual_effects = [effect for _owner, effect in analysis.baselines[-1].effects]
+    return any(is_stored(effect) and mentions_new_failure(effect, usual_effects) for effect in list_effects(own))
 
 
 def _harms_payment(effects: Sequence[EffectDifference], analysis: Analysis, usual: UsualRequest) -> bool:

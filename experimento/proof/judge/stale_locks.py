@@ -4,11 +4,13 @@ from dataclasses import replace
 
 from experimento.causes.effects import ONE_TRANSACTION, RESUME_CLAIM, STALE_LOCK
 from experimento.causes.model import Fact
+from experimento.proof.compare.ticks import list_lock_operations, list_standing_keys
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.occasion import find_task_occasion, list_written_places
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind
+from experimento.proof.model.recording import list_effects
 from experimento.proof.model.row import StaleLock
 from experimento.proof.model.severity import Occasion
 
@@ -35,6 +37,29 @@ def add_stale_locks(verdict: Verdict, evidence: Evidence) -> Verdict:
         harms=[*(other for other in verdict.harms if other not in losses), harm],
         worst_case=verdict.worst_case and add_stale_locks(verdict.worst_case, evidence),
     )
+
+
+def add_abandoned_lock(verdict: Verdict, analysis: Analysis, usual: UsualRequest | None) -> Verdict:
+    """A task dies while it holds a lock without an expiry, and Celery drops it. Nobody can take that lock again.
+
+    If the task runs again, or a tick follows, that run shows what the lock does.
+    """
+    evidence = analysis.evidence
+    is_dropped = any(harm.is_dropped for harm in verdict.harms)
+    is_under_lock = evidence.point.effect is not None and evidence.point.effect.follows_lock
+    if not (usual and evidence.observation and is_dropped and is_under_lock) or evidence.next_tick:
+        return verdict
+    lock_sites = {lock.site for lock in list_lock_operations(analysis.usual_own_effects)}
+    own_effects = [effect for owner, effect in analysis.effects if owner == analysis.victim]
+    # Another task, such as a sweeper, may have deleted the key.
+    all_effects = list_effects(operation for operation in evidence.observation.operations if operation.has_ended)
+    locks = [key for key in list_standing_keys(all_effects) if key in own_effects and key.site in lock_sites]
+    locks = [lock for lock in locks if not (lock.expiry or usual.is_bookkeeping(lock.kind, lock.target))]
+    if not locks:
+        return verdict
+    facts = [Fact.of("lock_left", key=lock.target.partition(" ")[2], where=lock.where or "?") for lock in locks]
+    harm = Harm.blame(HarmKind.DELAYED, evidence.point, STALE_LOCK.blame(*facts), analysis.missing)
+    return replace(verdict, harms=[*verdict.harms, harm])
 
 
 def advise_on_long_claim(verdict: Verdict, analysis: Analysis, usual: UsualRequest | None) -> Verdict:

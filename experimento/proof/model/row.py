@@ -7,7 +7,7 @@ from typing import Any
 
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.findings import Finding, from_documents
-from experimento.proof.model.points import CrashPoint, EffectDifference, RequestEffect
+from experimento.proof.model.points import CrashPoint, Doubt, EffectDifference, RequestEffect
 from experimento.proof.model.severity import UNRATED, Rating
 
 
@@ -203,7 +203,10 @@ class CrashRow:
     @property
     def is_unexamined(self) -> bool:
         """Whether it has no result, and goes under "Not examined" without making the proof inconclusive."""
-        return self.outcome is CrashOutcome.UNKNOWN and self.point.is_supplementary and not self.needs_result
+        if self.outcome is not CrashOutcome.UNKNOWN or self.needs_result:
+            return False
+        was_note_in_release = {effect.doubt for effect in self.effects} == {Doubt.REDONE}
+        return self.point.is_supplementary or was_note_in_release
 
     @property
     def is_undecided(self) -> bool:

@@ -44,7 +44,8 @@ class Occasion(_Column):
         N_("basta cualquier excepción mientras la tarea tiene su marca o bloqueo"),
     )
     LONG_CRASH = "long_crash", Severity.HIGH, N_("basta una caída en cualquier punto de un tramo largo")
-    UNTIMED_CRASH = "untimed_crash", Severity.HIGH, N_("basta una caída en alguna tarea que puede ser larga")
+    BATCH_CRASH = "batch_crash", Severity.HIGH, N_("basta una caída a mitad de un lote, que crece con los datos")
+    UNTIMED_CRASH = "untimed_crash", Severity.HIGH, N_("basta una caída en una tarea sin medir, que puede ser larga")
     UNKNOWN = "unknown", Severity.HIGH, N_("nada indica que sea raro")
     MIDWAY = "midway", Severity.LOW, N_("una base de datos, el broker o el disco debe fallar entre dos operaciones")
     OWN_ANSWER = "own_answer", Severity.LOW, N_("debe perderse una respuesta de la propia base de datos o del broker")
@@ -65,6 +66,7 @@ class Damage(_Column):
     UNKNOWN = "unknown", Severity.HIGH, N_("el trabajo puede perderse o repetirse")
     SEEN = "seen", Severity.LOW, N_("el cliente ve el fallo")
     RECORDED = "recorded", Severity.LOW, N_("los datos registran el fallo")
+    HANDLED = "handled", Severity.LOW, N_("un manejador del trabajador registra el fallo")
     REPLACED = "replaced", Severity.LOW, N_("una escritura posterior sustituye a la que falta")
     BOOKKEEPING = "bookkeeping", Severity.LOW, N_("solo afecta a registros auxiliares")
     TAKEN_OVER = "taken_over", Severity.LOW, N_("otra tarea retoma el trabajo o registra su fallo")

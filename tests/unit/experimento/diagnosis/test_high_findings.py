@@ -12,14 +12,14 @@ from comun.i18n.language import use_language
 from experimento.causes.model import Deployment, Expected, Fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis import history, render
-from experimento.diagnosis.assembly import set_aside_unexamined
+from experimento.diagnosis.assembly import add_usual_effects, set_aside_unexamined
 from experimento.diagnosis.model import Acceptance, choose_exit_code
 from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.replay import NeedsNewTrials, choose_severity, replay_proof
 from experimento.diagnosis.risk_rating import rate_risk
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.exits import Exit
-from experimento.proof.judge.verdict import ERROR_POLICY, analyze, judge_trial
+from experimento.proof.judge.verdict import ERROR_POLICY, analyze, judge_trial, make_row
 from experimento.proof.model.harm import HarmKind
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference, NextEffect
 from experimento.proof.model.recording import RELAY, OwnedEffect
@@ -41,6 +41,7 @@ from tests.unit.experimento.diagnosis.test_errors import (
 )
 from tests.unit.experimento.diagnosis.test_ranking import PUBLISH, crash, crash_without_rerun, write_body
 from tests.unit.experimento.diagnosis.test_reports import EARLY, OPEN
+from tests.unit.experimento.diagnosis.test_risks import worker
 from tests.unit.experimento.proof.test_severity import make_usual, time_run
 
 
@@ -236,6 +237,43 @@ def test_a_swallowed_error_comes_before_a_task_that_fails_visibly_and_can_be_run
     assert [finding.main_harm.kind for finding in findings] == [HarmKind.SWALLOWED, HarmKind.HALF_DONE]
 
 
+@pytest.mark.parametrize(
+    ("fault", "takes", "leaves", "first"),
+    [
+        (Fault.REFUSED, "outside_call", "repeat", "repeat"),
+        (Fault.REFUSED, "outage", "repeat", "loss"),
+        (Fault.ANSWER_LOST, "outside_call", "repeat", "loss"),
+        (Fault.ANSWER_LOST, "outside_call", "payment", "payment"),
+    ],
+)
+def test_a_rare_error_follows_a_crash_unless_it_concerns_a_payment(fault, takes, leaves, first):
+    error = fail(0, ErrorOutcome.REPEATED, fault=fault, repeated=BODY[:1])
+    error = change_harms(error, harmed_task="work", effects=[0], takes=takes, leaves=leaves)
+    lost = change_harms(crash(BODY, 1, missing=BODY[1:]), takes="long_crash", leaves="loss")
+    assert rank_findings(judge_errors([error, lost]))[0].rating.damage == first
+
+
+def test_a_batch_that_starts_again_comes_before_a_loss():
+    batch = change_harms(REPEATED_MAIL, remedy="mark_each_item")
+    findings = rank_findings(judge_errors([crash(BODY, 1, missing=BODY[1:]), batch]))
+    assert [finding.main_harm.restarts_batch for finding in findings] == [True, False]
+
+
+@pytest.mark.parametrize(("interval", "severity"), [(60, "low"), (3600, "high"), (None, "high")])
+def test_an_unexamined_periodic_task_keeps_early_acknowledgement_high_unless_it_is_frequent(interval, severity):
+    deployment = Deployment([worker(intervals={"sweep": interval})], Expected(5.0), append_only=True)
+    risk = replace(EARLY, tasks=("work", "sweep"))
+    assert rate_risk(risk, deployment, make_usual(time_run(0.01))).severity == severity
+
+
+@pytest.mark.parametrize("intervals", [{}, {"sweep": 3600}])
+def test_lost_work_points_to_a_periodic_task_that_may_recover_it_later(intervals):
+    deployment = Deployment([worker(intervals=intervals)], Expected(5.0), append_only=True)
+    diagnosis = judge_errors([crash(BODY, 1, missing=BODY[1:])], is_high_only=True)
+    text = render_in_english(add_usual_effects(diagnosis, make_usual(time_run(0.01)), deployment, has_errors=True))
+    assert ("`sweep`" in text) is ("If a periodic task already" in text) is bool(intervals)
+
+
 def test_a_swallowed_write_after_a_call_is_to_be_retried():
     row = judge_trial(*make_trial([LAST, update("hooks", "state", 0, 5)], [LAST], Trial.TASK_ERROR))
     assert list_remedies(row) == ["retry_write"]
@@ -273,13 +311,18 @@ def test_all_that_a_lock_without_an_expiry_stops_is_one_finding():
     assert "until someone deletes it" in render_in_english(diagnosis)
 
 
-@pytest.mark.parametrize(("is_altered", "kind"), [(True, HarmKind.UNDECIDED), (False, HarmKind.FAILED_VISIBLY)])
-def test_failed_work_that_another_run_finishes_with_other_content_is_undecided(is_altered, kind):
+@pytest.mark.parametrize(("is_altered", "high_code"), [(True, Exit.INCONCLUSIVE), (False, Exit.MET)])
+def test_failed_work_that_another_run_finishes_with_other_content_counts_only_with_the_option(is_altered, high_code):
     evidence, usual = make_trial([MAIL], [MAIL], Trial.TASK_ERROR, failure="OSError")
     altered = [EffectDifference(Deviation.ALTERED, "work", MAIL.kind, MAIL.target, MAIL.where)] if is_altered else []
     effects = [OwnedEffect(RELAY, call("publish", "work")), OwnedEffect("work", MAIL)]
     analysis = replace(analyze(evidence, ERROR_POLICY, usual), differences=altered, effects=effects)
-    assert ERROR_POLICY.decide(analysis).kind is kind
+    row = make_row(ERROR_POLICY.decide(analysis), evidence, usual)
+
+    assert choose_exit_code(judge_errors([replace(row, needs_result=True)], is_high_only=True)) is high_code
+    without_option = set_aside_unexamined(judge_errors([row]))
+    assert choose_exit_code(without_option) is Exit.MET
+    assert ("rehízo el trabajo con otros valores" in flatten(without_option)) is is_altered
 
 
 def test_a_finding_about_bookkeeping_offers_to_ignore_it():

@@ -27,6 +27,8 @@ TRACKING = insert("runs", "c", line=5)._replace(is_in_receiver=True)
 PUBLICATION = call("publish", "next", line=6)
 STARTED = update("jobs", "state", 0, 5, line=7)._replace(action=Action.SET)
 DONE = update("jobs", "state", 5, 9, line=8)._replace(action=Action.SET)
+FIRST_TRY, SECOND_TRY = (update("jobs", "tries", number, number + 1, line=12) for number in (0, 1))
+FIRST_SALE, SECOND_SALE = (update("jobs", "sold", number, number + 1, line=12) for number in (0, 1))
 
 
 def time_run(*steps):
@@ -138,6 +140,15 @@ def test_a_loop_of_quick_turns_is_one_long_stretch():
     assert not can_be_high(make_point(ROW, occurrence=50), usual)
 
 
+@pytest.mark.parametrize(
+    ("effect", "occasion"), [(MAIL, "batch_crash"), (PUBLICATION, "batch_crash"), (ROW, "brief_crash")]
+)
+def test_a_crash_between_two_messages_of_a_loop_is_common_however_quick_the_test_is(effect, occasion):
+    usual = make_usual(time_run(LOG, effect, effect))
+    assert find_occasion(make_point(effect, occurrence=2), usual) == occasion
+    assert not can_be_high(make_point(effect), usual)
+
+
 def test_one_slow_request_makes_no_stretch_long():
     assert not can_be_high(make_point(MAIL), make_usual(time_run(ROW, MAIL), time_run(ROW, 2.0, MAIL)))
 
@@ -161,6 +172,8 @@ def test_every_fault_is_tried_around_a_payment_and_without_recorded_effects():
         ([ROW, MAIL], [ROW], Trial.WEB_ERROR, "", "high loss"),
         ([ROW, MAIL], [ROW], Trial.TASK_ERROR, "Error", "high loss"),
         ([MAIL, TRACKING], [MAIL], Trial.TASK_ERROR, "", "low bookkeeping"),
+        ([FIRST_TRY, MAIL], [FIRST_TRY, SECOND_TRY, MAIL], Trial.DEPLOY, "", "low bookkeeping"),
+        ([FIRST_SALE, MAIL], [FIRST_SALE, SECOND_SALE, MAIL], Trial.DEPLOY, "", "high repeat"),
         ([STARTED, DONE], [DONE], Trial.DEPLOY, "", "low replaced"),
         ([STARTED, DONE], [STARTED], Trial.DEPLOY, "", "high loss"),
     ],
