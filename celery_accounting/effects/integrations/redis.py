@@ -65,6 +65,7 @@ _REPLIES_WITH_COUNT = frozenset(
 _LOOKUPS = ("GET", "MGET", "EXISTS", "TTL", "PTTL")
 _FLAG = re.compile(r"(?i)|1|x|true|yes|ok|done|sent|[a-z]+(?:ed|[ai]d[ao])")
 _SCRIPTS = ("EVAL", "EVALSHA", "FCALL")
+_RENEWALS = ("do_reacquire", "do_extend")  # the methods of redis-py's `Lock` that give it a new expiry
 _ZADD_OPTIONS = ("NX", "XX", "GT", "LT", "CH", "INCR")
 _SET_COMPARISONS = ("IFEQ", "IFNE")  # a value follows these options
 _TTL = "\0ttl"  # stands for a key's expiry, as if it were a field
@@ -293,6 +294,8 @@ def _describe_write(caller: Caller, name: str, arguments: Sequence[Any]) -> Effe
     expiry = _read_expiry(name, operands) if caller.digests else 0.0
     if lock_method := _find_lock_method():
         action = Action.REMOVE if lock_method == "do_release" else Action.SET
+        if lock_method in _RENEWALS and name in _SCRIPTS:  # token milliseconds ...
+            expiry = _read_expiry("PEXPIRE", operands[1:]) if caller.digests else 0.0
         operands = ()  # a lock's token is random, so it is not compared
     elif name == "ZADD" and "INCR" in _read_options(name, operands):
         action = Action.ADD

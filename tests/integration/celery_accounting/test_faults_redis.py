@@ -144,6 +144,9 @@ def test_the_expiry_of_a_key_is_recorded_in_seconds(bench):
         "client.expireat('k', int(time.time()) + 100_000)": pytest.approx(100_000, rel=0.01),
         "client.expire('k', -1)": 0,
         "RedisCache(REDIS, {}).add('k', 1, 1100)": 1100,
+        "(lock := client.lock('renewed', timeout=1200)).acquire()": 1200,
+        "lock.reacquire()": 1200,
+        "lock.extend(1300, replace_ttl=True)": 1300,
     }
     setup = f"{CLIENT}import time\nfrom django.core.cache.backends.redis import RedisCache"
     assert [effect.expiry for effect in bench.run("\n".join(expiries), setup)] == list(expiries.values())
