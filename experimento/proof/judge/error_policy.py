@@ -144,11 +144,12 @@ def _has_failed_only_to_unlock(analysis: Analysis) -> bool:
 def _judge_failure(analysis: Analysis) -> HarmKind:
     """Judge a visible failure. One that the code also records is judged as if it had not raised."""
     handling = analysis.handling
+    own_left = _select_own_leftovers(analysis)
     if handling.records:
         outcome = _judge_recorded_failure(analysis)
     elif analysis.evidence.lost_retry and analysis.missing:  # unlike a task without retries, it did not mean to give up
         outcome = HarmKind.HALF_DONE
-    elif analysis.evidence.is_single_error and analysis.own_missing and has_left_work(handling.left, analysis):
+    elif analysis.evidence.is_single_error and analysis.own_missing and has_left_work(own_left, analysis):
         outcome = _judge_half_done(analysis)
     else:
         outcome = HarmKind.FAILED_VISIBLY
@@ -257,15 +258,24 @@ def _select_shown_effects(analysis: Analysis, completion: HarmKind) -> list[Effe
 
 
 def _select_shown_leftovers(analysis: Analysis, completion: HarmKind) -> list[OwnedEffect]:
-    """Return what stays of unfinished work. A task that gave up did not leave the mail of another with its name."""
-    left = list(analysis.handling.left) if analysis.own_missing else []
+    """Return what stays of unfinished work."""
+    if not analysis.own_missing:
+        return []
+    has_failed = completion in (HarmKind.GAVE_UP, HarmKind.FAILED_VISIBLY)
+    return _select_own_leftovers(analysis) if has_failed else list(analysis.handling.left)
+
+
+def _select_own_leftovers(analysis: Analysis) -> list[OwnedEffect]:
+    """Return what the failed task itself left. Of two tasks with one name, it did not send the other's mail."""
+    left = list(analysis.handling.left)
     observation = analysis.evidence.observation
-    if completion is not HarmKind.GAVE_UP or not observation:
-        return left
     log = analysis.evidence.fault_log
     failures = {(event.process, event.number) for event in log if event.kind is FaultEventKind.INJECTED}
-    failed_tasks = {call.task for call in observation.calls if (call.process, call.number) in failures}
-    own_effects = list_effects(call for call in observation.calls if call.has_ended and call.task in failed_tasks)
+    calls = observation.calls if observation else ()
+    failed_tasks = {call.task for call in calls if (call.process, call.number) in failures}
+    if not (failed_tasks and any(call.name == analysis.victim and call.task not in failed_tasks for call in calls)):
+        return left
+    own_effects = list_effects(call for call in calls if call.has_ended and call.task in failed_tasks)
     own_sites = {effect.site for effect in own_effects}
     return [owned for owned in left if owned.effect.site in own_sites]
 
