@@ -350,13 +350,7 @@ def _rate_harm(harm: Harm) -> Priority:
         return priority
     if harm.is_error and harm.row and (harm.kind is HarmKind.HALF_DONE or not harm.trigger.is_permanent):
         return _rate_single_error(harm)
-    if harm.cause is Diagnosis.BREAKS_LATER_REQUESTS or (harm.cause is Diagnosis.STALE_LOCK and harm.effects):
-        return Priority.BREAKS_LATER_REQUESTS
-    if harm.is_loss:
-        return Priority.ONLY_IN_RECORDS if harm.row and harm.row.is_only_in_records else Priority.LOSES_WORK
-    if harm.restarts_batch:
-        return Priority.REPEATS_BATCH
-    return Priority.REPEATS_WORK if harm.is_repeat else Priority.DELAYS_WORK
+    return _rate_damage(harm)
 
 
 def _rate_rare_error(harm: Harm) -> Priority | None:
@@ -374,6 +368,16 @@ def _rate_single_error(harm: Harm) -> Priority:
         return Priority.ERROR_LOSES_WORK
     is_charge = any(is_payment(effect.kind, effect.target) for effect in harm.effects)
     return Priority.ERROR_REPEATS_CHARGE if is_charge else Priority.ERROR_REPEATS_WORK
+
+
+def _rate_damage(harm: Harm) -> Priority:
+    if harm.cause is Diagnosis.BREAKS_LATER_REQUESTS or (harm.cause is Diagnosis.STALE_LOCK and harm.effects):
+        return Priority.BREAKS_LATER_REQUESTS
+    if harm.is_loss:
+        return Priority.ONLY_IN_RECORDS if harm.row and harm.row.is_only_in_records else Priority.LOSES_WORK
+    if harm.restarts_batch:
+        return Priority.REPEATS_BATCH
+    return Priority.REPEATS_WORK if harm.is_repeat else Priority.DELAYS_WORK
 
 
 def _may_explain(finding: RankedFinding, failing_tasks: set[str]) -> bool:

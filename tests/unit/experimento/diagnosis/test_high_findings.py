@@ -1,5 +1,6 @@
 """A report with severities: its exit code, its stories, and what it says has changed."""
 
+import re
 import xml.etree.ElementTree as ET
 from dataclasses import replace
 
@@ -9,6 +10,7 @@ from celery_accounting.effects.parts import FAILURE
 from celery_accounting.effects.record import CALLBACK_RUN, Action, EffectKind
 from celery_accounting.faults import Fault
 from comun.i18n.language import use_language
+from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Deployment, Expected, Fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis import history, render
@@ -329,6 +331,16 @@ def test_a_finding_about_bookkeeping_offers_to_ignore_it():
     for repeated, is_offered in ((BODY[1], True), (BODY[2], False)):
         diagnosis = judge_errors([crash(BODY, 3, repeated=[repeated])], bookkeeping=(SQL,))
         assert (f'ignore_effects = ["{SQL}"]' in flatten(diagnosis)) is is_offered
+
+
+@pytest.mark.parametrize(("early_ack", "label"), [(Occasion.BRIEF_CRASH, ""), (Occasion.LONG_CRASH, "Partly fixed")])
+def test_a_finding_with_two_risks_is_partly_fixed_only_if_one_of_them_became_low(early_ack, label):
+    def diagnose(occasion):
+        killed_child = replace(EARLY, diagnosis=Diagnosis.KILLED_CHILD, rating=Rating(Occasion.LONG_CRASH))
+        return judge_errors([RECOVERED], risks=(replace(EARLY, rating=Rating(occasion)), killed_child))
+
+    text = render_in_english(diagnose(Occasion.BRIEF_CRASH), diagnose(early_ack))
+    assert re.findall(r"Partly \w+", text) == label.splitlines()
 
 
 def test_a_finding_that_became_high_is_not_partly_fixed():
