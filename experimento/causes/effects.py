@@ -45,9 +45,9 @@ CHOOSE_MAIL = Advice(
 MARK_EACH_ITEM = Advice(
     "mark_each_item",
     N_(
-        "Marque cada elemento como hecho justo después de enviarlo, con su propio commit, y omita los ya marcados. O "
-        "publique una tarea por elemento, que haga lo mismo. A una llamada HTTP le basta una cabecera "
-        "`Idempotency-Key` fija por elemento (docs/es/remedies.md)."
+        "Marque cada elemento como hecho justo después de enviarlo, con su propio commit, y omita los ya marcados. "
+        "Una tarea por elemento también necesita esa marca, porque se publica de nuevo. A una llamada HTTP le basta "
+        "una cabecera `Idempotency-Key` fija por elemento (docs/es/remedies.md)."
     ),
     N_("Una escritura por elemento. Sin una clave de idempotencia, aún puede repetirse el que estaba en curso."),
 )
@@ -89,8 +89,8 @@ OUTLAST_LOCK = Advice(
     "outlast_lock",
     N_(
         "La ejecución muerta dejó una clave en Redis. Si es un bloqueo, dele una caducidad y llame a "
-        "`self.retry()` mientras exista, en vez de terminar. Si marca el trabajo como hecho, escríbala al final "
-        "(docs/es/remedies.md)."
+        "`self.retry()` mientras exista, en vez de terminar; los reintentos deben durar más que esa caducidad. Si "
+        "marca el trabajo como hecho, escríbala al final (docs/es/remedies.md)."
     ),
     N_("La tarea espera a que caduque el bloqueo, y puede repetir lo que ya hizo."),
 )

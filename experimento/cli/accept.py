@@ -111,9 +111,10 @@ def _parse_numbers(words: Sequence[str]) -> set[int]:
     for word in " ".join(words).replace(",", " ").split():
         match = re.fullmatch(r"#?([0-9]{1,6})\.?", word)
         if not match:
-            raise click.UsageError(
-                _("«{word}» no es el número de un hallazgo. Un motivo va entre comillas.", word=clean(word))
-            )
+            message = _("«{word}» no es el número de un hallazgo.", word=clean(word))
+            is_file = word.endswith(".toml")
+            hint = _("El archivo va tras --experiment.") if is_file else _("Un motivo va entre comillas.")
+            raise click.UsageError(f"{message} {hint}")
         numbers.add(int(match[1]))
     return numbers
 

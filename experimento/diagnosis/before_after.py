@@ -83,7 +83,19 @@ def _format_state(report: DiagnosisReport, other: DiagnosisReport, cause: Diagno
         return _(STATES[RiskState.UNTRIED])
     if was_predicted and (verdicts or all(note.code in UNCRASHED for note in report.notes)):
         return _("Solo un límite") if verdicts else _("Sin riesgo")
-    return _(STATES[judge_untriggered_cause(report, cause)])
+    state = judge_untriggered_cause(report, cause)
+    if state is RiskState.UNTRIED and _repeats_faults(report, other, cause):
+        state = RiskState.NOT_SEEN
+    return _(STATES[state])
+
+
+def _repeats_faults(report: DiagnosisReport, other: DiagnosisReport, cause: Diagnosis) -> bool:
+    """Return whether a report decided each kind of fault with which the other one showed a cause in some task."""
+    shown = [row for row in other.crashes if any(finding.diagnosis is cause for finding in row.findings)]
+    faults = {(row.point.task, row.point.trial) for row in shown}
+    rows = [row for row in report.crashes if (row.point.task, row.point.trial) in faults]
+    is_complete = bool(faults) and faults == {(row.point.task, row.point.trial) for row in rows}
+    return is_complete and not any(row.is_undecided for row in rows)
 
 
 def _omits_errors(report: DiagnosisReport, other: DiagnosisReport, cause: Diagnosis) -> bool:

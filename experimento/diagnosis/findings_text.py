@@ -130,21 +130,22 @@ class _FindingWriter:
         harm = finding.main_harm
         if not (harm and (story := tell_story(harm, self._report))):
             return []
-        if harm.rating.damage is Damage.HANDLED and finding.severity is Severity.HIGH:
-            story = _("Un manejador registra la muerte de un proceso del pool, pero no la del trabajador entero.")
         if not with_facts:
             return [quote(story)]
+        if harm.severity is not finding.severity:  # only a risk makes it high, perhaps through other tasks
+            story = _explain_remaining_risk(finding, harm)
         risk = finding.verdicts[0].risk
         cause = [explain_risk(risk)] if risk and not risk.is_tradeoff else []
         told = [harm, *(other for other in finding.harms if other.cause is Diagnosis.STALE_LOCK)]
         facts = [*_list_namesake_lines(finding, harm), *_describe_keys(finding), *_list_evidence(finding, told)]
-        return [quote(" ".join([*cause, story, *facts]))]
+        return [quote(" ".join(filter(None, [*cause, story, *facts])))]
 
     def _advise(self, number: int, finding: RankedFinding, *, with_price: bool) -> list[Text]:
         """Return what triggers a finding, how severe it is, and its one remedy."""
         rows = [(_("Lo provoca"), _list_triggers(finding)), (_("Gravedad"), f"{_explain_rating(finding.rating)}.")]
         risk = finding.verdicts[0].risk
-        if self._report.is_proved and risk and not finding.harms and self._is_patched(finding):  # see `_make_title`
+        is_only_predicted = self._report.is_proved and not finding.worst_harms
+        if risk and is_only_predicted and self._is_patched(finding):  # see `_make_title`
             rows.insert(0, (_("Tareas expuestas"), format_task_names(risk.tasks)))
         if not self._is_patched(finding):
             remedy = _choose_remedy(finding)
@@ -244,6 +245,14 @@ def summarize_finding(finding: RankedFinding) -> str:
     names = list(dict.fromkeys(tasks or effects))
     more = f" (+{len(names) - _MAX_NAMES})" if len(names) > _MAX_NAMES else ""
     return " · ".join(filter(None, (name_finding(finding), ", ".join(names[:_MAX_NAMES]) + more)))
+
+
+def _explain_remaining_risk(finding: RankedFinding, harm: Harm) -> str:
+    """Say why a handler is not enough for a task that is acknowledged early; "" for any other."""
+    risks = [verdict.risk for verdict in finding.verdicts if verdict.diagnosis is Diagnosis.EARLY_ACK]
+    if harm.rating.damage is Damage.HANDLED and any(risk and harm.task in risk.tasks for risk in risks):
+        return _("Un manejador registra la muerte de un proceso del pool, pero no la del trabajador entero.")
+    return ""
 
 
 def _choose_remedy(finding: RankedFinding) -> Remedy:

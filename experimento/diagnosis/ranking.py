@@ -323,7 +323,7 @@ def _merge_pieces(pieces: Sequence[_Piece], coverage: Coverage, report: Diagnosi
 
 def _find_lock(harm: Harm, report: DiagnosisReport) -> RequestEffect | None:
     """Return the lock that a harm is blamed on. A plain write to a cache is not among the request's effects."""
-    if harm.remedy.value != OUTLAST_LOCK.code:
+    if harm.remedy.value != OUTLAST_LOCK.code or harm.cause is Diagnosis.STALE_LOCK:  # whose facts name it
         return None
     first = next((effect for effect in report.request_effects if effect.task == harm.task), None)
     return first if first and first.kind is EffectKind.REDIS else None

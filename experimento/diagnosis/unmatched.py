@@ -22,7 +22,7 @@ SENTENCES = {
     "incomplete": N_("{key} no cubre su resultado, porque en `{list}` falta: {names}."),
     "ambiguous": N_(
         "En {key}, `{entry}` vale por una sola línea de código, y el daño afecta a varias: {effects}. Corrija las "
-        "líneas nuevas, o escriba cada efecto con su destino, una vez por cada línea."
+        "líneas nuevas, acéptelas con `accept`, o escriba cada efecto con su destino, una vez por cada línea."
     ),
 }
 _MIN_SIMILARITY = 0.3  # from 0 to 1; a more distant name would mislead

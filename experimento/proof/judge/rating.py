@@ -100,12 +100,24 @@ def _find_possible_damage(
 
 
 def _is_failed_by_handler(analysis: Analysis) -> bool:
-    """A pool process dies, and a receiver of `task_failure` in the worker's main process stores `failed`."""
+    """A pool process dies, and a receiver of `task_failure` stores `failed` in a row or a key of the request.
+
+    A new row in a table of errors leaves the job as it was.
+    """
     evidence = analysis.evidence
     operations = evidence.observation.after_worker_lost if evidence.observation else ()
     own = [operation for operation in operations if operation.has_ended and operation.task == evidence.crash.task]
     usual_effects = [effect for _owner, effect in analysis.baselines[-1].effects]
-    return any(is_stored(effect) and mentions_new_failure(effect, usual_effects) for effect in list_effects(own))
+    marks = [
+        effect for effect in list_effects(own) if is_stored(effect) and mentions_new_failure(effect, usual_effects)
+    ]
+    written = {record for _owner, effect in analysis.effects for record in _list_records(effect)}
+    return any(written.intersection(_list_records(mark)) for mark in marks)
+
+
+def _list_records(effect: Effect) -> list[str]:
+    """Return the rows that an effect changes, or else its key or file."""
+    return [change.row for change in effect.changes or ()] or [effect.item]
 
 
 def _harms_payment(effects: Sequence[EffectDifference], analysis: Analysis, usual: UsualRequest) -> bool:

@@ -2,7 +2,9 @@
 
 from dataclasses import replace
 
-from experimento.causes.effects import ONE_TRANSACTION, RESUME_CLAIM, STALE_LOCK
+from celery_accounting.effects.record import Effect
+from experimento.causes.catalogue import Diagnosis
+from experimento.causes.effects import ONE_TRANSACTION, OUTLAST_LOCK, RESUME_CLAIM, STALE_LOCK
 from experimento.causes.model import Fact
 from experimento.proof.compare.ticks import list_lock_operations, list_standing_keys
 from experimento.proof.compare.usual import UsualRequest
@@ -39,27 +41,40 @@ def add_stale_locks(verdict: Verdict, evidence: Evidence) -> Verdict:
     )
 
 
-def add_abandoned_lock(verdict: Verdict, analysis: Analysis, usual: UsualRequest | None) -> Verdict:
-    """A task dies while it holds a lock without an expiry, and Celery drops it. Nobody can take that lock again.
+def blame_held_locks(verdict: Verdict, analysis: Analysis, usual: UsualRequest | None) -> Verdict:
+    """Judge the locks that a crashed task still holds in the end. After a tick, `add_stale_locks` does that.
 
-    If the task runs again, or a tick follows, that run shows what the lock does.
+    If Celery dropped the task, nobody can ever take a lock that has no expiry. If the task ran again and failed,
+    it gave up waiting for the lock of its first run.
     """
-    evidence = analysis.evidence
-    is_dropped = any(harm.is_dropped for harm in verdict.harms)
-    is_under_lock = evidence.point.effect is not None and evidence.point.effect.follows_lock
-    if not (usual and evidence.observation and is_dropped and is_under_lock) or evidence.next_tick:
+    point = analysis.point
+    if not (usual and point.effect and point.trial.is_crash) or analysis.evidence.next_tick:
         return verdict
-    lock_sites = {lock.site for lock in list_lock_operations(analysis.usual_own_effects)}
-    own_effects = [effect for owner, effect in analysis.effects if owner == analysis.victim]
-    # Another task, such as a sweeper, may have deleted the key.
-    all_effects = list_effects(operation for operation in evidence.observation.operations if operation.has_ended)
-    locks = [key for key in list_standing_keys(all_effects) if key in own_effects and key.site in lock_sites]
-    locks = [lock for lock in locks if not (lock.expiry or usual.is_bookkeeping(lock.kind, lock.target))]
+    locks = [lock for lock in _list_held_locks(analysis) if not usual.is_bookkeeping(lock.kind, lock.target)]
     if not locks:
         return verdict
-    facts = [Fact.of("lock_left", key=lock.target.partition(" ")[2], where=lock.where or "?") for lock in locks]
-    harm = Harm.blame(HarmKind.DELAYED, evidence.point, STALE_LOCK.blame(*facts), analysis.missing)
-    return replace(verdict, harms=[*verdict.harms, harm])
+    harms = [harm.with_remedy(OUTLAST_LOCK) if _is_failed_rerun(harm) else harm for harm in verdict.harms]
+    endless = [lock for lock in locks if not lock.expiry]
+    if endless and point.effect.follows_lock and any(harm.is_dropped for harm in harms):
+        facts = [Fact.of("lock_left", key=lock.target.partition(" ")[2], where=lock.where or "?") for lock in endless]
+        case = STALE_LOCK.blame(*facts, remedy=OUTLAST_LOCK)
+        harms.append(Harm.blame(HarmKind.DELAYED, point, case, analysis.missing))
+    return replace(verdict, harms=harms)
+
+
+def _list_held_locks(analysis: Analysis) -> list[Effect]:
+    """Return the victim's keys that it usually deletes, and that no task has deleted, not even a sweeper."""
+    observation = analysis.evidence.observation
+    if not (observation and analysis.baselines):
+        return []
+    lock_sites = {lock.site for lock in list_lock_operations(analysis.usual_own_effects)}
+    own_effects = [effect for owner, effect in analysis.effects if owner == analysis.victim]
+    all_effects = list_effects(operation for operation in observation.operations if operation.has_ended)
+    return [key for key in list_standing_keys(all_effects) if key in own_effects and key.site in lock_sites]
+
+
+def _is_failed_rerun(harm: Harm) -> bool:
+    return harm.kind is HarmKind.FAILED and harm.cause is Diagnosis.NOT_IDEMPOTENT
 
 
 def advise_on_long_claim(verdict: Verdict, analysis: Analysis, usual: UsualRequest | None) -> Verdict:

@@ -17,7 +17,7 @@ from experimento.proof.judge.excuses import excuse_differences, list_excused
 from experimento.proof.judge.handling import separate_handlers
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.rating import rate_verdict
-from experimento.proof.judge.stale_locks import add_abandoned_lock, add_stale_locks, advise_on_long_claim
+from experimento.proof.judge.stale_locks import add_stale_locks, advise_on_long_claim, blame_held_locks
 from experimento.proof.judge.totals import add_partial_totals
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
@@ -61,7 +61,7 @@ def judge(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Ver
             verdict = replace(policy.decide(doubted), excused=verdict.excused, worst_case=verdict)
     verdict = advise_on_long_claim(verdict, analysis, usual)
     verdict = add_stale_locks(verdict, evidence)
-    verdict = add_abandoned_lock(verdict, analysis, usual)
+    verdict = blame_held_locks(verdict, analysis, usual)
     if evidence.later_failure:
         case = BREAKS_LATER_REQUESTS.blame(Fact.of("later_failed", why=evidence.later_failure))
         harms = [*verdict.harms, Harm.blame(HarmKind.FAILED, evidence.point, case)]

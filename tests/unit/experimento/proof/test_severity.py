@@ -4,16 +4,21 @@ from dataclasses import replace
 
 import pytest
 
-from celery_accounting.effects.record import Action, Operation
+from celery_accounting.effects.parts import FAILURE
+from celery_accounting.effects.record import WORKER_LOST_RUN, Action, Operation
 from celery_accounting.event import Event
 from celery_accounting.faults import Fault, FaultEvent, FaultEventKind
+from experimento.causes.duplicates import ACCEPT_REPEAT, NOT_IDEMPOTENT
 from experimento.causes.trials import Trial
 from experimento.journal.deliveries import Delivery
 from experimento.proof.compare.usual import Baseline, UsualRequest
 from experimento.proof.gaps import GapFinder
+from experimento.proof.judge.model import Verdict
 from experimento.proof.judge.occasion import can_be_high, find_occasion
-from experimento.proof.judge.verdict import judge_trial
+from experimento.proof.judge.stale_locks import blame_held_locks
+from experimento.proof.judge.verdict import CRASH_POLICY, analyze, judge_trial
 from experimento.proof.model.evidence import Observation
+from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import CrashPoint, NextEffect
 from experimento.proof.model.steps import CrashStep
 from tests.support.shops.recordings import list_recordings, load_recording
@@ -181,6 +186,24 @@ def test_every_fault_is_tried_around_a_payment_and_without_recorded_effects():
 def test_a_harm_is_rated_by_what_it_leaves(usual_effects, effects, trial, failure, rating):
     (harm,) = judge_trial(*make_trial(usual_effects, effects, trial, failure=failure)).diagnoses
     assert f"{harm['severity']} {harm['leaves']}" == rating
+
+
+@pytest.mark.parametrize(("row", "leaves"), [("jobs", "handled"), ("errors", "loss")])
+def test_the_handler_of_a_dead_pool_process_must_mark_a_row_of_the_request(row, leaves):
+    mark = STARTED._replace(changes=[STARTED.changes[0]._replace(row=row, parts={FAILURE: "failed"})])
+    evidence, usual = make_trial([STARTED, DONE], [STARTED])
+    handler = Operation("main", 1, 0, True, [mark], TASK, TASK, WORKER_LOST_RUN)
+    observation = replace(evidence.observation, after_worker_lost=[handler])
+    evidence = replace(evidence, crash=replace(evidence.crash, task=TASK), observation=observation)
+    assert [harm["leaves"] for harm in judge_trial(evidence, usual).diagnoses] == [leaves]
+
+
+@pytest.mark.parametrize(("is_released", "remedy"), [(False, "outlast_lock"), (True, "accept_repeat")])
+def test_a_second_run_that_fails_behind_the_lock_of_the_first_is_told_about_that_lock(is_released, remedy):
+    evidence, usual = make_trial([LOCK, LOG, UNLOCK], [LOCK, UNLOCK] if is_released else [LOCK])
+    failure = Harm.blame(HarmKind.FAILED, evidence.point, NOT_IDEMPOTENT.blame(remedy=ACCEPT_REPEAT))
+    verdict = blame_held_locks(Verdict(HarmKind.FAILED, [failure]), analyze(evidence, CRASH_POLICY, usual), usual)
+    assert [harm.remedy.value for harm in verdict.harms] == [remedy]
 
 
 def test_an_unseen_write_may_be_what_records_a_payment():
