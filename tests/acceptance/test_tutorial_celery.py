@@ -18,7 +18,7 @@ from tests.support.waiting import running_for
 PORTS = [6379, 8000]
 HEADLINE, REPORT = "^shop: ", "^(Informe|Report): "
 SUMMARY = (HEADLINE, "^Celery ")
-FIRST_FINDING = (r"✕ 1\. ", r"remedies\.md")
+FIRST_FINDING = (r"✕ 1\. ", r"(remedies\.md\)|repetición|repeat)\.$")
 CHANGES = ("(Corregido|Fixed): ", "^$")
 
 

@@ -2,6 +2,7 @@
 
 import json
 import threading
+import time
 from collections import Counter
 from contextlib import ExitStack
 from email import message_from_bytes
@@ -47,6 +48,7 @@ class _Handler(BaseHTTPRequestHandler):
         return self.rfile.read(int(self.headers.get("Content-Length", 0)))
 
     def answer(self, body: str = "") -> None:
+        time.sleep(float(self.headers.get("X-Delay", 0)))  # a slow service
         self.send_response(200 if body else 204)
         self.send_header("Content-Length", str(len(body)))
         self.send_header("ETag", f'"{uuid4().hex}"')

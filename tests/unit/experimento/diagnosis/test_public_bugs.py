@@ -1,0 +1,115 @@
+"""Judge the stored proofs of the rebuilt public bugs, before and after their real fixes. `make evidence` records them."""
+
+from dataclasses import replace
+from typing import NamedTuple
+
+import pytest
+
+from experimento.causes.trials import Trial
+from experimento.diagnosis.acceptance import apply_acceptances
+from experimento.diagnosis.assembly import set_aside_unexamined
+from experimento.diagnosis.model import choose_exit_code
+from experimento.diagnosis.ranking import rank_findings
+from experimento.exits import Exit
+from experimento.proof.model.severity import Severity
+from tests.support.shops.recordings import load_recording
+from tests.unit.experimento.diagnosis.test_accept_command import accept_all, judge
+from tests.unit.experimento.diagnosis.test_high_findings import render_in_english
+
+pytestmark = pytest.mark.extended
+
+
+class Bug(NamedTuple):
+    """The harm that a fix ended upstream, and how the proof reports it."""
+
+    task: str
+    cause: str
+    trigger: str
+    rank: int = 1  # of the finding that tells it
+    other_findings: int = 1  # the high findings of the fixed form
+    is_gone: bool = True
+
+    def matches(self, harm):
+        trigger = harm.trigger.fault_code or harm.trial.value
+        return (harm.task, harm.cause.value, trigger, harm.severity) == (*self[:3], Severity.HIGH)
+
+
+BUGS = {
+    "banzai_frame_reduction": Bug("bug.reduce_frame", "killed_child", "child_kill", rank=2),
+    "inspire_drain_before_commit": Bug("bug.migrate_pushed_records", "stuck_after_error", "refused", other_findings=0),
+    "kpi_hook_logs": Bug("bug.post_submission", "killed_child", "child_kill"),
+    "lms_digest_emails": Bug("bug.send_digest", "not_idempotent", "worker_kill", other_findings=2),
+    "mailqueue_swallowed_failure": Bug("bug.deliver", "error_swallowed", "refused"),
+    "metabrainz_webhook_queue": Bug("web", "error_swallowed", "refused_every_time"),
+    # Its fix is a sweeper on the rows of `prepare`, which the proof does not follow.
+    "notify_pending_job": Bug("bug.start_due_jobs", "stuck_after_error", "refused_every_time", 2, 5, is_gone=False),
+    "paperless_task_status": Bug("bug.consume", "killed_child", "child_kill"),
+    "revel_payout_statements": Bug("bug.pay_referrers", "stuck_after_error", "refused", other_findings=4),
+    "sentry_weekly_report_repeats": Bug("bug.deliver_mail", "not_idempotent", "worker_kill", other_findings=3),
+    "turnout_welcome_sms": Bug("bug.welcome", "stuck_after_error", "refused", other_findings=2),
+    "ureport_poll_lock": Bug("bug.pull_archives", "stale_lock", "child_kill", other_findings=3),
+}
+
+
+def list_high_findings(report):
+    return [finding for finding in rank_findings(report) if finding.severity is Severity.HIGH]
+
+
+def check_bug(bug, buggy, fixed):
+    """Check that a finding tells the bug, and that the real fix ends that harm."""
+    assert bug.matches(list_high_findings(buggy)[bug.rank - 1].main_harm)
+    remaining = [harm for finding in list_high_findings(fixed) for harm in finding.harms]
+    assert any(map(bug.matches, remaining)) is not bug.is_gone
+
+
+def load_forms(name, folder):
+    return [load_recording(f"bugs/{name}-{form}", folder / form) for form in ("buggy", "fixed")]
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_a_bug_is_found_and_its_real_fix_ends_it(name, tmp_path):
+    buggy, fixed = map(judge, load_forms(name, tmp_path))
+    check_bug(BUGS[name], buggy, fixed)
+    assert len(list_high_findings(fixed)) == BUGS[name].other_findings
+
+
+@pytest.mark.parametrize("name", [name for name, bug in BUGS.items() if bug.is_gone and bug.other_findings])
+def test_undoing_a_fix_fails_although_all_that_remained_was_accepted(name, tmp_path):
+    buggy, fixed = load_forms(name, tmp_path)
+    tables = accept_all(judge(fixed), fixed.folder / "experiment.toml")
+    undone = apply_acceptances(replace(judge(buggy), acceptances=tables))
+    assert choose_exit_code(undone) is Exit.NOT_MET
+
+
+@pytest.mark.parametrize(("is_high_only", "code"), [(True, Exit.NOT_MET), (False, Exit.MET)])
+def test_a_file_that_accepts_a_lost_task_fails_for_its_lock_only_with_the_option(is_high_only, code, tmp_path):
+    buggy, _fixed = load_forms("ureport_poll_lock", tmp_path)
+    report = judge(buggy)
+    tables = accept_all(report, buggy.folder / "experiment.toml")
+    older_tables = tuple(table for table in tables if table.kind != "delayed" and table.risk != "stale_lock")
+    report = apply_acceptances(replace(report, acceptances=older_tables, is_high_only=is_high_only))
+    assert choose_exit_code(set_aside_unexamined(report)) is code
+
+
+def test_a_handler_that_records_a_dead_pool_process_is_told_what_it_misses(tmp_path):
+    buggy, fixed = map(judge, load_forms("paperless_task_status", tmp_path))
+    text = render_in_english(fixed, buggy)
+    assert "Partly fixed: early acknowledgement; killed pool child" in text
+    assert "A handler records the death of a pool process, but not that of the whole worker." in text
+
+
+def test_a_handler_is_not_blamed_for_the_risk_of_other_tasks(tmp_path):
+    _buggy, fixed = map(judge, load_forms("paperless_task_status", tmp_path))
+    risks = tuple(
+        replace(risk, tasks=("bug.other",)) if risk.diagnosis.value == "early_ack" else risk for risk in fixed.risks
+    )
+    text = render_in_english(replace(fixed, risks=risks))
+    assert "Tasks at risk: `bug.other`" in text
+    assert "A handler records" not in text
+
+
+def test_the_comparison_calls_a_cause_not_seen_if_its_faults_were_tried_again(tmp_path):
+    buggy, fixed = map(judge, load_forms("lms_digest_emails", tmp_path))
+    rows = [row for row in fixed.crashes if row.point.trial is not Trial.WORKER_KILL]
+    assert "task is not idempotent Demonstrated Not seen" in render_in_english(fixed, buggy)
+    assert "task is not idempotent Demonstrated Not tried" in render_in_english(replace(fixed, crashes=rows), buggy)
