@@ -327,3 +327,19 @@ def test_an_early_error_that_breaks_the_worker_does_not_cost_its_crashes(shop):
     done, report = shop.prove("--errors", "--task", "shop.tasks.fulfil")
     assert [bool(row.point.fault) for row in report.crashes if row.breaks_later_requests] == [True], done.stdout
     assert any(row.point.trial.spec.needs_restart and row.was_made for row in report.crashes), done.stdout
+
+
+@pytest.mark.extended
+def test_a_late_error_that_breaks_the_worker_does_not_end_the_proof(shop):
+    body = (
+        "assert not BROKEN.value",
+        "try: Award.objects.get_or_create(order=order)",
+        "except Exception: BROKEN.value = 1; raise",
+        "order.is_confirmed = True; order.save()",
+        "from django.core.mail import send_mail",
+        "send_mail(f'Order {pk}', '', 'shop@example.test', [order.email])",
+    )
+    shop.start(ON_COMMIT | write_task(*body, rest="import multiprocessing\nBROKEN = multiprocessing.RawValue('b')"))
+    done, report = shop.prove("--errors", "--severity", "high", "--task", "shop.tasks.fulfil")
+    assert any(row.breaks_later_requests for row in report.crashes[:-1]), done.stdout
+    assert "application_broken" not in [note.code for note in report.notes]

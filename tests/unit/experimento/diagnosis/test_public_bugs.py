@@ -1,4 +1,4 @@
-"""Judge the stored proofs of the rebuilt public bugs, before and after their real fixes. `make evidence` records them."""
+"""Judge the stored proofs of the rebuilt public bugs, before and after each fix. `make evidence` records them."""
 
 from dataclasses import replace
 from typing import NamedTuple
