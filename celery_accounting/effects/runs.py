@@ -81,9 +81,9 @@ def get_thread_run() -> Run | None:
 
 def get_thread() -> object:
     """Return the current `Thread`; None if `threading` does not know it."""
-    threading: Any = sys.modules["threading"]
+    threading: Any = sys.modules.get("threading")  # a script may not have imported it
     # `current_thread()` would register a greenlet as a thread.
-    return threading._active.get(threading.get_ident())
+    return threading._active.get(threading.get_ident()) if threading else None
 
 
 def _is_in_event_loop() -> bool:
