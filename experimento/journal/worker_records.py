@@ -5,7 +5,7 @@ import socket
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache
+from functools import cache, lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -118,19 +118,33 @@ def _is_alive(worker: Worker, latest: Worker, liveness: Liveness) -> bool | None
 
 
 def _load(path: Path) -> Any:
-    record = json.loads(read_text(path) if path.is_file() else "")  # a FIFO would block
+    return _parse_record(path, _read_file(path))
+
+
+def _read_file(path: Path) -> str:
+    return read_text(path) if path.is_file() else ""  # a FIFO would block
+
+
+def _parse_record(path: Path, text: str) -> Any:
+    record = json.loads(text)
     check_version(path, record["version"], VERSION)
     return record
 
 
 def _read_record(path: Path) -> Worker | None:
     try:
-        record = _load(path)
-        tasks = {name: {**record["defaults"], **overrides} for name, overrides in record["tasks"].items()}
-        worker: Worker = _get_validator(Worker).validate_python({**record, "tasks": tasks})
+        worker = _parse_worker(path, _read_file(path))
     except _DAMAGE:
         return None
     return worker if worker.process.partition(".")[0].isdecimal() else None
+
+
+@lru_cache(maxsize=256)  # while a worker starts, a proof polls the records of all its earlier lives
+def _parse_worker(path: Path, text: str) -> Worker:
+    record = _parse_record(path, text)
+    tasks = {name: {**record["defaults"], **overrides} for name, overrides in record["tasks"].items()}
+    worker: Worker = _get_validator(Worker).validate_python({**record, "tasks": tasks})
+    return worker
 
 
 @cache
