@@ -14,7 +14,9 @@ from celery_accounting.secret_patterns import is_secret
 
 OPAQUE = re.compile(r"(?=.*\d)(?=.*[a-z])(?=.*[A-Z])[\w+/=-]{24,}|[a-z]{2,4}[_-](?:live|test)?[_-]?\w{24,}")
 _HARMLESS_NAME = re.compile(r"CELERY_(?:LOADER|ACCOUNTING_\w+)|\w*PATH|\w*_(?:MODULE|APP|DIR|HOST)|LANG|LC_\w+|TZ")
-_HARMLESS_VALUE = re.compile(r"(?i:true|false|[\d.]{0,5}|(?:rediss?|amqps?|sqlite|db\+sqlite|rpc)://[\w./:-]*)")
+_HARMLESS_VALUE = re.compile(
+    r"(?i:true|false|yes|no|on|off|[\d.]{0,5}|(?:rediss?|amqps?|sqlite|db\+sqlite|rpc)://[\w./:-]*)"
+)
 _FROM_OPTIONS = ("CELERY_BROKER_URL", "CELERY_RESULT_BACKEND")
 # Variables that a worker or a server sets for its own children. A new one must not start with them.
 _SET_AT_RUN_TIME = re.compile(

@@ -75,6 +75,8 @@ def describe_titled_process(
         unknown.append(_("el argumento «***»"))
     if not recovered.can_start:
         why = _("setproctitle ha borrado el valor de {names}", names=clean(", ".join(unknown)))
+        if MASK not in recovered.process.words:
+            why += ". " + _("Para no editar la tabla, exporte esas variables y repita «init» con --force")
         return table._replace(remark=why, is_complete=False)
     if unknown:
         remark = _(

@@ -44,3 +44,9 @@ def test_python_3_9_and_a_spawned_child_rebuild_the_command(monkeypatch, origina
 def test_nothing_is_recorded_without_setproctitle(monkeypatch):
     monkeypatch.delitem(sys.modules, "setproctitle")
     assert describe_launch() == {}
+
+
+@pytest.mark.parametrize("value", ["false", "no", "YES", "on", "off", "0"])
+def test_a_flag_is_no_secret_in_any_spelling(monkeypatch, value):
+    monkeypatch.setenv("SHOP_SEARCH", value)
+    assert describe_launch()["variables"]["SHOP_SEARCH"] == value

@@ -102,6 +102,7 @@ def test_the_written_commands_start_both_again_and_no_secret_is_recorded(shop):
     output, tables = shop.discover()
     assert tables == []
     assert output.count("setproctitle ha borrado el valor de SHOP_KEY.") == 2, output
+    assert "exporte esas variables" in output
 
     output, tables = shop.discover(CELERY_LOADER=shop.variables["CELERY_LOADER"])
     assert (len(tables), output.count("le faltan estas variables: SHOP_KEY.")) == (2, 2), output
