@@ -129,8 +129,7 @@ SENTENCES = {
     "uninjectable": N_("Los errores de los efectos que el agente no puede hacer fallar: {lines}."),
     "late_sweepers": N_(
         "Si una tarea periódica ({tasks}) recupera más tarde el trabajo perdido. Para que la prueba lo vea, ejecútela "
-        "cada pocos segundos, y reduzca también a segundos la antigüedad que espera. No lo ve en las filas que crea "
-        "`prepare`: compruébelo a mano, y acepte el hallazgo."
+        "cada pocos segundos, y reduzca también a segundos la antigüedad que espera."
     ),
     "no_expiry": N_(
         "Las claves que caducan durante una espera, los límites de tiempo, los cortes de conexión, y los errores de "

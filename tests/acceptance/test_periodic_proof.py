@@ -8,6 +8,7 @@ from contextlib import closing
 
 import pytest
 
+from experimento.diagnosis.harms import list_harms
 from experimento.exits import Exit
 from tests.support import forks
 from tests.support.reminders import PREPARE, reminders
@@ -151,6 +152,33 @@ def test_a_proof_stops_if_its_task_has_no_work_or_cannot_be_ticked_alone(tmp_pat
         )
         app.run(f"exec {sys.executable} -m celery -A often beat")
         assert "beat u otro proceso" in app.prove()[0].stdout
+
+
+@pytest.mark.parametrize(
+    ("sweep", "option"),
+    [
+        ("due", "--errors"),  # the sweeper leaves the work to the next tick
+        pytest.param("due", "--prove", marks=pytest.mark.slow),
+        pytest.param("send", "--prove", marks=pytest.mark.slow),  # it does the work itself
+        pytest.param("failed", "--prove", marks=pytest.mark.slow),  # it records the failure
+        pytest.param("claimed", "--errors", marks=pytest.mark.slow),  # it changes nothing
+    ],
+)
+def test_a_sweeper_is_followed_on_prepared_rows(tmp_path, sweep, option):
+    with reminders(tmp_path, module="swept_app", SWEEP=sweep) as (app, mails):
+        write_file(app, "claim_and_send", "--every", "5m")
+        app.run(f"exec {sys.executable} -m celery -A tests.support.swept_app beat")
+        done = run(app, "diagnose", option, "--experiment", "experiment.toml")
+        app.check_replay()
+    report = app.read_report()
+    harms = list_harms(report)
+    with closing(sqlite3.connect(tmp_path / "app.db")) as database:
+        states = {state for (state,) in database.execute("SELECT state FROM reminders")}
+
+    assert any(row.is_undecided for row in report.crashes) is ("claimed" in states), done.stdout
+    assert {harm.severity for harm in harms if harm.is_loss} == ({"low"} if "failed" in states else set()), done.stdout
+    has_second_mail = len({key for (key,) in mails}) < len(mails)
+    assert any(harm.is_repeat for harm in harms) is has_second_mail, done.stdout
 
 
 @pytest.mark.slow

@@ -1,7 +1,7 @@
 """Learn from the baselines what a request's work looks like, so that it is recognised whoever does it."""
 
-from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import NamedTuple
 
@@ -68,7 +68,7 @@ class RowValues:
 
 
 class _Sample(NamedTuple):
-    """One baseline's pieces of a pattern, and the rows which that baseline added."""
+    """One baseline's pieces of a pattern, and that baseline's own rows."""
 
     pieces: Sequence[Piece]
     rows: set[str]
@@ -90,7 +90,7 @@ class Pattern:
 
     @cached_property
     def is_progress(self) -> bool:
-        """Whether it updates or deletes only rows that its own request added, as when it marks a mail as sent."""
+        """Whether it updates or deletes only its own request's rows, as when it marks a mail as sent."""
         if self.example.action is Action.ADD:
             return False
         return all(
@@ -165,10 +165,13 @@ class Pattern:
 class Patterns:
     """The patterns of a request's work."""
 
-    def __init__(self, baselines: Sequence[Recording]) -> None:
-        samples = [_take_samples(baseline) for baseline in baselines]
+    def __init__(self, baselines: Sequence[Recording], *, is_prepared: bool = False) -> None:
+        """With `is_prepared`, something that is not recorded may add a request's rows, such as `[put] prepare`."""
+        self._due_values = _find_due_values(baselines) if is_prepared else {}
+        self.prepared_tables = self._due_values.keys()  # a row of these is the request's once it has changed it
+        samples = [_take_samples(baseline, self.prepared_tables) for baseline in baselines]
         self._by_target: dict[tuple[EffectKind, str], list[Pattern]] = defaultdict(list)
-        self.adders: dict[str, Owner] = {}  # the owner that first adds rows to each table
+        self.row_owners: dict[str, Owner] = {}  # by table: who first adds a row, or takes a prepared one
         self.has_anonymous_task = False  # a task gets the same arguments in every request, so it must look for its work
         writing_sites = {key.site for key in samples[0] if key.action is not Action.REMOVE}
         for key in samples[0]:
@@ -178,8 +181,8 @@ class Patterns:
     def _add(self, pattern: Pattern) -> None:
         example = pattern.example
         self._by_target[example.target].append(pattern)
-        if example.change and example.action is Action.ADD:
-            self.adders.setdefault(example.change.table, pattern.site.owner)
+        if example.change and (example.action is Action.ADD or example.change.table in self.prepared_tables):
+            self.row_owners.setdefault(example.change.table, pattern.site.owner)
         if example.effect.kind is EffectKind.PUBLISH and not pattern.has_own_items:
             self.has_anonymous_task = True
 
@@ -205,6 +208,12 @@ class Patterns:
             for pattern in self._list_with_action(piece)
         )
 
+    def is_release(self, change: RowChange) -> bool:
+        """Return whether a change makes a prepared row due again, as from `processing` back to `scheduled`."""
+        if not (change.before and change.after and change.table in self._due_values):
+            return False
+        return not self._due_values[change.table].isdisjoint(_list_traits(change.after))
+
     def _list_with_action(self, piece: Piece) -> Iterator[Pattern]:
         return (pattern for pattern in self.list_on_target(piece) if pattern.example.action is piece.action)
 
@@ -220,7 +229,36 @@ class _PatternKey(NamedTuple):
     action: Action
 
 
-def _take_samples(baseline: Recording) -> dict[_PatternKey, _Sample]:
+def _find_due_values(baselines: Sequence[Recording]) -> dict[str, set[_Trait]]:
+    """Return the tables of prepared rows, each with the values that a request first replaces, such as `scheduled`.
+
+    Each request changes other rows of such a table. A row that several change, such as a total, is nobody's.
+    """
+    first_changes = [change for baseline in baselines for change in _list_first_changes(baseline)]
+    request_counts = Counter(change.row for change in first_changes)
+    due_values: dict[str, set[_Trait]] = {}
+    shared_tables = set()
+    for change in first_changes:
+        if change.before is None:
+            continue
+        if request_counts[change.row] > 1:
+            shared_tables.add(change.table)
+        changed_columns = change.after or {}
+        replaced = {column: value for column, value in change.before.items() if value and column in changed_columns}
+        values = _list_traits(replaced)
+        due_values[change.table] = due_values.get(change.table, values) & values
+    return {table: values for table, values in due_values.items() if table not in shared_tables}
+
+
+def _list_first_changes(baseline: Recording) -> Iterable[RowChange]:
+    first_by_row: dict[str, RowChange] = {}
+    for _owner, effect in baseline.effects:
+        for change in effect.changes or ():
+            first_by_row.setdefault(change.row, change)
+    return first_by_row.values()
+
+
+def _take_samples(baseline: Recording, prepared_tables: Collection[str]) -> dict[_PatternKey, _Sample]:
     pieces = defaultdict(list)
     rows = set()
     values = RowValues()
@@ -228,7 +266,7 @@ def _take_samples(baseline: Recording) -> dict[_PatternKey, _Sample]:
         for piece in split_effect(owned.effect):
             if owned.effect.kind.is_seen and owned.effect.action is not Action.CACHE:
                 pieces[_PatternKey(owned.site, piece.target, piece.action)].append(piece)
-            if piece.change and piece.action is Action.ADD:
+            if piece.change and (piece.action is Action.ADD or piece.change.table in prepared_tables):
                 rows.add(piece.change.row)
                 values.add(piece.change)
     return {key: _Sample(site_pieces, rows, values) for key, site_pieces in pieces.items()}

@@ -3,7 +3,7 @@
 A task that sends every waiting mail also sends those that a crashed request left. So a piece of work belongs to the
 request whose row it concerns, whoever does it. The evidence is, from the strongest to the weakest:
 
-1. The piece changes a row that the request added.
+1. The piece changes a row that the request added, or a row of `[put] prepare` that the request has changed.
 2. It repeats a value of such a row, as a mail does with its recipient.
 3. Its job did as many pieces as it advanced rows: of two mails for two rows, one is each row's.
 
@@ -43,9 +43,10 @@ class Share(NamedTuple):
     taken_over: set[str]  # the names of its tasks whose work others did, or may have done
     helpers: set[str]  # the jobs that did
     is_mixed: bool  # some task is known to have worked for a request that did not start it
-    rows: set[str]  # the rows that it added
-    swept_rows: set[str]  # the rows, of any request, that work in the background advanced
+    rows: set[str]  # the rows that it added, and the prepared ones that it took
+    swept_rows: set[str]  # the rows, of any request, that work in the background advanced or released
     is_failed_by_sweeper: bool  # such work made the last change of one of its rows, and stored `failed`
+    is_released_by_sweeper: bool  # or that change made a prepared row due again
 
 
 class _Claim(Enum):
@@ -132,7 +133,7 @@ class Attribution:
     def __init__(self, patterns: Patterns, acts: Iterable[Act], *, has_overlap: bool = False) -> None:
         """With `has_overlap`, the rows that seem to be the request's may be another client's."""
         self._patterns = patterns
-        self._rows: set[str] = set()  # those that the request added
+        self._rows: set[str] = set()  # the request's own
         self._own_values = RowValues()
         self._other_values = RowValues()
         self._entries = [
@@ -163,6 +164,7 @@ class Attribution:
         swept = [
             entry for job in self._jobs if job.party is Party.BACKGROUND for entry in job.progress if entry.is_task_work
         ]
+        swept += filter(self._is_release, self._entries)
         return Share(
             effects=_join_pieces(self._entries),
             doubts=[OwnedEffect(pattern.site.owner, pattern.example.effect) for pattern in doubts],
@@ -172,26 +174,33 @@ class Attribution:
             rows=self._rows,
             swept_rows={entry.piece.change.row for entry in swept if entry.piece.change},
             is_failed_by_sweeper=bool(failure_marks),
+            is_released_by_sweeper=any(map(self._is_release, self._list_last_sweeps())),
         )
+
+    def _is_release(self, entry: _Entry) -> bool:
+        change = entry.piece.change
+        return entry.act.actor.party is Party.BACKGROUND and change is not None and self._patterns.is_release(change)
+
+    def _list_last_sweeps(self) -> list[_Entry]:
+        """Return the last change of each of the request's rows, if work in the background made it after the fault."""
+        last = {entry.piece.change.row: entry for entry in self._entries if entry.piece.change and entry.is_own_row}
+        after_fault = [entry for entry in last.values() if entry.act.is_after_crash]
+        return [entry for entry in after_fault if entry.act.actor.party is Party.BACKGROUND]
 
     def _list_failure_marks(self) -> list[Act]:
         """Return the writes with which a sweeper gave up the request's rows. They do none of its work."""
-        own_changes = [entry for entry in self._entries if entry.is_own_row]
-        last_acts = {entry.piece.change.row: entry.act for entry in own_changes if entry.piece.change}
-        sweeps = [act for act in last_acts.values() if act.actor.party is Party.BACKGROUND and act.is_after_crash]
-        usual = [entry.act.effect for entry in own_changes if entry.act.actor.party.is_request]
-        return [act for act in sweeps if mentions_new_failure(act.effect, usual)]
+        usual = [entry.act.effect for entry in self._entries if entry.is_own_row and entry.act.actor.party.is_request]
+        return [entry.act for entry in self._list_last_sweeps() if mentions_new_failure(entry.act.effect, usual)]
 
     def _enter(self, position: int, act: Act, piece: Piece) -> _Entry:
         """Note whose row a piece changes, and give it the claim that holds without further evidence."""
         is_request = act.actor.party.is_request
         change = piece.change
-        if change and piece.action is Action.ADD:
-            if is_request:
-                self._rows.add(change.row)
-                self._own_values.add(change)
-            else:  # SQLite uses a deleted row's key again
-                self._rows.discard(change.row)
+        if change and is_request and (piece.action is Action.ADD or change.table in self._patterns.prepared_tables):
+            self._rows.add(change.row)
+            self._own_values.add(change)
+        elif change and piece.action is Action.ADD:  # SQLite uses a deleted row's key again
+            self._rows.discard(change.row)
         is_own_row = change is not None and change.row in self._rows
         if change and not is_own_row:
             self._other_values.add(change)
@@ -215,12 +224,12 @@ class Attribution:
 
     def _were_rows_observed(self, own_entries: Sequence[_Entry]) -> bool:
         """Return False if the request may have added rows that the agent did not read."""
-        adders = self._patterns.adders
-        if any(table in adders for entry in own_entries for table in entry.piece.effect.unread):
+        owners = self._patterns.row_owners
+        if any(table in owners for entry in own_entries for table in entry.piece.effect.unread):
             return False
         actors = {entry.act.actor for entry in own_entries}
         was_answered = any(actor.party is Party.OWN and actor.owner != WEB for actor in actors)
-        web_tables = {table for table, owner in adders.items() if owner == WEB}
+        web_tables = {table for table, owner in owners.items() if owner == WEB}
         own_tables = {entry.piece.change.table for entry in own_entries if entry.piece.change and entry.is_own_row}
         return not was_answered or web_tables <= own_tables
 

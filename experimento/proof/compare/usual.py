@@ -137,7 +137,7 @@ class UsualRequest:
 
     @cached_property
     def patterns(self) -> Patterns:
-        return Patterns(self.reference.recordings)
+        return Patterns(self.reference.recordings, is_prepared=self.needs_work)
 
     @cached_property
     def runs(self) -> Counter[str]:

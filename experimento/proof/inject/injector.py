@@ -15,7 +15,7 @@ from experimento.processes.services import find_services
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.inject.crasher import CrashContext, Crasher, CrashRequest, NotInjectable
 from experimento.proof.model.evidence import Crash, Evidence
-from experimento.proof.model.points import CrashPoint, NextEffect, has_missing
+from experimento.proof.model.points import CrashPoint, Doubt, NextEffect, has_missing
 from experimento.proof.model.recording import list_effects
 from experimento.proof.model.row import CrashRow
 from experimento.proof.observe.effects import EffectWatcher
@@ -112,7 +112,7 @@ def find_swept_errors(
     All the errors share one wait, which is skipped if the application has neither beat nor a further service.
     """
     watcher = cast("EffectWatcher", follower.watcher)
-    unfinished = [row for row in rows if row.error and has_missing(row.effects)]
+    unfinished = [row for row in rows if row.error and _is_unfinished(row)]
     if watcher.has_sweeper or not unfinished or rows[-1].breaks_later_requests:
         return None
 
@@ -134,6 +134,11 @@ def has_background_process(follower: Follower) -> bool:
     """Return whether the application has beat, or a service other than its web server."""
     services = {service.process.name for service in find_services(follower.system)}
     return bool(read_beats(follower.system.journals) or services - {follower.web})
+
+
+def _is_unfinished(row: CrashRow) -> bool:
+    """Work that waits behind a `claimed_at` is undecided, and that is just what a sweeper looks for."""
+    return has_missing(row.effects) or any(effect.doubt is Doubt.LEASE for effect in row.effects)
 
 
 def _was_resumed(evidence: Evidence, observer: Probe) -> bool:

@@ -15,7 +15,7 @@ from experimento.proof.model.points import Deviation
 from experimento.proof.model.row import NextTick, StaleLock
 from experimento.proof.observe.effects import EffectWatcher
 from experimento.proof.observe.follower import Follower
-from experimento.proof.observe.probe import Probe
+from experimento.proof.observe.probe import CONFIRMATION, Probe
 from experimento.proof.observe.sending import Missed, Reply
 
 
@@ -53,6 +53,17 @@ def send_next_tick(
         watcher.note_unfinished_request(probe)
     stale = dict.fromkeys(StaleLock(lock.target.partition(" ")[2], lock.expiry, lock.where) for lock in locks)
     return NextTick(watcher.usual.first_task, interval, tuple(stale), has_ended, follows_repeat)
+
+
+def tick_after_sweep(
+    watcher: EffectWatcher, control: PauseControl, probe: Probe, tick: NextTick, has_settled: Callable[[], bool]
+) -> NextTick:
+    """Tick once more if a sweeper has set a row from `processing` back to `scheduled`, and does not run it itself."""
+    if probe.wait(lambda: not watcher.awaits_tick(probe), CONFIRMATION):
+        watcher.wait_for_tasks(probe)
+        return tick
+    _skip_wait(control, probe, tick.interval)
+    return replace(tick, has_ended=_follow_tick(probe, has_settled))
 
 
 def has_backlog(watcher: EffectWatcher, probe: Probe) -> bool:

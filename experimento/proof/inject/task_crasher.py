@@ -16,7 +16,7 @@ from experimento.journal.tasks import Stage
 from experimento.journal.workers import Worker
 from experimento.processes.instance import Instance
 from experimento.proof.inject.crasher import Crasher
-from experimento.proof.inject.next_tick import send_next_tick
+from experimento.proof.inject.next_tick import send_next_tick, tick_after_sweep
 from experimento.proof.inject.pauses import PauseStatus
 from experimento.proof.judge.crash_outcome import list_repeated_runs
 from experimento.proof.judge.crash_policy import may_be_relayed
@@ -179,6 +179,11 @@ class TaskCrasher(TaskHolder):
             self._context.relays.wait(self._follower, watcher, probe, evidence)
             watcher.wait_for_tasks(probe)
             evidence = replace(evidence, observation=watcher.observe(probe, with_relayed=True))
+        if tick and watcher.awaits_tick(probe):
+            has_settled = partial(probe.has_settled, crash, due_deliveries)
+            tick = tick_after_sweep(watcher, self._control, probe, tick, has_settled)
+            evidence = replace(evidence, state=read_state(), next_tick=tick)
+            return replace(evidence, observation=watcher.observe(probe, with_relayed=True))
         if watcher.list_taken_over(probe) and self._system.tables.witness:
             return replace(evidence, state=read_state())  # the witnesses may have been asked before that work was done
         return evidence

@@ -17,7 +17,7 @@ _RETRY_TIME = re.compile(r"(?i)schedul|retry_(?:at|on|time)|_after$|^next_|^due|
 
 def add_doubts(analysis: Analysis) -> Analysis:
     """Turn into doubts the differences that the trial does not prove."""
-    has_outrun_lease = _has_outrun_lease(analysis)
+    has_outrun_lease = _has_outrun_lease(analysis) and not analysis.is_failed_by_sweeper
 
     def add_doubt(difference: EffectDifference) -> EffectDifference:
         if difference.deviation is Deviation.MISSING and has_outrun_lease and analysis.own_missing:

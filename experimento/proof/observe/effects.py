@@ -45,11 +45,12 @@ class EffectWatcher:
         self._deadline = system.tables.require.deadline
         self._longest = app.longest if app else 0.0
         self._journals = system.journals
+        self._is_periodic = bool(system.tables.put.every)
         self._later_tasks: set[str] = set()  # the ids of the tasks of the requests that were sent after a crash
         self._answered_rows: set[str] = set()  # the rows that the compared requests added, if they got a response
         self._unfinished_calls: dict[str, str] = {}  # by its item, the request that made a call and stayed unfinished
         # A request's tasks may do another request's work. What a periodic task leaves is done by its own next tick.
-        self.may_share_work = usual.patterns.has_anonymous_task and not system.tables.put.every
+        self.may_share_work = usual.patterns.has_anonymous_task and not self._is_periodic
         self.has_sweeper = False  # something in the background was seen to do a request's work
         self.has_standby_relay = False  # something in the background publishes what a failed view did not
 
@@ -133,9 +134,19 @@ class EffectWatcher:
     def wait_for_work(
         self, probe: Probe, is_done: Callable[[ObservedRequest], bool], seconds: float = math.inf
     ) -> bool:
-        """Return whether a request, with what others do for it, is done within `seconds` and by the deadline."""
-        check = _reuse_until_news(probe, lambda: is_done(self._learn_from(probe, with_relayed=True)))
-        return probe.wait(check, min(seconds, self._deadline), is_relay=True)
+        """Return whether a request, with what others do for it, is done within `seconds` and by the deadline.
+
+        The wait also ends if a sweeper hands the work back to the next tick.
+        """
+
+        def has_ended() -> bool:
+            return is_done(self._learn_from(probe, with_relayed=True)) or self.awaits_tick(probe)
+
+        return probe.wait(_reuse_until_news(probe, has_ended), min(seconds, self._deadline), is_relay=True)
+
+    def awaits_tick(self, probe: Probe) -> bool:
+        """Return whether a sweeper has made a periodic task's row due again, and nothing has taken it since."""
+        return self._is_periodic and self._learn_from(probe, with_relayed=False).share.is_released_by_sweeper
 
     def wait_for_helpers(self, probe: Probe) -> None:
         """Give other tasks time to finish the work that they took from a request without a crash."""
@@ -179,15 +190,17 @@ class EffectWatcher:
         probe.wait(_reuse_until_news(probe, have_all_ended))
 
     def has_swept(self, probe: Probe) -> bool:
-        """Return whether a periodic task or another process has advanced some row as usual, or marked it as failed."""
+        """Return whether work in the background has advanced some row as usual, released it or marked it as failed."""
         patterns = self.usual.patterns
         usual_effects = [effect for _owner, effect in self.usual.last.recording.effects]
 
         def marks_failure(effect: Effect) -> bool:
             updated_tables = {row.table for row in effect.changes or () if row.before and row.after}
-            return not updated_tables.isdisjoint(patterns.adders) and mentions_new_failure(effect, usual_effects)
+            return not updated_tables.isdisjoint(patterns.row_owners) and mentions_new_failure(effect, usual_effects)
 
         effects = self.list_background_effects(probe)
+        if any(patterns.is_release(change) for effect in effects for change in effect.changes or ()):
+            return True
         return any(patterns.is_progress(effect) or marks_failure(effect) for effect in effects)
 
     def list_background_effects(self, probe: Probe) -> list[Effect]:

@@ -10,6 +10,7 @@ from celery_accounting.event import IGNORED, Kind
 from celery_accounting.faults import FaultEventKind
 from comun.secrets import mask
 from experimento.proof.inject.injector import ErrorInjector, make_unended_evidence
+from experimento.proof.inject.next_tick import tick_after_sweep
 from experimento.proof.inject.task_crasher import TaskHolder
 from experimento.proof.judge.error_policy import may_be_stuck
 from experimento.proof.model.evidence import Crash, Evidence
@@ -47,6 +48,8 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
             return replace(evidence, next_tick=tick, tolerated_hold=self._context.tolerated_hold)
 
         self._wait_for_relay(probe, collect_evidence())
+        if tick and self._watcher.awaits_tick(probe):
+            tick = tick_after_sweep(self._watcher, self._control, probe, tick, probe.has_settled)
         evidence = collect_evidence()
         if evidence.was_retried_by_tick or not may_be_stuck(self._follower.analyze(evidence)):
             return collect_evidence

@@ -35,21 +35,27 @@ def make_effect(step, *, is_identical):
     for number, recipient in zip(numbers, recipients, strict=True):
         row = describe(id=number, recipient=recipient, state="waiting", views=0)
         updates = {"mark": describe(state="sent"), "view": describe(views=1), "expire": describe(state="expired")}
+        updates |= {"claim": describe(state="sending"), "release": describe(state="waiting")}
         before, after = (None, row) if verb == "add" else (row, updates[verb])
         changes.append(RowChange("mails", number, before, after))
     return Effect(EffectKind.SQL, "mails", (verb,), Action.ADD if verb == "add" else Action.SET, changes=changes)
 
 
+def list_acts(script, *, is_identical=False):
+    steps = [(actor, step) for actor, text in script.items() for step in text.split(", ")]
+    return [Act(actor, make_effect(step, is_identical=is_identical)) for actor, step in steps]
+
+
+def record_baseline(script, *, is_identical=False):
+    return Recording([OwnedEffect(act.actor.owner, act.effect) for act in list_acts(script, is_identical=is_identical)])
+
+
 def find_share(steps_by_actor, *, is_identical, has_overlap=False):
     """Return the verbs of the task's effects that are the request's, and those in doubt with a `?`."""
-
-    def list_acts(script):
-        steps = [(actor, step) for actor, text in script.items() for step in text.split(", ")]
-        return [Act(actor, make_effect(step, is_identical=is_identical)) for actor, step in steps]
-
-    usual = [list_acts({VIEW: f"add {number}", TASK: f"mail {number}, mark {number}"}) for number in (1, 2)]
-    baselines = [Recording([OwnedEffect(act.actor.owner, act.effect) for act in acts]) for acts in usual]
-    attribution = Attribution(Patterns(baselines), list_acts({VIEW: "add 7"} | steps_by_actor), has_overlap=has_overlap)
+    usual = [{VIEW: f"add {number}", TASK: f"mail {number}, mark {number}"} for number in (1, 2)]
+    baselines = [record_baseline(script, is_identical=is_identical) for script in usual]
+    acts = list_acts({VIEW: "add 7"} | steps_by_actor, is_identical=is_identical)
+    attribution = Attribution(Patterns(baselines), acts, has_overlap=has_overlap)
     share = attribution.find_share(baselines[0].count_sites())
     assert {change.row for _owner, effect in share.effects for change in effect.changes or ()} == {"7"}
     verbs = [effect.where for owner, effect in share.effects if owner != WEB]
@@ -115,3 +121,25 @@ def test_a_sweeper_records_the_failure_only_of_the_row_that_it_marks(actor, step
 
     attribution = Attribution(Patterns([baseline] * 2), [Act(VIEW, addition), Act(actor, mark)])
     assert attribution.find_share(baseline.count_sites()).is_failed_by_sweeper is is_failed
+
+
+@pytest.mark.parametrize(
+    ("usual_rows", "sweep", "verbs", "is_released"),
+    [
+        ((1, 2), "mail 7, mark 7", "claim mail mark", False),
+        ((1, 2), "mail 6, mark 6", "claim", False),  # the row of an earlier trial
+        ((1, 2), "release 7", "claim", True),
+        ((1, 2), "release 6", "claim", False),
+        ((1, 2), "release 7, mail 7, mark 7", "claim mail mark", False),
+        ((1, 2), "view 7", "claim", False),
+        ((7, 7), "release 7", "claim", False),  # every request changes that row
+    ],
+)
+def test_a_prepared_row_belongs_to_the_request_that_claims_it(usual_rows, sweep, verbs, is_released):
+    baselines = [record_baseline({TASK: f"claim {row}, mail {row}, mark {row}"}) for row in usual_rows]
+    attribution = Attribution(Patterns(baselines, is_prepared=True), list_acts({TASK: "claim 7", PERIODIC: sweep}))
+
+    share = attribution.find_share(baselines[0].count_sites())
+
+    assert [effect.where for _owner, effect in share.effects] == verbs.split()
+    assert share.is_released_by_sweeper is is_released
