@@ -19,7 +19,7 @@ from experimento.diagnosis.error_text import (
     list_error_notes,
     name_faults,
 )
-from experimento.diagnosis.model import ENDED_EARLY, DiagnosisReport, RiskState
+from experimento.diagnosis.model import ENDED_EARLY, DiagnosisReport, Risk, RiskState
 from experimento.diagnosis.ranking import Priority, RankedFinding, list_leftovers, rank_effect
 from experimento.diagnosis.risk_text import STATES, explain_risk, format_task_names, is_patched, label_texts, quote
 from experimento.diagnosis.source import SourceExcerpt
@@ -39,7 +39,7 @@ from experimento.output.document import (
 )
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference, RequestEffect, list_lines, name_effect
-from experimento.proof.model.severity import Damage, Rating, Severity
+from experimento.proof.model.severity import Damage, Occasion, Rating, Severity
 from experimento.proof.wording import (
     describe_difference,
     describe_effect,
@@ -146,19 +146,27 @@ class _FindingWriter:
         risk = finding.verdicts[0].risk
         is_only_predicted = self._report.is_proved and not finding.worst_harms
         if risk and is_only_predicted and self._is_patched(finding):  # see `_make_title`
-            rows.insert(0, (_("Tareas expuestas"), format_task_names(risk.tasks)))
+            rows.insert(0, (_("Tareas expuestas"), format_task_names(self._order_exposed_tasks(risk))))
+        remedy = _choose_remedy(finding)
         if not self._is_patched(finding):
-            remedy = _choose_remedy(finding)
             rows.append((_("Remedio"), respell_settings(remedy.text, self._report.names)))
             rows.append((_("Precio"), remedy.price if with_price else ""))
         elif self._report.is_proved or with_price:
             rows.append((_("Remedio"), _("Pegue las líneas de «Qué cambiar».")))
+            rows.append((_("Precio"), remedy.price if self._report.is_high_only else ""))
         if self._needs_accept_command(finding):
             rows.append((_("Para aceptarlo"), _("`accept {number} --reason MOTIVO`", number=number)))
         rows.append((_("Nota"), self._suggest_ignoring(finding)))
         if self._may_be_swept(finding):
             rows.append((_("Nota"), _("Si una tarea periódica ya recupera este trabajo, vea «No se examinó».")))
         return label_texts((label, text) for label, text in rows if text)
+
+    def _order_exposed_tasks(self, risk: Risk) -> Sequence[str]:
+        """If a risk is high only for tasks that were not timed, name those before the request's own."""
+        if not self._report.is_high_only or risk.rating.occasion is not Occasion.UNTIMED_CRASH:
+            return risk.tasks
+        timed_tasks = {row.point.task for row in self._report.crashes}
+        return sorted(risk.tasks, key=lambda task: task in timed_tasks)
 
     def _may_be_swept(self, finding: RankedFinding) -> bool:
         is_abandoned = any(harm.is_dropped or harm.kind in (HarmKind.LOST, HarmKind.STUCK) for harm in finding.harms)
@@ -185,10 +193,11 @@ class _FindingWriter:
         return ""
 
     def _make_title(self, number: int, finding: RankedFinding) -> Text:
-        title: list[Text] = [Styled(_(STATES[finding.state]), bold=True), " · ", quote(name_finding(finding))]
+        state = _choose_state(finding, self._report)
+        title: list[Text] = [Styled(_(STATES[state]), bold=True), " · ", quote(name_finding(finding))]
         risk = finding.verdicts[0].risk
         if self._report.is_proved and risk and risk.tasks and not (finding.harms or self._is_patched(finding)):
-            title.append(quote(f": {format_task_names(risk.tasks)}"))
+            title.append(quote(f": {format_task_names(self._order_exposed_tasks(risk))}"))
         return [f"{number}. ", title] if self._report.is_proved or self._report.is_high_only else title
 
     def _list_source(self, places: Sequence[str], context: int = 2) -> list[Listing]:
@@ -312,10 +321,16 @@ def _describe_keys(finding: RankedFinding) -> Iterator[str]:
         yield _("Queda puesta la clave de `{target}`, {lines}.", target=lock.target, lines=_format_lines(lock))
 
 
+def _choose_state(finding: RankedFinding, report: DiagnosisReport) -> RiskState:
+    """A killed pool process whose failure was recorded does not demonstrate the silent loss of a whole worker."""
+    is_only_low_shown = finding.state is RiskState.DEMONSTRATED and not finding.worst_harms
+    return RiskState.PREDICTED if report.is_high_only and is_only_low_shown else finding.state
+
+
 def _choose_tone(finding: RankedFinding, report: DiagnosisReport) -> Tone:
     if report.is_high_only and finding.severity is Severity.LOW:
         return Tone.NEUTRAL
-    return Tone.BAD if finding.state in (RiskState.DEMONSTRATED, RiskState.OBSERVED) else Tone.UNSURE
+    return Tone.BAD if _choose_state(finding, report) in (RiskState.DEMONSTRATED, RiskState.OBSERVED) else Tone.UNSURE
 
 
 def _explain(finding: RankedFinding, report: DiagnosisReport) -> list[Text]:

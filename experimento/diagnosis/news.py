@@ -4,7 +4,6 @@ What either diagnosis did not try, did not decide, accepted or ignored is neithe
 """
 
 from collections.abc import Hashable, Iterator, Sequence
-from dataclasses import replace
 
 from comun.i18n.language import _
 from experimento.causes.catalogue import Diagnosis
@@ -27,6 +26,7 @@ def list_changed_findings(
 ) -> Iterator[Text]:
     """Yield a line for the effects that are gone, and one for each finding that is fixed or new, wholly or partly."""
     present = _Search(report, before)
+    past = _Search(before, report)
     gone = _list_effect_names(before) - _list_effect_names(report)
     if gone and report.request_effects and present.ignores_no_more:
         yield Marked(Tone.UNSURE, label_texts([(_("Ya no ocurre en ninguna petición"), ", ".join(sorted(gone)))]))
@@ -35,14 +35,12 @@ def list_changed_findings(
         # Code that never sends its mail has no error to swallow either.
         if label and gone.isdisjoint(name_effect(effect.kind, effect.target) for effect in finding.effects):
             yield Marked(Tone.GOOD, label_texts([(label, summarize_finding(finding))]))
-    # A fault that the earlier proof left out could give no high finding then.
-    past = {Severity.LOW: _Search(before, report), Severity.HIGH: _Search(replace(before, omitted_trials=0), report)}
     for number, finding in enumerate(findings, start=1):
         # A finding joins several harms. One that has come back may have joined an older or an untried one.
         is_untimed = bool(report.notes) and not finding.harms  # a low risk counts as high until a proof times it
-        are_new = past[finding.severity].check_absent(finding, Severity.LOW if is_untimed else finding.severity)
-        if any(are_new):
-            label = _("Nuevo") if all(are_new) else _("Nuevo en parte")
+        lowest = Severity.LOW if is_untimed else finding.severity
+        if any(past.check_absent(finding, lowest, by_trigger=True)):
+            label = _("Nuevo") if all(past.check_absent(finding, lowest)) else _("Nuevo en parte")
             tone = Tone.BAD if finding.severity is Severity.HIGH else Tone.NEUTRAL
             yield Marked(tone, label_texts([(label, f"{number}. {name_finding(finding)}")]))
 
@@ -55,7 +53,7 @@ def _name_progress(finding: RankedFinding, present: "_Search") -> str:
     if all(present.check_absent(finding, Severity.LOW)):
         return _("Corregido")
     if all(present.check_absent(finding, finding.severity)):
-        return _("Ahora de gravedad baja")
+        return _("Ya no es de gravedad alta")
     if finding.severity is Severity.LOW and not all(present.check_absent(finding, Severity.HIGH)):  # it may be worse
         return ""
     return _("Corregido en parte") if any(present.check_absent(finding, finding.severity, by_trigger=True)) else ""
@@ -83,13 +81,16 @@ class _Search:
             risks = [risk for risk in risks if risk.rating.severity is lowest or risk.diagnosis in causes] or risks
         if risks:
             return [self._lacks_risk(risk.diagnosis, lowest) for risk in risks]
+        present = [harm for harm in self._harms if harm.severity in (Severity.HIGH, lowest)]
 
-        def identify(harm: Harm) -> set[Hashable]:
-            trigger = _identify_fault(harm.trigger) if by_trigger else None
-            return {(trigger, harm.is_overlap, key) for key in _identify_harm(harm)}
+        def is_absent(harm: Harm) -> bool:
+            peers = [peer for peer in present if peer.is_overlap == harm.is_overlap]
+            if by_trigger:
+                peers = [peer for peer in peers if _includes_fault(peer.trigger, harm.trigger)]
+            keys = _identify_harm(harm)
+            return self._has_tried(harm, lowest) and all(keys.isdisjoint(_identify_harm(peer)) for peer in peers)
 
-        found = {key for harm in self._harms if harm.severity in (Severity.HIGH, lowest) for key in identify(harm)}
-        return [self._has_tried(harm) and found.isdisjoint(identify(harm)) for harm in finding.worst_harms]
+        return list(map(is_absent, finding.worst_harms))
 
     def _lacks_risk(self, cause: Diagnosis, lowest: Severity) -> bool:
         report = self._report
@@ -98,8 +99,11 @@ class _Search:
         remaining |= {harm.cause for harm in self._harms if harm.severity is Severity.HIGH}
         return cause not in remaining and (report.is_proved or not cause.cause.is_observed)
 
-    def _has_tried(self, harm: Harm) -> bool:
-        """Return whether the proof made and decided a harm's fault, or its code has no place for that fault."""
+    def _has_tried(self, harm: Harm, lowest: Severity) -> bool:
+        """Return whether the proof made and decided a harm's fault, or its code has no place for that fault.
+
+        A fault that `--severity high` left out as rare could have given only a low harm.
+        """
         report = self._report
         point = harm.trigger
         if not (harm.row and self.ignores_no_more):
@@ -113,7 +117,7 @@ class _Search:
         is_unexamined = any(fact.code in _OMISSIONS for fact in report.unexamined)
         if not has_kind or report.is_partial or (is_unexamined and (point.trial.hits_web or not own)):
             return False
-        if not report.omitted_trials or harm.rating.occasion in _ALWAYS_TRIED:
+        if lowest is Severity.HIGH or not report.omitted_trials or harm.rating.occasion in _ALWAYS_TRIED:
             return True
         return not own or (point.effect is not None and (point.effect.kind, point.effect.target) not in own)
 
@@ -128,6 +132,11 @@ def _identify_fault(point: CrashPoint) -> Hashable:
     """Identify a fault without its line, which a fix moves."""
     effect = point.effect and name_effect(point.effect.kind, point.effect.target)
     return point.task, point.trial, point.step, point.fault, point.rival, effect
+
+
+def _includes_fault(point: CrashPoint, other: CrashPoint) -> bool:
+    """If one refused call does a harm, so does a call that is refused every time. The reverse does not hold."""
+    return _identify_fault(point) == _identify_fault(other) and (other.is_permanent or not point.is_permanent)
 
 
 def _identify_harm(harm: Harm) -> set[Hashable]:

@@ -144,6 +144,8 @@ def _tell_error(harm: Harm, failed: NextEffect | RequestEffect, report: Diagnosi
     values = {"task": _name_task(point.task), "action": _describe_turn(harm, failed, report), "fault": fault}
     if point.lets_effect_happen:
         yield _("{task} {action}. Eso surte efecto, pero {fault}.", **values)
+    elif failed.kind is EffectKind.SQL and harm.rating.damage is Damage.EARLY_PUBLICATION:
+        yield _("En el commit de la transacción en que {task} {action}, {fault}.", **values)
     else:
         yield _("Cuando {task} {action}, {fault}.", **values)
     if harm.is_loss and harm.error and harm.error.failure:
