@@ -7,7 +7,7 @@ from tests.support.bugs.deployment import deploy_bug
 from tests.support.shops.recordings import save_recording
 from tests.unit.experimento.diagnosis.test_public_bugs import BUGS, check_bug
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(3_600)]
 
 
 @pytest.mark.parametrize("name", BUGS)

@@ -349,13 +349,13 @@ def _join_pieces(entries: Iterable[_Entry]) -> list[OwnedEffect]:
     """Return the effects that have pieces of the request, each with only those pieces."""
     kept = (entry for entry in entries if entry.is_kept)
     effects = []
-    for _statement, group in groupby(kept, key=_identify_statement):
+    for (_position, split_row), group in groupby(kept, key=_identify_statement):
         parts = list(group)
         owner, effect = _place_effect(parts[0])
         changes = tuple(part.piece.change for part in parts if part.piece.change)
         if effect.changes and len(changes) < len(effect.changes):
             rows = sum(change.table == effect.target for change in changes)
-            effect = effect._replace(changes=changes, rows=rows)
+            effect = effect._replace(changes=changes, rows=rows, item=split_row or effect.item)
         effects.append(OwnedEffect(owner, effect))
     return effects
 

@@ -198,6 +198,7 @@ class Crasher(ABC):
         if not (is_between_effects or may_block_ticks or (has_left_work and watcher.may_share_work)):
             return evidence
         self._follower.wait_for_late_effects(probe)
+        had_sweeper = watcher.has_sweeper
         try:
             failed = self._check_next_request(probe)
             # A rate limit may look like any other error, for example if the template of its page is missing.
@@ -211,11 +212,12 @@ class Crasher(ABC):
             return evidence
         probe.read()
         if row.effects and not row.is_void and watcher.list_taken_over(probe):
+            was_swept_meanwhile = watcher.has_sweeper and not had_sweeper
             evidence = replace(
                 collect_again(),
                 seconds=row.seconds,
                 sent_at=row.sent_at,
-                awaited_later_request=has_left_work,
+                awaited_later_request=has_left_work and not was_swept_meanwhile,
                 expired_keys=row.expired_keys,
             )
         if not failed:

@@ -517,7 +517,8 @@ def test_a_report_opens_with_what_was_fixed_and_what_is_new():
     before = judge_errors([timeout, RETRIED_CHARGE])
     assert "Partly fixed: " in render_in_english(judge_errors([timeout, RECOVERED]), before)
     assert "New: " in render_in_english(judge_errors([SWALLOWED]), judge_errors([RECOVERED], omitted_trials=1))
-    assert "Now low: " in render_in_english(judge_errors([make_low(REPEATED_MAIL)]), judge_errors([REPEATED_MAIL]))
+    lowered = judge_errors([make_low(REPEATED_MAIL)])
+    assert "No longer high: " in render_in_english(lowered, judge_errors([REPEATED_MAIL]))
 
 
 @pytest.mark.parametrize(
@@ -630,3 +631,16 @@ def test_the_findings_the_exit_code_and_junit_agree(tmp_path, name):
     assert (choose_exit_code(report) is Exit.MET) is (not high)
     assert (ET.fromstring(render.render_junit(report)).get("failures") != "0") is is_red  # noqa: S314
     assert render_in_english(report).count("Remedy:") == len(high)
+
+
+def test_a_rollback_after_a_publication_is_told_at_its_commit():
+    body = write_body("work", PUBLISH, SQL)
+    half_done = fail(1, ErrorOutcome.HALF_DONE, body=body, missing=body[1:])
+    row = change_harms(half_done, effects=[0], harmed_task="work", takes="outage", leaves="early_publication")
+    assert "At the commit of the transaction in which `work` writes" in render_in_english(judge_errors([row]))
+
+
+def test_a_risk_first_names_the_untimed_tasks_that_make_it_high():
+    risk = replace(EARLY, tasks=("work", "cleanup"), rating=Rating(Occasion.UNTIMED_CRASH, Damage.LOSS))
+    report = judge_errors([RECOVERED], risks=(risk,), is_high_only=True)
+    assert "`cleanup`, `work`" in render_in_english(report)

@@ -27,7 +27,6 @@ class Bug(NamedTuple):
     trigger: str
     rank: int = 1  # of the finding that tells it
     other_findings: int = 1  # the high findings of the fixed form
-    is_gone: bool = True
 
     def matches(self, harm):
         trigger = harm.trigger.fault_code or harm.trial.value
@@ -41,8 +40,7 @@ BUGS = {
     "lms_digest_emails": Bug("bug.send_digest", "not_idempotent", "worker_kill", other_findings=2),
     "mailqueue_swallowed_failure": Bug("bug.deliver", "error_swallowed", "refused"),
     "metabrainz_webhook_queue": Bug("web", "error_swallowed", "refused_every_time"),
-    # Its fix is a sweeper on the rows of `prepare`, which the proof does not follow.
-    "notify_pending_job": Bug("bug.start_due_jobs", "stuck_after_error", "refused_every_time", 2, 5, is_gone=False),
+    "notify_pending_job": Bug("bug.start_due_jobs", "stuck_after_error", "refused_every_time"),
     "paperless_task_status": Bug("bug.consume", "killed_child", "child_kill"),
     "revel_payout_statements": Bug("bug.pay_referrers", "stuck_after_error", "refused", other_findings=4),
     "sentry_weekly_report_repeats": Bug("bug.deliver_mail", "not_idempotent", "worker_kill", other_findings=3),
@@ -59,7 +57,7 @@ def check_bug(bug, buggy, fixed):
     """Check that a finding tells the bug, and that the real fix ends that harm."""
     assert bug.matches(list_high_findings(buggy)[bug.rank - 1].main_harm)
     remaining = [harm for finding in list_high_findings(fixed) for harm in finding.harms]
-    assert any(map(bug.matches, remaining)) is not bug.is_gone
+    assert not any(map(bug.matches, remaining))
 
 
 def load_forms(name, folder):
@@ -73,7 +71,7 @@ def test_a_bug_is_found_and_its_real_fix_ends_it(name, tmp_path):
     assert len(list_high_findings(fixed)) == BUGS[name].other_findings
 
 
-@pytest.mark.parametrize("name", [name for name, bug in BUGS.items() if bug.is_gone and bug.other_findings])
+@pytest.mark.parametrize("name", [name for name, bug in BUGS.items() if bug.other_findings])
 def test_undoing_a_fix_fails_although_all_that_remained_was_accepted(name, tmp_path):
     buggy, fixed = load_forms(name, tmp_path)
     tables = accept_all(judge(fixed), fixed.folder / "experiment.toml")
@@ -96,6 +94,23 @@ def test_a_handler_that_records_a_dead_pool_process_is_told_what_it_misses(tmp_p
     text = render_in_english(fixed, buggy)
     assert "Partly fixed: early acknowledgement; killed pool child" in text
     assert "A handler records the death of a pool process, but not that of the whole worker." in text
+    assert "1. Risk · early acknowledgement" in text
+    assert "Price: " in text.partition("Paste the lines under")[2]
+
+
+@pytest.mark.parametrize(
+    ("name", "after_fix", "after_undo"),
+    [
+        ("inspire_drain_before_commit", "No longer high", "New"),  # the fix makes its crash a rare one
+        ("lms_digest_emails", "Partly fixed", "Partly new"),  # another fault still repeats the mail
+        ("turnout_welcome_sms", "Partly fixed", "Partly new"),  # it now takes a lasting error
+    ],
+)
+def test_the_comparison_names_a_fix_and_its_undoing(name, after_fix, after_undo, tmp_path):
+    buggy, fixed = map(judge, load_forms(name, tmp_path))
+    assert f"{after_fix}: " in render_in_english(fixed, buggy)
+    assert "Partly new" not in render_in_english(fixed, buggy)
+    assert f"{after_undo}: 1." in render_in_english(buggy, fixed)
 
 
 def test_a_handler_is_not_blamed_for_the_risk_of_other_tasks(tmp_path):
