@@ -33,6 +33,7 @@ from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS, NOTHING, SandboxKind
 from experimento.faults.runner import make_unsupported_error
 from experimento.faults.sandbox import find_missing_prerequisite
+from experimento.journal.loaded_files import runs_old_code
 from experimento.journal.workers import Worker
 from experimento.output.terminal import echo
 from experimento.proof import under_load
@@ -204,9 +205,12 @@ def _prove(
     def inspect_again() -> None:
         """Rebuild the report, since the request may have revealed an ETA, a publisher or an open transaction."""
         nonlocal report, deployment
+        workers = deployment.workers
+        if runs_old_code(workers, system.journals):  # their successors may have other tasks and settings
+            workers = read_current_workers(system)
         updated, deployment = _inspect(
             system,
-            deployment.workers,
+            workers,
             with_crashes=request.with_crashes,
             with_errors=request.with_errors,
             with_overlaps=request.with_overlaps,

@@ -9,6 +9,7 @@ from pathlib import Path
 from celery_accounting.effects.loaded_files import SUFFIX, LoadedLine
 from comun import files
 from experimento.journal.containers import find_record_files
+from experimento.journal.workers import Worker
 
 
 def read_loaded_lines(folders: Iterable[Path]) -> dict[str, list[LoadedLine]]:
@@ -26,11 +27,12 @@ def read_loaded_lines(folders: Iterable[Path]) -> dict[str, list[LoadedLine]]:
     return records_by_place
 
 
-def find_last_edit(folders: Iterable[Path]) -> float:
-    """Return when one of those files last changed; 0 if none is on this machine."""
+def runs_old_code(workers: Iterable[Worker], folders: Iterable[Path]) -> bool:
+    """Return whether one of those files, if it is on this machine, has changed since some worker started."""
     paths = {record.path for records in read_loaded_lines(folders).values() for record in records}
     times = []
     for path in paths:
         with suppress(OSError, ValueError):
             times.append(Path(path).stat().st_mtime)
-    return max(times, default=0.0)
+    edited_at = max(times, default=0.0)
+    return any(worker.started < edited_at for worker in workers)

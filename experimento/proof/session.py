@@ -5,7 +5,7 @@ import time
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.causes.model import Fact
-from experimento.journal.loaded_files import find_last_edit
+from experimento.journal.loaded_files import runs_old_code
 from experimento.output.terminal import GrowingLine, echo
 from experimento.processes.instance import Instance, list_workers
 from experimento.processes.restarter import Restarter
@@ -140,7 +140,8 @@ class ProofSession:
 
         None is restarted if a worker that needs it has no `start` command, or too old an agent.
         """
-        is_outdated = self._runs_old_code()
+        # A trial's restart would load the edited code, whose effects would not match those of the baselines.
+        is_outdated = runs_old_code(list_workers(self._follower.list_instances()), self._system.journals)
         instances = []
         for instance in self._follower.list_instances():
             self._worker_start_seconds = max(self._worker_start_seconds, instance.measure_start())
@@ -158,11 +159,6 @@ class ProofSession:
         began = time.monotonic()
         self._restarter.start_all()
         self._worker_start_seconds = time.monotonic() - began
-
-    def _runs_old_code(self) -> bool:
-        """A trial's restart would load the edited code, whose effects would not match those of the baselines."""
-        edited_at = find_last_edit(self._system.journals)
-        return any(worker.started < edited_at for worker in list_workers(self._follower.list_instances()))
 
     def _replan_with_effects(self, control: PauseControl) -> CrashPlan:
         """Record the request's effects, and return a plan that also has the crashes between them."""
