@@ -171,6 +171,14 @@ CONTINUE_BATCH = Advice(
     ),
     N_("Alguien debe revisar los elementos que fallaron."),
 )
+REDO_IN_SWEEPER = Advice(
+    "redo_in_sweeper",
+    N_(
+        "Una tarea de barrido marca el trabajo como hecho, sin su correo o su llamada. Haga que lo ejecute de nuevo, "
+        "o que lo marque como `failed` (docs/es/remedies.md)."
+    ),
+    N_("La siguiente ejecución repite lo ya hecho, así que debe ser idempotente."),
+)
 MARK_LAST = Advice(
     "mark_last",
     N_(
@@ -246,6 +254,7 @@ STUCK_AFTER_ERROR = Cause(
         FIX_HANDLER,
         NAME_OWNER,
         MARK_LAST,
+        REDO_IN_SWEEPER,
         END_BEFORE_LIMIT,
         ONE_TRANSACTION,
         OUTBOX,

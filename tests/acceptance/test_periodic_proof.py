@@ -162,21 +162,24 @@ def test_a_proof_stops_if_its_task_has_no_work_or_cannot_be_ticked_alone(tmp_pat
         pytest.param("send", "--prove", marks=pytest.mark.slow),  # it does the work itself
         pytest.param("failed", "--prove", marks=pytest.mark.slow),  # it records the failure
         pytest.param("claimed", "--errors", marks=pytest.mark.slow),  # it changes nothing
+        pytest.param("sent", "--errors", marks=pytest.mark.slow),  # it claims a mail that it did not send
     ],
 )
 def test_a_sweeper_is_followed_on_prepared_rows(tmp_path, sweep, option):
     with reminders(tmp_path, module="swept_app", SWEEP=sweep) as (app, mails):
         write_file(app, "claim_and_send", "--every", "5m")
-        app.run(f"exec {sys.executable} -m celery -A tests.support.swept_app beat")
+        app.run(f"unset CELERY_LOADER; exec {sys.executable} -m celery -A tests.support.swept_app beat")
         done = run(app, "diagnose", option, "--experiment", "experiment.toml")
         app.check_replay()
     report = app.read_report()
-    harms = list_harms(report)
+    harms = list(list_harms(report))
     with closing(sqlite3.connect(tmp_path / "app.db")) as database:
-        states = {state for (state,) in database.execute("SELECT state FROM reminders")}
+        rows = database.execute("SELECT id, state FROM reminders").fetchall()
+    unsent_states = {state for key, state in rows if [str(key)] not in mails}
+    severities = {severity for state, severity in (("failed", "low"), ("sent", "high")) if state in unsent_states}
 
-    assert any(row.is_undecided for row in report.crashes) is ("claimed" in states), done.stdout
-    assert {harm.severity for harm in harms if harm.is_loss} == ({"low"} if "failed" in states else set()), done.stdout
+    assert any(row.is_undecided for row in report.crashes) is ("claimed" in unsent_states), done.stdout
+    assert {harm.severity for harm in harms if harm.is_loss} == severities, done.stdout
     has_second_mail = len({key for (key,) in mails}) < len(mails)
     assert any(harm.is_repeat for harm in harms) is has_second_mail, done.stdout
 
@@ -204,7 +207,7 @@ def test_a_misspelt_task_in_the_file_is_answered_with_the_nearest(tmp_path):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("releases_rest", [False, True])
+@pytest.mark.parametrize("releases_rest", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_an_error_in_the_first_turn_shows_the_batch_that_it_strands(tmp_path, releases_rest):
     with reminders(tmp_path) as (app, mails):
         options = ("--prepare", f"{PREPARE} && {PREPARE}", "--args", json.dumps([releases_rest]))

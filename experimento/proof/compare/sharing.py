@@ -12,7 +12,7 @@ recorded as interrupted, which leaves the crash undecided.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from fractions import Fraction
@@ -24,6 +24,8 @@ from experimento.proof.compare.actors import Actor, Party
 from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.compare.patterns import Pattern, Patterns, Piece, RowValues, split_effect
 from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Site
+
+_MESSAGES = (EffectKind.MAIL, EffectKind.HTTP)
 
 
 class Act(NamedTuple):
@@ -47,6 +49,7 @@ class Share(NamedTuple):
     swept_rows: set[str]  # the rows, of any request, that work in the background advanced or released
     is_failed_by_sweeper: bool  # such work made the last change of one of its rows, and stored `failed`
     is_released_by_sweeper: bool  # or that change made a prepared row due again
+    is_closed_by_sweeper: bool  # or it stored the usual final state, such as `done`
 
 
 class _Claim(Enum):
@@ -175,7 +178,12 @@ class Attribution:
             swept_rows={entry.piece.change.row for entry in swept if entry.piece.change},
             is_failed_by_sweeper=bool(failure_marks),
             is_released_by_sweeper=any(map(self._is_release, self._list_last_sweeps())),
+            is_closed_by_sweeper=any(map(self._is_final_progress, self._list_last_sweeps())),
         )
+
+    def _is_final_progress(self, entry: _Entry) -> bool:
+        steps = [pattern for pattern in self._patterns.list_on_target(entry.piece) if pattern.is_progress]
+        return entry.is_kept and entry.is_progress and entry.pattern is steps[-1]
 
     def _is_release(self, entry: _Entry) -> bool:
         change = entry.piece.change
@@ -280,7 +288,7 @@ class Attribution:
             return _Claim.UNKNOWN if may_serve_others and not job.own_shares[pattern] else _Claim.OWN
         if job.party is Party.CLIENT or (self._knows_rows and job.own_shares[pattern] == 0):
             return _Claim.FOREIGN
-        is_message = entry.piece.effect.kind in (EffectKind.MAIL, EffectKind.HTTP)
+        is_message = entry.piece.effect.kind in _MESSAGES
         if is_message and pattern.has_own_items and entry.piece.effect.item in self._own_items:
             return _claim_own(job, pattern, entry)
         if job.party is Party.NEXT:
@@ -293,7 +301,7 @@ class Attribution:
         # A sweeper with its own code may skip a usual step, or word a mail in another way.
         sweeps = [entry for job in self._jobs if job.is_sweeping for entry in job.other_code]
         candidates = [(pattern, entry) for entry in sweeps for pattern in self._patterns.list_on_target(entry.piece)]
-        doubts = []
+        doubts = list(self._list_unmatched_messages())
         for entry in self._entries:
             if entry.claim is _Claim.UNKNOWN and entry.pattern:
                 doubts.append(entry.pattern)
@@ -304,6 +312,27 @@ class Attribution:
             if counts[pattern] < pattern.count and pattern.overlaps(entry.piece):
                 doubts.append(pattern)
         return list(dict.fromkeys(doubts))
+
+    def _list_unmatched_messages(self) -> Iterator[Pattern]:
+        """Yield the mails and calls that a sweeper of the request's rows may have repeated.
+
+        It calls the usual address without the idempotency key. Or it sends the usual mail, and leaves the row due.
+        """
+        sweeps = [entry for entry in self._entries if entry.act.actor.party is Party.BACKGROUND]
+        releasing_jobs = {entry.act.actor.job for entry in sweeps if entry.is_own_row and self._is_release(entry)}
+        advancing_jobs = {entry.act.actor.job for entry in sweeps if entry.is_own_row and entry.is_kept}
+        sweeping_jobs = releasing_jobs | advancing_jobs
+        for entry in sweeps:
+            kind = entry.piece.effect.kind
+            if entry.pattern is None:
+                if kind is EffectKind.HTTP and entry.act.actor.job in sweeping_jobs:
+                    yield from self._patterns.list_on_target(entry.piece)
+            elif (
+                kind in _MESSAGES
+                and entry.claim is _Claim.POSSIBLE_SUBSTITUTE
+                and entry.act.actor.job in releasing_jobs
+            ):
+                yield entry.pattern
 
 
 def _claim_own(job: _Job, pattern: Pattern, entry: _Entry) -> _Claim:

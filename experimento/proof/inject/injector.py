@@ -11,6 +11,7 @@ from celery_accounting.faults import Fault, FaultEvent, FaultEventKind
 from comun.i18n.language import N_, _
 from experimento.causes.model import Fact
 from experimento.journal.worker_records import read_beats
+from experimento.processes.instance import list_workers
 from experimento.processes.services import find_services
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.inject.crasher import CrashContext, Crasher, CrashRequest, NotInjectable
@@ -131,9 +132,18 @@ def find_swept_errors(
 
 
 def has_background_process(follower: Follower) -> bool:
-    """Return whether the application has beat, or a service other than its web server."""
-    services = {service.process.name for service in find_services(follower.system)}
-    return bool(read_beats(follower.system.journals) or services - {follower.web})
+    """Return whether the application has beat, or a service other than its web server.
+
+    A beat without the agent leaves no record. So a task that is scheduled within the deadline counts too.
+    """
+    system = follower.system
+    own_tasks = follower.usual.runs if follower.usual else ()
+    schedule = [entry for worker in list_workers(follower.list_instances()) for entry in worker.intervals.items()]
+    intervals = [interval for task, interval in schedule if interval and task not in own_tasks]
+    if any(interval <= system.tables.require.deadline for interval in intervals):
+        return True
+    services = {service.process.name for service in find_services(system)}
+    return bool(read_beats(system.journals) or services - {follower.web})
 
 
 def _is_unfinished(row: CrashRow) -> bool:

@@ -17,7 +17,8 @@ _RETRY_TIME = re.compile(r"(?i)schedul|retry_(?:at|on|time)|_after$|^next_|^due|
 
 def add_doubts(analysis: Analysis) -> Analysis:
     """Turn into doubts the differences that the trial does not prove."""
-    has_outrun_lease = _has_outrun_lease(analysis) and not analysis.is_failed_by_sweeper
+    is_settled = analysis.is_failed_by_sweeper or analysis.is_closed_by_sweeper  # no later run takes such a row
+    has_outrun_lease = _has_outrun_lease(analysis) and not is_settled
 
     def add_doubt(difference: EffectDifference) -> EffectDifference:
         if difference.deviation is Deviation.MISSING and has_outrun_lease and analysis.own_missing:

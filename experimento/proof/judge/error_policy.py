@@ -87,6 +87,8 @@ def _judge_completion(analysis: Analysis) -> HarmKind:
         return HarmKind.UNDECIDED
     if analysis.lacks_amounts:
         return HarmKind.SKIPPED
+    if analysis.is_skipped_by_sweeper:
+        return HarmKind.STUCK
     is_done_by_next_tick = analysis.evidence.next_tick and not analysis.missing
     outcome = HarmKind.NONE if is_done_by_next_tick else _judge_seen_effects(analysis)
     if outcome in LOSSES_AFTER_ERROR:
@@ -289,7 +291,12 @@ def _list_harms(analysis: Analysis, completion: HarmKind) -> Iterator[Harm]:
         case = errors.RETRY_REPEATS.blame(injected, *describe_differences([repeat]), remedy=remedy)
         yield Harm.blame(HarmKind.REPEATED, point, case, [repeat])
     if diagnosis := LOSSES_AFTER_ERROR.get(completion):
-        remedy = ADD_EACH_AMOUNT if analysis.lacks_amounts else _advise_on_loss(completion, analysis)
+        if analysis.lacks_amounts:
+            remedy = ADD_EACH_AMOUNT
+        elif analysis.is_skipped_by_sweeper:
+            remedy = errors.REDO_IN_SWEEPER
+        else:
+            remedy = _advise_on_loss(completion, analysis)
         case = diagnosis.cause.blame(injected, *describe_differences(analysis.missing), remedy=remedy)
         yield Harm.blame(completion, point, case, analysis.missing)
 

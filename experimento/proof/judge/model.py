@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from celery_accounting.effects.record import Effect
+from celery_accounting.effects.record import Effect, EffectKind
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference
@@ -49,6 +49,7 @@ class Analysis:
     rerun: "Analysis | None" = None  # the same request, after its task ran once more
     repeats_in_sequence: bool = False  # a second run repeats some effect even without an overlap
     is_failed_by_sweeper: bool = False  # as in `Share`
+    is_closed_by_sweeper: bool = False
 
     @property
     def point(self) -> CrashPoint:
@@ -75,6 +76,12 @@ class Analysis:
     def own_missing(self) -> list[EffectDifference]:
         """The missing effects of the victim's own code, without the next steps of a canvas."""
         return [effect for effect in self.missing if effect.task == self.point.task and effect.where]
+
+    @property
+    def is_skipped_by_sweeper(self) -> bool:
+        """Whether a sweeper stored `done` for work whose mail or call never went out."""
+        lacks_message = any(missing.kind in (EffectKind.MAIL, EffectKind.HTTP) for missing in self.missing)
+        return self.is_closed_by_sweeper and lacks_message
 
     @property
     def lacks_amounts(self) -> bool:

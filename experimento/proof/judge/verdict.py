@@ -81,6 +81,7 @@ def analyze(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> A
         usual.ignored_effects,
         request.count_extra_runs(evidence.crash),
         is_failed_by_sweeper=request.share.is_failed_by_sweeper,
+        is_closed_by_sweeper=request.share.is_closed_by_sweeper,
     )
     if evidence.rerun:
         after_rerun = replace(evidence, observation=evidence.rerun, rerun=None)

@@ -165,7 +165,7 @@ class Follower:
         last_times = [beat.sent[task][-1] for beat in read_beats(self.system.journals) if task in beat.sent]
         if foreign_ticks or max(last_times, default=0.0) > self._sources.started:
             raise SuiteError(
-                _("beat u otro proceso también publica «{task}». Deténgalo y repita la prueba.", task=task)
+                _("beat u otro proceso también publica «{task}». Deténgalo o quítele esa tarea, y repita.", task=task)
             )
 
     def check_lockout(self) -> None:

@@ -644,3 +644,10 @@ def test_a_risk_first_names_the_untimed_tasks_that_make_it_high():
     risk = replace(EARLY, tasks=("work", "cleanup"), rating=Rating(Occasion.UNTIMED_CRASH, Damage.LOSS))
     report = judge_errors([RECOVERED], risks=(risk,), is_high_only=True)
     assert "`cleanup`, `work`" in render_in_english(report)
+
+
+@pytest.mark.parametrize(("is_closed", "remedies"), [(False, []), (True, ["redo_in_sweeper"])])
+def test_a_visible_failure_is_harm_once_a_sweeper_calls_its_work_done(is_closed, remedies):
+    evidence, usual = make_trial([MAIL], [], Trial.TASK_ERROR, failure="OSError")
+    analysis = replace(analyze(evidence, ERROR_POLICY, usual), is_closed_by_sweeper=is_closed)
+    assert [harm.remedy.value for harm in ERROR_POLICY.decide(analysis).harms] == remedies

@@ -31,6 +31,8 @@ def make_effect(step, *, is_identical):
         text = {"mail": "Welcome", "report": "Report", "digest": "Welcome both"}[verb]
         words = DIGESTS.describe_words(recipients, text)
         return Effect(EffectKind.MAIL, "smtp", ("mail",), item=DIGESTS.identify(recipients, text), content=words)
+    if verb in ("call", "keyless_call"):
+        return Effect(EffectKind.HTTP, "POST hooks/*", (verb,), Action.SET if verb == "call" else Action.ADD, step)
     changes = []
     for number, recipient in zip(numbers, recipients, strict=True):
         row = describe(id=number, recipient=recipient, state="waiting", views=0)
@@ -143,3 +145,25 @@ def test_a_prepared_row_belongs_to_the_request_that_claims_it(usual_rows, sweep,
 
     assert [effect.where for _owner, effect in share.effects] == verbs.split()
     assert share.is_released_by_sweeper is is_released
+    assert share.is_closed_by_sweeper is verbs.endswith("mark")
+
+
+@pytest.mark.parametrize(
+    ("message", "sweep", "is_in_doubt"),
+    [
+        ("call", "keyless_call 7, mark 7", True),
+        ("call", "release 7, keyless_call 7", True),
+        ("call", "release 6, keyless_call 6", False),
+        ("call", "call 7, mark 7", False),
+        ("mail", "release 7, mail 7", True),
+        ("mail", "release 7, report 7", False),  # an alert
+    ],
+)
+def test_a_sweepers_own_version_of_a_message_may_be_a_repeat(message, sweep, is_in_doubt):
+    usual = [{TASK: f"claim {row}, {message} {row}, mark {row}"} for row in (1, 2)]
+    baselines = [record_baseline(script, is_identical=True) for script in usual]
+    acts = list_acts({TASK: f"claim 7, {message} 7", PERIODIC: sweep}, is_identical=True)
+
+    share = Attribution(Patterns(baselines, is_prepared=True), acts).find_share(baselines[0].count_sites())
+
+    assert any(effect.where == message for _owner, effect in share.doubts) is is_in_doubt
