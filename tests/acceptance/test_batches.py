@@ -7,6 +7,7 @@ import pytest
 from experimento.exits import Exit
 from tests.support.races.cases import Case
 from tests.support.races.deployment import deploy_races
+from tests.support.seeds import mark_slow
 
 pytestmark = pytest.mark.extended
 TASK = """
@@ -165,7 +166,7 @@ def make_case(name):
     return Case(name, "none", database="postgresql")
 
 
-@pytest.mark.parametrize("name", TOTALS)
+@pytest.mark.parametrize("name", mark_slow(TOTALS, but=["equal_amounts", "in_place"]))
 def test_two_runs_that_share_a_batch_are_harmful_when_their_total_is_wrong(races, name):
     amounts, _addition, is_racy = TOTALS[name]
     case = make_case(name)
@@ -178,7 +179,7 @@ def test_two_runs_that_share_a_batch_are_harmful_when_their_total_is_wrong(races
     assert ("overwrites the other's change" in " ".join(races.output.split())) == is_racy
 
 
-@pytest.mark.parametrize("name", ERRORS)
+@pytest.mark.parametrize("name", mark_slow(ERRORS, but=["stops", "expires"]))
 def test_work_that_one_error_strands_is_a_high_finding_until_it_is_fixed(races, name):
     _options, _body, texts = ERRORS[name]
     code = races.diagnose_case(make_case(name), "--errors", "--severity", "high")
@@ -187,7 +188,7 @@ def test_work_that_one_error_strands_is_a_high_finding_until_it_is_fixed(races, 
     assert all(text in " ".join(races.output.split()) for text in texts), races.output
 
 
-@pytest.mark.parametrize("name", TICKS)
+@pytest.mark.parametrize("name", mark_slow(TICKS, but=["added_at_end", "added_in_each_turn"]))
 def test_a_tick_is_red_only_if_its_errors_leave_the_total_short(races, name):
     _parts, expected_code, text = TICKS[name]
     case = make_case(name)._replace(trigger="tick")
@@ -230,7 +231,7 @@ def test_a_write_that_only_an_injected_error_causes_is_no_early_publication_in_t
     assert "published_before_commit" not in {risk.diagnosis.value for risk in races.report.risks}
 
 
-@pytest.mark.parametrize("name", COMMITS)
+@pytest.mark.parametrize("name", mark_slow(COMMITS, but=["commits_each_row"]))
 def test_a_locked_batch_races_only_if_it_commits_before_its_last_row(races, name):
     case = make_case(name)._replace(trigger="tick")
     code = races.diagnose_case(case, "--overlaps", script=DUES.format(name=name))
@@ -248,8 +249,10 @@ def test_a_worker_with_pauses_is_restarted_only_if_its_code_was_edited(tmp_path)
         with (tmp_path / "experiment.toml").open("a") as file:
             file.write(f"start = {json.dumps(races.worker_command)}\n")
         source = tmp_path / "generated.py"
-        source.write_text(source.read_text().replace("return", "continue"))
+        added_task = TASK.format(name="added", options=options, body="    pass")
+        source.write_text(source.read_text().replace("return", "continue") + added_task)
 
         for is_restarted in (True, False):
             assert races.call("diagnose", "--errors", "--severity", "high") == Exit.MET, races.output
             assert ("Restarting" in races.output) == is_restarted
+            assert "1 of 2 tasks examined" in races.output

@@ -129,6 +129,7 @@ def test_commands_that_name_another_container_leave_everything_running(app):
     assert "entran en el mismo contenedor" in " ".join(run(app, "check").stdout.split())
 
 
+@pytest.mark.slow
 def test_the_undo_record_of_a_killed_proof_starts_the_container_without_pauses(app):
     app.start_redis()
     kill = f"{list_commands('worker')['kill']} && touch killed && while [ -e killed ]; do sleep 0.1; done"

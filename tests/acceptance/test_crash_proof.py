@@ -158,6 +158,7 @@ def test_a_second_run_that_hits_its_own_unique_key_is_blamed_and_the_worker_keep
     assert psutil.Process(worker.pid).environ() | {"SHLVL": ""} == before | {"SHLVL": ""}
 
 
+@pytest.mark.slow
 def test_an_old_start_does_not_undo_a_variable_and_a_changed_option_is_reported(app):
     app.start_redis()
     app.deploy(config=LATE, pool="threads", ADDED="a b")
@@ -187,6 +188,7 @@ def test_a_cold_shutdown_is_no_error_of_the_task(app):
     assert list_causes(report, "running") == [Diagnosis.COLD_SHUTDOWN], done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_a_proof_that_gives_up_on_a_slow_start_leaves_a_worker_without_pauses(app):
     app.start_redis()
     wrap = 'test -z "$CELERY_ACCOUNTING_PAUSES" || sleep 25; exec {}'

@@ -145,6 +145,7 @@ def test_a_table_for_errors_accepts_no_risk_of_the_settings(app):
     assert any(risk.diagnosis is Diagnosis.EARLY_ACK and "work" in risk.tasks for risk in report.risks)
 
 
+@pytest.mark.slow
 def test_the_losses_are_demonstrated_and_the_advised_change_removes_them(app):
     deploy(app, settle=20)
     done, before = diagnose(app, "--prove")

@@ -36,9 +36,6 @@ MISTAKES = {
 SAMPLE = [
     ("up", "callcenter", "exception"),
     ("up", "monitor", "syntax"),
-    ("up", "platform", "result"),
-    ("up", "logs", "loop"),
-    ("up", "api", "exception"),
     ("terminals", "platform", "loop"),
     ("terminals", "monitor", "result"),
 ]
@@ -172,14 +169,22 @@ def test_a_mistake_is_named_everywhere_until_it_is_fixed(request, way, role, mis
             "",
             "app.py no llama a register",
         ),
-        (
+        pytest.param(
             "api",
             "monitor/app.py",
             "# Add your own",
             "app.before_request(lambda: request)  #",
             "falla en monitor/app.py:",
+            marks=pytest.mark.slow,
         ),
-        ("api", "monitor/web.py", "return build_accepted_response(", "return 'ok' or (", "qué devuelve request_check"),
+        pytest.param(
+            "api",
+            "monitor/web.py",
+            "return build_accepted_response(",
+            "return 'ok' or (",
+            "qué devuelve request_check",
+            marks=pytest.mark.slow,
+        ),
     ],
 )
 def test_a_mistake_around_the_tasks_is_not_blamed_on_a_command(terminals, *, role, file, old, new, message):

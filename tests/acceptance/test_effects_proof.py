@@ -46,7 +46,9 @@ def test_a_flag_after_a_mail_mails_twice_and_a_publication_after_a_commit_is_los
     assert not list(shop.folder.glob("journal/pause*"))
 
 
-@pytest.mark.parametrize("request_id", ['json = "/id"', 'task = "shop.tasks.fulfil", within = "8s"'])
+@pytest.mark.parametrize(
+    "request_id", ['json = "/id"', pytest.param('task = "shop.tasks.fulfil", within = "8s"', marks=pytest.mark.slow)]
+)
 def test_the_manuals_outbox_and_keys_pass_without_a_witness(shop, request_id):
     shop.start(OUTBOX | STEPS | write_task(*AWARD, *CHARGE, "order.save()"), relay="shop.relay")
     file = shop.folder / "experiment.toml"
@@ -133,6 +135,7 @@ def place_order(email):
 """
 
 
+@pytest.mark.slow
 def test_a_periodic_task_may_be_the_relay(shop):
     modules = OUTBOX | STEPS | write_task(*CHARGE, rest=RELAY_TASK)
     shop.start(modules, relay="celery -A shop beat", unnamed=["relay"])
@@ -168,6 +171,7 @@ def test_a_second_run_that_sends_another_amount_once_is_not_called_safe(shop):
     assert "con otro contenido: llamada POST" in done.stdout
 
 
+@pytest.mark.slow
 def test_a_random_code_that_a_second_run_leaves_empty_is_not_called_safe(shop):
     body = (
         "from django.db import connection",
@@ -201,7 +205,7 @@ def test_a_crash_that_breaks_the_later_requests_is_blamed_and_ends_the_proof(sho
     assert "application_broken" in [note.code for note in report.notes]
 
 
-@pytest.mark.parametrize("has_witness", [False, True])
+@pytest.mark.parametrize("has_witness", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_a_child_process_leaves_a_repeat_undecided_until_a_witness_counts_it(shop, has_witness):
     witness = '[[witness]]\nfile = "lines.txt"\nline = "(order-.+)"\n' * has_witness
     body = "subprocess.run(['sh', '-c', f'echo order-{pk} >> lines.txt'])"
@@ -233,6 +237,7 @@ def place_order(email):
 """
 
 
+@pytest.mark.slow
 def test_the_late_mail_of_one_request_does_not_make_up_for_that_of_the_next(shop):
     shop.start(write_task() | {"orders": LATE_MAIL.replace("0.7", "3")})
     done, report = shop.prove("--task", "web")
@@ -265,6 +270,7 @@ def place_order(email):
 """
 
 
+@pytest.mark.slow
 def test_a_second_call_of_a_task_just_after_the_response_is_crashed_too(shop):
     shop.start(STEPS | write_task(*CHARGE) | {"orders": SECOND_CALL})
     done, report = shop.prove("--task", "fulfil")
@@ -302,7 +308,7 @@ while not time.sleep(0.2):
 """
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_a_sweeper_that_ignores_the_first_crash_is_still_found_for_the_later_ones(shop):
     body = (
         "if not Award.objects.get_or_create(order=order)[1]: return",
@@ -316,7 +322,7 @@ def test_a_sweeper_that_ignores_the_first_crash_is_still_found_for_the_later_one
     assert is_lost == [True, False, False], done.stdout + done.stderr
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_an_early_error_that_breaks_the_worker_does_not_cost_its_crashes(shop):
     body = (
         "assert not BROKEN.value",

@@ -75,13 +75,14 @@ def start(clone: Path, tmp_path: Path) -> Iterator[Callable[[str], Example]]:
 @pytest.mark.parametrize(
     ("name", "commands", "sound", "planted", "lost", "hop"),
     [
-        (
+        pytest.param(
             "store",
             of_the_page("store")[:-1],
             ("store.py", "    ship.delay(order_id)\n"),
             "    order_id[0] in '0123' or ship.delay(order_id)\n",
             lambda request: request[0] in "0123",
             "ship",
+            marks=pytest.mark.slow,
         ),
         (
             "courses",
@@ -169,6 +170,7 @@ def test_what_init_writes_of_a_running_application_fits_it_without_an_edit(start
     assert "first.toml: ya existe; elija otro con --out" in done.stdout
 
 
+@pytest.mark.slow
 def test_the_stores_scripts_still_stop_it_after_its_web_server_was_restarted(start: Callable[[str], Example]) -> None:
     example, init = (
         start("store"),

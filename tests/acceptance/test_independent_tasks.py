@@ -79,7 +79,7 @@ def test_a_repeat_is_harmless_only_if_a_witness_sees_that_task(app):
     assert list_uncrashed(report) == ["`shop.idle`"]
 
 
-@pytest.mark.parametrize("variable", ["SILENT_WEB", "UNLINKED"])
+@pytest.mark.parametrize("variable", [pytest.param("SILENT_WEB", marks=pytest.mark.slow), "UNLINKED"])
 def test_a_second_effect_is_blamed_on_the_task_that_had_it(app, variable):
     open_shop(app, ["mail"], SOUND, witnessed=["mail"], **{variable: "1"})
     done, report = app.prove("--task", "mail")
@@ -88,6 +88,7 @@ def test_a_second_effect_is_blamed_on_the_task_that_had_it(app, variable):
     assert findings == {(Diagnosis.NOT_IDEMPOTENT, "shop.mail")}
 
 
+@pytest.mark.slow
 def test_a_witness_may_know_an_effect_by_the_id_of_an_independent_task(app):
     query = "SELECT task.name FROM log task JOIN log effect USING (request) WHERE task.name IN :ids "
     query += "AND task.kind = 'task' AND effect.kind = 'effect' GROUP BY task.name, effect.rowid"
@@ -98,6 +99,7 @@ def test_a_witness_may_know_an_effect_by_the_id_of_an_independent_task(app):
     assert list_outcomes(report)["shop.mail finished worker_kill"] == "effect_twice held"
 
 
+@pytest.mark.slow
 def test_a_second_call_of_one_task_is_crashed_too(app):
     open_shop(app, ["mail", "copy"], SOUND, witnessed=["mail", "copy"], IDEMPOTENT="1")
     done, report = app.prove("--task", "mail")
@@ -145,6 +147,7 @@ def test_tasks_that_cannot_be_crashed_are_listed_and_prevent_exit_code_zero(app)
     assert Diagnosis.ETA_BEYOND_TIMEOUT in {risk.diagnosis for risk in report.risks if not risk.is_tradeoff}
 
 
+@pytest.mark.slow
 def test_a_sound_application_passes_once_its_task_without_effects_is_ignored(app):
     open_shop(app, ["mail"], SOUND, witnessed=["mail"], IDEMPOTENT="1", UNLINKED="1")
     file = app.folder / "experiment.toml"
@@ -193,6 +196,7 @@ def test_lost_zero_is_not_met_when_a_fault_under_load_loses_an_independent_task(
     assert "se perdió alguna tarea que no lleva el id" in output or "hay peticiones perdidas" in output
 
 
+@pytest.mark.slow
 def test_the_next_proof_disables_the_pauses_left_by_a_proof_killed_during_worker_startup(app):
     wrap = 'test -z "$CELERY_ACCOUNTING_PAUSES" || (sleep 0.3; touch starting); exec {}'
     open_shop(app, ["mail"], wrap=wrap)

@@ -10,7 +10,7 @@ from experimento.diagnosis.ranking import rank_findings
 from experimento.exits import Exit
 from tests.support.races.cases import Case, make_case
 from tests.support.races.deployment import deploy_races
-from tests.support.seeds import read_seeds
+from tests.support.seeds import mark_slow, read_seeds
 from tests.support.servers import redis_server
 
 REMINDER = Case("reminder", "check_work_mark", trigger="tick")
@@ -45,6 +45,8 @@ EXAMPLES = {  # each with a text of its report
     Case("unique", "unique_key"): "one fails with `IntegrityError`",
     Case("always", "none"): "it repeats in sequence too",
 }
+SAMPLE_NAMES = {"reminder", "fan_out", "late_lock", "refund", "claim", "queued_once", "racy_key", "careless_row"}
+SAMPLE = [case for case in EXAMPLES if case.name in SAMPLE_NAMES]
 BRIEF_LOCK = Case("brief_lock", "check_work_mark", "redis_skip")
 SLOW_PUBLICATION = """
 from celery.signals import before_task_publish
@@ -84,7 +86,7 @@ def compare_with_truth(races, case):
     return results
 
 
-@pytest.mark.parametrize("case", EXAMPLES, ids=lambda case: case.name)
+@pytest.mark.parametrize("case", mark_slow(EXAMPLES, but=SAMPLE), ids=lambda case: case.name)
 def test_an_overlap_is_judged_as_its_data_is(races, case):
     assert races.overlap(case) == (Exit.NOT_MET if case.has_race else Exit.MET), races.output
 

@@ -149,7 +149,7 @@ def test_a_new_kind_of_trial_that_stays_undecided_is_only_listed(jobs):
     [
         ("hard", "hard", "half_done"),
         pytest.param("soft", "soft", "recorded", marks=slow),
-        ("hard_and_marked", "hard", "recorded"),
+        pytest.param("hard_and_marked", "hard", "recorded", marks=pytest.mark.slow),
     ],
 )
 def test_the_first_time_limit_expires_in_a_call_that_can_outlast_it(jobs, task, limit, outcome):
@@ -258,7 +258,7 @@ def test_severity_high_crashes_a_task_only_where_it_spends_its_time(jobs):
     [
         ("mail_to_a_closed_port", "failing_call"),
         ("bill_with_a_fixed_key", "fixed_key"),
-        ("bill_items_with_one_key", "fixed_key"),
+        pytest.param("bill_items_with_one_key", "fixed_key", marks=pytest.mark.slow),
         ("find_nothing_to_do", "idle_tasks"),
     ],
 )

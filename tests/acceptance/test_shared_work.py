@@ -135,7 +135,7 @@ def test_shared_work_without_rows_is_undecided_rather_than_wrong(mailroom):
 @pytest.mark.parametrize(
     ("shape", "counts"),
     [
-        ("own idle errback", {0, 1}),
+        pytest.param("own idle errback", {0, 1}, marks=pytest.mark.slow),
         ("own retry", {0, 1, 2, 4}),
         pytest.param("own sweep", {0, 1, 2}, marks=pytest.mark.slow),
         pytest.param("personal", {0, 1, 2}, marks=pytest.mark.slow),

@@ -11,6 +11,7 @@ from comun.causes import Code, Obstacle
 from receptor_de_callcenter.once import check_once
 from tests.support.packaging import install_celery
 from tests.support.probed_shop import FOREIGN, RunningShop, Shop
+from tests.support.seeds import mark_slow
 from tests.support.servers import redis_server
 from tests.support.waiting import wait_until
 from tests.support.watched_queue import Watch
@@ -78,15 +79,21 @@ def compare(run_traffic):
     [
         ({"base": "context", "router": "static", "backend": True, "namespace": True}, None),
         ({"base": "tenant"}, Obstacle.HOOKS),
-        ({"serializer": "pickle", "queues": "declared", "annotations": "own limit"}, None),
-        ({"queues": "no default"}, None),  # only the child that sends the reply gains the default queue
+        pytest.param(
+            {"serializer": "pickle", "queues": "declared", "annotations": "own limit"}, None, marks=pytest.mark.slow
+        ),
+        pytest.param(
+            {"queues": "no default"}, None, marks=pytest.mark.slow
+        ),  # only the child that sends the reply gains the default queue
         ({**THREADS, "namespace": True}, Obstacle.UNDECLARED_QUEUE),
-        ({"queues": "no default", "create_missing": False}, Obstacle.UNDECLARED_QUEUE),
-        ({"pool": "solo", "router": "catch-all"}, Obstacle.UNDECLARED_QUEUE),
+        pytest.param(
+            {"queues": "no default", "create_missing": False}, Obstacle.UNDECLARED_QUEUE, marks=pytest.mark.slow
+        ),
+        pytest.param({"pool": "solo", "router": "catch-all"}, Obstacle.UNDECLARED_QUEUE, marks=pytest.mark.slow),
         ({"router": "function", "serializer": "pickle"}, Obstacle.ROUTER),
-        ({"annotations": "hook"}, Obstacle.HOOKS),
+        pytest.param({"annotations": "hook"}, Obstacle.HOOKS, marks=pytest.mark.slow),
         ({"annotations": "general limit"}, Obstacle.RATE_LIMIT),
-        ({"serializer": "signed"}, Obstacle.UNREADABLE),
+        pytest.param({"serializer": "signed"}, Obstacle.UNREADABLE, marks=pytest.mark.slow),
         ({"remote_control": False}, Obstacle.UNREADABLE),
     ],
     ids=str,
@@ -95,7 +102,7 @@ def test_a_probe_is_sent_only_where_it_changes_nothing(compare, redis_url, setup
     assert compare(Shop(**setup), redis_url) == obstacle
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", mark_slow(SEEDS, but=SEEDS[:1]))
 def test_a_drawn_application_does_the_same_with_a_target(compare, request, seed):
     url = request.getfixturevalue("rabbit").url if seed % 3 == 0 else request.getfixturevalue("redis_url")
     compare(Shop.draw(seed), url, sys.executable if seed % 2 else request.getfixturevalue("celery_5_5"))
