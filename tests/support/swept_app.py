@@ -25,7 +25,7 @@ execute("CREATE TABLE IF NOT EXISTS reminders (id INTEGER PRIMARY KEY, state DEF
 def send(key):
     with smtplib.SMTP("127.0.0.1", int(os.environ["SMTP"]), "reminders", timeout=30) as server:
         server.sendmail("a@example.org", "b@example.org", f"Subject: {key}")
-    execute("UPDATE reminders SET state = 'sent' WHERE id = ?", key)
+    execute("UPDATE reminders SET state = 'sent', claimed_at = NULL WHERE id = ?", key)
 
 
 @app.task(name="reminders.claim_and_send")
@@ -42,5 +42,5 @@ def sweep():
         if os.environ["SWEEP"] == "send":
             execute("UPDATE reminders SET claimed_at = ? WHERE id = ?", time.time(), key)
             send(key)
-        else:
-            execute("UPDATE reminders SET state = ? WHERE id = ?", os.environ["SWEEP"], key)
+        elif os.environ["SWEEP"] != "claimed":
+            execute("UPDATE reminders SET state = ?, claimed_at = NULL WHERE id = ?", os.environ["SWEEP"], key)

@@ -126,6 +126,11 @@ class Pattern:
             return not values.isdisjoint(piece.traits)
         return _list_columns(self.example) <= _list_columns(piece)
 
+    def contradicts(self, piece: Piece) -> bool:
+        """Return whether an update stores `failed` where this pattern always stores `done`, whatever else it does."""
+        usual = {column: digest for column, digest in self._constants if digest is not None}
+        return any(usual.get(column, digest) != digest for column, digest in piece.traits)
+
     def resembles(self, piece: Piece) -> bool:
         """Return whether a piece from other code has this pattern's result, or adds the same amount."""
         return self.has_result_of(piece) or not piece.steps.isdisjoint(self.example.steps)
@@ -197,6 +202,8 @@ class Patterns:
     def find_similar(self, piece: Piece) -> Pattern | None:
         """Return the pattern that a piece from other code resembles, preferring the most similar call stack."""
         similar = [pattern for pattern in self._list_with_action(piece) if pattern.resembles(piece)]
+        if piece.change and self.is_release(piece.change):  # finished work may clear `claimed_at` too
+            similar = [pattern for pattern in similar if not pattern.contradicts(piece)]
         frames = set(piece.effect.stack)
         return max(similar, key=lambda pattern: len(frames.intersection(pattern.example.effect.stack)), default=None)
 

@@ -182,12 +182,16 @@ class Attribution:
         )
 
     def _is_final_progress(self, entry: _Entry) -> bool:
+        if not (entry.is_kept and entry.is_progress and entry.is_task_work):
+            return False
         steps = [pattern for pattern in self._patterns.list_on_target(entry.piece) if pattern.is_progress]
-        return entry.is_kept and entry.is_progress and entry.pattern is steps[-1]
+        return entry.pattern is steps[-1] and not steps[-1].contradicts(entry.piece)
 
     def _is_release(self, entry: _Entry) -> bool:
         change = entry.piece.change
-        return entry.act.actor.party is Party.BACKGROUND and change is not None and self._patterns.is_release(change)
+        if entry.act.actor.party is not Party.BACKGROUND or entry.is_progress:
+            return False
+        return change is not None and self._patterns.is_release(change)
 
     def _list_last_sweeps(self) -> list[_Entry]:
         """Return the last change of each of the request's rows, if work in the background made it after the fault."""
@@ -324,14 +328,11 @@ class Attribution:
         sweeping_jobs = releasing_jobs | advancing_jobs
         for entry in sweeps:
             kind = entry.piece.effect.kind
+            job = entry.act.actor.job
             if entry.pattern is None:
-                if kind is EffectKind.HTTP and entry.act.actor.job in sweeping_jobs:
+                if kind is EffectKind.HTTP and job in sweeping_jobs:
                     yield from self._patterns.list_on_target(entry.piece)
-            elif (
-                kind in _MESSAGES
-                and entry.claim is _Claim.POSSIBLE_SUBSTITUTE
-                and entry.act.actor.job in releasing_jobs
-            ):
+            elif kind in _MESSAGES and entry.claim is _Claim.POSSIBLE_SUBSTITUTE and job in releasing_jobs:
                 yield entry.pattern
 
 
