@@ -32,8 +32,8 @@ from comun.messages import Route
 from comun.messaging import queues, remote_control
 from comun.messaging.code_watch import describe_exception
 from comun.messaging.dead_letters import DeadLetters
-from comun.messaging.envelope import ENTRY, REFUSED
-from comun.messaging.interface import Queues
+from comun.messaging.envelope import REFUSED
+from comun.messaging.interface import ENTRY, Queues
 from comun.store import entries
 from comun.store import requirements as store_requirements
 from comun.store.retry import Loop, retry_with_backoff

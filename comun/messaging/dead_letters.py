@@ -8,8 +8,7 @@ from typing import Any, cast
 import redis
 
 from comun import store
-from comun.messaging.envelope import ENTRY_KEPT
-from comun.messaging.interface import Queues
+from comun.messaging.interface import ENTRY_KEPT, Queues
 from comun.store import entries
 
 MAX_LETTERS = 10_000  # dead letters kept; the oldest are dropped

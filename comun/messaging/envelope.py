@@ -20,16 +20,15 @@ from kombu.utils.json import loads
 from comun.errors import MalformedMessage
 from comun.i18n.language import N_, _
 from comun.messages import QUEUES, Route
+from comun.messaging.interface import ENTRY, ENTRY_KEPT
 
 REFUSED = "suite_refused"  # task name and header of the placeholder message that carries a refused entry
-ENTRY = "suite_entry"  # message property with the original entry (truncated) and its length
 TASKS = {queue: {route.task for route in Route if route.queue == queue} for queue in QUEUES}
 Payload = dict[str, Any]  # a message as kombu's channels pass it on
 # kombu and Celery do not decode this content type, so an already decoded body reaches the task unchanged.
 AS_IT_IS = {"content-type": "application/data", "content-encoding": "binary"}
 LONGEST_ID = 255  # characters
 MAX_ENTRY_SIZE = 8_000_000  # bytes of an entry, and of a decompressed body
-ENTRY_KEPT = 65_536  # bytes of an entry kept in a dead letter; a truncated one cannot be replayed
 MAX_DEPTH = 200  # levels of nesting. At about 600 Celery cannot pickle a message for its pool, and the worker exits
 NO_MESSAGE = N_("no es un mensaje: {kind}")
 NO_BODY = N_("el cuerpo no es JSON: {kind}")

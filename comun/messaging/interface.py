@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Any, Protocol, cast
 
-from comun.messaging.envelope import ENTRY
-
+ENTRY = "suite_entry"  # message property with the original entry (truncated) and its length
+ENTRY_KEPT = 65_536  # bytes of an entry kept in a dead letter; a truncated one cannot be replayed
 Put = tuple[str, str | bytes]  # a queue name, and an entry serialised by `envelope.wrap`
 
 
@@ -24,7 +24,7 @@ class Queues(Protocol):
         """Return the oldest entry of each queue (None if it is empty), or `{}` if the broker cannot peek."""
 
     def taken(self, request: Any) -> bytes:
-        """Return the raw queue entry behind a Celery request, truncated to `envelope.ENTRY_KEPT` bytes."""
+        """Return the raw queue entry behind a Celery request, truncated to `ENTRY_KEPT` bytes."""
         return cast(bytes, request.properties[ENTRY][0])
 
     def keep(self, tags: Sequence[str]) -> None:

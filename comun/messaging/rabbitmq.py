@@ -27,8 +27,8 @@ from comun.errors import MalformedMessage, StoreUnavailable
 from comun.i18n.language import N_, _
 from comun.messages import QUEUES
 from comun.messaging import remote_control
-from comun.messaging.envelope import ENTRY_KEPT, Payload, unwrap, wrap_refused
-from comun.messaging.interface import Put, Queues
+from comun.messaging.envelope import Payload, unwrap, wrap_refused
+from comun.messaging.interface import ENTRY_KEPT, Put, Queues
 from comun.reasons import reason
 from comun.store.entries import DECODE_ERRORS
 from comun.store.retry import retry_with_backoff

@@ -21,7 +21,8 @@ from comun.errors import MalformedMessage
 from comun.i18n.language import _
 from comun.messages import QUEUES
 from comun.messaging import legacy_unacked, remote_control
-from comun.messaging.envelope import AS_IT_IS, ENTRY_KEPT, MAX_ENTRY_SIZE, unwrap, wrap_refused
+from comun.messaging.envelope import AS_IT_IS, MAX_ENTRY_SIZE, unwrap, wrap_refused
+from comun.messaging.interface import ENTRY_KEPT
 from comun.store.script import Script
 from comun.store.sentinel import resolve_url
 

@@ -3,20 +3,16 @@
 import base64
 import hashlib
 from collections.abc import Mapping
-from contextlib import suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
-from pathlib import Path
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from jinja2 import Environment, FileSystemBytecodeCache, FileSystemLoader, StrictUndefined
-from jinja2.bccache import Bucket
 from markupsafe import Markup
 
 from comun.config.settings import ROOT
 from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import _, current, ngettext
-from comun.installation import IS_INSTALLED
 from experimento.judgement import wording
 from experimento.output import html
 from experimento.output.document import Answer, Document, Drawing, OnPage, to_plain
@@ -24,8 +20,10 @@ from experimento.reports import detection
 from experimento.reports.run_events import format_time_of_day
 from experimento.stats.formatting import format_duration
 
-_TEMPLATES = Path(__file__).resolve().parent / "templates"
-_page_environment: ContextVar[Environment] = ContextVar("page_environment")  # of the page that is being rendered
+if TYPE_CHECKING:
+    from jinja2 import Environment
+
+_page_environment: ContextVar["Environment"] = ContextVar("page_environment")  # of the page that is being rendered
 
 
 def render_page(
@@ -70,31 +68,11 @@ def draw(template: str, macro: str, *arguments: object) -> Drawing:
     return Drawing(lambda: getattr(_page_environment.get().get_template(template).module, macro)(*arguments))
 
 
-class _BytecodeCache(FileSystemBytecodeCache):
-    """A template bytecode cache in `__pycache__`. If that is not writable, each process compiles the templates.
-
-    Each language has its own entries, because constants such as `{{ 0.95 | percent }}` are formatted at compile time.
-    """
-
-    def __init__(self) -> None:
-        super().__init__(str(_TEMPLATES / "__pycache__"), f"{current()}-%s.jinja")
-
-    def dump_bytecode(self, bucket: Bucket) -> None:
-        with suppress(OSError):
-            Path(self.directory).mkdir(exist_ok=True)
-            super().dump_bytecode(bucket)
-
-
-def make_environment() -> Environment:
+def make_environment() -> "Environment":
     """Return the Jinja environment of the page's frame and of the charts."""
-    environment = Environment(
-        loader=FileSystemLoader(_TEMPLATES),
-        bytecode_cache=None if IS_INSTALLED else _BytecodeCache(),  # an installed package is never written to
-        autoescape=True,
-        undefined=StrictUndefined,
-        trim_blocks=True,
-        keep_trailing_newline=True,
-    )
+    from experimento.reports.template_loader import make_base_environment  # noqa: PLC0415 only HTML needs Jinja
+
+    environment = make_base_environment()
     environment.filters.update(
         percent=percent, count=count, duration=format_duration, moment=format_timestamp, clock=format_time_of_day,
         latency=wording.format_latency, source=_hash_for_csp, sentence=wording.capitalise_first,

@@ -17,10 +17,11 @@ LIBRARIES = (
     *("celery.worker.consumer.delayed_delivery", "celery.worker.strategy", "kombu.transport.redis"),
     *("flask", "prometheus_client", "scipy.special", "tests.support.forks"),
 )
+ON_DEMAND = ("comun.messaging.envelope", "experimento.reports.template_loader")  # no command starts with these
 COMMANDS = [module.name for module in pkgutil.iter_modules(import_module("experimento.cli").__path__)]
 
 gc.disable()
-for name in (*LIBRARIES, *(f"experimento.cli.{command}" for command in COMMANDS)):
+for name in (*LIBRARIES, *ON_DEMAND, *(f"experimento.cli.{command}" for command in COMMANDS)):
     import_module(name)
 
 # These cache what they read from the metadata of the installed packages.
