@@ -23,8 +23,8 @@ import psutil
 from scipy.stats import t
 
 from comun.config.settings import ROOT
-from experimento.faults.sandbox import find_free_port
 from experimento.supervision import broker as embedded
+from experimento.supervision.broker import find_free_port
 from experimento.supervision.probes import Probes
 
 EVENTS = 4

@@ -24,12 +24,11 @@ import psutil
 from comun.installation import ROOT
 from experimento.causes.trials import Trial
 from experimento.diagnosis import history
-from experimento.faults.sandbox import find_free_port
 from experimento.journal.worker_records import read_workers
 from experimento.processes.find import find_instances
 from experimento.processes.restarter import Restarter
 from experimento.processes.waiting import wait_until
-from experimento.supervision.broker import find_binary
+from experimento.supervision.broker import find_binary, find_free_port
 from experimento.system.reading import read_system
 
 _SAMPLES = 5  # restarts of each kind that are timed

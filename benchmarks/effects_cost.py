@@ -27,8 +27,8 @@ from benchmarks.accounting_cost import row, running
 from celery_accounting import pause
 from celery_accounting.effects.record import SUFFIX, parse
 from comun.config.settings import ROOT
-from experimento.faults.sandbox import find_free_port
 from experimento.supervision import broker as embedded
+from experimento.supervision.broker import find_free_port
 from experimento.supervision.probes import Probes
 
 EFFECTS = 10

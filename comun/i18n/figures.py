@@ -1,10 +1,13 @@
 """Format numbers in the current language. Babel gives the same texts, but its data cost each process 5 MB."""
 
+from collections.abc import Iterable
 from decimal import Decimal
+from itertools import islice
 from math import floor
 
 from comun.i18n.language import current, message
 
+NAMES_SHOWN = 5  # in one line
 THIN = "\u202f"  # narrow no-break space: between thousands, and before a unit
 _SPANISH_SIGNS = str.maketrans({",": THIN, ".": ","})  # follows the Ortografía and the SI; CLDR groups with a point
 
@@ -50,3 +53,9 @@ def _format_number(value: float, places: int, *, trim: bool = False) -> str:
     if trim and "." in text:
         text = text.rstrip("0").removesuffix(".")
     return text.translate(_SPANISH_SIGNS) if current() == "es" else text
+
+
+def list_names(names: Iterable[str], total: int, limit: int = NAMES_SHOWN) -> str:
+    """Return the first few of `total` names."""
+    shown = list(islice(names, limit))
+    return ", ".join(shown) + (f" (+{count(total - len(shown))})" if total > len(shown) else "")

@@ -31,7 +31,6 @@ from experimento.cli.options.fault_load import LONGEST, OTHER_PAUSE, SHORTEST, p
 from experimento.cli.options.load import load_options
 from experimento.cli.options.quantities import Seconds
 from experimento.cli.options.requirements import METRICS
-from experimento.cli.status import require_running_suite
 from experimento.exits import Exit
 from experimento.faults import report
 from experimento.faults import sandbox as sandboxes
@@ -57,7 +56,7 @@ from experimento.processes.restart_plan import list_restart_warnings
 from experimento.runs import records
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.fault_events import lock_faults
-from experimento.supervision.running import is_alive, read_supervised
+from experimento.supervision.running import is_alive, read_supervised, require_running_suite
 from experimento.system.reading import System
 from experimento.workload.next_step import replace_options
 

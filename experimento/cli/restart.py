@@ -9,10 +9,10 @@ from comun.config.settings import Settings
 from comun.i18n.figures import decimal
 from comun.i18n.language import N_, _
 from experimento.cli import localized
-from experimento.cli.status import require_running_suite
 from experimento.exits import Exit
 from experimento.output.terminal import echo
 from experimento.supervision.restart import KILL_TIMEOUT, READY_TIMEOUT, send_signal, wait_for_replacement
+from experimento.supervision.running import require_running_suite
 
 __all__ = ["KILL_TIMEOUT", "READY_TIMEOUT", "command", "wait_for_replacement"]
 

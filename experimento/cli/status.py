@@ -17,9 +17,9 @@ from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen
 from experimento.supervision import external_workers, storage, target_status
-from experimento.supervision.last_run import advise_start
-from experimento.supervision.running import Running, find, read_supervised
+from experimento.supervision.running import Running, find, make_not_running_error
 from experimento.supervision.table import build_process_table
+from experimento.system.suite_address import is_closed_local_port
 
 
 @localized.command(
@@ -35,7 +35,7 @@ def command() -> Exit:
     processes = suite.processes | external_workers.list_external_processes(suite)
     api_problems = _ask_unseen_api(suite, settings, is_expected=bool(processes))
     if suite.pid is None and not processes:
-        raise SuiteError("\n".join(api_problems)) if api_problems else _make_not_running_error(settings)
+        raise SuiteError("\n".join(api_problems)) if api_problems else make_not_running_error(settings)
     for line in _describe_targets(suite, has_file=bool(suite.receptor.get("TARGETS") or settings.targets)):
         echo(line)
     make_screen().print(build_process_table(processes, now=time.time()))
@@ -75,6 +75,8 @@ def _ask_unseen_api(suite: Running, settings: Settings, *, is_expected: bool) ->
     """
     if Role.API.id in suite.processes or external_workers.has_api_heartbeat(suite):
         return []
+    if not is_expected and is_closed_local_port(suite.url):
+        return []
     from experimento.system.monitor_api import MonitorApi  # noqa: PLC0415 the HTTP client is slow to import
 
     local_consumers = external_workers.read_consumers(suite)
@@ -90,21 +92,3 @@ def _describe_targets(suite: Running, *, has_file: bool) -> list[str]:
         return target_status.describe_targets(store.connect(suite.store), has_file=has_file)
     except StoreUnavailable as exc:
         return [_("Destinos: {summary}", summary=_("no se sabe: {why}", why=exc))] if has_file else []
-
-
-def require_running_suite(settings: Settings) -> Running:
-    """Return the running suite. Raises SuiteError if there is none."""
-    suite = read_supervised(settings.var_dir)
-    if suite is None:
-        raise _make_not_running_error(settings)
-    return suite
-
-
-def _make_not_running_error(settings: Settings) -> SuiteError:
-    return SuiteError(
-        _(
-            "No hay ninguna suite en marcha con VAR_DIR={var_dir}. {advice}",
-            advice=advise_start(settings.var_dir),
-            var_dir=settings.var_dir,
-        )
-    )

@@ -8,7 +8,6 @@ import json
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
@@ -26,6 +25,7 @@ from experimento.faults.catalogue import SandboxKind
 from experimento.processes.waiting import READY, wait_until
 from experimento.supervision import broker as embedded
 from experimento.supervision import rollback
+from experimento.supervision.broker import find_free_port
 from experimento.supervision.running import Running, read_supervised
 
 # Control files in `VAR_DIR/faults`.
@@ -274,10 +274,3 @@ def _run_ip(*words: str) -> None:
     if result.returncode:
         raise SuiteError(_("No se pueden crear las dos máquinas: ip {words}: {why}", words=" ".join(words),
                            why=result.stderr.strip()))  # fmt: skip
-
-
-def find_free_port() -> int:
-    """Return a port of this machine that nothing listens on now."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])

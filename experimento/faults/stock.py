@@ -25,7 +25,6 @@ from comun.ids import new_id
 from comun.installation import python_command
 from comun.messages import QUEUES
 from experimento.exits import Exit
-from experimento.faults.sandbox import find_free_port
 from experimento.supervision import broker as embedded
 from experimento.supervision.foreground import build_welcome, supervise
 from experimento.supervision.plan import API, WORKERS, ChildSpec, build_broker_spec
@@ -93,7 +92,7 @@ def create_app() -> Flask:
 def main(*, late: bool) -> Exit:
     settings = apply_overrides(Settings.load())
     lock = claim_var_dir(settings)
-    broker = embedded.prepare(settings.var_dir, find_free_port())
+    broker = embedded.prepare(settings.var_dir, embedded.find_free_port())
     settings = replace(settings, broker_url=broker.tcp_url)
     probes = Probes(broker.url, build_monitor_url(settings))
     app = Celery("asks", broker=broker.tcp_url, set_as_current=False)

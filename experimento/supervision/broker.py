@@ -129,6 +129,13 @@ def resolve_host(host: str) -> str:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known") from exc
 
 
+def find_free_port() -> int:
+    """Return a port of this machine that nothing listens on now."""
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return int(probe.getsockname()[1])
+
+
 def is_port_free(port: int, host: str = "127.0.0.1", *, keep: bool = False) -> bool:
     """Return whether a server could listen on the port. Raises OSError for any failure other than "address in use".
 

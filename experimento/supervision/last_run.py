@@ -12,10 +12,9 @@ from typing import NamedTuple, Protocol
 from comun import files
 from comun.config.settings import Settings, get_user_environment, is_configured
 from comun.i18n import language
-from comun.i18n.figures import count
+from comun.i18n.figures import count, list_names
 from comun.i18n.language import _, ngettext
 from comun.installation import shell_join
-from experimento.supervision.target_status import list_names
 
 FILE = "last-run.json"  # in VAR_DIR
 _SYSTEM_UNIT = re.compile(r":/system\.slice/(?:[^/\n]+\.slice/)*([^/\n]+\.service)$", re.MULTILINE)

@@ -190,3 +190,22 @@ def build_monitor_url(settings: Settings) -> str:
 
 def _get_state_path(var_dir: Path) -> Path:
     return var_dir / STATE_FILE
+
+
+def require_running_suite(settings: Settings) -> Running:
+    """Return the running suite. Raises SuiteError if there is none."""
+    suite = read_supervised(settings.var_dir)
+    if suite is None:
+        raise make_not_running_error(settings)
+    return suite
+
+
+def make_not_running_error(settings: Settings) -> SuiteError:
+    """Return the error that says that no suite is running, and how to start one."""
+    return SuiteError(
+        _(
+            "No hay ninguna suite en marcha con VAR_DIR={var_dir}. {advice}",
+            advice=advise_start(settings.var_dir),
+            var_dir=settings.var_dir,
+        )
+    )

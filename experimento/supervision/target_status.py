@@ -1,18 +1,17 @@
 """Describe the targets' state for the terminal of `up` and for `status`."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from itertools import islice
 
 import redis
 
 from comun.causes import Cause
 from comun.errors import StoreUnavailable
-from comun.i18n.figures import count
+from comun.i18n.figures import count, list_names
 from comun.i18n.language import _
 from comun.store import monitoring
 from comun.store.monitoring import MonitoringReport
 
-NAMES_SHOWN = 5  # in one line
 LINES_SHOWN = 20
 
 
@@ -71,12 +70,6 @@ def summarize(report: MonitoringReport | None) -> str:
         report.in_maintenance and _("{n} en mantenimiento", n=count(report.in_maintenance)),
     ]
     return "; ".join(part for part in parts if isinstance(part, str))
-
-
-def list_names(names: Iterable[str], total: int, limit: int = NAMES_SHOWN) -> str:
-    """Return the first few of `total` names."""
-    shown = list(islice(names, limit))
-    return ", ".join(shown) + (f" (+{count(total - len(shown))})" if total > len(shown) else "")
 
 
 def _list_other_targets(report: MonitoringReport) -> list[str]:

@@ -14,7 +14,7 @@ from comun.config.receptor_model import Component
 from comun.config.settings import Settings
 from comun.config.targets import NO_TARGETS, Targets
 from comun.errors import ConfigurationError, StoreUnavailable
-from comun.i18n.figures import count
+from comun.i18n.figures import count, list_names
 from comun.i18n.language import _, ngettext
 from comun.inputs import toml_reader, variables
 from comun.store import monitoring
@@ -213,13 +213,13 @@ def _describe_url_options(before: Targets, after: Targets) -> Iterator[str]:
         yield _(
             "{names}: expect= y timeout= son opciones de la consulta y no se envían al servicio. Con la clave status, "
             "la url se envía entera.",
-            names=target_status.list_names(names, len(names)),
+            names=list_names(names, len(names)),
         )
     if names := [name for name, is_sent in changes if is_sent]:
         yield _(
             "{names}: la url se envía entera, también su expect= o timeout=. Si el servicio no los admite, use en su "
             "lugar las claves status y timeout.",
-            names=target_status.list_names(names, len(names)),
+            names=list_names(names, len(names)),
         )
 
 
@@ -244,5 +244,5 @@ def _describe_edit(before: Targets, after: Targets) -> str:
         len(after),
         n=count(len(after)),
     )
-    changes = (f"{label}: {target_status.list_names(names, len(names))}." for label, names in groups.items() if names)
+    changes = (f"{label}: {list_names(names, len(names))}." for label, names in groups.items() if names)
     return " ".join([applied, *changes])

@@ -21,11 +21,16 @@ from comun.store.entries import DECODE_ERRORS
 from comun.store.role_errors import RoleError, parse_error
 from experimento.runs.detection import MonitorIncident
 from experimento.runs.trails import Trail
-from experimento.system.suite import describe_stopped_api, get_host_and_port, is_local_url, is_own_suite
+from experimento.system.suite_address import (
+    SILENCE,
+    describe_stopped_api,
+    get_host_and_port,
+    is_local_url,
+    is_own_suite,
+)
 
 _API_TIMEOUT = 2.0  # seconds
 _SLOW_TIMEOUT = 10.0  # seconds; the monitor may still be working off a load
-_SILENCE = 5.0  # seconds without a sign of life; Windows takes two to refuse a connection
 _CONNECTIONS = 8  # for reading checks
 _MAX_INCIDENTS = 1_000  # incidents in one response
 
@@ -106,8 +111,8 @@ class MonitorApi:
         if not is_local_url(self.url):
             return ""
         try:
-            socket.create_connection(get_host_and_port(self.url), _SILENCE).close()
-            fetch(f"{self.url}/health/live", timeout=_SILENCE, headers=self._headers, follow=False, verify=self.verify)
+            socket.create_connection(get_host_and_port(self.url), SILENCE).close()
+            fetch(f"{self.url}/health/live", timeout=SILENCE, headers=self._headers, follow=False, verify=self.verify)
         except ConnectionRefusedError:
             return describe_stopped_api(self.url)
         except TimeoutError:

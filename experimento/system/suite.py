@@ -1,6 +1,5 @@
 """The suite's own call center as a system under test: its experiment file and its address."""
 
-import ipaddress
 from collections.abc import Callable
 from pathlib import Path
 from urllib.parse import SplitResult, urlsplit, urlunsplit
@@ -9,10 +8,10 @@ from comun.config import addresses
 from comun.config.settings import Settings, variable
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
-from comun.installation import spell_script
 from experimento.supervision import external_workers as found
 from experimento.supervision import running
 from experimento.system.reading import System, read_system
+from experimento.system.suite_address import is_own_suite as is_own_suite  # noqa: PLC0414 a public name of this module
 
 OWN = Path(__file__).with_name("callcenter.toml")
 
@@ -67,34 +66,3 @@ def make_variable_lookup(settings: Settings, url: str | None = None) -> Callable
         }.get(name)
 
     return look_up
-
-
-def is_own_suite(url: str, settings: Settings) -> bool:
-    """Return whether a URL points to the locally running suite or, if none runs, to the configured address."""
-    own_url = running.find(settings).url
-    return (urlsplit(own_url).scheme, *get_host_and_port(own_url)) == (urlsplit(url).scheme, *get_host_and_port(url))
-
-
-def describe_stopped_api(url: str) -> str:
-    """Say that the monitor's API does not listen at a local URL, and how to start it by hand."""
-    _host, port = get_host_and_port(url)
-    command = f"{spell_script('flask')} --app monitor.app run --port={port}"
-    return _(
-        "La API del monitor no escucha en el puerto {port}. Arránquela desde la raíz del proyecto con: {command}",
-        port=port,
-        command=command,
-    )
-
-
-def get_host_and_port(url: str) -> tuple[str, int]:
-    parts = urlsplit(url)
-    host = "127.0.0.1" if parts.hostname == "localhost" else parts.hostname or ""
-    return host, parts.port or (443 if parts.scheme == "https" else 80)
-
-
-def is_local_url(url: str) -> bool:
-    """Return whether a URL has a loopback address."""
-    try:
-        return ipaddress.ip_address(get_host_and_port(url)[0]).is_loopback
-    except ValueError:
-        return False

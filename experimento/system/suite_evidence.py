@@ -36,7 +36,7 @@ from experimento.supervision.running import Running
 from experimento.system.delivery import MonitorResults, WorkerWatch, wait_for_checks, wait_for_delivery
 from experimento.system.monitor_api import MonitorApi, MonitorState
 from experimento.system.schema import Put
-from experimento.system.suite import get_host_and_port, is_local_url, is_own_suite
+from experimento.system.suite_address import get_host_and_port, is_local_url, is_own_suite
 
 
 class SuiteNotLocal(SuiteError):

@@ -15,7 +15,7 @@ from experimento.stats.formatting import format_duration
 from experimento.supervision import external_workers, running
 from experimento.supervision.last_run import advise_start
 from experimento.system.reading import System
-from experimento.system.suite import describe_stopped_api, is_local_url, is_own_suite
+from experimento.system.suite_address import describe_stopped_api, is_local_url, is_own_suite
 
 
 class Unreachable(SuiteError):

@@ -35,7 +35,7 @@ from experimento.stats.sequential import bound_outage_requests, make_ordered_tes
 from experimento.stats.verdict import count_requests_needed
 from experimento.system.evidence import Evidence, make_evidence
 from experimento.system.reading import System
-from experimento.system.suite import is_local_url
+from experimento.system.suite_address import is_local_url
 from experimento.system.suite_evidence import SuiteEvidence, SuiteNotLocal
 from experimento.workload.arrivals import Window
 from experimento.workload.execution import BatchCallback, LoadResult, execute_load, list_generator_warnings
