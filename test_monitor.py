@@ -8,6 +8,7 @@ import itertools
 import sys
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from experimento import environment
 
@@ -26,13 +27,11 @@ from experimento.cli.options.requirements import outage, parse_requirements
 from experimento.exits import Exit
 from experimento.output.progress import ProgressBar
 from experimento.output.terminal import echo, make_painter
-from experimento.reports.run_report import list_brief_lines
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.outage import DeclaredOutage
-from experimento.system.reading import System
-from experimento.workload.load import ClosedModel
-from experimento.workload.next_step import describe_next_step
-from experimento.workload.run import RunSpec, run_and_report
+
+if TYPE_CHECKING:
+    from experimento.system.reading import System
 
 threads_count = 100
 thread_requests = 10
@@ -90,13 +89,19 @@ def command(
     requests: int,
     pause: float,
     lockstep: bool,
-    described: System | None,
+    described: "System | None",
     url: str | None,
     timeout: float,
     outage: DeclaredOutage | None,
     out: Path,
 ) -> Exit:
     """Send the requests, judge the run and print the summary."""
+    # Imported here, so that --help and a mistyped option need not wait for the load generator.
+    from experimento.reports.run_report import list_brief_lines
+    from experimento.workload.load import ClosedModel
+    from experimento.workload.next_step import describe_next_step
+    from experimento.workload.run import RunSpec, run_and_report
+
     settings = Settings.load()
     order = RunSpec(
         system=system_options.choose_system(described, url, settings),

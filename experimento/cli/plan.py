@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping, Sequence
 from math import ceil
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
@@ -25,8 +25,10 @@ from experimento.output.document import Table
 from experimento.output.terminal import echo, make_screen, to_rich_table
 from experimento.stats.outage import DeclaredOutage
 from experimento.stats.planning import PlanningGoal, make_goal
-from experimento.system.reading import System
 from experimento.workload.arrivals import Arrivals
+
+if TYPE_CHECKING:
+    from experimento.system.reading import System
 
 _PARTS = (1, 0.7, 0.5, 0.3, 0.2, 0.1, 0.05, 0)  # points of the power curve, as fractions of the allowed failure rate
 _TARGETS = (0.9, 0.95, 0.99, 0.995, 0.999, 0.9999)
@@ -100,7 +102,7 @@ class ShareParam(click.ParamType[float]):
 def command(
     ctx: click.Context,
     *,
-    described: System | None,
+    described: "System | None",
     target: float,
     expected: float | None,
     power: float,

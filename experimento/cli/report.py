@@ -10,8 +10,6 @@ from comun.installation import shell_join
 from experimento.cli import localized
 from experimento.cli.options.output import file_option, format_option
 from experimento.cli.options.requirements import METRICS, outage, parse_requirements, require
-from experimento.diagnosis import history, render
-from experimento.diagnosis.model import choose_command_exit_code
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen, shorten_path
 from experimento.reports import formats
@@ -90,6 +88,10 @@ def command(
 
 def _find_diagnosis(run: Path | None, runs: Path, *, is_required: bool) -> Path | None:
     """Return the folder of the diagnosis to render, or None for a run. Without a folder, the last run comes first."""
+    if not is_required and os.path.isfile((run or runs / "latest") / records.PLAN):  # noqa: PTH113 - as below
+        return None
+    from experimento.diagnosis import history  # noqa: PLC0415 a run's report needs no aiohttp, kombu or redis
+
     if run and os.path.isfile(run / history.DOCUMENT):  # noqa: PTH113 - Path raises for a long name
         return run
     if not is_required and (run or os.path.lexists(runs / "latest")):
@@ -103,6 +105,9 @@ def _find_diagnosis(run: Path | None, runs: Path, *, is_required: bool) -> Path 
 
 
 def _report_diagnosis(folder: Path, form: str, out: Path | None) -> Exit:
+    from experimento.diagnosis import history, render  # noqa: PLC0415 as above
+    from experimento.diagnosis.model import choose_command_exit_code  # noqa: PLC0415
+
     if form not in render.FORMATS:
         message = _("un diagnóstico tiene estos formatos: {formats}", formats=", ".join(render.FORMATS))
         raise click.BadParameter(message, param_hint="--format")

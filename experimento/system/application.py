@@ -233,7 +233,8 @@ class ApplicationEvidence:
         return results.doubts[0] if results.doubts else _("«{id}» no consta como SUCCESS", id=request)
 
     def _make_effects_reader(self, witness: Witness) -> WitnessReader:
-        reader = sources.make_effects_reader(witness, self.system.folder, self.system.session)
+        session = self.system.session if witness.kind == "url" else None
+        reader = sources.make_effects_reader(witness, self.system.folder, session)
         return accept_aliases(reader, witness.times, self.aliases) if self.aliases else reader
 
     def _build_witnesses(self) -> tuple[CombinedWitness | None, ResultBackends | None]:

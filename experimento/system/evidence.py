@@ -8,7 +8,6 @@ from rich.console import Console
 
 from comun.config.settings import Settings
 from experimento.runs.events import Event
-from experimento.system import application
 from experimento.system.reading import System
 from experimento.system.suite_evidence import SuiteEvidence
 
@@ -33,4 +32,6 @@ def make_evidence(system: System, settings: Settings) -> Evidence:
     """Return the evidence for a system: the suite's ledger, or the journals and witnesses in its file."""
     if system.is_suite:
         return SuiteEvidence(system.tables.put.url, settings, system.tables.put)
-    return application.ApplicationEvidence(system, settings)
+    from experimento.system.application import ApplicationEvidence  # noqa: PLC0415 kombu is slow to import
+
+    return ApplicationEvidence(system, settings)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from comun import formats
-from comun.brokers.address import BrokerAddress, add_key_prefix
 from comun.config.settings import get_user_environment
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
@@ -26,6 +25,7 @@ from experimento.system.request_fields import list_fields, select_fields
 from experimento.system.schema import DEFAULT_BROKER, Experiment
 
 if TYPE_CHECKING:
+    from comun.brokers.address import BrokerAddress
     from experimento.system.session import Session
 
 _DATA = {*expansion.BODIES, ("put", "args"), ("put", "kwargs")}  # sent verbatim; only these may contain a NUL
@@ -64,8 +64,10 @@ class System:
         return self.file.resolve().parent
 
     @property
-    def broker(self) -> BrokerAddress:
+    def broker(self) -> "BrokerAddress":
         """The application's broker with its settings; the URL is empty without `[app]`."""
+        from comun.brokers.address import BrokerAddress, add_key_prefix  # noqa: PLC0415 kombu is slow to import
+
         if (app := self.tables.app) is None:
             return BrokerAddress("")
         return BrokerAddress(app.broker, add_key_prefix(app.transport_options, app.prefix), app.ssl).within(self.folder)

@@ -4,6 +4,7 @@ import os
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote
 
 from comun.brokers.address import BrokerAddress
@@ -17,7 +18,9 @@ from experimento.account.witnesses.text import make_command_witness, make_file_w
 from experimento.account.witnesses.url import CONCURRENCY, TIMEOUT, make_url_witness
 from experimento.system.http_tables import HttpRequest
 from experimento.system.schema import Witness
-from experimento.system.session import Session
+
+if TYPE_CHECKING:
+    from experimento.system.session import Session
 
 
 def reads_states(witness: Witness) -> bool:
@@ -45,17 +48,19 @@ def make_backend_reader(witness: Witness, folder: Path) -> result_backend.Backen
     )
 
 
-def make_effects_reader(witness: Witness, folder: Path, session: Session | None = None) -> WitnessReader:
+def make_effects_reader(witness: Witness, folder: Path, session: "Session | None" = None) -> WitnessReader:
     """Return the reader of a witness that lists effects. A `url` witness uses the `session`."""
     return EFFECT_READERS[witness.kind](witness, folder, session)
 
 
-def _make_redis_reader(witness: Witness, folder: Path, _session: Session | None) -> WitnessReader:
+def _make_redis_reader(witness: Witness, folder: Path, _session: "Session | None") -> WitnessReader:
     address = BrokerAddress(witness.redis, witness.transport_options, witness.ssl).within(folder)
     return make_redis_witness(address, witness.key)
 
 
-def _make_url_reader(witness: Witness, _folder: Path, session: Session | None) -> WitnessReader:
+def _make_url_reader(witness: Witness, _folder: Path, session: "Session | None") -> WitnessReader:
+    from experimento.system.session import Session  # noqa: PLC0415 only this witness needs aiohttp
+
     table = HttpRequest(**witness.model_dump(include={"url", "headers", "token", "cookies", "insecure"}))
     get_all = partial((session or Session()).fetch_all, table=table, timeout=TIMEOUT, at_once=CONCURRENCY)
     return make_url_witness(witness.url, lambda body: json_matches(witness.where, body), get_all=get_all)
@@ -66,7 +71,7 @@ def _refuse_ledger(*_arguments: object) -> WitnessReader:
 
 
 # One row for each of `WITNESS_KINDS` but `result_backend`, which holds states and no effects.
-EFFECT_READERS: Mapping[str, Callable[[Witness, Path, Session | None], WitnessReader]] = {
+EFFECT_READERS: Mapping[str, Callable[[Witness, Path, "Session | None"], WitnessReader]] = {
     "command": lambda witness, folder, _session: make_command_witness(witness.command, folder),
     "file": lambda witness, folder, _session: make_file_witness(folder / witness.file, witness.line),
     "sql": lambda witness, folder, _session: make_sql_witness(

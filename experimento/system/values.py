@@ -7,7 +7,6 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, WithJsonSchema
 
-from comun.brokers.address import BrokerAddress
 from comun.config import addresses
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
@@ -105,6 +104,8 @@ def _check_redis_url(text: str) -> str:
     try:
         return addresses.store(text)
     except ValueError:
+        from comun.brokers.address import BrokerAddress  # noqa: PLC0415 kombu is slow to import
+
         with suppress(ConfigurationError):
             if (address := BrokerAddress(text)).is_redis and address.connections(timeout=1):
                 return text

@@ -4,7 +4,7 @@ import json
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -12,14 +12,18 @@ from comun.config.settings import Settings
 from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.cli.options import APPLICATION_HELP, DEFAULT_FILE
-from experimento.system.reading import System, read_system
-from experimento.system.suite import load_suite_system, make_variable_lookup, split_url_option
+
+if TYPE_CHECKING:
+    from experimento.system.reading import System
 
 
-def _read_experiment(ctx: click.Context, _param: click.Parameter, path: Path | None) -> System | None:
+def _read_experiment(ctx: click.Context, _param: click.Parameter, path: Path | None) -> "System | None":
     """Read the experiment file before the other options, so that its values replace their defaults."""
     if path is None:
         return None
+    from experimento.system.reading import read_system  # noqa: PLC0415 declaring the option needs no pydantic or redis
+    from experimento.system.suite import make_variable_lookup  # noqa: PLC0415
+
     system = read_system(path, make_variable_lookup(Settings.load()))
     ctx.default_map = {**(ctx.default_map or {}), **system.defaults()}
     return system
@@ -62,8 +66,10 @@ transport_options = localized.option(
 )
 
 
-def choose_system(described: System | None, url: str | None, settings: Settings) -> System:
+def choose_system(described: "System | None", url: str | None, settings: Settings) -> "System":
     """Return the system under test: `described`, or by default the suite itself. `url` overrides its address."""
+    from experimento.system.suite import load_suite_system, split_url_option  # noqa: PLC0415 as above
+
     if described is None:
         return load_suite_system(settings, url)
     if not url:
