@@ -72,6 +72,8 @@ def test_every_documented_command_line_is_accepted(release, tmp_path, monkeypatc
         Path(name).touch()
     Path("aceptadas.txt").write_text("019b5a3c-7e21-7145-9c0d-52f1a8e4b6d7\n")
     shutil.copytree(next(FIXTURES.glob(f"{release}/runs/*")), "runs/latest")
+    for name in ("FOLDER", "20261229-101500-diagnostico"):
+        Path("runs", name).mkdir()
     refused = []
     for line in read_documented(release)["commands"]:
         words = shlex.split(line.replace("$EXPERIMENT", EXAMPLE), comments=True)

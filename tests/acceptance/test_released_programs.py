@@ -31,9 +31,9 @@ def project(programs, tmp_path_factory):
         yield project
 
 
-def list_releases_with_own_fault_file():
-    """Of the releases that exported the very same file, return only the last."""
-    by_content = {(FIXTURES / name / "programs" / "platform-kill.json").read_text(): name for name in RELEASES[1:]}
+def list_releases_with_own(program):
+    """Of the releases that have the very same program, return only the last."""
+    by_content = {(FIXTURES / name / "programs" / program).read_bytes(): name for name in RELEASES[1:]}
     return list(by_content.values())
 
 
@@ -49,6 +49,7 @@ def test_the_released_availability_test_passes(project):
     assert project.run("python -m experimento verify").returncode == Exit.MET
 
 
+@pytest.mark.parametrize("programs", list_releases_with_own("locustfile.py.txt"), indirect=True, scope="module")
 def test_the_released_locustfile_writes_a_judged_run(project):
     options = f"--headless -H http://127.0.0.1:{project.port} -u 4 -r 4 -t 3s --run-folder locust-run"
     done = project.run(f"python -m locust -f locustfile.py {options}")
@@ -73,7 +74,7 @@ def test_the_load_scripts_of_the_first_release_write_reconciled_runs(project):
         assert accounting["clean"]
 
 
-@pytest.mark.parametrize("programs", list_releases_with_own_fault_file(), indirect=True, scope="module")
+@pytest.mark.parametrize("programs", list_releases_with_own("platform-kill.json"), indirect=True, scope="module")
 def test_the_released_fault_file_kills_the_platform_and_loses_nothing(project, programs):
     document = (programs / "platform-kill.json").read_text().replace("/srv/suite", str(project.folder))
     (project.folder / "fault.json").write_text(document)

@@ -11,9 +11,10 @@ from pathlib import Path
 import redis
 
 FIXTURES = Path(__file__).parents[1] / "fixtures"
-RELEASES = ("789c1e5", "a53dd44", "bce1f6a", "853cafe3", "253683bc", "6bb242ff")
+RELEASES = ("789c1e5", "a53dd44", "bce1f6a", "853cafe3", "253683bc", "6bb242ff", "b4398b67")
 FIRST, SECOND, *_, LAST = RELEASES
 DOCUMENTED = RELEASES[2:]  # those with `documented.json` and `samples/`
+WITH_EVIDENCE = RELEASES[6:]  # those with `replay/`
 
 
 def copy(release, folder):

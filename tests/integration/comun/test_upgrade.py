@@ -8,6 +8,8 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
+from celery_accounting.delays import read_delays
+from celery_accounting.effects.record import RUN_BOUNDARY
 from comun import store
 from comun.alerts.watchdog import Watchdog
 from comun.config import targets_file
@@ -206,6 +208,20 @@ def test_the_rows_and_the_source_line_of_an_effect_are_read(release, tmp_path):
     (folder / "experiment.toml").write_text('name = "billing"\n[app]\njournals = "."\n[put]\ncommand = "echo {id}"\n')
     (excerpt,) = read_excerpts(read_system(folder / "experiment.toml", {}.get), ["billing.py:9"])
     assert "INSERT INTO charge" in excerpt.lines[9 - excerpt.first_line]
+
+
+@pytest.mark.parametrize("release", RELEASES[6:])
+def test_every_line_of_effects_is_read_with_the_boundaries_of_runs(release):
+    folder = FIXTURES / release / "errors"
+    operations = [entry.operation for entry in EffectTail([folder], from_start=True, is_whole=True).read()]
+    assert len(operations) == len((folder / "host.effects.jsonl").read_bytes().splitlines())
+    assert {operation.has_ended for operation in operations if operation.number == RUN_BOUNDARY} == {False, True}
+
+
+@pytest.mark.parametrize("release", RELEASES[6:])
+def test_the_delays_of_tasks_with_a_countdown_are_read(release):
+    delays = read_delays(FIXTURES / release / "celery-accounting" / "host.delays")
+    assert list(delays.values()) == pytest.approx([1, 1, 1], abs=0.2)
 
 
 @pytest.mark.parametrize("release", RELEASES[5:])
