@@ -23,6 +23,8 @@ os.environ["EXPERIMENTO_COMMAND"] = "python -m experimento"  # in hints, whereve
 os.environ["BROKER_URL"] = "redis://127.0.0.1:1/0"  # another test may have a broker at the default URL
 os.environ["OPENBLAS_NUM_THREADS"] = "1"  # its idle threads spin in every process that imports numpy
 
+pytest_plugins = ["tests.support.cpu_times"]
+
 TIERS = {"acceptance": 0, "integration": 1, "simulated": 2, "project": 3, "unit": 4}  # longest files first
 
 
