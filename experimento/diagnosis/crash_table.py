@@ -43,6 +43,7 @@ from experimento.proof.wording import (
     format_point,
     list_main_differences,
     list_point_cells,
+    list_sharing_notes,
 )
 
 LONGEST_CELL = 2_000  # characters of a cell
@@ -260,6 +261,7 @@ def _fold_harmless(rows: Sequence[CrashRow]) -> Item:
     held = max(row.held for row in rows)
     delay = [_("el mensaje espera hasta {time}", time=spoken(held))] if held else []
     remarks = dict.fromkeys(format_outcome(row) for row in rows if row.leftovers or row.needed_later_request)
+    remarks |= dict.fromkeys(note for row in rows for note in list_sharing_notes(row))
     details = [join(" · ", steps), *delay, *(Untrusted(remark, LONGEST_CELL) for remark in remarks)]
     return Item(_("sin daño"), details, Tone.GOOD)
 
@@ -281,7 +283,7 @@ def _name_step(row: CrashRow) -> str:
 def describe_outcome(row: CrashRow, separator: str = " ", *, is_whole: bool = True) -> Text:
     """Return a crash's outcome: with its first few effects, or whole with `separator` between them."""
     lines = format_outcome(row, is_whole=is_whole).replace("\n", " ", 1).split("\n")
-    lines += [f"· {mark}" for mark in list_accepted(row)]
+    lines += [f"· {mark}" for mark in (*list_accepted(row), *list_sharing_notes(row))]
     return join(separator, (Untrusted(line, LONGEST_CELL) for line in lines))
 
 
@@ -330,7 +332,7 @@ def list_crash_cases(
             "failure" if _is_harmful(row) else "skipped" if _is_undecided(row) else None,
             format_outcome(row),
             "\n".join([*effects, *details, clean(row.why, 300)]).strip(),
-            output="\n".join([clean(row.request), *notes, *list_accepted(row)]),
+            output="\n".join([clean(row.request), *notes, *list_accepted(row), *list_sharing_notes(row)]),
             seconds=row.seconds,
         )
 

@@ -114,6 +114,14 @@ SENTENCES = {
         "Los solapes, porque aquí ninguno puede ser grave: cada tarea se publica una vez, o su intervalo supera los 15 "
         "min y mil veces su duración. Para probarlos, quite `--severity high`."
     ),
+    "shared_deploys": N_(
+        "Un despliegue durante cada tarea breve. Las que tienen el mismo trabajador y los mismos ajustes comparten "
+        "uno, que dejó terminar a su tarea. Para probar cada una, quite `--severity high`."
+    ),
+    "shared_holds": N_(
+        "El tic siguiente en cada pausa de una tarea hija. Las pausas comparten un ensayo mientras sigue en pie la "
+        "reserva que dejó sin trabajo a ese tic. Para probar cada una, quite `--severity high`."
+    ),
     "other_races": N_("Las carreras entre peticiones o tareas distintas, y las que dependen de la hora."),
     "no_injection": N_(
         "No se han examinado los errores, porque {node} no puede hacer fallar sus efectos. Necesita celery_accounting "

@@ -83,7 +83,8 @@ def find_proof(path: Path) -> tuple[Path, DiagnosisReport]:
 
 def choose_severity(report: DiagnosisReport, lowest: Severity) -> DiagnosisReport:
     """Return a stored proof with another `--severity`. Raises NeedsNewTrials if it lacks the trials for that."""
-    if lowest is Severity.LOW and report.omitted_trials:
+    lacks_trials = report.omitted_trials or any(row.shared_with for row in report.crashes)
+    if lowest is Severity.LOW and lacks_trials:
         raise NeedsNewTrials(_("La prueba se hizo con --severity high, y omitió los demás ensayos."))
     return replace(report, is_high_only=lowest is Severity.HIGH)
 

@@ -1,7 +1,7 @@
 """Estimate how long the crashes will take, and announce it."""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from math import ceil
 from statistics import fmean
 from typing import NamedTuple
@@ -34,7 +34,8 @@ class Timing(NamedTuple):
 class Forecast:
     """Announces the duration of the crashes, and corrects it when it turns out wrong."""
 
-    def __init__(self, follower: Follower, start_seconds: float) -> None:
+    def __init__(self, follower: Follower, start_seconds: float, shared: Collection[CrashPoint] = ()) -> None:
+        self._shared = shared  # the points that are expected to need no trial of their own
         self._follower = follower
         self._worker_start_seconds = start_seconds
         self._has_background = has_background_process(follower)
@@ -44,11 +45,13 @@ class Forecast:
 
     def announce(self, points: Sequence[CrashPoint]) -> None:
         seconds = self._estimate(points)
-        echo(describe_plan(points, seconds))
+        echo(describe_plan(points, seconds, self._shared))
         self._announced_end = time.monotonic() + seconds
 
     def record(self, point: CrashPoint, seconds: float) -> None:
         """Learn from a trial's duration, unless it stands for a whole batch."""
+        if point in self._shared:  # its stand-in did harm, so the others will need their own trials too
+            self._shared = ()
         self._made_batch = point.trial if point.trial.spec.is_batched else None
         if not self._made_batch:
             self._timings.append(Timing(point, seconds))
@@ -67,6 +70,7 @@ class Forecast:
 
     def _estimate(self, points: Sequence[CrashPoint]) -> float:
         """Add up the trials, the waits that they share, and the restart that restores the application."""
+        points = [point for point in points if point not in self._shared]
         start = self._worker_start_seconds
         seconds = estimate_seconds(points, self._timings, self._follower.request_seconds, start)
         shared_waits = len({point.trial for point in points if point.trial.spec.is_batched})
@@ -75,7 +79,7 @@ class Forecast:
         return seconds + shared_waits * self._follower.system.tables.require.deadline + _STOP + start
 
 
-def describe_plan(points: Sequence[CrashPoint], seconds: float) -> str:
+def describe_plan(points: Sequence[CrashPoint], seconds: float, shared: Collection[CrashPoint] = ()) -> str:
     """Count the overlaps, errors and crashes. The errors' number is rough, since a retry adds a permanent one."""
     crashes = [point for point in points if point.trial.is_crash]
     duration = spoken(ceil(seconds))
@@ -92,7 +96,7 @@ def describe_plan(points: Sequence[CrashPoint], seconds: float) -> str:
         "Caídas: {n}, en los pasos de {tasks}. Reinicios: {restarts}. Duración estimada: {time}.",
         n=count(len(crashes)),
         tasks=_name_tasks(crashes),
-        restarts=count(sum(point.trial.spec.needs_restart for point in crashes)),
+        restarts=count(sum(point.trial.spec.needs_restart for point in crashes if point not in shared)),
         time=duration,
     )
     return "\n".join([*lines, crash_line])

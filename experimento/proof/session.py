@@ -22,6 +22,7 @@ from experimento.proof.observe.follower import CrashPlan, Follower
 from experimento.proof.observe.sending import LockedOut
 from experimento.proof.planning import order_crashes
 from experimento.proof.results import ProofRequest, ProofResults
+from experimento.proof.shared_trials import plan_shared_deploys
 from experimento.proof.trial_loop import TrialLoop
 from experimento.proof.wording import suggest_ignoring
 
@@ -189,10 +190,23 @@ class ProofSession:
         if (usual := self._follower.usual) and usual.bookkeeping:
             echo(suggest_ignoring(usual.bookkeeping))
         watcher = self._follower.watcher
-        points = order_crashes(self._results.points, watcher.usual_probe.operations if watcher else ())
-        context = CrashContext(self._follower, self._restarter, control, points, self._request.tolerated_hold)
+        shared_deploys = {}
+        if usual and self._request.is_high_only:
+            workers = list_workers(self._follower.list_instances())
+            shared_deploys = plan_shared_deploys(self._results.points, usual, workers)
+        stand_ins_first = sorted(self._results.points, key=lambda point: point in shared_deploys)
+        points = order_crashes(stand_ins_first, watcher.usual_probe.operations if watcher else ())
+        context = CrashContext(
+            self._follower,
+            self._restarter,
+            control,
+            points,
+            self._request.tolerated_hold,
+            shares_trials=self._request.is_high_only,
+            shared_deploys=shared_deploys,
+        )
         loop = TrialLoop(context, self._results, self._progress_line, report_row)
-        loop.run(Forecast(self._follower, self._worker_start_seconds))
+        loop.run(Forecast(self._follower, self._worker_start_seconds, shared_deploys.keys()))
 
     def _restore_processes(self) -> None:
         """Leave the application running without pauses, and note whatever could not be put back."""

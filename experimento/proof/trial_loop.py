@@ -21,7 +21,7 @@ from experimento.proof.observe.sending import LockedOut
 from experimento.proof.observe.uncrashed import UncrashedRequest
 from experimento.proof.planning import is_plain_restart
 from experimento.proof.results import ProofResults
-from experimento.proof.wording import format_outcome, format_point
+from experimento.proof.wording import format_outcome, format_point, list_sharing_notes
 
 _CONFIRMATIONS = 2  # repeats of a crash after which the next request must fail too, for the crash to be the cause
 
@@ -92,8 +92,12 @@ class TrialLoop:
                 if point.trial.spec.goes_last:  # it may destroy what a relay has published
                     relay_watch.close()
                 first_new = len(rows)
-                with self._time_trial(point, forecast):
-                    self._add_rows(crashers[point.trial], point, f"[{number}/{len(points)}]")
+                label = f"[{number}/{len(points)}]"
+                if stand_in := self._find_stand_in(crashers[point.trial], point):
+                    self._add_shared_row(stand_in, point, label)
+                else:
+                    with self._time_trial(point, forecast):
+                        self._add_rows(crashers[point.trial], point, label)
                 remaining = points[number:]
                 is_broken = any(row.breaks_later_requests for row in rows[first_new:])
                 if remaining and is_broken and not self._recover(point, remaining):
@@ -102,6 +106,25 @@ class TrialLoop:
                     sweeper_watch.close()
                 forecast.update(remaining)
         return True
+
+    def _find_stand_in(self, crasher: Crasher, point: CrashPoint) -> Evidence | None:
+        """Return the earlier trial that makes the one at a point unnecessary, if there is one."""
+        if not self._context.shares_trials:
+            return None
+        made_rows = [row for row in self._results.rows if row.point.trial is point.trial and not row.shared_with]
+        harmless_trials = [self._results.trials[row.point] for row in made_rows if row.is_flawless]
+        return next((trial for trial in reversed(harmless_trials) if crasher.can_stand_in(trial, point)), None)
+
+    def _add_shared_row(self, stand_in: Evidence, point: CrashPoint, label: str) -> None:
+        results = self._results
+        results.trials[point] = replace(stand_in, stands_in_for=point)
+        row = judge_trial(results.trials[point], self._follower.usual)
+        results.rows.append(row)
+        omission = Fact("shared_holds" if point.rival else "shared_deploys")
+        if omission not in results.unexamined:
+            results.unexamined.append(omission)
+        self._progress_line.add(f"{label} {format_point(point)}:")
+        self._report_row(row)
 
     @contextmanager
     def _time_trial(self, point: CrashPoint, forecast: Forecast) -> Iterator[None]:
@@ -191,7 +214,7 @@ class TrialLoop:
         return may_find_sweeper or sharing != self._get_known_sharing()
 
     def _report_row(self, row: CrashRow, *, may_change: bool = False) -> None:
-        outcome = format_outcome(row)
+        outcome = "; ".join([format_outcome(row), *list_sharing_notes(row)])
         self._progress_line.end(_("{outcome} [provisional]", outcome=outcome) if may_change else outcome)
         self._on_row()
 

@@ -117,6 +117,11 @@ def format_outcome(row: CrashRow, *, is_whole: bool = False) -> str:
     return text + details + _format_consequences(row, is_whole=is_whole)
 
 
+def list_sharing_notes(row: CrashRow) -> list[str]:
+    """Name the trial that gave a row its result; nothing if it had its own."""
+    return [_("comparte el ensayo de {point}", point=format_point(row.shared_with))] if row.shared_with else []
+
+
 def _describe_harmless_overlap(overlap: OverlapResult) -> str:
     if overlap.failure:
         return f"{_('nota')}: {_describe_failed_rival(overlap)}"

@@ -2,7 +2,7 @@
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import NamedTuple
@@ -69,6 +69,8 @@ class CrashContext:
     # The name and call of each task that the witnesses do not cover: they were satisfied before it ran.
     unwitnessed: set[tuple[str, int]] = field(default_factory=set)
     relays: RelaySearch = field(default_factory=RelaySearch)
+    shares_trials: bool = False  # a point is skipped if an earlier trial stands in for it
+    shared_deploys: Mapping[CrashPoint, CrashPoint] = field(default_factory=dict)  # the planned stand-in of each
 
 
 class WorkerTable(NamedTuple):
@@ -112,6 +114,10 @@ class Crasher(ABC):
     def plan_follow_up(self, evidence: Evidence) -> CrashPoint | None:
         """Return a further fault that a trial calls for."""
         return None
+
+    def can_stand_in(self, trial: Evidence, point: CrashPoint) -> bool:
+        """Return whether an earlier, harmless trial shows that the fault at a point is harmless too."""
+        return False
 
     @abstractmethod
     def crash(self, point: CrashPoint) -> Evidence:

@@ -115,8 +115,17 @@ def find_task_occasion(task: str, usual: UsualRequest) -> Occasion:
     """Return what it takes for a worker to die anywhere in a task."""
     if task not in usual.runs:
         return Occasion.UNTIMED_CRASH
-    is_long = all(_list_long_runs(task, baseline) for baseline in usual.baselines)
+    is_long = measure_task(task, usual) >= _LONG_RUN
     return Occasion.LONG_CRASH if is_long else Occasion.BRIEF_CRASH
+
+
+def measure_task(task: str, usual: UsualRequest) -> float:
+    """Return the seconds of a task's longest run, in the baseline in which it was quickest."""
+    durations = []
+    for baseline in usual.baselines:
+        runs = [run for run in _list_runs(baseline) if run.name == task]
+        durations.append(max(map(_measure_run, runs), default=0.0))
+    return min(durations)
 
 
 def list_payments(usual: UsualRequest) -> Iterator[Payment]:

@@ -94,7 +94,10 @@ def analyze(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> A
 
 def judge_trial(evidence: Evidence, usual: UsualRequest | None) -> CrashRow:
     """Judge a trial by the policy of its fault, and return its row."""
-    return make_row(judge(evidence, choose_policy(evidence), usual), evidence, usual)
+    row = make_row(judge(evidence, choose_policy(evidence), usual), evidence, usual)
+    if evidence.stands_in_for:
+        return replace(row, point=evidence.stands_in_for, shared_with=row.point, seconds=0.0, excused=())
+    return row
 
 
 def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -> CrashRow:

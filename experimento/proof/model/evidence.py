@@ -217,6 +217,7 @@ class Evidence:
     failure: str = ""  # the task's final exception, or the status of the view's error; empty after a success
 
     overlap: Overlap | None = None
+    stands_in_for: CrashPoint | None = None  # this is a copy of a harmless trial, for a point that was skipped
 
     # Further observations, which only some trials need.
     rerun: Observation | None = None  # after the task ran once more, to see whether it was stuck

@@ -179,6 +179,7 @@ class CrashRow:
     needs_result: bool = False  # with `--severity high`, a supplementary error has to be decided too
     overlap: OverlapResult | None = None
     next_tick: NextTick | None = None
+    shared_with: CrashPoint | None = None  # the point whose trial gave this result, if it had none of its own
 
     @property
     def findings(self) -> list[Finding]:
@@ -192,6 +193,12 @@ class CrashRow:
     def was_made(self) -> bool:
         """Whether its crash took place. A request that got no response has no id."""
         return bool(self.point.task and (self.request or self.is_compared))
+
+    @property
+    def is_flawless(self) -> bool:
+        """Whether its request did exactly its usual work, with no finding, delay or help from a later request."""
+        has_remark = self.diagnoses or self.effects or self.held or self.needed_later_request
+        return self.outcome is CrashOutcome.ONCE and not has_remark
 
     @property
     def is_only_in_records(self) -> bool:

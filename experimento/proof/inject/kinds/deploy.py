@@ -10,10 +10,11 @@ from experimento.processes.instance import Instance
 from experimento.proof.inject.crasher import LoadSetup
 from experimento.proof.inject.task_crasher import PausedTask
 from experimento.proof.inject.worker_crasher import WorkerCrasher
-from experimento.proof.model.evidence import Crash
+from experimento.proof.model.evidence import Crash, Evidence
 from experimento.proof.model.points import CrashPoint
 from experimento.proof.observe.probe import DueDeliveries
 from experimento.proof.observe.sending import Missed
+from experimento.proof.shared_trials import has_let_task_finish
 
 
 class Deployer(WorkerCrasher):
@@ -27,6 +28,9 @@ class Deployer(WorkerCrasher):
                 action = "deploy-all" if worker.signals_all else "deploy"
                 names.append(f"{worker.name}-{action}")
         return names
+
+    def can_stand_in(self, trial: Evidence, point: CrashPoint) -> bool:
+        return self._context.shared_deploys.get(point) == trial.point and has_let_task_finish(trial.crash)
 
     def check_possible(self, point: CrashPoint, instances: Sequence[Instance]) -> None:
         for instance in instances:

@@ -38,6 +38,7 @@ from experimento.proof.observe.effects import EffectWatcher
 from experimento.proof.observe.in_worker import publish_copy
 from experimento.proof.observe.probe import Probe
 from experimento.proof.observe.sending import Missed
+from experimento.proof.shared_trials import is_claim_standing
 
 # The second run counts as waiting once it has had this much time to get as far as the first, plus a margin.
 _SLOWDOWN = 1.5
@@ -78,6 +79,13 @@ class Overlapper(TaskHolder):
         self._watcher = cast("EffectWatcher", context.follower.watcher)  # overlaps are planned from its effects
         self._sequences: dict[CrashPoint, Evidence] = {}
         self._guards: dict[CrashPoint, list[_Guards]] = defaultdict(list)  # the latest last
+
+    def can_stand_in(self, trial: Evidence, point: CrashPoint) -> bool:
+        unheld = _drop_hold(point)
+        may_pass_claim = bool(self._guards[unheld])  # two runs at once may both take it
+        if may_pass_claim or _drop_hold(trial.point) != unheld:
+            return False
+        return is_claim_standing(trial, point, self._watcher.usual)
 
     def crash(self, point: CrashPoint) -> Evidence:
         """Make an overlap. Before a task's first one, observe two of its runs in sequence."""
