@@ -42,6 +42,8 @@ from experimento.proof.results import ProofRequest, ProofResults
 from experimento.proof.runner import list_named_effects, recover, run_proof
 from experimento.system.reading import System
 
+_RENDER_INTERVAL = 30.0  # seconds between two versions of a running proof's page, which is slow to render
+
 
 @localized.command(
     help=N_("""Lista los riesgos de los ajustes de una aplicación de Celery, con su remedio y su precio.
@@ -201,6 +203,7 @@ def _prove(
     seen_effects = SeenEffects(system)
     file_digests = hash_trial_keys(system)
     began = time.time()
+    rendered_at = -inf  # on the monotonic clock
 
     def inspect_again() -> None:
         """Rebuild the report, since the request may have revealed an ETA, a publisher or an open transaction."""
@@ -237,8 +240,14 @@ def _prove(
         return _add_sources(system, apply_experiment_file(proved, system, seen_effects.read()), unaccepted_places)
 
     def save_progress() -> None:
-        """Keep the rows so far, in case this process is killed."""
-        save_diagnosis(add_results(Fact("interrupted")), earlier, folder)
+        """Keep the rows so far, in case this process is killed. The page and the JUnit file may lag behind."""
+        nonlocal rendered_at
+        progress = add_results(Fact("interrupted"))
+        if time.monotonic() - rendered_at < _RENDER_INTERVAL:
+            history.write_report(folder, progress)
+            return
+        save_diagnosis(progress, earlier, folder)
+        rendered_at = time.monotonic()
 
     request = request._replace(on_request=inspect_again, on_row=save_progress)
     initial_processes = set(under_load.list_restarted_processes(system))

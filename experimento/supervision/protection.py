@@ -4,8 +4,10 @@ A protected process gets no signal, whatever an experiment file says: an interac
 an editor, this process or one of its ancestors.
 """
 
+import os
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 
 import psutil
 
@@ -38,6 +40,11 @@ def list_descendants(process: psutil.Process) -> list[psutil.Process]:
     return descendants
 
 
-def list_own_pids() -> set[int]:
+def list_own_pids() -> frozenset[int]:
     """Return the PIDs of this process and of its ancestors."""
-    return {psutil.Process().pid, *(parent.pid for parent in psutil.Process().parents())}
+    return _list_lineage(os.getpid())
+
+
+@cache  # a process can lose an ancestor, but never gains one
+def _list_lineage(pid: int) -> frozenset[int]:
+    return frozenset([pid, *(parent.pid for parent in psutil.Process(pid).parents())])
