@@ -21,6 +21,7 @@ jobs:
       SUITE_GIT_URL: https://github.com/OWNER/REPOSITORY # the suite's repository; append @TAG to pin a version
       BROKER_URL: redis://127.0.0.1:6379/0 # for the application
       APP_BROKER_URL: redis://127.0.0.1:6379/0 # for an experiment file that init wrote
+      CELERY_ACCOUNTING_PAUSES: "1" # saves the proof two restarts of the application; never set it in production
       EXPERIMENT: experiment.toml
       LANG: en_US.UTF-8
     steps:

@@ -15,6 +15,7 @@ availability:
     UV_TOOL_BIN_DIR: /usr/local/bin # on the path
     BROKER_URL: redis://valkey:6379/0 # for the application
     APP_BROKER_URL: redis://valkey:6379/0 # for an experiment file that init wrote
+    CELERY_ACCOUNTING_PAUSES: "1" # saves the proof two restarts of the application; never set it in production
     EXPERIMENT: experiment.toml
     LANG: en_US.UTF-8
   before_script:

@@ -39,6 +39,8 @@ from experimento.discovery.queue_targets import describe_queue_targets
 from experimento.discovery.redirects import read_redirect
 from experimento.discovery.repetition import AUTO
 from experimento.exits import Exit
+from experimento.journal.worker_records import read_workers
+from experimento.journal.workers import select_current_workers
 from experimento.output.terminal import echo
 from experimento.processes.paths import PathSpeller
 from experimento.runs.records import NAME
@@ -221,6 +223,23 @@ def _suggest_proof(file: Path) -> None:
     )
     echo(_("Después, en un entorno de pruebas, vea qué hay que corregir: {command}", command=command))
     echo(_("Añada --overlaps para probar también dos ejecuciones a la vez."))
+    if not _has_pauses(file):
+        echo(
+            _(
+                "En un entorno de pruebas, arranque la aplicación con CELERY_ACCOUNTING_PAUSES=1: cada prueba se "
+                "ahorra dos reinicios. No use esa variable en producción."
+            )
+        )
+
+
+def _has_pauses(file: Path) -> bool:
+    """Return whether the running workers of an experiment file are known to have pauses."""
+    try:
+        journals = read_system(file, variable).journals
+    except ConfigurationError:  # the file needs a variable that the user has yet to set
+        return False
+    workers = select_current_workers(read_workers(journals))
+    return bool(workers) and all(worker.can_pause for worker in workers)
 
 
 def _write_from_curl(order: DiscoveryRequest, curls: Sequence[str], *, force: bool) -> None:

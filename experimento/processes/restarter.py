@@ -5,6 +5,7 @@ import tempfile
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 from typing import IO, NamedTuple
@@ -68,6 +69,7 @@ class Restarter:
         self._history = history  # the folder of the undo records
         self._warn = cache(warn)  # each warning once
         self._environments: dict[str, dict[str, str]] = {}  # the latest of each `[[process]]`
+        self._has_own_pauses: dict[str, bool] = {}  # whether each `[[process]]` had pauses before any restart here
         self._slowest_start = 0.0  # seconds
         self._down: dict[str, Restart] = {}  # the instances that are ended or about to be, by key
         self._starting: list[_Launch] = []
@@ -93,7 +95,14 @@ class Restarter:
             if name in self._pausable_services or self._has_pausable_worker(instance):
                 environment.pop(PAUSES_VARIABLE, None)
             self._environments[name] = environment
-        return plan_restart(instance, environment)
+        restart = plan_restart(instance, environment)
+        # A container or a process title hides the user's own pause variable, but the worker's record shows it.
+        can_pause = bool(instance.workers) and all(worker.can_pause for worker in instance.workers)
+        self._has_own_pauses.setdefault(name, can_pause)
+        is_hidden = environment is None or instance.is_managed
+        if is_hidden and self._has_own_pauses[name]:
+            return replace(restart, environment={**restart.environment, PAUSES_VARIABLE: "1"})
+        return restart
 
     @contextmanager
     def ending(self, instance: Instance) -> Iterator[None]:

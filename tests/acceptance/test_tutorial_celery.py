@@ -11,7 +11,7 @@ from comun.installation import ROOT
 from experimento.exits import Exit
 from experimento.supervision.broker import find_binary
 from tests.support.ci_templates import read_github_job
-from tests.support.manual import Output, Page, open_page
+from tests.support.manual import Output, Page
 from tests.support.servers import redis_server
 from tests.support.waiting import running_for
 
@@ -30,7 +30,7 @@ def start_and_diagnose(page: Page) -> Output:
     env |= {"PATH": f"{programs}:{env['PATH']}", "PORT": str(page.ports[8000])}
     env["BROKER_URL"] = f"redis://localhost:{page.ports[6379]}/0"  # the shop's default, with the test's port
     page.skip("pip install")  # PYTHONPATH has the package
-    for command in ("cp -r", "redis-server", "start.sh"):
+    for command in ("cp -r", "redis-server", "export", "start.sh"):
         page.run(command).keep()
     init = page.run(" init ").keep(("^(Se envía|Sending)", "^✓ (Tareas|Tasks)"), ("^(Escrito|Written)", None))
     assert init.has("store.charge → store.ship → store.tell")
@@ -42,12 +42,6 @@ def start_and_diagnose(page: Page) -> Output:
     return diagnosis
 
 
-def test_the_engineer_gets_the_lines_to_paste(tmp_path: Path) -> None:
-    with open_page("tutorial-celery", "es", tmp_path, write=False, ports=PORTS) as page:
-        start_and_diagnose(page)
-
-
-@pytest.mark.slow
 @pytest.mark.timeout(3_600)
 @pytest.mark.page("tutorial-celery", ports=PORTS)
 def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page, tmp_path: Path) -> None:
@@ -55,6 +49,8 @@ def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page,
     page.copy(diagnosis, "diagnose").keep((HEADLINE, None))
     losses = page.run("--prove", Exit.NOT_MET).keep(SUMMARY, FIRST_FINDING, r"✕ 2\. ", (r"· 3\. ", "^$"), REPORT)
     assert losses.has(r"✕ 1\. [^`]+`store\.charge`.*✕ 2\. [^`]+`store\.ship`")
+    assert losses.has("(Reinicios|Restarts): 1")
+    assert not losses.has("Reiniciando|Restarting")
     page.copy(losses, "crash-proof").keep(SUMMARY, FIRST_FINDING)
     assert page.run(" accept ").has("store.ship")
     fix_the_charge(page)
