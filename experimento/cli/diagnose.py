@@ -203,6 +203,7 @@ def _prove(
     seen_effects = SeenEffects(system)
     file_digests = hash_trial_keys(system)
     began = time.time()
+    rendered = report
     rendered_at = -inf  # on the monotonic clock
 
     def inspect_again() -> None:
@@ -221,7 +222,7 @@ def _prove(
         )
         report = replace(updated, time=report.time)  # that of the folder's name
 
-    def add_results(*notes: Fact) -> DiagnosisReport:
+    def add_results(*notes: Fact, with_sources: bool = True) -> DiagnosisReport:
         notes = (*report.notes, *results.list_notes(), *notes)
         # The comparison of effects has examined the tasks' code, as far as this request runs it.
         examined = {"task_code": Fact("other_paths")} if any(row.is_compared for row in results.rows) else {}
@@ -236,17 +237,21 @@ def _prove(
             omitted_trials=results.omitted_trials,
         )
         proved = add_usual_effects(proved, results.usual, deployment, has_errors=results.has_errors)
+        judged = apply_experiment_file(proved, system, seen_effects.read())
+        if not with_sources:
+            return judged
         unaccepted_places = list_places(replace(proved, acceptances=()))  # a replay may have fewer tables
-        return _add_sources(system, apply_experiment_file(proved, system, seen_effects.read()), unaccepted_places)
+        return _add_sources(system, judged, unaccepted_places)
 
     def save_progress() -> None:
-        """Keep the rows so far, in case this process is killed. The page and the JUnit file may lag behind."""
-        nonlocal rendered_at
-        progress = add_results(Fact("interrupted"))
+        """Keep the rows so far, in case this process is killed. The page, JUnit and quoted code may lag behind."""
+        nonlocal rendered, rendered_at
         if time.monotonic() - rendered_at < _RENDER_INTERVAL:
-            history.write_report(folder, progress)
+            progress = add_results(Fact("interrupted"), with_sources=False)
+            history.write_report(folder, replace(progress, sources=rendered.sources))
             return
-        save_diagnosis(progress, earlier, folder)
+        rendered = add_results(Fact("interrupted"))
+        save_diagnosis(rendered, earlier, folder)
         rendered_at = time.monotonic()
 
     request = request._replace(on_request=inspect_again, on_row=save_progress)

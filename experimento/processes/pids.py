@@ -46,7 +46,7 @@ def find_pids(process: Process, folder: Path, journals: Sequence[Path] = ()) -> 
         main = psutil.Process(_find_target_pid(process, folder, journals))
         if main.status() == psutil.STATUS_ZOMBIE:  # exited but not yet reaped
             raise psutil.NoSuchProcess(main.pid)
-        children = list_descendants(main)
+        children = [] if process.part == "main" else list_descendants(main)  # it scans every process
     except (psutil.Error, OSError, OverflowError, UnreadableText, ValueError, subprocess.SubprocessError) as exc:
         raise SuiteError(_("«{name}» no está en marcha.", name=process.name)) from exc
     if process.part == "child":
