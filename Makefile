@@ -4,12 +4,15 @@ PORT ?=
 ARGS ?=# more options for `up`, such as --reload
 JOBS ?= 6# parallel test workers; more than the cores, because many tests wait on subprocesses
 TESTS ?=# only these test files or folders
+MARK ?=# only the tests with this mark
 UV ?= uv# the installer, fetched if it is missing; `make UV=` uses pip
 BIN := venv/bin
 # A worker takes whole files, so a module's fixtures are built once. tests/conftest.py orders the files.
 # A crashed worker ends the run: with whole files, xdist can wait forever after it has replaced one.
 PARALLEL = -n $(JOBS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0
 PYTEST = $(BIN)/python -m pytest $(PARALLEL) $(if $(AREA),--area=$(AREA)) -rfEs $(TESTS)
+# The quick tests' files are short, so a fixed share for each worker is even enough, and each file is collected once.
+SPLIT = $(if $(filter-out 0,$(ALL))$(findstring .py,$(TESTS)),,--dist each --split-files)
 QUICK = (smoke or not extended)
 COMPILE = $(BIN)/uv pip compile --quiet --universal --custom-compile-command 'make lock' $(UPGRADE)
 LOCK = $(COMPILE) --python-version 3.11 --generate-hashes --annotation-style line
@@ -34,7 +37,7 @@ run: venv/.requirements ## Arranca toda la suite (make run PORT=8080 elige otro 
 test test-extended test-unit coverage faults evidence docs: export PYTHONDONTWRITEBYTECODE :=
 
 test: venv/.requirements-dev ## Ejecuta las pruebas rápidas (AREA=proof, solo un tema; ALL=1, también las de test-extended)| Runs the quick tests (AREA=proof: one subject; ALL=1: also those of test-extended)
-	@exec $(PYTEST) -m "not slow$(if $(filter-out 0,$(ALL)),, and $(QUICK))"
+	@exec $(PYTEST) $(SPLIT) -m "not slow$(if $(filter-out 0,$(ALL)),, and $(QUICK))$(if $(MARK), and $(MARK))"
 
 tests: test # otherwise make finds the folder, and reports success
 
@@ -79,12 +82,13 @@ docs: tables ## Regenera las tablas del manual y la salida de sus órdenes (PAGE
 	@exec $(BIN)/python -m pytest tests/acceptance -m page --write-docs --pages "$(PAGES)"
 
 faults: venv/.requirements-dev ## Ejecuta las pruebas de horas: más versiones, semillas y tamaños, y la tabla de fallos| Runs the tests that take hours: more versions, seeds and sizes, and the fault table
-	@exec $(BIN)/python -m pytest -m slow -rP $(TESTS)
+	@exec $(BIN)/python -m pytest -m "slow or recorded" --live -rP $(TESTS)
 
 evidence: venv/.requirements-dev ## Graba de nuevo la evidencia de las aplicaciones generadas que juzga make test| Records again the evidence of the generated applications that make test judges
 	@RECORD=1 SEEDS=0-7,11,30,56,88 $(BIN)/python -m pytest -m slow -k range tests/acceptance/test_generated_shops.py
 	@RECORD=1 SEEDS=3,5,7,12,16,20,22,27,36,46,48,62,88,94,100,101,113,148,160,165,169,182,190,197 $(BIN)/python -m pytest -m slow -k range tests/acceptance/test_generated_errors.py
 	@RECORD=1 $(BIN)/python -m pytest -m slow tests/acceptance/test_rebuilt_bugs.py
+	@RECORD=1 $(BIN)/python -m pytest $(PARALLEL) --live -m "not slow" $$(grep -lE 'mark[._]recorded' tests/acceptance/*.py)
 
 lock: venv/.requirements-dev ## Regenera los archivos de versiones fijadas, con hashes (UPGRADE=--upgrade las actualiza)| Regenerates the lock files, with hashes (UPGRADE=--upgrade updates the versions)
 	$(LOCK) -o requirements.txt pyproject.toml

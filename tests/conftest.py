@@ -16,6 +16,7 @@ import psutil
 import pytest
 
 from tests.areas import AREAS, list_areas
+from tests.support import shared
 from tests.support.redis_version import cache_redis_version
 
 os.environ["LANGUAGE"] = "es"  # tests assert on Spanish messages, whatever the locale
@@ -23,7 +24,7 @@ os.environ["EXPERIMENTO_COMMAND"] = "python -m experimento"  # in hints, whereve
 os.environ["BROKER_URL"] = "redis://127.0.0.1:1/0"  # another test may have a broker at the default URL
 os.environ["OPENBLAS_NUM_THREADS"] = "1"  # its idle threads spin in every process that imports numpy
 
-pytest_plugins = ["tests.support.cpu_times"]
+pytest_plugins = ["tests.support.cpu_times", "tests.support.split_files"]
 
 TIERS = {"acceptance": 0, "integration": 1, "simulated": 2, "project": 3, "unit": 4}  # longest files first
 
@@ -44,6 +45,7 @@ gc.disable()  # during test collection, which creates little garbage
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--write-docs", action="store_true", help="write the output of the manual's commands into it")
     parser.addoption("--pages", default="", help="run only the tests of these pages of the manual: NAME,NAME")
+    parser.addoption("--live", action="store_true", help="run the proofs of the tests that are marked `recorded`")
     parser.addoption("--area", choices=AREAS, help="collect only the test files of this subject")
 
 
@@ -151,6 +153,15 @@ def _temporary_directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[N
         patch.setenv("TMPDIR", own)
         patch.setattr(tempfile, "tempdir", own)
         patch.setitem(current_process()._config, "tempdir", own)  # else multiprocessing makes one, and removes it later
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _shared_servers(
+    _temporary_directory: None, tmp_path_factory: pytest.TempPathFactory, worker_id: str
+) -> Iterator[None]:
+    folder = tmp_path_factory.getbasetemp()
+    with shared.open_session(folder if worker_id == "master" else folder.parent):
         yield
 
 

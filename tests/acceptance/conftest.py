@@ -31,8 +31,9 @@ SHARED_SUITE = pytest.StashKey[list["Suite"]]()  # at most one
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Keep the tests of this folder out of `make test`, unless they are marked `smoke`."""
+    """Keep the tests of this folder out of `make test`, unless they are marked `smoke`. Any may start a broker."""
     item.add_marker(pytest.mark.extended)
+    item.add_marker(pytest.mark.broker)
 
 
 def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> None:

@@ -15,7 +15,7 @@ from kombu.transport.redis import Channel
 from tests.support.delivery import scenarios
 from tests.support.delivery.checking import check_scenarios
 from tests.support.delivery.scenarios import SHORT, draw_scenarios, make_scenario
-from tests.support.packaging import CELERY_VERSIONS, install_celery
+from tests.support.packaging import CELERY_VERSIONS, share_celery
 
 OWN_PYTHON = {"5.7": sys.executable}
 
@@ -46,7 +46,7 @@ def test_the_printed_text_removes_the_harm_in_a_sample(tmp_path):
 @pytest.mark.slow
 @pytest.mark.timeout(7_200)
 def test_the_rules_and_the_printed_text_hold_for_all_pairs_of_values(tmp_path):
-    pythons = {version: install_celery(tmp_path / version, version) for version in CELERY_VERSIONS}
+    pythons = {version: share_celery(version) for version in CELERY_VERSIONS}
     seed = int(os.environ.get("SEED") or random.randrange(1_000_000))
     drawn = draw_scenarios(seed)
     print(f"SEED={seed}: {len(drawn)} scenarios cover {len(scenarios.list_pairs())} pairs")  # noqa: T201

@@ -1,15 +1,18 @@
 """A task that works through several rows, and a retry that never runs."""
 
 import json
+from collections import Counter
+from functools import partial
 
 import pytest
 
 from experimento.exits import Exit
 from tests.support.races.cases import Case
-from tests.support.races.deployment import deploy_races
-from tests.support.seeds import mark_slow
+from tests.support.races.deployment import deploy_races, prove_variant
+from tests.support.recordings import mark_recorded
 
 pytestmark = pytest.mark.extended
+HIGH_ERRORS = ("--errors", "--severity", "high")
 TASK = """
 
 @app.task(name="{name}", bind=True, {options})
@@ -166,86 +169,91 @@ def make_case(name):
     return Case(name, "none", database="postgresql")
 
 
-@pytest.mark.parametrize("name", mark_slow(TOTALS, but=["equal_amounts", "in_place"]))
-def test_two_runs_that_share_a_batch_are_harmful_when_their_total_is_wrong(races, name):
+@pytest.fixture
+def prove(request):
+    return partial(prove_variant, request, "batch")
+
+
+@pytest.mark.parametrize("name", mark_recorded(TOTALS, but=["equal_amounts"]))
+def test_two_runs_that_share_a_batch_are_harmful_when_their_total_is_wrong(prove, name):
     amounts, _addition, is_racy = TOTALS[name]
-    case = make_case(name)
-    assert races.overlap(case) == (Exit.NOT_MET if is_racy else Exit.MET), races.output
+    proof = prove(make_case(name), "--overlaps")
 
-    for row in races.report.overlap_rows:
-        counts = races.count_work(case, row.request)
+    assert proof.code == (Exit.NOT_MET if is_racy else Exit.MET), proof.text
+    for row in proof.report.overlap_rows:
+        counts = Counter(proof.truth["work"][row.request])
         is_wrong = counts["increment"] + counts["sum"] != sum(amount for _part, amount in amounts)
-        assert bool(row.findings) == is_wrong, races.output
-    assert ("overwrites the other's change" in " ".join(races.output.split())) == is_racy
+        assert bool(row.findings) == is_wrong, proof.text
+    assert ("overwrites the other's change" in proof.text) == is_racy
 
 
-@pytest.mark.parametrize("name", mark_slow(ERRORS, but=["stops", "expires"]))
-def test_work_that_one_error_strands_is_a_high_finding_until_it_is_fixed(races, name):
+@pytest.mark.parametrize("name", mark_recorded(ERRORS, but=["expires"]))  # the test of edited code proves `stops` live
+def test_work_that_one_error_strands_is_a_high_finding_until_it_is_fixed(prove, name):
     _options, _body, texts = ERRORS[name]
-    code = races.diagnose_case(make_case(name), "--errors", "--severity", "high")
+    proof = prove(make_case(name), *HIGH_ERRORS)
 
-    assert code == (Exit.NOT_MET if texts else Exit.MET), races.output
-    assert all(text in " ".join(races.output.split()) for text in texts), races.output
+    assert proof.code == (Exit.NOT_MET if texts else Exit.MET), proof.text
+    assert all(text in proof.text for text in texts), proof.text
 
 
-@pytest.mark.parametrize("name", mark_slow(TICKS, but=["added_at_end", "added_in_each_turn"]))
-def test_a_tick_is_red_only_if_its_errors_leave_the_total_short(races, name):
+@pytest.mark.parametrize("name", mark_recorded(TICKS, but=["added_at_end"]))
+def test_a_tick_is_red_only_if_its_errors_leave_the_total_short(prove, name):
     _parts, expected_code, text = TICKS[name]
-    case = make_case(name)._replace(trigger="tick")
-    code = races.diagnose_case(case, "--errors", "--severity", "high", script=DUES.format(name=name))
+    proof = prove(make_case(name)._replace(trigger="tick"), *HIGH_ERRORS, script=DUES.format(name=name))
 
-    assert code == expected_code, races.output
-    assert text in " ".join(races.output.split()), races.output
-    assert (races.count_work(case, name)["upsert"] < races.sum_points(case)) == (code == Exit.NOT_MET)
+    assert proof.code == expected_code, proof.text
+    assert text in proof.text
+    assert (proof.truth["work"][name]["upsert"] < proof.truth["points"]) == (proof.code == Exit.NOT_MET)
 
 
-def test_a_call_that_took_effect_and_is_marked_as_failed_is_half_done_in_any_turn(races):
-    races.diagnose_case(make_case("goes_on"), "--errors", "--severity", "high")
+@pytest.mark.recorded
+def test_a_call_that_took_effect_and_is_marked_as_failed_is_half_done_in_any_turn(prove):
+    proof = prove(make_case("goes_on"), *HIGH_ERRORS)
 
-    rows = [row for row in races.report.error_rows if not row.point.is_permanent]
+    rows = [row for row in proof.report.error_rows if not row.point.is_permanent]
     outcomes = {row.point.effect.occurrence: row.error.outcome for row in rows if row.point.fault == "answer_lost"}
-    assert outcomes == {1: "half_done", 2: "half_done"}, races.output
+    assert outcomes == {1: "half_done", 2: "half_done"}, proof.text
 
 
-def test_a_parent_that_publishes_its_items_again_has_restarted_its_batch(races):
-    races.diagnose_case(make_case("fans_out"), "--errors", "--severity", "high")
+def test_a_parent_that_publishes_its_items_again_has_restarted_its_batch(prove):
+    proof = prove(make_case("fans_out"), *HIGH_ERRORS)
 
-    assert "`fans_out` starts its batch again, and `notifies` calls" in " ".join(races.output.split()), races.output
-    exhausted = [row for row in races.report.error_rows if row.error.outcome == "gave_up"]
+    assert "`fans_out` starts its batch again, and `notifies` calls" in proof.text
+    exhausted = [row for row in proof.report.error_rows if row.error.outcome == "gave_up"]
     assert {row.error.left for row in exhausted if row.point.task == "notifies"} == {()}  # its sibling made the call
 
 
-def test_a_tick_that_marks_an_item_after_its_error_has_swallowed_that_error(races):
-    case = make_case("swallows")._replace(trigger="tick")
-    races.diagnose_case(case, "--errors", "--severity", "high", script=DUES.format(name=case.name))
+@pytest.mark.recorded
+def test_a_tick_that_marks_an_item_after_its_error_has_swallowed_that_error(prove):
+    name = "swallows"
+    proof = prove(make_case(name)._replace(trigger="tick"), *HIGH_ERRORS, script=DUES.format(name=name))
 
-    causes = {finding.diagnosis.value for row in races.report.error_rows for finding in row.findings}
-    assert causes == {"error_swallowed"}, races.output
+    causes = {finding.diagnosis.value for row in proof.report.error_rows for finding in row.findings}
+    assert causes == {"error_swallowed"}, proof.text
 
 
 def test_a_write_that_only_an_injected_error_causes_is_no_early_publication_in_the_next_diagnosis(races):
-    races.diagnose_case(make_case("handles"), "--errors", "--severity", "high", "--task", "handles")
+    races.diagnose_case(make_case("handles"), *HIGH_ERRORS, "--task", "handles")
     assert races.report.error_rows
 
     races.call("diagnose")
     assert "published_before_commit" not in {risk.diagnosis.value for risk in races.report.risks}
 
 
-@pytest.mark.parametrize("name", mark_slow(COMMITS, but=["commits_each_row"]))
-def test_a_locked_batch_races_only_if_it_commits_before_its_last_row(races, name):
-    case = make_case(name)._replace(trigger="tick")
-    code = races.diagnose_case(case, "--overlaps", script=DUES.format(name=name))
+@pytest.mark.parametrize("name", mark_recorded(COMMITS, but=["commits_each_row"]))
+def test_a_locked_batch_races_only_if_it_commits_before_its_last_row(prove, name):
+    proof = prove(make_case(name)._replace(trigger="tick"), "--overlaps", script=DUES.format(name=name))
 
     is_racy = bool(COMMITS[name])
-    assert code == (Exit.NOT_MET if is_racy else Exit.MET), races.output
-    assert (races.count_work(case, name)["upsert"] > races.sum_points(case)) == is_racy
-    assert any(row.findings and row.point.effect.is_read for row in races.report.overlap_rows) == is_racy
+    assert proof.code == (Exit.NOT_MET if is_racy else Exit.MET), proof.text
+    assert (proof.truth["work"][name]["upsert"] > proof.truth["points"]) == is_racy
+    assert any(row.findings and row.point.effect.is_read for row in proof.report.overlap_rows) == is_racy
 
 
 def test_a_worker_with_pauses_is_restarted_only_if_its_code_was_edited(tmp_path):
     options, body, _texts = ERRORS["stops"]
     with deploy_races(tmp_path, [TASK.format(name="stops", options=options, body=body)]) as races:
-        assert races.diagnose_case(make_case("stops"), "--errors", "--severity", "high") == Exit.NOT_MET
+        assert races.diagnose_case(make_case("stops"), *HIGH_ERRORS) == Exit.NOT_MET
         with (tmp_path / "experiment.toml").open("a") as file:
             file.write(f"start = {json.dumps(races.worker_command)}\n")
         source = tmp_path / "generated.py"
@@ -253,6 +261,6 @@ def test_a_worker_with_pauses_is_restarted_only_if_its_code_was_edited(tmp_path)
         source.write_text(source.read_text().replace("return", "continue") + added_task)
 
         for is_restarted in (True, False):
-            assert races.call("diagnose", "--errors", "--severity", "high") == Exit.MET, races.output
+            assert races.call("diagnose", *HIGH_ERRORS) == Exit.MET, races.output
             assert ("Restarting" in races.output) == is_restarted
             assert "1 of 2 tasks examined" in races.output

@@ -124,7 +124,6 @@ def test_without_wrk_it_says_how_to_install_it(tmp_path: Path) -> None:
     assert not (tmp_path / "results").exists()
 
 
-@pytest.mark.slow
 def test_a_few_tasks_with_and_without_a_journal_give_the_table_of_its_cost() -> None:
     argv = [sys.executable, "-m", "benchmarks.accounting_cost", "--rounds", "2", "--tasks", "100"]
     done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=True, timeout=280)

@@ -20,6 +20,7 @@ def test_both_templates_run_the_same_commands():
     assert github_steps == gitlab_steps
     assert github_variables.keys() <= gitlab_variables.keys()
     assert github_variables["EXPERIMENT"] == gitlab_variables["EXPERIMENT"]
+    assert github_variables["CELERY_ACCOUNTING_PAUSES"] == gitlab_variables["CELERY_ACCOUNTING_PAUSES"] == "1"
 
 
 def test_a_read_only_token_fails_no_job_and_still_gets_the_report(tmp_path):
@@ -30,7 +31,6 @@ def test_a_read_only_token_fails_no_job_and_still_gets_the_report(tmp_path):
     assert (tmp_path / "summary").read_text() == "the report"
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1_200)
 def test_the_steps_install_from_a_git_url_and_end_with_a_report(tmp_path):
     variables, steps = read_gitlab_job(with_load=True)

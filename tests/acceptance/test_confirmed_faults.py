@@ -75,10 +75,7 @@ def test_the_run_stops_at_the_first_injection_that_kills_only_the_reloader(tmp_p
 
 @pytest.mark.parametrize(
     ("command", "error", "was_injected"),
-    [
-        pytest.param("false", "falla antes de «inject»", False, marks=pytest.mark.slow),
-        ("test ! -e broken", "el fallo sigue activo", True),
-    ],
+    [("false", "falla antes de «inject»", False), ("test ! -e broken", "el fallo sigue activo", True)],
 )
 def test_a_component_must_work_before_the_fault_and_after_it(tmp_path, payments, command, error, was_injected):
     code, answer = run_fault(
@@ -92,14 +89,8 @@ def test_a_component_must_work_before_the_fault_and_after_it(tmp_path, payments,
     ("options", "keys", "exit_code", "masking"),
     [
         (["--require", "misses==0"], {}, Exit.NOT_MET, "no concluyente"),
-        pytest.param([], {}, Exit.MET, "cumple", marks=pytest.mark.slow),
-        pytest.param(
-            ["--require", "misses==0"],
-            {"confirm_command": "test ! -e broken"},
-            Exit.NOT_MET,
-            "cumple",
-            marks=pytest.mark.slow,
-        ),
+        ([], {}, Exit.MET, "cumple"),
+        (["--require", "misses==0"], {"confirm_command": "test ! -e broken"}, Exit.NOT_MET, "cumple"),
     ],
 )
 def test_a_fault_that_nothing_noticed_opens_with_a_doubt(tmp_path, payments, *, options, keys, exit_code, masking):

@@ -129,7 +129,6 @@ def test_commands_that_name_another_container_leave_everything_running(app):
     assert "entran en el mismo contenedor" in " ".join(run(app, "check").stdout.split())
 
 
-@pytest.mark.slow
 def test_the_undo_record_of_a_killed_proof_starts_the_container_without_pauses(app):
     app.start_redis()
     kill = f"{list_commands('worker')['kill']} && touch killed && while [ -e killed ]; do sleep 0.1; done"
@@ -147,15 +146,16 @@ def test_the_undo_record_of_a_killed_proof_starts_the_container_without_pauses(a
     assert [worker.can_pause for worker in wait_until(app.list_workers, 60)] == [False]
 
 
-def test_a_redis_container_that_would_forget_its_append_only_file_is_not_killed(app):
+def test_a_redis_container_that_would_forget_its_append_only_file_is_not_killed_and_a_worker_keeps_its_pauses(app):
     app.start_redis_container()
-    app.deploy_container(pool="solo")
+    app.deploy_container(pool="solo", CELERY_ACCOUNTING_PAUSES="1")
     client, before = redis.Redis.from_url(app.redis), app.read_state("broker")
     client.config_set("appendonly", "yes")
     done, report = app.prove()
     (row,) = (row for row in report.crashes if row.point.step == "queued")
     assert (row.outcome, "appendonly yes" in row.why) == ("unknown", True), done.stdout + done.stderr
     assert app.read_state("broker") == before
+    assert [worker.can_pause for worker in app.list_workers()] == [True]
 
 
 INSPECT = """

@@ -16,8 +16,8 @@ from experimento.diagnosis import history
 from experimento.exits import Exit
 from tests.support import forks
 from tests.support.crashed import EARLY, LATE, crashed_app, list_outcomes
-from tests.support.packaging import install_celery
-from tests.support.rabbitmq import rabbitmq
+from tests.support.packaging import share_celery
+from tests.support.rabbitmq import virtual_host
 from tests.support.waiting import wait_until
 
 SOUND = LATE | {"broker_transport_options": {"visibility_timeout": 200}}
@@ -30,14 +30,14 @@ def app(tmp_path):
 
 
 @pytest.fixture(scope="module")
-def rabbit_url(tmp_path_factory):
-    with rabbitmq(tmp_path_factory.mktemp("rabbitmq")) as server:
-        yield server.url
+def rabbit_url():
+    with virtual_host() as url:
+        yield url
 
 
 @pytest.fixture(scope="module")
-def old_python(tmp_path_factory):
-    return install_celery(tmp_path_factory.mktemp("celery"), "5.2")
+def old_python():
+    return share_celery("5.2")
 
 
 def list_causes(report, step):
@@ -158,7 +158,6 @@ def test_a_second_run_that_hits_its_own_unique_key_is_blamed_and_the_worker_keep
     assert psutil.Process(worker.pid).environ() | {"SHLVL": ""} == before | {"SHLVL": ""}
 
 
-@pytest.mark.slow
 def test_an_old_start_does_not_undo_a_variable_and_a_changed_option_is_reported(app):
     app.start_redis()
     app.deploy(config=LATE, pool="threads", ADDED="a b")
@@ -188,7 +187,6 @@ def test_a_cold_shutdown_is_no_error_of_the_task(app):
     assert list_causes(report, "running") == [Diagnosis.COLD_SHUTDOWN], done.stdout + done.stderr
 
 
-@pytest.mark.slow
 def test_a_proof_that_gives_up_on_a_slow_start_leaves_a_worker_without_pauses(app):
     app.start_redis()
     wrap = 'test -z "$CELERY_ACCOUNTING_PAUSES" || sleep 25; exec {}'

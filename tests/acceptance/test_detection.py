@@ -244,7 +244,7 @@ def replicas(terminal):
         terminal.run("python", folder / "replicas.py", "stop")
 
 
-@pytest.mark.parametrize("tactic", ["vote", pytest.param("failover", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("tactic", ["vote", "failover"])
 def test_in_the_example_only_voting_masks_a_wrong_answer(terminal, replicas, tactic):
     terminal.env["TACTIC"] = tactic
     options = (

@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import shlex
 import signal
 import sys
 from contextlib import suppress
@@ -59,8 +58,7 @@ def stop_workers(app):
 def deploy(app, settle):
     """Start a worker that records no effects, so that only a witness could count them."""
     (app.folder / "worker.pid").write_text(str(app.start_worker(CELERY_ACCOUNTING_EFFECTS="0").pid))
-    worker = shlex.join([sys.executable, "-m", "celery", "-A", APP, "worker", "-c", "2", "--without-mingle"])
-    start = json.dumps(f"echo $$ > worker.pid; exec {worker}")
+    start = json.dumps(forks.make_start(f"-m celery -A {APP} worker -c 2 --without-mingle", "worker.pid"))
     (app.folder / "experiment.toml").write_text(FILE.format(url=app.url, settle=settle, start=start))
 
 
@@ -145,7 +143,6 @@ def test_a_table_for_errors_accepts_no_risk_of_the_settings(app):
     assert any(risk.diagnosis is Diagnosis.EARLY_ACK and "work" in risk.tasks for risk in report.risks)
 
 
-@pytest.mark.slow
 def test_the_losses_are_demonstrated_and_the_advised_change_removes_them(app):
     deploy(app, settle=20)
     done, before = diagnose(app, "--prove")

@@ -2,7 +2,6 @@
 
 import html
 import re
-import subprocess
 import sys
 from contextlib import suppress
 
@@ -13,6 +12,7 @@ import requests
 from experimento.exits import Exit
 from tests.acceptance.conftest import copy_project, launching
 from tests.acceptance.test_forgotten_terminal import Classroom
+from tests.support import forks
 from tests.support.terminals import IN_FOLDERS
 from tests.support.waiting import running_for, wait_until
 
@@ -36,6 +36,9 @@ MISTAKES = {
 SAMPLE = [
     ("up", "callcenter", "exception"),
     ("up", "monitor", "syntax"),
+    ("up", "platform", "result"),
+    ("up", "logs", "loop"),
+    ("up", "api", "exception"),
     ("terminals", "platform", "loop"),
     ("terminals", "monitor", "result"),
 ]
@@ -61,9 +64,7 @@ class Project:
 
     def run(self, *words, **variables):
         argv = [sys.executable, *words]
-        done = subprocess.run(
-            argv, cwd=self.folder, env=self.suite.env | variables, capture_output=True, text=True, check=False
-        )
+        done = forks.run(argv, cwd=self.folder, env=self.suite.env | variables, profile="copy")
         return done.returncode, done.stdout + done.stderr
 
     def run_test(self, *options, **variables):
@@ -169,22 +170,14 @@ def test_a_mistake_is_named_everywhere_until_it_is_fixed(request, way, role, mis
             "",
             "app.py no llama a register",
         ),
-        pytest.param(
+        (
             "api",
             "monitor/app.py",
             "# Add your own",
             "app.before_request(lambda: request)  #",
             "falla en monitor/app.py:",
-            marks=pytest.mark.slow,
         ),
-        pytest.param(
-            "api",
-            "monitor/web.py",
-            "return build_accepted_response(",
-            "return 'ok' or (",
-            "qué devuelve request_check",
-            marks=pytest.mark.slow,
-        ),
+        ("api", "monitor/web.py", "return build_accepted_response(", "return 'ok' or (", "qué devuelve request_check"),
     ],
 )
 def test_a_mistake_around_the_tasks_is_not_blamed_on_a_command(terminals, *, role, file, old, new, message):

@@ -20,13 +20,13 @@ CONFIRM = ("from shop.mails import confirm", "confirm(order)")
 
 
 @pytest.fixture
-def shop(tmp_path):
+def shop(tmp_path, request):
     with manual_shop(tmp_path) as application:
-        yield application
+        yield application.use_recording(request)
 
 
 def test_a_flag_after_a_mail_mails_twice_and_a_publication_after_a_commit_is_lost(shop):
-    shop.start(ON_COMMIT | STEPS | write_task(*CONFIRM))
+    shop.start(ON_COMMIT | STEPS | write_task(*CONFIRM), has_pauses=False)
     before = psutil.Process(int((shop.folder / "web.pid").read_text())).environ()
     done, report = shop.prove()
     assert done.returncode == Exit.NOT_MET, done.stdout + done.stderr
@@ -47,7 +47,11 @@ def test_a_flag_after_a_mail_mails_twice_and_a_publication_after_a_commit_is_los
 
 
 @pytest.mark.parametrize(
-    "request_id", ['json = "/id"', pytest.param('task = "shop.tasks.fulfil", within = "8s"', marks=pytest.mark.slow)]
+    "request_id",
+    [
+        'json = "/id"',
+        pytest.param('task = "shop.tasks.fulfil", within = "8s"', marks=pytest.mark.recorded("outbox_without_id")),
+    ],
 )
 def test_the_manuals_outbox_and_keys_pass_without_a_witness(shop, request_id):
     shop.start(OUTBOX | STEPS | write_task(*AWARD, *CHARGE, "order.save()"), relay="shop.relay")
@@ -135,7 +139,6 @@ def place_order(email):
 """
 
 
-@pytest.mark.slow
 def test_a_periodic_task_may_be_the_relay(shop):
     modules = OUTBOX | STEPS | write_task(*CHARGE, rest=RELAY_TASK)
     shop.start(modules, relay="celery -A shop beat", unnamed=["relay"])
@@ -156,6 +159,7 @@ def test_a_relay_that_works_only_after_a_crash_is_waited_for(shop):
     assert set(shop.count_marks("charges").values()) == {1}
 
 
+@pytest.mark.recorded("other_amount")
 def test_a_second_run_that_sends_another_amount_once_is_not_called_safe(shop):
     body = (
         "import requests; from django.conf import settings",
@@ -171,7 +175,6 @@ def test_a_second_run_that_sends_another_amount_once_is_not_called_safe(shop):
     assert "con otro contenido: llamada POST" in done.stdout
 
 
-@pytest.mark.slow
 def test_a_random_code_that_a_second_run_leaves_empty_is_not_called_safe(shop):
     body = (
         "from django.db import connection",
@@ -205,7 +208,7 @@ def test_a_crash_that_breaks_the_later_requests_is_blamed_and_ends_the_proof(sho
     assert "application_broken" in [note.code for note in report.notes]
 
 
-@pytest.mark.parametrize("has_witness", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("has_witness", [False, pytest.param(True, marks=pytest.mark.recorded("witnessed_child"))])
 def test_a_child_process_leaves_a_repeat_undecided_until_a_witness_counts_it(shop, has_witness):
     witness = '[[witness]]\nfile = "lines.txt"\nline = "(order-.+)"\n' * has_witness
     body = "subprocess.run(['sh', '-c', f'echo order-{pk} >> lines.txt'])"
@@ -237,7 +240,6 @@ def place_order(email):
 """
 
 
-@pytest.mark.slow
 def test_the_late_mail_of_one_request_does_not_make_up_for_that_of_the_next(shop):
     shop.start(write_task() | {"orders": LATE_MAIL.replace("0.7", "3")})
     done, report = shop.prove("--task", "web")
@@ -270,7 +272,6 @@ def place_order(email):
 """
 
 
-@pytest.mark.slow
 def test_a_second_call_of_a_task_just_after_the_response_is_crashed_too(shop):
     shop.start(STEPS | write_task(*CHARGE) | {"orders": SECOND_CALL})
     done, report = shop.prove("--task", "fulfil")
@@ -308,7 +309,6 @@ while not time.sleep(0.2):
 """
 
 
-@pytest.mark.slow
 def test_a_sweeper_that_ignores_the_first_crash_is_still_found_for_the_later_ones(shop):
     body = (
         "if not Award.objects.get_or_create(order=order)[1]: return",
@@ -322,7 +322,6 @@ def test_a_sweeper_that_ignores_the_first_crash_is_still_found_for_the_later_one
     assert is_lost == [True, False, False], done.stdout + done.stderr
 
 
-@pytest.mark.slow
 def test_an_early_error_that_breaks_the_worker_does_not_cost_its_crashes(shop):
     body = (
         "assert not BROKEN.value",
@@ -335,7 +334,6 @@ def test_an_early_error_that_breaks_the_worker_does_not_cost_its_crashes(shop):
     assert any(row.point.trial.spec.needs_restart and row.was_made for row in report.crashes), done.stdout
 
 
-@pytest.mark.extended
 def test_a_late_error_that_breaks_the_worker_does_not_end_the_proof(shop):
     body = (
         "assert not BROKEN.value",

@@ -14,6 +14,7 @@ import pytest
 from experimento.exits import Exit
 from experimento.supervision import broker as embedded
 from tests.acceptance.conftest import OURS, ROOT, Suite
+from tests.support import forks
 from tests.support.broker_process import BrokerProcess
 from tests.support.waiting import free_port, is_gone, missing, running_for, wait_until
 
@@ -48,7 +49,7 @@ class Example:
 
     def run(self, *lines: str) -> subprocess.CompletedProcess[str]:
         """Type lines into a terminal; the first one that fails does not keep the others from running."""
-        text = "\n".join(lines).replace("--duration 20s", "--duration 12s")
+        text = forks.fork_commands("\n".join(lines).replace("--duration 20s", "--duration 12s"))
         with (self._clone / "typed.txt").open("w+") as output:  # no pipe: what is started would hold it open
             done = subprocess.run(["bash", "-c", text], cwd=self._clone, env=self._env, stdout=output,
                                   stderr=subprocess.STDOUT, text=True, check=False)  # fmt: skip
@@ -75,14 +76,13 @@ def start(clone: Path, tmp_path: Path) -> Iterator[Callable[[str], Example]]:
 @pytest.mark.parametrize(
     ("name", "commands", "sound", "planted", "lost", "hop"),
     [
-        pytest.param(
+        (
             "store",
             of_the_page("store")[:-1],
             ("store.py", "    ship.delay(order_id)\n"),
             "    order_id[0] in '0123' or ship.delay(order_id)\n",
             lambda request: request[0] in "0123",
             "ship",
-            marks=pytest.mark.slow,
         ),
         (
             "courses",
@@ -170,7 +170,6 @@ def test_what_init_writes_of_a_running_application_fits_it_without_an_edit(start
     assert "first.toml: ya existe; elija otro con --out" in done.stdout
 
 
-@pytest.mark.slow
 def test_the_stores_scripts_still_stop_it_after_its_web_server_was_restarted(start: Callable[[str], Example]) -> None:
     example, init = (
         start("store"),

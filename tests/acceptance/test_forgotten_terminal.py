@@ -11,7 +11,6 @@ import requests
 
 from experimento.exits import Exit
 from experimento.supervision.broker import find_binary
-from tests.support.seeds import mark_slow
 from tests.support.terminals import IN_FOLDERS, ROOT, Terminals
 from tests.support.waiting import free_port, wait_until
 
@@ -113,7 +112,7 @@ def test_without_workers_the_test_is_not_met_and_the_commands_that_it_prints_cur
     wait_until(lambda: not room.read_panel_problems(), 30)
 
 
-@pytest.mark.parametrize("queue", mark_slow(ANSWERING, but=["platform"]))
+@pytest.mark.parametrize("queue", ANSWERING)
 def test_a_worker_that_is_missing_or_has_another_broker_is_named(room, queue):
     room.open_all(but=queue, deadline=1)
     results = [room.run_test()]
@@ -125,7 +124,7 @@ def test_a_worker_that_is_missing_or_has_another_broker_is_named(room, queue):
     assert room.read_summary()["service"]["good"] == room.count_answers() == 0
 
 
-@pytest.mark.parametrize("queue", mark_slow(ANSWERING, but=["callcenter"]))
+@pytest.mark.parametrize("queue", ANSWERING)
 def test_a_worker_that_stops_half_way_is_named(room, queue):
     room.open_all(deadline=1)
     code, output = room.run_test_and_stop(queue)
@@ -136,11 +135,7 @@ def test_a_worker_that_stops_half_way_is_named(room, queue):
 
 @pytest.mark.parametrize(
     ("queue", "folder"),
-    [
-        pytest.param("platform", "monitor", marks=pytest.mark.slow),
-        pytest.param("callcenter", "plataforma_de_mensajes", marks=pytest.mark.slow),
-        ("monitor", "receptor_de_callcenter"),
-    ],
+    [("platform", "monitor"), ("callcenter", "plataforma_de_mensajes"), ("monitor", "receptor_de_callcenter")],
 )
 def test_a_worker_that_was_started_in_the_folder_of_another_is_named(room, queue, folder):
     room.open_all(but=queue, deadline=1)

@@ -13,12 +13,12 @@ import pytest
 import requests
 
 from tests.support import forks
+from tests.support.recordings import save_recording
 from tests.support.seeds import read_seeds
 from tests.support.shops.deployment import running_shop
 from tests.support.shops.error_plan import make_error_plan
 from tests.support.shops.errors import RIGHT, HandlingShop, Score, ScoredRow
 from tests.support.shops.oracle import Verdict, list_wrong_trials
-from tests.support.shops.recordings import save_recording
 from tests.support.shops.tracers import Tracer
 
 # Under Sentry, Django charges, retries only `requests.ConnectionError`, and records failures in a JSON column. Only

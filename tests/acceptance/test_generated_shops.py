@@ -5,16 +5,15 @@
 
 import pytest
 
+from tests.support.recordings import save_recording
 from tests.support.seeds import read_seeds
-from tests.support.shops.deployment import running_shop
+from tests.support.shops.deployment import dump_truth, running_shop
 from tests.support.shops.judge import JudgedRow, list_faults
 from tests.support.shops.plan import make_plan
-from tests.support.shops.recordings import dump_truth, save_recording
 from tests.support.waiting import wait_until
 
-SAMPLE = [
+SAMPLE = [  # test_recorded_trials.py judges others
     30,  # FastAPI and SQLAlchemy on PostgreSQL, safe: an outbox, a flag in a transaction and an idempotency key
-    88,  # Django on PostgreSQL publishes under ATOMIC_REQUESTS
 ]
 
 

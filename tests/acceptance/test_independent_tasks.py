@@ -5,39 +5,43 @@ import shlex
 import subprocess
 import sys
 
-import psutil
 import pytest
 
 from experimento.causes.catalogue import Diagnosis
 from experimento.diagnosis.model import UNCRASHED
 from experimento.exits import Exit
 from tests.support import forks
-from tests.support.crashed import EARLY, LATE, crashed_app, list_outcomes
-from tests.support.waiting import free_port, wait_until
+from tests.support.crashed import EARLY, LATE, crashed_app, list_outcomes, live_only
+from tests.support.waiting import free_port, is_listening, wait_until
 
 pytestmark = pytest.mark.early
 SOUND = LATE | {"broker_transport_options": {"visibility_timeout": 200}}
 
 
 @pytest.fixture
-def app(tmp_path):
+def app(tmp_path, request):
     with crashed_app(tmp_path) as deployment:
-        deployment.start_redis("--appendonly", "yes")
+        deployment.use_recording(request).start_redis("--appendonly", "yes")
         yield deployment
 
 
-def open_shop(app, tasks, config=EARLY, pool="threads", *, witnessed=(), tables="", **options):
+def open_shop(app, tasks, *settings, **options):
     """Deploy the shop, whose request publishes `shop.idle` and these tasks. `witnessed` get a witness each."""
+    start_shop(app, tasks, *settings, **options)
+    app.effects = [name for name in tasks if name not in ("reminder", "once")]
+
+
+@live_only
+def start_shop(app, tasks, config=EARLY, pool="threads", *, witnessed=(), tables="", **options):
     for name in witnessed:
         query = f"SELECT request FROM log WHERE kind = 'effect' AND name = '{name}'"  # noqa: S608
         tables += f'[[witness]]\nname = "{name}"\nsql = "{query}"\ndatabase = "sqlite:///app.db"\n'
     app.deploy(config=config, pool=pool, witness="", tables=tables, **options)
     port, file = free_port(), app.folder / "experiment.toml"
-    app.run(f"exec '{sys.executable}' -m tests.support.crash_app {port}")
-    wait_until(lambda: any(one.laddr.port == port for one in psutil.net_connections("tcp")), 60)
+    app.run(forks.make_start(f"-m tests.support.crash_app {port}"))
+    wait_until(lambda: is_listening(port), 60)
     put = f'[put]\nurl = "http://127.0.0.1:{port}/{{id}}/{",".join(tasks)}"\nmethod = "POST"\n'
     file.write_text(re.sub(r"\[put\]\n(\w+ = .*\n)+", put, file.read_text()))
-    app.effects = [name for name in tasks if name not in ("reminder", "once")]
 
 
 def list_uncrashed(report):
@@ -79,7 +83,7 @@ def test_a_repeat_is_harmless_only_if_a_witness_sees_that_task(app):
     assert list_uncrashed(report) == ["`shop.idle`"]
 
 
-@pytest.mark.parametrize("variable", [pytest.param("SILENT_WEB", marks=pytest.mark.slow), "UNLINKED"])
+@pytest.mark.parametrize("variable", [pytest.param("SILENT_WEB", marks=pytest.mark.recorded("silent_web")), "UNLINKED"])
 def test_a_second_effect_is_blamed_on_the_task_that_had_it(app, variable):
     open_shop(app, ["mail"], SOUND, witnessed=["mail"], **{variable: "1"})
     done, report = app.prove("--task", "mail")
@@ -88,7 +92,6 @@ def test_a_second_effect_is_blamed_on_the_task_that_had_it(app, variable):
     assert findings == {(Diagnosis.NOT_IDEMPOTENT, "shop.mail")}
 
 
-@pytest.mark.slow
 def test_a_witness_may_know_an_effect_by_the_id_of_an_independent_task(app):
     query = "SELECT task.name FROM log task JOIN log effect USING (request) WHERE task.name IN :ids "
     query += "AND task.kind = 'task' AND effect.kind = 'effect' GROUP BY task.name, effect.rowid"
@@ -99,7 +102,6 @@ def test_a_witness_may_know_an_effect_by_the_id_of_an_independent_task(app):
     assert list_outcomes(report)["shop.mail finished worker_kill"] == "effect_twice held"
 
 
-@pytest.mark.slow
 def test_a_second_call_of_one_task_is_crashed_too(app):
     open_shop(app, ["mail", "copy"], SOUND, witnessed=["mail", "copy"], IDEMPOTENT="1")
     done, report = app.prove("--task", "mail")
@@ -147,7 +149,6 @@ def test_tasks_that_cannot_be_crashed_are_listed_and_prevent_exit_code_zero(app)
     assert Diagnosis.ETA_BEYOND_TIMEOUT in {risk.diagnosis for risk in report.risks if not risk.is_tradeoff}
 
 
-@pytest.mark.slow
 def test_a_sound_application_passes_once_its_task_without_effects_is_ignored(app):
     open_shop(app, ["mail"], SOUND, witnessed=["mail"], IDEMPOTENT="1", UNLINKED="1")
     file = app.folder / "experiment.toml"
@@ -196,7 +197,6 @@ def test_lost_zero_is_not_met_when_a_fault_under_load_loses_an_independent_task(
     assert "se perdió alguna tarea que no lleva el id" in output or "hay peticiones perdidas" in output
 
 
-@pytest.mark.slow
 def test_the_next_proof_disables_the_pauses_left_by_a_proof_killed_during_worker_startup(app):
     wrap = 'test -z "$CELERY_ACCOUNTING_PAUSES" || (sleep 0.3; touch starting); exec {}'
     open_shop(app, ["mail"], wrap=wrap)

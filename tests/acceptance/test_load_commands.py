@@ -65,12 +65,7 @@ def test_a_load_that_may_stop_early_does_once_the_matter_is_decided(tmp_path: Pa
 @pytest.mark.parametrize(
     ("behaviour", "code", "sentence"),
     [
-        pytest.param(
-            "slow:0.02",
-            Exit.MET,
-            "Capacidad: al menos 16 hilos a la vez; no se llegó a una carga que no cumpla.",
-            marks=pytest.mark.slow,
-        ),
+        ("slow:0.02", Exit.MET, "Capacidad: al menos 16 hilos a la vez; no se llegó a una carga que no cumpla."),
         ("error:503", Exit.NOT_MET, "Capacidad: ninguna de las cargas probadas cumple los requisitos."),
     ],
 )
@@ -113,9 +108,7 @@ def this_host() -> Iterator[OtherHost]:
 
 
 @pytest.mark.parametrize(
-    ("hosts", "address"),
-    [pytest.param(this_host, "127.0.0.1", marks=pytest.mark.slow), (partial(another_host, "second"), HERE)],
-    ids=["one", "two"],
+    ("hosts", "address"), [(this_host, "127.0.0.1"), (partial(another_host, "second"), HERE)], ids=["one", "two"]
 )
 def test_locust_workers_on_one_or_two_hosts_write_records_that_their_master_judges(
     tmp_path: Path, hosts: Callable[[], AbstractContextManager[OtherHost]], address: str

@@ -3,14 +3,17 @@
 import os
 import re
 from collections import Counter
+from functools import partial
+from operator import attrgetter
 
 import pytest
 
 from experimento.diagnosis.ranking import rank_findings
 from experimento.exits import Exit
 from tests.support.races.cases import Case, make_case
-from tests.support.races.deployment import deploy_races
-from tests.support.seeds import mark_slow, read_seeds
+from tests.support.races.deployment import deploy_races, prove_variant
+from tests.support.recordings import mark_recorded
+from tests.support.seeds import read_seeds
 from tests.support.servers import redis_server
 
 REMINDER = Case("reminder", "check_work_mark", trigger="tick")
@@ -45,8 +48,8 @@ EXAMPLES = {  # each with a text of its report
     Case("unique", "unique_key"): "one fails with `IntegrityError`",
     Case("always", "none"): "it repeats in sequence too",
 }
-SAMPLE_NAMES = {"reminder", "fan_out", "late_lock", "refund", "claim", "queued_once", "racy_key", "careless_row"}
-SAMPLE = [case for case in EXAMPLES if case.name in SAMPLE_NAMES]
+# One for each way to hold a run or to start the second.
+LIVE = ["fan_out", "late_lock", "refund", "claim", "queued_once", "racy_key", "careless_row"]
 BRIEF_LOCK = Case("brief_lock", "check_work_mark", "redis_skip")
 SLOW_PUBLICATION = """
 from celery.signals import before_task_publish
@@ -58,11 +61,16 @@ BRIEF_MARK = Case("brief_mark", "get_then_set", trigger="tick")
 PAYMENT = Case("payment", "check_work_mark", work=("call",))
 UNSEEN = {Case("unseen", "none"): Exit.INCONCLUSIVE, Case("unseen_once", "conditional_update"): Exit.MET}
 SLOW_CHILD = Case("slow", "check_work_mark", trigger="child")
+DAILY = REMINDER._replace(name="daily")
+
+
+def each_case(cases, live=()):
+    return pytest.mark.parametrize("case", mark_recorded(cases, but=live, ids=attrgetter("name")))
 
 
 @pytest.fixture(scope="module")
 def races(tmp_path_factory):
-    sources = [case.source for case in EXAMPLES]
+    sources = [case.source for case in (*EXAMPLES, DAILY)]
     sources.append(BRIEF_LOCK.source.replace("try_lock(job)", "try_lock(job, 0.5)") + SLOW_PUBLICATION)
     logged = LOGGED_SKIP.source.replace("    with try_lock", f"    {LOG.format('started')}\n    with try_lock")
     sources.append(f"{logged}        else:\n            {LOG.format('skipped')}\n")
@@ -76,23 +84,33 @@ def races(tmp_path_factory):
         yield races
 
 
-def compare_with_truth(races, case):
-    """Count the overlaps of the last proof by their truth and their verdict."""
+@pytest.fixture
+def prove(request):
+    return partial(prove_variant, request, "overlap")
+
+
+def compare_with_truth(report, truth):
+    """Count the overlaps of a proof by their truth and their verdict."""
     results = Counter()
-    for row in races.report.overlap_rows:
-        truth = "harm" if races.is_harmed(case, row) else "safe"
+    for row in report.overlap_rows:
+        reality = "harm" if row.request in truth["harmed"] else "safe"
         verdict = "harm" if row.findings else "safe"
-        results[truth, "undecided" if row.is_undecided else verdict] += 1
+        results[reality, "undecided" if row.is_undecided else verdict] += 1
     return results
 
 
-@pytest.mark.parametrize("case", mark_slow(EXAMPLES, but=SAMPLE), ids=lambda case: case.name)
-def test_an_overlap_is_judged_as_its_data_is(races, case):
-    assert races.overlap(case) == (Exit.NOT_MET if case.has_race else Exit.MET), races.output
+def list_remedies(proof):
+    return [finding.main_harm.remedy.value for finding in rank_findings(proof.report)]
 
-    assert all(truth == verdict for truth, verdict in compare_with_truth(races, case)), races.output
-    assert len(rank_findings(races.report)) == case.has_race
-    assert EXAMPLES[case] in " ".join(races.output.split()), races.output
+
+@each_case(EXAMPLES, live=LIVE)
+def test_an_overlap_is_judged_as_its_data_is(prove, case):
+    proof = prove(case, "--overlaps")
+
+    assert proof.code == (Exit.NOT_MET if case.has_race else Exit.MET), proof.text
+    assert all(truth == verdict for truth, verdict in compare_with_truth(proof.report, proof.truth)), proof.text
+    assert len(rank_findings(proof.report)) == case.has_race
+    assert EXAMPLES[case] in proof.text
 
 
 def test_only_a_table_with_overlaps_accepts_a_race(races):
@@ -107,9 +125,12 @@ def test_only_a_table_with_overlaps_accepts_a_race(races):
         assert races.call("diagnose", "--replay", str(proof)) == code
 
 
-def test_the_race_of_a_daily_task_is_low(races):
-    assert races.overlap(REMINDER, every="24h") == Exit.NOT_MET
-    assert [finding.severity for finding in rank_findings(races.report)] == ["low"]
+@pytest.mark.recorded
+def test_the_race_of_a_daily_task_is_low(prove):
+    proof = prove(DAILY, "--overlaps", every="24h")
+
+    assert proof.code == Exit.NOT_MET
+    assert [finding.severity for finding in rank_findings(proof.report)] == ["low"]
 
 
 def test_a_lock_that_expires_during_the_hold_is_undecided(races):
@@ -117,20 +138,27 @@ def test_a_lock_that_expires_during_the_hold_is_undecided(races):
     assert "the hold may have used up `lock:*`" in races.output
 
 
-def test_a_row_that_only_a_skipped_run_writes_is_no_race(races):
-    assert races.overlap(LOGGED_SKIP) == Exit.INCONCLUSIVE, races.output
-    assert [finding.main_harm.remedy.value for finding in rank_findings(races.report)] == ["judge_new_effect"]
+@pytest.mark.recorded
+def test_a_row_that_only_a_skipped_run_writes_is_no_race(prove):
+    proof = prove(LOGGED_SKIP, "--overlaps")
+
+    assert (proof.code, list_remedies(proof)) == (Exit.INCONCLUSIVE, ["judge_new_effect"]), proof.text
 
 
-@pytest.mark.parametrize("case", UNSEEN, ids=lambda case: case.name)
-def test_an_unseen_effect_is_undecided_unless_only_one_run_has_it(races, case):
-    assert races.overlap(case) == UNSEEN[case], races.output
-    assert all(finding.main_harm.remedy.value == "check_unseen_data" for finding in rank_findings(races.report))
+@each_case(UNSEEN, live=["unseen"])
+def test_an_unseen_effect_is_undecided_unless_only_one_run_has_it(prove, case):
+    proof = prove(case, "--overlaps")
+
+    assert proof.code == UNSEEN[case], proof.text
+    assert set(list_remedies(proof)) <= {"check_unseen_data"}
 
 
-def test_a_mark_that_expires_before_the_next_tick_gets_a_note(races):
-    assert races.overlap(BRIEF_MARK) == Exit.MET, races.output
-    assert "expires in 20 s" in " ".join(races.output.split())
+@pytest.mark.recorded
+def test_a_mark_that_expires_before_the_next_tick_gets_a_note(prove):
+    proof = prove(BRIEF_MARK, "--overlaps")
+
+    assert proof.code == Exit.MET, proof.text
+    assert "expires in 20 s" in proof.text
 
 
 def test_a_high_proof_says_that_it_left_out_every_overlap(races):
@@ -140,9 +168,11 @@ def test_a_high_proof_says_that_it_left_out_every_overlap(races):
     assert "Overlaps, because none of them can be high here" in " ".join(races.output.split())
 
 
-def test_a_race_that_only_repeats_a_payment_gets_an_idempotency_key(races):
-    assert races.overlap(PAYMENT) == Exit.NOT_MET, races.output
-    assert [finding.main_harm.remedy.value for finding in rank_findings(races.report)] == ["send_idempotency_key"]
+@pytest.mark.recorded
+def test_a_race_that_only_repeats_a_payment_gets_an_idempotency_key(prove):
+    proof = prove(PAYMENT, "--overlaps")
+
+    assert (proof.code, list_remedies(proof)) == (Exit.NOT_MET, ["send_idempotency_key"]), proof.text
 
 
 def test_the_two_copies_after_a_lost_answer_from_the_broker_run_in_sequence(races):
@@ -196,7 +226,7 @@ def test_a_range_of_seeds_has_no_missed_race_and_few_false_ones(tmp_path):
             outcomes = set()
             for _run in range(int(os.environ.get("RUNS", "1"))):
                 code = races.overlap(case)
-                results = compare_with_truth(races, case)
+                results = compare_with_truth(races.report, races.read_jobs(case))
                 totals += results
                 outcomes.add((code, *(row.outcome for row in races.report.overlap_rows)))
                 if code != case.has_race or any(truth != verdict for truth, verdict in results):

@@ -1,8 +1,6 @@
 """The proof from recorded effects alone, on the smallest application that has a gap between two of them."""
 
 import json
-import shlex
-import sys
 from collections import Counter
 
 import pytest
@@ -27,10 +25,7 @@ def ship(task):
     with open("parcels.txt", "a") as file:
         print(task.request.id, file=file)
 """
-START = (
-    "echo $$ > worker.pid; export CELERY_LOADER=celery_accounting.loader:Loader; "
-    f"exec {shlex.quote(sys.executable)} -m celery -A shop worker -P solo --without-mingle --without-gossip >>log 2>&1"
-)
+WORKER = "-m celery -A shop worker -P solo --without-mingle --without-gossip >>log 2>&1"
 EXPERIMENT = """
 name = "shop"
 [app]
@@ -47,11 +42,12 @@ start = {start}
 
 @pytest.fixture
 def app(tmp_path):
+    start = f"export CELERY_LOADER=celery_accounting.loader:Loader; {forks.make_start(WORKER, 'worker.pid')}"
     with crashed_app(tmp_path) as app:
         (tmp_path / "shop.py").write_text(SHOP)
-        (tmp_path / "experiment.toml").write_text(EXPERIMENT.format(broker=app.broker, start=json.dumps(START)))
+        (tmp_path / "experiment.toml").write_text(EXPERIMENT.format(broker=app.broker, start=json.dumps(start)))
         app.start_redis("--appendonly", "yes")
-        app.run(START)
+        app.run(start)
         wait_until(app.list_workers, 60, step=0.1)
         yield app
 

@@ -2,15 +2,12 @@
 
 import json
 import os
-import shlex
 import sqlite3
-import sys
 from contextlib import closing
 
 import pytest
 import redis
 
-from comun.i18n.language import use_language
 from experimento.exits import Exit
 from tests.support import forks
 from tests.support.crashed import crashed_app
@@ -34,6 +31,7 @@ pid_file = "worker.pid"
 start = {start}
 """
 slow = pytest.mark.slow
+recorded = pytest.mark.recorded
 
 
 class Jobs:
@@ -42,23 +40,22 @@ class Jobs:
     def __init__(self, app, sinks):
         self.app = app
         self.sinks = sinks
+        worker = f"-m celery -A {MODULE} worker -c 2 --without-mingle --without-gossip >>log 2>&1"
         self._start = (
-            "echo $$ > worker.pid; export CELERY_LOADER=celery_accounting.loader:Loader CELERY_ACCOUNTING_PAUSES=1 "
-            f"API={sinks.constants['URL']} SMTP={sinks.constants['SMTP'][1]}; exec {shlex.quote(sys.executable)} "
-            f"-m celery -A {MODULE} worker -c 2 --without-mingle --without-gossip >>log 2>&1"
+            "export CELERY_LOADER=celery_accounting.loader:Loader CELERY_ACCOUNTING_PAUSES=1 "
+            f"API={sinks.constants['URL']} SMTP={sinks.constants['SMTP'][1]}; {forks.make_start(worker, 'worker.pid')}"
         )
-        app.start_redis("--appendonly", "yes", "--appendfsync", "always")
-        app.run(self._start)
-        wait_until(app.list_workers, 60, step=0.1)
+        app.received = {"calls": sinks.calls, "mails": sinks.mails}
+        if not app.is_replay:
+            app.start_redis("--appendonly", "yes", "--appendfsync", "always")
+            app.run(self._start)
+            wait_until(app.list_workers, 60, step=0.1)
 
     def prove(self, task, option="--errors", *more_options):
         self._task = f"{MODULE}.{task}"
         text = EXPERIMENT.format(broker=self.app.broker, task=self._task, start=json.dumps(self._start))
         (self.app.folder / "experiment.toml").write_text(text)
-        code = self._diagnose(option, *more_options)
-        with use_language("en"):
-            self.app.check_replay()
-        return code
+        return self._keep_result(*self.app.diagnose(option, *more_options, language="en"))
 
     def accept(self, **keys):
         """Add a table to the file, and return the exit code of the stored proof."""
@@ -67,7 +64,9 @@ class Jobs:
         ]
         with (self.app.folder / "experiment.toml").open("a") as file:
             print("[[accept]]", *lines, sep="\n", file=file)
-        return self._diagnose("--replay", str(max(self.app.folder.glob("runs/*/evidence.json"), key=os.path.getmtime)))
+        proof = max(self.app.folder.glob("runs/*/evidence.json"), key=os.path.getmtime)
+        argv = self.app.make_command("--lang", "en", "diagnose", "--replay", proof)
+        return self._keep_result(forks.run(argv, cwd=self.app.folder, env=self.app.environment), self.app.read_report())
 
     def find_row(self, kind, fault, *, is_permanent=False):
         points = {
@@ -82,19 +81,23 @@ class Jobs:
     def count_messages(self, row):
         return sum(row.request in path for _method, path in self.sinks.calls) + self.sinks.mails.count(row.request)
 
-    def _diagnose(self, *options):
-        argv = self.app.make_command("--lang", "en", "diagnose", *options)
-        done = forks.run(argv, cwd=self.app.folder, env=self.app.environment, timeout=600)
+    def _keep_result(self, done, report):
         print(done.stdout, done.stderr)  # noqa: T201 - shown if the test fails
         self.text = " ".join(done.stdout.split())
-        self.report = self.app.read_report()
+        self.report = report
         return done.returncode
 
 
 @pytest.fixture(scope="module")
-def jobs(tmp_path_factory):
-    with crashed_app(tmp_path_factory.mktemp("jobs")) as app, open_bench(tmp_path_factory.mktemp("sinks")) as sinks:
-        yield Jobs(app, sinks)
+def sinks(tmp_path_factory):
+    with open_bench(tmp_path_factory.mktemp("sinks")) as sinks:
+        yield sinks
+
+
+@pytest.fixture
+def jobs(tmp_path, sinks, request):
+    with crashed_app(tmp_path) as app:
+        yield Jobs(app.use_recording(request), sinks)
 
 
 def test_a_retry_of_connection_errors_bills_twice_after_a_hang_up(jobs):
@@ -104,7 +107,9 @@ def test_a_retry_of_connection_errors_bills_twice_after_a_hang_up(jobs):
         assert (row.error.outcome == "repeated") == (jobs.count_messages(row) > 1) == (row.point.fault == "hang_up")
 
 
-@pytest.mark.parametrize("task", [pytest.param("bill_as_advised", marks=slow), "mail_as_advised"])
+@pytest.mark.parametrize(
+    "task", [pytest.param("bill_as_advised", marks=recorded("bill_as_advised")), "mail_as_advised"]
+)
 def test_the_advised_retry_repeats_nothing_after_a_timeout_or_a_hang_up(jobs, task):
     assert jobs.prove(task) == Exit.MET
 
@@ -114,6 +119,7 @@ def test_the_advised_retry_repeats_nothing_after_a_timeout_or_a_hang_up(jobs, ta
         assert jobs.count_messages(jobs.find_row("mail", "refused")) == 1
 
 
+@recorded("hook")
 def test_the_first_note_names_the_error_that_is_not_retried(jobs):
     assert jobs.prove("hook") == Exit.MET
 
@@ -129,7 +135,7 @@ def test_a_failing_read_leaves_a_job_busy_and_a_released_table_covers_that(jobs)
     assert jobs.accept(outcome="lost", effects=["sql jobs"], errors=["sql jobs"]) == Exit.MET
 
 
-@slow
+@recorded("encode")
 def test_a_failing_child_whose_job_is_marked_failed_is_a_note(jobs):
     assert jobs.prove("encode") == Exit.MET
 
@@ -148,8 +154,8 @@ def test_a_new_kind_of_trial_that_stays_undecided_is_only_listed(jobs):
     ("task", "limit", "outcome"),
     [
         ("hard", "hard", "half_done"),
-        pytest.param("soft", "soft", "recorded", marks=slow),
-        pytest.param("hard_and_marked", "hard", "recorded", marks=pytest.mark.slow),
+        pytest.param("soft", "soft", "recorded", marks=recorded("soft_limit")),
+        pytest.param("hard_and_marked", "hard", "recorded", marks=recorded("hard_limit_marked")),
     ],
 )
 def test_the_first_time_limit_expires_in_a_call_that_can_outlast_it(jobs, task, limit, outcome):
@@ -161,7 +167,7 @@ def test_the_first_time_limit_expires_in_a_call_that_can_outlast_it(jobs, task, 
     assert bool(jobs.report.hanging_calls) == (limit == "hard")
 
 
-@slow
+@recorded("insist")
 def test_the_hard_limit_follows_a_soft_one_that_does_not_end_the_task(jobs):
     jobs.prove("insist")
 
@@ -181,7 +187,9 @@ def test_a_mark_expires_during_the_wait_that_the_proof_skips(jobs, option, wait)
     assert f"`credited:*` expires after 1 min, and the next run comes after {wait}." in jobs.text
 
 
-@pytest.mark.parametrize(("task", "outcome"), [("lease", "lost"), pytest.param("patch", "effect_twice", marks=slow)])
+@pytest.mark.parametrize(
+    ("task", "outcome"), [("lease", "lost"), pytest.param("patch", "effect_twice", marks=recorded("patch"))]
+)
 def test_an_undecided_harm_stays_accepted(jobs, task, outcome):
     assert jobs.prove(task) == Exit.INCONCLUSIVE
 
@@ -196,15 +204,13 @@ def test_a_later_task_may_record_the_failure_and_a_broker_outage_is_one_error(jo
     assert jobs.find_row("publish", "refused", is_permanent=True).error.outcome == "half_done"
 
 
-def test_a_late_receiver_records_a_failure_which_does_not_undo_an_early_publication(tmp_path, jobs):
-    with crashed_app(tmp_path) as app:  # its risk would stay in the shared journals
-        own = Jobs(app, jobs.sinks)
-        own.prove("announce")
+def test_a_late_receiver_records_a_failure_which_does_not_undo_an_early_publication(jobs):
+    jobs.prove("announce")
 
-        row = own.find_row("sql", "refused")
-        assert (row.error.outcome, own.read_state(row), own.count_messages(row)) == ("half_done", "failed", 1)
-        row = own.find_row("publish", "refused", is_permanent=True)
-        assert "recorded_failure" in {effect.rule for effect in row.excused}
+    row = jobs.find_row("sql", "refused")
+    assert (row.error.outcome, jobs.read_state(row), jobs.count_messages(row)) == ("half_done", "failed", 1)
+    row = jobs.find_row("publish", "refused", is_permanent=True)
+    assert "recorded_failure" in {effect.rule for effect in row.excused}
 
 
 @slow
@@ -234,7 +240,7 @@ def test_an_error_that_strands_a_claim_is_high_even_in_a_quick_task(jobs):
     assert "any exception while the task holds its claim or lock is enough" in jobs.text
 
 
-@slow
+@recorded("queue_once")
 def test_a_failed_release_of_another_tasks_lock_is_a_note(jobs):
     jobs.prove("queue_once")
 
@@ -258,8 +264,8 @@ def test_severity_high_crashes_a_task_only_where_it_spends_its_time(jobs):
     [
         ("mail_to_a_closed_port", "failing_call"),
         ("bill_with_a_fixed_key", "fixed_key"),
-        pytest.param("bill_items_with_one_key", "fixed_key", marks=pytest.mark.slow),
-        ("find_nothing_to_do", "idle_tasks"),
+        pytest.param("bill_items_with_one_key", "fixed_key", marks=recorded("one_key")),
+        pytest.param("find_nothing_to_do", "idle_tasks", marks=recorded("idle")),
     ],
 )
 def test_a_request_that_never_does_its_work_is_missing_evidence(jobs, task, code):

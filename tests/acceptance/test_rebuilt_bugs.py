@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.accounted import ROOT
 from tests.support.bugs.deployment import deploy_bug
-from tests.support.shops.recordings import save_recording
+from tests.support.recordings import save_recording
 from tests.unit.experimento.diagnosis.test_public_bugs import BUGS, check_bug
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3_600)]

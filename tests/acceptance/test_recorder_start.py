@@ -26,7 +26,7 @@ if "celery_accounting.effects.hooks" in sys.modules and {word!r} in sys.orig_arg
 )
 def test_a_process_that_the_recorder_breaks_is_named_and_put_back(tmp_path, name, word, delay):
     with manual_shop(tmp_path) as shop:
-        shop.start(read_examples("An outbox") | write_task("order.save()"), relay="shop.relay")
+        shop.start(read_examples("An outbox") | write_task("order.save()"), relay="shop.relay", has_pauses=False)
         with (shop.folder / "shop" / "__init__.py").open("a") as package:
             package.write(FAIL_WITH_RECORDER.format(word=word, delay=delay))
         done, report = shop.prove()
@@ -61,7 +61,7 @@ worker_ready.connect(lambda **_: threading.Timer(0.5, leave).start(), weak=False
 @pytest.mark.parametrize("edit", [BROKEN_IMPORT, EXIT_WHEN_READY], ids=["import", "exit"])
 def test_a_worker_that_an_edit_broke_is_reported_with_its_error_and_its_log(tmp_path, edit):
     with manual_shop(tmp_path) as shop:
-        shop.start(read_examples("An outbox") | write_task("order.save()"), relay="shop.relay")
+        shop.start(read_examples("An outbox") | write_task("order.save()"), relay="shop.relay", has_pauses=False)
         with (shop.folder / "shop" / "__init__.py").open("a") as package:
             package.write(edit)
         done, _report = shop.prove()

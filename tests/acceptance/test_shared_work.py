@@ -1,11 +1,8 @@
 """The proof of tasks that share their work, against the mails that an SMTP server received."""
 
 import json
-import shlex
 import socket
 import sqlite3
-import sys
-from collections import Counter
 from contextlib import closing
 from email import message_from_bytes
 
@@ -15,7 +12,7 @@ from aiosmtpd.controller import Controller
 from experimento.proof.model.row import CrashOutcome
 from experimento.proof.wording import format_point
 from tests.support import forks
-from tests.support.crashed import CrashedApp
+from tests.support.crashed import CrashedApp, live_only
 from tests.support.waiting import free_port, wait_until
 
 APP = "tests.support.mailroom_app"
@@ -27,21 +24,21 @@ SCHEMA = (
 class Mailroom(CrashedApp):
     def __init__(self, folder):
         super().__init__(folder)
-        self.mails = Counter()
+        self.mails = self.received["mails"] = []
         self.web_port = free_port()
         self.sink = Controller(self, "127.0.0.1", free_port(), server_hostname="sink", ready_timeout=60)
 
     async def handle_DATA(self, _server, _session, envelope):
-        self.mails[message_from_bytes(envelope.content)["X-Ref"]] += 1
+        self.mails.append(message_from_bytes(envelope.content)["X-Ref"])
         return "250 OK"
 
+    @live_only
     def start(self, shape):
-        self._variables = {"SHAPE": shape, "SMTP_PORT": str(self.sink.port)}
+        self._variables = {"SHAPE": shape, "SMTP_PORT": str(self.sink.port), "CELERY_ACCOUNTING_PAUSES": "1"}
         self._variables["CELERY_LOADER"] = "celery_accounting.loader:Loader"
         with closing(sqlite3.connect(self.folder / "app.db")) as database:
             database.execute(SCHEMA)
         self.start_redis("--appendonly", "yes")
-        python = f"{shlex.quote(sys.executable)} -m"
         worker = f"celery -A {APP} worker -c 1 --without-mingle --without-gossip"
         text = (
             f'name = "mailroom"\n[app]\nbroker = "{self.broker}"\njournals = "journal"\n'
@@ -49,11 +46,11 @@ class Mailroom(CrashedApp):
             '[request]\nid = { json = "/id" }\n[require]\ndeadline = "6s"\n'
         )
         for name, module in {"worker": worker, "web": f"flask --app {APP}:web run --port {self.web_port}"}.items():
-            start = f"echo $$ > {name}.pid; exec {python} {module} >>{name}.log 2>&1"
+            start = forks.make_start(f"-m {module} >>{name}.log 2>&1", f"{name}.pid")
             text += f'[[process]]\nname = "{name}"\npid_file = "{name}.pid"\nstart = {json.dumps(start)}\n'
             self.run(start)
         if "sweep" in shape or "report" in shape:
-            self.run(f"exec {python} celery -A {APP} beat >>beat.log 2>&1")
+            self.run(forks.make_start(f"-m celery -A {APP} beat >>beat.log 2>&1"))
         (self.folder / "experiment.toml").write_text(text)
         wait_until(self._is_ready, 60, step=0.1)
 
@@ -63,14 +60,14 @@ class Mailroom(CrashedApp):
 
     def count_mails(self, row):
         requests = map(str.split, (self.folder / "history.log").read_text().splitlines())
-        return next(self.mails[ref] for time, ref in requests if float(time) >= row.sent_at)
+        return next(self.mails.count(ref) for time, ref in requests if float(time) >= row.sent_at)
 
 
 @pytest.fixture
-def mailroom(tmp_path):
+def mailroom(tmp_path, request):
     with closing(Mailroom(tmp_path)) as app:
         app.sink.start()
-        yield app
+        yield app.use_recording(request)
         app.sink.stop()
 
 
@@ -96,9 +93,11 @@ def check_proof(mailroom):
     [
         "identical",  # only the rows tell the requests apart
         pytest.param("personal", marks=pytest.mark.slow),
-        pytest.param("late", marks=pytest.mark.slow),  # the crashed task runs again
+        pytest.param("late", marks=pytest.mark.recorded("shared_late")),  # the crashed task runs again
         pytest.param("argument", marks=pytest.mark.slow),  # nothing suggests shared work until it happens
-        pytest.param("own sweep", marks=pytest.mark.slow),  # a periodic task sends what a crash has left
+        pytest.param(
+            "own sweep", marks=pytest.mark.recorded("swept_crashes")
+        ),  # a periodic task sends what a crash has left
     ],
 )
 @pytest.mark.timeout(400)
@@ -135,20 +134,19 @@ def test_shared_work_without_rows_is_undecided_rather_than_wrong(mailroom):
 @pytest.mark.parametrize(
     ("shape", "counts"),
     [
-        pytest.param("own idle errback", {0, 1}, marks=pytest.mark.slow),
+        pytest.param("own idle errback", {0, 1}, marks=pytest.mark.recorded("errback")),
         ("own retry", {0, 1, 2, 4}),
-        pytest.param("own sweep", {0, 1, 2}, marks=pytest.mark.slow),
+        pytest.param("own sweep", {0, 1, 2}, marks=pytest.mark.recorded("swept_errors")),
         pytest.param("personal", {0, 1, 2}, marks=pytest.mark.slow),
     ],
 )
 def test_each_injected_error_reports_the_mails_that_the_server_received(mailroom, shape, counts):
     mailroom.start(shape)
-    argv = mailroom.make_command("diagnose", "--errors")
-    done = forks.run(argv, cwd=mailroom.folder, env=mailroom.environment, timeout=380)
+    done, report = mailroom.diagnose("--errors")
 
-    rows = mailroom.read_report().error_rows
+    rows = report.error_rows
     assert [count_reported_mails(row) for row in rows] == [mailroom.count_mails(row) for row in rows], done.stdout
-    assert not mailroom.read_report().is_partial
+    assert not report.is_partial
     assert {mailroom.count_mails(row) for row in rows} == counts
     assert not any(row.is_undecided for row in rows)
     assert done.returncode == 1

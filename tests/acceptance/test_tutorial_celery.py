@@ -34,6 +34,7 @@ def start_and_diagnose(page: Page) -> Output:
         page.run(command).keep()
     init = page.run(" init ").keep(("^(Se envía|Sending)", "^✓ (Tareas|Tasks)"), ("^(Escrito|Written)", None))
     assert init.has("store.charge → store.ship → store.tell")
+    assert not init.has("CELERY_ACCOUNTING_PAUSES")  # the shop already has it
     assert str(page.project.folder / "shop") not in page.project.read("shop/experiment.toml")
     assert "errors = true" in page.project.read("shop/experiment.toml")
     page.run(" check ").keep(("^(El archivo funciona|The file works)", None))

@@ -18,14 +18,23 @@ from experimento.supervision.probes import Probes
 from log_manager.ledger import Ledger
 from tests.support.broker_process import BrokerProcess
 from tests.support.monitor import Monitor
-from tests.support.rabbitmq import rabbitmq
+from tests.support.rabbitmq import virtual_host
 from tests.support.waiting import free_port, missing, wait_until
 from tests.support.workers import APPS, workers
+
+SERVER_FIXTURES = {"broker", "four_workers", "redis_url", "tcp_url", "url"}
+SERVER_HELPERS = {"embedded", "find_binary", "flawed", "open_bench", "redis_server", "watched"}
 
 _started: list[Loop] = []
 _find_binary_once = cache(embedded.find_binary)  # each search runs the server to read its version
 _describe_generator_once = cache(provenance.describe_load_generator)
 _stopped_threads: set[threading.Thread | None] = set()
+
+
+def pytest_itemcollected(item: pytest.Function) -> None:
+    """Mark the tests that may start Redis or Valkey, through a fixture or a helper that their file imports."""
+    if SERVER_FIXTURES.intersection(item.fixturenames) or SERVER_HELPERS.intersection(vars(item.module)):
+        item.add_marker(pytest.mark.broker)
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -119,10 +128,10 @@ def broker_process(broker: embedded.Broker) -> Iterator[BrokerProcess]:
 
 
 @pytest.fixture
-def rabbitmq_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The address of a RabbitMQ that lives as long as the test."""
-    with rabbitmq(tmp_path_factory.mktemp("rabbitmq")) as server:
-        yield server.url
+def rabbitmq_url() -> Iterator[str]:
+    """The address of the test's own virtual host."""
+    with virtual_host() as url:
+        yield url
 
 
 @pytest.fixture(scope="module", params=["quiet", "in terminals"])

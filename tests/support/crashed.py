@@ -10,10 +10,12 @@ import time
 from collections import Counter
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
+from functools import wraps
 from pathlib import Path
 
 import psutil
 
+from comun.i18n.language import use_language
 from comun.shell import start_command
 from experimento.diagnosis import history
 from experimento.diagnosis.replay import replay_proof
@@ -22,8 +24,8 @@ from experimento.journal.worker_records import read_workers
 from experimento.proof.model.row import CrashOutcome
 from experimento.supervision.broker import find_binary
 from experimento.system.reading import read_system
-from tests.support import accounted, forks
-from tests.support.waiting import free_port, wait_until
+from tests.support import accounted, forks, recordings
+from tests.support.waiting import free_port, is_listening, wait_until
 
 EARLY = {}
 LATE = {"task_acks_late": True, "task_reject_on_worker_lost": True}
@@ -37,6 +39,16 @@ REQUESTS = {  # the first task, its arguments, and the effects of one request
 }
 
 
+def live_only(method):
+    """Skip a step of a deployment whose proof is a recording."""
+
+    @wraps(method)
+    def call(app, *arguments, **options):
+        return None if app.is_replay else method(app, *arguments, **options)
+
+    return call
+
+
 class CrashedApp:
     """One deployment. Every process of it has its folder in the environment, by which `close` finds them."""
 
@@ -45,6 +57,9 @@ class CrashedApp:
         self.redis = f"redis://127.0.0.1:{self._port}/0"
         self.broker, self._variables, self.effects = broker or self.redis, {}, []
         self._commands, self._broker_table = [], ""
+        self._recording = ""
+        self.is_replay = False
+        self.received = {}  # the lists in which its sinks keep what they got; a recording has them too
         with closing(sqlite3.connect(folder / "app.db")) as database:
             database.execute("CREATE TABLE log (request, kind, name)")
 
@@ -54,27 +69,43 @@ class CrashedApp:
         folders = {"VAR_DIR": str(self.folder / "var"), "RUNS_DIR": str(self.folder / "runs")}
         return accounted.environment(self.folder, **own, **folders)
 
+    def use_recording(self, request):
+        """Follow the test's mark `recorded(NAME)`, if it has one."""
+        mark = request.node.get_closest_marker("recorded")
+        self._recording = f"variants/{mark.args[0]}" if mark else ""
+        self.is_replay = recordings.is_replay(request)
+        if self.is_replay:
+            (self.folder / "experiment.toml").touch()  # the test may edit it before the proof
+        return self
+
+    @live_only
     def start_redis(self, *options, is_named=False):
         """Start Redis. With `is_named`, the experiment file has it as its `broker` process."""
         words = [find_binary(), "--port", self._port, "--bind", "127.0.0.1", "--save", "", *options]
         start = f"echo $$ > broker.pid; exec {shlex.join(map(str, words))}"
         self.run(start)
-        wait_until(lambda: any(c.laddr.port == self._port for c in psutil.net_connections("tcp")), 30)
+        wait_until(lambda: is_listening(self._port), 30)
         if is_named:
             self._broker_table = _format_table("process", name="broker", pid_file="broker.pid", start=start)
 
     def deploy(
         self, request="single", config=EARLY, pool="prefork", *, python=sys.executable, backend=False,
-        witness="sql", wrap="exec {}", process=(), tables="", **variables,
+        witness="sql", wrap="", process=(), tables="", **variables,
     ):  # fmt: skip
-        """Start a worker and write the experiment file. `process` overrides keys of the worker's table."""
+        """Start a worker and write the experiment file. `process` overrides keys of the worker's table.
+
+        The worker is a fork, unless `wrap` gives the shell command around its interpreter, such as `exec {}`.
+        """
         task, arguments, self.effects = REQUESTS[request]
         queue = {"task_default_queue": self.folder.name}  # a RabbitMQ may be shared
         self._variables = {"CONFIG": json.dumps(config | queue), "BACKEND": self.redis * backend, **variables}
         self._variables["CELERY_ACCOUNTING_EFFECTS"] = "0"  # or the agent would see the application's log of bodies
-        words = [python, "-m", "celery", "-A", "tests.support.crash_app", "worker", "-l", "info", "-P", pool, "-c", "2"]
-        worker = shlex.join([*words, "--without-mingle", "--without-gossip", "--pidfile", "worker.pid"])
-        start = wrap.format(f"{worker} >>worker.log 2>&1")
+        words = ["-m", "celery", "-A", "tests.support.crash_app", "worker", "-l", "info", "-P", pool, "-c", "2"]
+        worker = f"{shlex.join(words)} --without-mingle --without-gossip --pidfile worker.pid >>worker.log 2>&1"
+        if wrap or python != sys.executable:
+            start = (wrap or "exec {}").format(f"{shlex.quote(python)} {worker}")
+        else:
+            start = forks.make_start(worker)
         self.run(start)
         wait_until(self.list_workers, 60, step=0.1)
         text = f'name = "app"\n[app]\nbroker = "{self.broker}"\njournals = "journal"\n'
@@ -98,12 +129,31 @@ class CrashedApp:
         return [sys.executable, "-m", "experimento", *words, "--experiment", "experiment.toml"]
 
     def prove(self, *options):
-        """Return the finished command and the diagnosis that it stored."""
-        argv = self.make_command("diagnose", "--prove", *options)
+        return self.diagnose("--prove", *options)
+
+    def diagnose(self, *options, language="es"):
+        """Run a proof, or replay its recording. Return the finished command and the diagnosis that it stored."""
+        if self.is_replay:
+            options = ("--replay", self._restore_recording())
+        argv = self.make_command("--lang", language, "diagnose", *options)
         done = forks.run(argv, cwd=self.folder, env=self.environment, timeout=1_200)
         assert "Pydantic" not in done.stderr  # its warning about a field of another type
-        self.check_replay()
+        with use_language(language):
+            self.check_replay()
+        if self._recording and not self.is_replay:
+            truth = {"files": recordings.dump_files(self.folder), "received": self.received}
+            recordings.save_recording(self._recording, self, truth)
         return done, self.read_report()
+
+    def _restore_recording(self):
+        """Put back what the recorded proof left in the application and its sinks. Return that proof's folder."""
+        (self.folder / "runs").mkdir()
+        recording = recordings.load_recording(self._recording, self.folder / "runs" / "recorded")
+        (recording.folder / "experiment.toml").replace(self.folder / "experiment.toml")
+        recordings.restore_files(recording.truth["files"], self.folder)
+        for name, messages in recording.truth["received"].items():
+            self.received[name][:] = messages
+        return recording.folder
 
     def check_replay(self):
         """Check that the stored evidence of the latest proof gives its diagnosis again."""

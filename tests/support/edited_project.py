@@ -14,6 +14,7 @@ import requests
 
 from comun.installation import ROOT
 from experimento.supervision.running import Process, read_supervised
+from tests.support import forks
 from tests.support.waiting import free_port, running_for, wait_until
 
 PACKAGES = (
@@ -49,7 +50,12 @@ class Project:
     def run(self, command: str) -> subprocess.CompletedProcess[str]:
         """Run a shell command to its end."""
         return subprocess.run(
-            ["sh", "-c", command], cwd=self.folder, env=self.env, capture_output=True, text=True, check=False
+            ["sh", "-c", forks.fork_commands(command)],
+            cwd=self.folder,
+            env=self.env,
+            capture_output=True,
+            text=True,
+            check=False,
         )
 
     def start(self, terminal: str, command: str, folder: str = ".") -> subprocess.Popen[bytes]:

@@ -20,7 +20,7 @@ from celery import Celery
 
 from celery_accounting import faults, pause
 from celery_accounting.effects import record
-from tests.support import accounted
+from tests.support import accounted, forks
 from tests.support.servers import redis_server
 from tests.support.waiting import free_port, wait_until
 
@@ -120,13 +120,17 @@ class Bench:
     def calls(self):
         return self._http.calls
 
-    def start_worker(self, *options, app="tests.support.effects_app", python=sys.executable, **variables):
+    def start_worker(
+        self, *options, app="tests.support.effects_app", python=sys.executable, is_cold=False, **variables
+    ):
         argv = [python, "-m", "celery", "-A", app, "worker", "--without-mingle", *options]
-        return self.start(argv, **variables)
+        return self.start(argv, is_cold=is_cold, **variables)
 
-    def start(self, argv, **variables):
+    def start(self, argv, *, is_cold=True, **variables):
+        """Start a process. With `is_cold`, it is a new interpreter that imports its own libraries."""
+        start = subprocess.Popen if is_cold else forks.start_application
         with (self.folder / "output").open("ab") as output:
-            process = subprocess.Popen(
+            process = start(
                 argv,
                 env=self.variables | variables,
                 cwd=self.folder,

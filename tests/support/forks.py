@@ -1,32 +1,58 @@
-"""Run `python …` as a fork of a process that has already imported the commands and Celery.
+"""Run `python …` as a fork of a process that has already imported the commands, or an application's libraries.
 
-Imports are most of what a short command costs. A fork has its own process, arguments, environment, working directory,
-streams and exit code. Use `subprocess` where the start of the interpreter is what the test checks, or where something
-must find the process by its command line or environment: the system shows those of the fork server.
+Imports are most of what a short process costs. A fork has its own process, arguments, environment, working directory,
+streams and exit code. Use `subprocess` where the test is about the start of the interpreter, the order of imports, or
+a process's parent.
 """
 
-import atexit
-import multiprocessing.process
 import os
-import runpy
+import re
+import shlex
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
 import threading
-import time
-from contextlib import ExitStack, chdir, suppress
-from multiprocessing import get_context
-from multiprocessing.reduction import DupFd
+import weakref
+from contextlib import ExitStack, suppress
+from multiprocessing.connection import wait
 from pathlib import Path
 
 from comun.i18n import language
+from tests.support import fork_server
+from tests.support.preloaded import PROFILES
 
 ROOT = Path(__file__).resolve().parents[2]
-ROLES = {"log_manager", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter"}  # their launchers load settings
-TRANSLATED = {"click", "comun", "experimento"}  # preloaded in Spanish
-_CONTEXT = get_context("forkserver")
-_CONTEXT.set_forkserver_preload(["tests.support.preloaded"])
+_COMMAND = re.compile(r"^python (?=test_monitor\.py|-m experimento (?!up|broker|init))", re.MULTILINE)
+
+
+class _Servers:
+    """The fork servers of this process. They end with it, when their standard input closes."""
+
+    def __init__(self):
+        self._lock = threading.Lock()
+        self._processes = []
+        self._environment = dict(os.environ)  # before any test patches it
+        self._folder = None
+
+    def start(self):
+        """Start them if they are not running, and return the folder of their sockets."""
+        with self._lock:
+            if not self._folder:
+                # A socket's path may have only about 100 characters.
+                self._folder = tempfile.TemporaryDirectory(prefix="suite-forks-", dir="/tmp")
+                self._processes = list(map(self._start_server, PROFILES))
+        return self._folder.name
+
+    def _start_server(self, profile):
+        with socket.create_server(f"{self._folder.name}/{profile}", family=socket.AF_UNIX) as listener:
+            argv = [sys.executable, fork_server.__file__, "serve", str(listener.fileno()), profile]
+            options = {"cwd": ROOT, "env": self._environment, "pass_fds": [listener.fileno()]}
+            return subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, **options)
+
+
+_SERVERS = _Servers()
 
 
 def _read_network_namespace():
@@ -56,13 +82,43 @@ def run(argv, *, input=None, stdin=None, stderr=None, check=False, timeout=400, 
     return result
 
 
+def make_start(arguments, pid_file=os.devnull):
+    """Return a shell command like `echo $$ > PID_FILE; exec python ARGUMENTS`, for an application's process.
+
+    On Linux it starts a fork that shows its own command line and environment. The fork is no child of the shell.
+    """
+    if not fork_server.can_show_command():
+        return f"echo $$ > {pid_file}; exec {shlex.quote(sys.executable)} {arguments}"
+    return f"exec {_spell_launcher('application', pid_file)} {arguments}"
+
+
+def fork_commands(script):
+    """Return a shell script in which the suite's short commands find their libraries loaded, but not their own code."""
+    if not fork_server.can_show_command():
+        return script
+    return _COMMAND.sub(lambda _python: f"{_spell_launcher('copy', os.devnull)} ", script)
+
+
+def _spell_launcher(profile, pid_file):
+    return shlex.join([sys.executable, "-IS", fork_server.__file__, "launch", _SERVERS.start(), profile, pid_file])
+
+
+def start_application(argv, *, env, **options):
+    """Like `Popen`, for a process that may record its effects. It is a fork if that makes no difference."""
+    is_own_python = str(argv[0]) == sys.executable
+    if profile := is_own_python and fork_server.choose_profile(list(map(str, argv)), env):
+        return Fork(argv, env=env, profile=profile, **options)
+    return subprocess.Popen(argv, env=env, **options)
+
+
 class Fork:
     """A running `python -m MODULE …`, `python -c CODE …` or `python SCRIPT …`, with the methods of `Popen`.
 
     A stream is an open file or a descriptor. By default stderr is stdout, and the others are the null device.
+    The system shows the command line and the environment of its server.
     """
 
-    def __new__(cls, argv, *, stdin=None, stdout=None, stderr=None, **options):
+    def __new__(cls, argv, *, stdin=None, stdout=None, stderr=None, profile="", **options):
         """Start a real interpreter for a test on a simulated host: a fork would stay in the server's network."""
         if _read_network_namespace() == _SERVER_NAMESPACE:
             return super().__new__(cls)
@@ -71,28 +127,37 @@ class Fork:
             argv, stdin=stdin or null, stdout=stdout or null, stderr=stderr or stdout or null, **options
         )
 
-    def __init__(self, argv, *, cwd=None, env=None, stdin=None, stdout=None, stderr=None, start_new_session=False):
+    def __init__(
+        self, argv, *, cwd=None, env=None, stdin=None, stdout=None, stderr=None, start_new_session=False, profile=""
+    ):
         assert str(argv[0]) == sys.executable, argv
         self.args = [str(word) for word in argv]
         environment = {name: str(value) for name, value in (os.environ if env is None else env).items()}
-        directory = Path(cwd or ".").resolve()
-        with (
-            Path(os.devnull).open("r+") as null,
-            chdir(ROOT),
-        ):  # the server starts with the first fork
-            streams = [_Stream(stream) for stream in (stdin or null, stdout or null, stderr or stdout or null)]
-            arguments = (self.args[1:], directory, environment, streams, start_new_session)
-            self._process = _CONTEXT.Process(target=_interpret, args=arguments, name="MainProcess")
-            self._process.start()
-        self.pid = self._process.pid
+        profile = profile or language.choose(self.args[1:], environment)
+        self._code = None
+        self._lock = threading.Lock()
+        with Path(os.devnull).open("r+") as null:
+            streams = (stdin or null, stdout or null, stderr or stdout or null)
+            self.pid, self._connection = fork_server.request_fork(
+                f"{_SERVERS.start()}/{profile}",
+                [stream if isinstance(stream, int) else stream.fileno() for stream in streams],
+                words=self.args[1:],
+                directory=str(Path(cwd or ".").resolve()),
+                environment=environment,
+                has_session=start_new_session,
+            )
+        weakref.finalize(self, self._connection.close)
 
     def poll(self):
-        return self._process.exitcode
+        with self._lock:
+            if self._code is None and wait([self._connection], 0):
+                self._code = fork_server.read_number(self._connection)
+        return self._code
 
     returncode = property(poll)
 
     def wait(self, timeout=None):
-        self._process.join(timeout)
+        wait([self._connection], timeout)
         if self.returncode is None:
             raise subprocess.TimeoutExpired(self.args, timeout)
         return self.returncode
@@ -107,69 +172,3 @@ class Fork:
 
     def kill(self):
         self.send_signal(signal.SIGKILL)
-
-
-class _Stream:
-    """Arrives in the fork as a copy of the stream's descriptor."""
-
-    def __init__(self, stream):
-        self._descriptor = stream if isinstance(stream, int) else stream.fileno()
-
-    def __reduce__(self):
-        return _detach, (DupFd(self._descriptor),)
-
-
-def _detach(duplicate):
-    return duplicate.detach()
-
-
-def _interpret(words, directory, environment, descriptors, start_new_session):
-    """In the fork: do what the interpreter does at its start, run the program, and do what it does at its end."""
-    if start_new_session:
-        os.setsid()
-    os.environ.clear()
-    os.environ.update(environment)
-    os.chdir(directory)
-    time.tzset()
-    tempfile.tempdir = None
-    sys.dont_write_bytecode = bool(environment.get("PYTHONDONTWRITEBYTECODE"))
-    multiprocessing.process._parent_process = None  # or the monitor takes this process for one of granian's workers
-    _open_streams(descriptors)
-
-    stale = ROLES if language.choose(list(words), environment) == "es" else ROLES | TRANSLATED
-    for name in [name for name in sys.modules if name.partition(".")[0] in stale]:
-        del sys.modules[name]
-    first = directory if words[0] in ("-m", "-c") else Path(words[0]).resolve().parent
-    sys.path[:0] = [str(first), *filter(None, environment.get("PYTHONPATH", "").split(os.pathsep))]
-    sys.modules.pop("sitecustomize", None)  # the machine's own Python may have one
-    with suppress(ImportError):
-        import sitecustomize  # noqa: F401
-
-    try:
-        _run_program(words)
-    finally:
-        threading._shutdown()  # waits for the program's threads
-        atexit._run_exitfuncs()  # clears a worker's heartbeat and saves coverage
-
-
-def _open_streams(descriptors):
-    for number, name in enumerate(("stdin", "stdout", "stderr")):
-        os.dup2(descriptors[number], number)
-        os.close(descriptors[number])
-        errors = "backslashreplace" if name == "stderr" else "strict"
-        stream = os.fdopen(number, "w" if number else "r", buffering=1, encoding="utf-8", errors=errors, closefd=False)
-        setattr(sys, name, stream)
-        setattr(sys, f"__{name}__", stream)
-
-
-def _run_program(words):
-    match words:
-        case ["-m", module, *arguments]:
-            sys.argv = [module, *arguments]
-            runpy.run_module(module, run_name="__main__", alter_sys=True)
-        case ["-c", code, *arguments]:
-            sys.argv = ["-c", *arguments]
-            exec(code, {"__name__": "__main__"})  # noqa: S102 the test's own code
-        case _:
-            sys.argv = words
-            runpy.run_path(words[0], run_name="__main__")

@@ -36,6 +36,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from comun.installation import ROOT
+from tests.support import forks
 from tests.support.edited_project import Project, copied
 from tests.support.waiting import free_port, wait_until
 
@@ -195,6 +196,8 @@ class Page:
             directory, self.project.env = json.loads(state)
             self.directory = Path(directory)
             return Output(command, "", "", 0)
+        if not self.is_written:
+            real = forks.fork_commands(real)
         screen, device = pty.openpty()
         for descriptor in (screen, device):  # kept open, for what the command leaves running in the background
             self._terminals.callback(os.close, descriptor)

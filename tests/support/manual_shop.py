@@ -2,16 +2,15 @@
 
 import json
 import re
-import shlex
 import socket
 import sqlite3
-import subprocess
 import sys
 from collections import Counter
 from contextlib import ExitStack, closing, contextmanager
 
 from comun.installation import ROOT
-from tests.support.crashed import CrashedApp
+from tests.support import forks
+from tests.support.crashed import CrashedApp, live_only
 from tests.support.shops.sinks import Sinks
 from tests.support.waiting import free_port, wait_until
 
@@ -93,12 +92,14 @@ class ManualShop(CrashedApp):
     def __init__(self, folder, sinks):
         super().__init__(folder)
         self._sinks, self._web_port = sinks, free_port()
+        self.received["marks"] = sinks.marks
         self._variables = {
             "CELERY_LOADER": "celery_accounting.loader:Loader",
             "DJANGO_SETTINGS_MODULE": "shop.settings",
         }
 
-    def start(self, modules, *, relay="", unnamed=(), tables=""):
+    @live_only
+    def start(self, modules, *, relay="", unnamed=(), tables="", has_pauses=True):
         """Start every process. `relay` is a module's command line. Those in `unnamed` are left out of the file."""
         (self.folder / "shop").mkdir()
         for name, code in (
@@ -106,7 +107,7 @@ class ManualShop(CrashedApp):
         ).items():
             (self.folder / "shop" / f"{name}.py").write_text(code)
         migrate = [sys.executable, "-m", "django", "migrate", "--run-syncdb"]
-        subprocess.run(migrate, cwd=self.folder, env=self.environment, check=True, capture_output=True)
+        forks.run(migrate, cwd=self.folder, env=self.environment, check=True, profile="application")
         self.query("INSERT INTO shop_customer (email, points) VALUES ('ana@example.test', 0)")
         self.start_redis("--appendonly", "yes")
         text = (
@@ -114,12 +115,14 @@ class ManualShop(CrashedApp):
             f'[put]\nmethod = "POST"\nurl = "http://127.0.0.1:{self._web_port}/orders"\n'
             '[request]\nid = { json = "/id" }\n'
         )
+        if has_pauses:  # the proof then needs no restart to begin and to end
+            self._variables["CELERY_ACCOUNTING_PAUSES"] = "1"
         commands = {
             "worker": "celery -A shop worker -c 2 --without-mingle --without-gossip",
             "web": f"django runserver --noreload 127.0.0.1:{self._web_port}",
         }
         for name, command in (commands | ({"relay": relay} if relay else {})).items():
-            start = f"echo $$ > {name}.pid; exec {shlex.quote(sys.executable)} -m {command} >>{name}.log 2>&1"
+            start = forks.make_start(f"-m {command} >>{name}.log 2>&1", f"{name}.pid")
             table = f'[[process]]\nname = "{name}"\npid_file = "{name}.pid"\nstart = {json.dumps(start)}\n'
             text += "" if name in unnamed else table
             self.run(start)

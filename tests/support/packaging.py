@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 from comun.installation import ROOT
+from tests.support import shared
 from tests.support.waiting import missing
 
 UV = Path(sys.executable).with_name("uv")
@@ -49,6 +50,15 @@ def install_celery(folder, version, base_python=None):
     run(UV, "venv", "--python", base_python, folder)
     run(UV, "pip", "sync", "--python", python, LOCKS / f"celery-{version}.txt")
     return python
+
+
+def share_celery(version):
+    """Return the Python of the run's one environment with a Celery version. A test must not change it."""
+    with shared.lock_folder(f"celery-{version}") as folder:
+        if not (folder / "installed").exists():
+            install_celery(folder / "venv", version)
+            (folder / "installed").touch()
+    return folder / "venv" / "bin" / "python"
 
 
 def install_lock(name, folder):

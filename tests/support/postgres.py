@@ -12,6 +12,7 @@ from pathlib import Path
 
 import psycopg
 
+from tests.support import shared
 from tests.support.waiting import free_port, missing, wait_until
 
 USER = "suite"  # it needs no password
@@ -41,7 +42,7 @@ class Postgres:
         return True
 
 
-def _find_programs() -> Path | None:
+def find_programs() -> Path | None:
     """Return the folder of the server's programs. Debian keeps them off the path."""
     found = [*filter(None, [shutil.which("initdb")]), *sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))]
     return Path(found[-1]).resolve().parent if found else None
@@ -50,7 +51,7 @@ def _find_programs() -> Path | None:
 @contextmanager
 def postgres() -> Iterator[Postgres]:
     """Run a cluster; skip where PostgreSQL is not installed, and fail there in CI."""
-    programs = _find_programs()
+    programs = find_programs()
     if programs is None:
         missing("PostgreSQL is not installed (apt-get install postgresql)")
     # PostgreSQL refuses to run as root, and no other user may enter the session's temporary directory.
@@ -81,3 +82,11 @@ def postgres() -> Iterator[Postgres]:
                 yield cluster
             finally:
                 process.send_signal(signal.SIGQUIT)  # it ends its backends without waiting for their clients
+
+
+def create_database() -> str:
+    """Return the URL of a new database in this worker's cluster.
+
+    Parallel workers share no cluster, because the agent would see their transactions as other writers.
+    """
+    return shared.keep_running(postgres).create_database()

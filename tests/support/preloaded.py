@@ -1,33 +1,73 @@
-"""Imported once by the fork server of `forks.py`: everything that the commands and the workers would import."""
+"""What each fork server of `forks.py` imports once, in place of all its forks."""
 
 import gc
 import pkgutil
+import sys
 from importlib import import_module
 
-from comun.i18n import language
-from tests.support.redis_version import cache_redis_version
-
-language.use("es")  # before click is imported, as in a command
-
-LIBRARIES = (
+WORKER_LIBRARIES = (
     *("celery.apps.worker", "celery.bin.celery", "celery.concurrency.prefork", "celery.concurrency.solo"),
     *("celery.worker.autoscale", "celery.worker.components", "celery.worker.consumer", "celery.worker.loops"),
     *("celery.app.amqp", "celery.app.control", "celery.app.events", "celery.app.log", "celery.backends.redis"),
     *("celery.events.dispatcher", "celery.events.receiver", "celery.events.state", "celery.fixups.django"),
-    *("celery.worker.consumer.delayed_delivery", "celery.worker.strategy", "kombu.transport.redis"),
-    *("flask", "prometheus_client", "scipy.special", "tests.support.forks"),
+    *("celery.worker.consumer.delayed_delivery", "celery.worker.strategy", "kombu.transport.redis", "flask"),
+    "cffi.cparser",  # billiard loads it in each pool process
 )
-ON_DEMAND = ("comun.messaging.envelope", "experimento.reports.template_loader")  # no command starts with these
-COMMANDS = [module.name for module in pkgutil.iter_modules(import_module("experimento.cli").__path__)]
+# The commands import these on demand.
+COMMAND_LIBRARIES = (
+    "prometheus_client",
+    "scipy.special",
+    "sqlalchemy.dialects.sqlite",
+    "comun.messaging.envelope",
+    "experimento.reports.template_loader",
+)
+# Without click and Celery's command line, which a command must import after it has chosen its language.
+SUITE_LIBRARIES = (
+    *(
+        "aiohttp",
+        "jinja2",
+        "kombu.transport.redis",
+        "psutil",
+        "pydantic.main",
+        "pydantic.type_adapter",
+        "pydantic.types",
+    ),
+    *("rich.progress", "rich.table", "scipy.special", "sqlite3", "uvloop"),
+)
+APPLICATION_LIBRARIES = (
+    *("django.core.mail", "django.core.management", "django.core.servers.basehttp", "django.db.migrations.executor"),
+    *("django.db.backends.sqlite3.base", "django.views.debug", "requests", "smtplib", "sqlalchemy.dialects.sqlite"),
+)
+PROFILES = {
+    "es": WORKER_LIBRARIES + COMMAND_LIBRARIES,  # these two also have the commands, in that language
+    "en": WORKER_LIBRARIES + COMMAND_LIBRARIES,
+    "copy": SUITE_LIBRARIES,  # for a command that loads its own copy of the project
+    "application": WORKER_LIBRARIES + APPLICATION_LIBRARIES,
+    "recording": WORKER_LIBRARIES + APPLICATION_LIBRARIES,  # with the agent's hooks
+}
+ROLES = {"log_manager", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter"}  # their launchers load settings
 
-gc.disable()
-for name in (*LIBRARIES, *ON_DEMAND, *(f"experimento.cli.{command}" for command in COMMANDS)):
-    import_module(name)
 
-# These cache what they read from the metadata of the installed packages.
-cache_redis_version()
-import_module("comun.dependencies").find_stale_packages()
-import_module("celery.utils.imports").load_extension_class_names("celery.result_backends")
+def load(profile):
+    gc.disable()
+    if profile == "recording":  # as the agent's `.pth` file does, before any library
+        import_module("celery_accounting.effects.hooks").install_hooks()
+    if profile in ("es", "en"):
+        _load_commands(profile)
+    for name in PROFILES[profile]:
+        import_module(name)
+    # These cache what they read from the metadata of the installed packages.
+    import_module("tests.support.redis_version").cache_redis_version()
+    import_module("celery.utils.imports").load_extension_class_names("celery.result_backends")
+    gc.freeze()  # keeps the garbage collector from writing to shared pages
+    gc.enable()
 
-gc.freeze()  # keeps the garbage collector from writing to shared pages
-gc.enable()
+
+def _load_commands(language):
+    import_module("comun.i18n.language").use(language)  # before click is imported, as in a command
+    for command in pkgutil.iter_modules(import_module("experimento.cli").__path__):
+        import_module(f"experimento.cli.{command.name}")
+    import_module("comun.dependencies").find_stale_packages()  # these two cache their results
+    import_module("experimento.diagnosis.stored_proof")._make_adapter()
+    for name in [name for name in sys.modules if name.partition(".")[0] in ROLES]:
+        del sys.modules[name]

@@ -1,16 +1,20 @@
-"""A private RabbitMQ for tests, on loopback and in a given directory, that leaves no daemon behind."""
+"""RabbitMQ on loopback: a private server, or a virtual host of one that the whole run shares. No daemon stays."""
 
+import json
 import os
 import signal
 import socket
 import subprocess
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from tests.support import shared
 from tests.support.waiting import free_port, missing, wait_until
 
 SERVER = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")  # the /usr/sbin wrapper would switch user
+VIRTUAL_HOSTS = 24  # of each shared server. Adding one later would start Erlang twice
 
 
 class RabbitMQ:
@@ -95,3 +99,34 @@ def rabbitmq(directory: Path, arguments: str = "") -> Iterator[RabbitMQ]:
         finally:
             server.end()
             epmd.terminate()
+
+
+@contextmanager
+def virtual_host() -> Iterator[str]:
+    """Yield the URL of an unused virtual host. A test that stops or configures its server needs `rabbitmq`."""
+    with shared.lock_folder("rabbitmq-users", is_exclusive=False):
+        with shared.lock_folder("rabbitmq") as folder:
+            file = folder / "unused-urls"
+            file.touch()
+            url, *others = file.read_text().split() or shared.SESSION.enter_context(_share_server(file))
+            file.write_text(" ".join(others))
+        yield url
+
+
+@contextmanager
+def _share_server(unused_urls: Path) -> Iterator[list[str]]:
+    """Yield the URLs of a new server's virtual hosts. Stop it only when no worker is using one."""
+    names = [f"test{number}" for number in range(VIRTUAL_HOSTS)]
+    rights = {"user": "guest", "configure": ".*", "write": ".*", "read": ".*"}
+    definitions = {
+        "users": [{"name": "guest", "password": "guest", "tags": ""}],
+        "vhosts": [{"name": name} for name in names],
+        "permissions": [rights | {"vhost": name} for name in names],
+    }
+    directory = Path(tempfile.mkdtemp(dir=unused_urls.parent))
+    (directory / "definitions.json").write_text(json.dumps(definitions))
+    (directory / "none.conf").write_text(f"load_definitions = {directory}/definitions.json\n")
+    with rabbitmq(directory) as server:
+        yield [server.url.removesuffix("/") + name for name in names]
+        with shared.lock_folder("rabbitmq-users"):
+            unused_urls.write_text("")

@@ -1,8 +1,6 @@
-"""The seeds and the cases that a test tries."""
+"""The seeds that a generated test tries."""
 
 import os
-
-import pytest
 
 
 def read_seeds(default: str) -> list[int]:
@@ -12,9 +10,3 @@ def read_seeds(default: str) -> list[int]:
         first, _dash, last = span.partition("-")
         seeds += range(int(first), int(last or first) + 1)
     return seeds
-
-
-def mark_slow(cases, *, but):
-    """Return the parameters of a test of which CI runs only the cases in `but`."""
-    assert set(but) <= set(cases)
-    return [pytest.param(case, marks=() if case in but else pytest.mark.slow) for case in cases]

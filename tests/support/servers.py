@@ -1,11 +1,10 @@
 """A plain Redis or Valkey with options of the test's choice."""
 
-import socket
 import subprocess
 from contextlib import contextmanager
 
 from experimento.supervision.broker import find_binary
-from tests.support.waiting import free_port, wait_until
+from tests.support.waiting import free_port, is_listening, wait_until
 
 
 @contextmanager
@@ -15,12 +14,7 @@ def redis_server(folder, *options, port=None):
     argv = [find_binary(), *options, "--port", str(port), "--bind", "127.0.0.1", "--dir", folder]
     with subprocess.Popen(argv, stdout=subprocess.DEVNULL) as process:
         try:
-            wait_until(lambda: _listens(port), timeout=10)
+            wait_until(lambda: is_listening(port), timeout=10)
             yield port
         finally:
             process.kill()
-
-
-def _listens(port):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0

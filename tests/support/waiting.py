@@ -48,6 +48,11 @@ def free_port() -> int:
             return port
 
 
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
 def is_gone(pid: int) -> bool:
     """Tell whether a process has ended, reaped by its parent or not."""
     try:

@@ -12,7 +12,7 @@ from celery_accounting import pause
 from celery_accounting.effects.recorder import MAX_SIZE
 from tests.support import accounted
 from tests.support.effects_bench import START, open_bench, summarise
-from tests.support.packaging import UV, install_celery, run
+from tests.support.packaging import UV, run, share_celery
 from tests.support.waiting import free_port, wait_until
 
 pytestmark = pytest.mark.extended
@@ -45,7 +45,7 @@ def bench(tmp_path):
 
 
 def check_pool(bench, pool, python=sys.executable):
-    bench.start_worker("-P", pool, "-c", "2", python=python)
+    bench.start_worker("-P", pool, "-c", "2", python=python, is_cold=True)
     module = bench.write(EVERYTHING, SETUP)
     tasks = [bench.send(module) for _task in range(3)]
     runs = [bench.finish(sent)[1] for sent in tasks]
@@ -66,8 +66,8 @@ def test_each_pool_gives_concurrent_tasks_their_own_effects(bench, pool):
 
 
 @pytest.fixture(scope="module")
-def old_python(tmp_path_factory):
-    return install_celery(tmp_path_factory.mktemp("old") / "venv", "5.2")
+def old_python():
+    return share_celery("5.2")
 
 
 @pytest.mark.parametrize("pool", [*POOLS, "eventlet"])

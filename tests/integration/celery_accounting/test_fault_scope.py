@@ -12,7 +12,7 @@ from celery_accounting import delays, faults, pause
 from celery_accounting.faults import MAX_HURRIED
 from tests.support import accounted
 from tests.support.effects_bench import open_bench
-from tests.support.rabbitmq import rabbitmq
+from tests.support.rabbitmq import virtual_host
 from tests.support.waiting import free_port, wait_until
 
 pytestmark = pytest.mark.extended
@@ -26,10 +26,10 @@ def bench(request, tmp_path_factory):
     pool, broker = request.param.split()
     folder = tmp_path_factory.mktemp("scope")
     with ExitStack() as stack:
-        server = stack.enter_context(rabbitmq(folder / "rabbitmq")) if broker == "rabbitmq" else None
+        url = stack.enter_context(virtual_host()) if broker == "rabbitmq" else None
         bench = stack.enter_context(open_bench(folder))
-        if server:
-            bench.variables["BROKER_URL"] = bench.client.conf.broker_url = server.url
+        if url:
+            bench.variables["BROKER_URL"] = bench.client.conf.broker_url = url
         bench.pool = pool
         bench.start_worker(f"--pool={pool}", "--concurrency=2", "--queues=celery,other", app=APP)
         yield bench

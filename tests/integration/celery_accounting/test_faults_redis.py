@@ -8,7 +8,7 @@ import pytest
 
 from tests.support import tls
 from tests.support.effects_bench import open_bench, summarise
-from tests.support.rabbitmq import rabbitmq
+from tests.support.rabbitmq import virtual_host
 from tests.support.store_faults import Case, cutting_proxy, install_packages
 
 FAULTS = ["refused", "answer_lost"]
@@ -186,7 +186,7 @@ def broker(request, bench):
     with ExitStack() as stack:
         url = bench.variables["BROKER_URL"]
         if request.param == "rabbitmq":
-            url = stack.enter_context(rabbitmq(bench.folder / "rabbitmq")).url
+            url = stack.enter_context(virtual_host())
         yield Broker(bench, url, stack.enter_context(cutting_proxy(urlsplit(url).port)))
 
 

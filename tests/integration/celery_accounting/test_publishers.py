@@ -15,7 +15,7 @@ from experimento.journal.worker_records import read_publishers, read_workers
 from experimento.system.reading import read_system
 from tests.support import accounted, forks
 from tests.support.pasting import FLASK_FACTORY, MAKE_CELERY, paste, write_files
-from tests.support.rabbitmq import rabbitmq
+from tests.support.rabbitmq import virtual_host
 from tests.support.waiting import free_port, wait_until
 
 pytestmark = pytest.mark.extended
@@ -162,9 +162,9 @@ def test_a_risk_stays_until_the_web_process_has_the_setting_too(tmp_path):
             wait_until(lambda: len(read_workers([tmp_path])) > known, 60)
             yield
 
-    with rabbitmq(tmp_path / "broker") as broker, ExitStack() as web:
-        experiment = f'name = "shop"\n[put]\ntask = "work"\n[app]\nbroker = "{broker.url}"\njournals = "journal"'
-        factory = FLASK_FACTORY.format(config=f"broker_url='{broker.url}'")
+    with virtual_host() as url, ExitStack() as web:
+        experiment = f'name = "shop"\n[put]\ntask = "work"\n[app]\nbroker = "{url}"\njournals = "journal"'
+        factory = FLASK_FACTORY.format(config=f"broker_url='{url}'")
         write_files(tmp_path, {"shop.py": factory, "make_celery.py": MAKE_CELERY, "experiment.toml": experiment})
         request = web.enter_context(serve(tmp_path, SERVERS["thread per request"]))
         with start_worker():

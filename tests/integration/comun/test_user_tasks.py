@@ -25,7 +25,7 @@ from comun.messaging.queues import connect
 from comun.store import heartbeat
 from experimento.supervision import broker as embedded
 from tests.support.broker_process import BrokerProcess, stranger
-from tests.support.rabbitmq import rabbitmq
+from tests.support.rabbitmq import virtual_host
 from tests.support.waiting import wait_until
 from tests.support.workers import alive, workers
 
@@ -81,7 +81,7 @@ def system(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         process = BrokerProcess(embedded.prepare(directory))
         stack.callback(process.kill)
         process.start()
-        url = stack.enter_context(rabbitmq(directory / "rabbitmq")).url if kind == "rabbitmq" else process.url
+        url = stack.enter_context(virtual_host()) if kind == "rabbitmq" else process.url
         settings = Settings(broker_url=url, store_url=process.url, logs_dir=directory)
         stack.enter_context(workers(settings, "platform", output=directory, apps=APPS, pool=pool, quiet=True))
         before, made = alive(settings), system_of(settings, pool)

@@ -3,15 +3,15 @@
 import pytest
 
 from comun import store
-from tests.support.rabbitmq import rabbitmq
+from tests.support.rabbitmq import virtual_host
 from tests.support.servers import redis_server
 from tests.support.watched_queue import Application, Watch
 
 
 @pytest.fixture(scope="module")
-def rabbit(tmp_path_factory):
-    with rabbitmq(tmp_path_factory.mktemp("rabbitmq")) as server:
-        yield server
+def rabbit_url():
+    with virtual_host() as url:
+        yield url
 
 
 @pytest.fixture
@@ -22,7 +22,7 @@ def redis_url(tmp_path):
 
 @pytest.fixture(params=["redis", "rabbitmq"])
 def url(request):
-    return request.getfixturevalue("redis_url") if request.param == "redis" else request.getfixturevalue("rabbit").url
+    return request.getfixturevalue("redis_url") if request.param == "redis" else request.getfixturevalue("rabbit_url")
 
 
 @pytest.fixture

@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.early, pytest.mark.extended]
 @pytest.fixture(params=["redis", "rabbitmq"])
 def app(request, tmp_path):
     with redis_server(tmp_path) as port:
-        url = f"redis://127.0.0.1:{port}/0" if request.param == "redis" else request.getfixturevalue("rabbit").url
+        url = f"redis://127.0.0.1:{port}/0" if request.param == "redis" else request.getfixturevalue("rabbit_url")
         with closing(Application(url, tmp_path)) as application:
             yield application
 

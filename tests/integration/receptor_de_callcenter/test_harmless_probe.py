@@ -9,9 +9,8 @@ import pytest
 from comun import store
 from comun.causes import Code, Obstacle
 from receptor_de_callcenter.once import check_once
-from tests.support.packaging import install_celery
+from tests.support.packaging import share_celery
 from tests.support.probed_shop import FOREIGN, RunningShop, Shop
-from tests.support.seeds import mark_slow
 from tests.support.servers import redis_server
 from tests.support.waiting import wait_until
 from tests.support.watched_queue import Watch
@@ -22,8 +21,8 @@ THREADS = {"pool": "threads", "queues": "no default"}
 
 
 @pytest.fixture(scope="module")
-def celery_5_5(tmp_path_factory):
-    return install_celery(tmp_path_factory.mktemp("celery"), "5.5")
+def celery_5_5():
+    return share_celery("5.5")
 
 
 @pytest.fixture
@@ -79,21 +78,15 @@ def compare(run_traffic):
     [
         ({"base": "context", "router": "static", "backend": True, "namespace": True}, None),
         ({"base": "tenant"}, Obstacle.HOOKS),
-        pytest.param(
-            {"serializer": "pickle", "queues": "declared", "annotations": "own limit"}, None, marks=pytest.mark.slow
-        ),
-        pytest.param(
-            {"queues": "no default"}, None, marks=pytest.mark.slow
-        ),  # only the child that sends the reply gains the default queue
+        ({"serializer": "pickle", "queues": "declared", "annotations": "own limit"}, None),
+        ({"queues": "no default"}, None),  # only the child that sends the reply gains the default queue
         ({**THREADS, "namespace": True}, Obstacle.UNDECLARED_QUEUE),
-        pytest.param(
-            {"queues": "no default", "create_missing": False}, Obstacle.UNDECLARED_QUEUE, marks=pytest.mark.slow
-        ),
-        pytest.param({"pool": "solo", "router": "catch-all"}, Obstacle.UNDECLARED_QUEUE, marks=pytest.mark.slow),
+        ({"queues": "no default", "create_missing": False}, Obstacle.UNDECLARED_QUEUE),
+        ({"pool": "solo", "router": "catch-all"}, Obstacle.UNDECLARED_QUEUE),
         ({"router": "function", "serializer": "pickle"}, Obstacle.ROUTER),
-        pytest.param({"annotations": "hook"}, Obstacle.HOOKS, marks=pytest.mark.slow),
+        ({"annotations": "hook"}, Obstacle.HOOKS),
         ({"annotations": "general limit"}, Obstacle.RATE_LIMIT),
-        pytest.param({"serializer": "signed"}, Obstacle.UNREADABLE, marks=pytest.mark.slow),
+        ({"serializer": "signed"}, Obstacle.UNREADABLE),
         ({"remote_control": False}, Obstacle.UNREADABLE),
     ],
     ids=str,
@@ -102,14 +95,14 @@ def test_a_probe_is_sent_only_where_it_changes_nothing(compare, redis_url, setup
     assert compare(Shop(**setup), redis_url) == obstacle
 
 
-@pytest.mark.parametrize("seed", mark_slow(SEEDS, but=SEEDS[:1]))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_a_drawn_application_does_the_same_with_a_target(compare, request, seed):
-    url = request.getfixturevalue("rabbit").url if seed % 3 == 0 else request.getfixturevalue("redis_url")
+    url = request.getfixturevalue("rabbit_url") if seed % 3 == 0 else request.getfixturevalue("redis_url")
     compare(Shop.draw(seed), url, sys.executable if seed % 2 else request.getfixturevalue("celery_5_5"))
 
 
-def test_a_queue_with_a_maximum_length_gets_no_probe(compare, rabbit):
-    assert compare(Shop(queues="declared", arguments={"x-max-length": 100}), rabbit.url) == Obstacle.BOUNDED_QUEUE
+def test_a_queue_with_a_maximum_length_gets_no_probe(compare, rabbit_url):
+    assert compare(Shop(queues="declared", arguments={"x-max-length": 100}), rabbit_url) == Obstacle.BOUNDED_QUEUE
 
 
 @pytest.mark.parametrize(("keys", "is_harmed"), [({}, False), ({"probe": True}, True)])

@@ -14,7 +14,7 @@ from comun.brokers.survey import diagnose_queues
 from comun.causes import Cause, Code
 from comun.installation import ROOT
 from tests.support import sentinels
-from tests.support.packaging import install_celery
+from tests.support.packaging import share_celery
 from tests.support.tls import certificate, ended_here
 from tests.support.waiting import free_port, wait_until
 from tests.support.watched_queue import Application
@@ -128,8 +128,8 @@ def test_a_rate_limit_does_not_hide_a_stall(redis_app, watch):
     assert target.await_cause() == Cause(Code.STALLED, "one@test")
 
 
-def test_a_worker_that_holds_countdowns_of_a_quorum_queue_is_not_stalled(rabbit, make_app, watch):
-    app = make_app(rabbit.url)
+def test_a_worker_that_holds_countdowns_of_a_quorum_queue_is_not_stalled(rabbit_url, make_app, watch):
+    app = make_app(rabbit_url)
     app.start_worker(task_default_queue_type="quorum", broker_transport_options={"confirm_publish": True})
     app.send(*[0] * 8, countdown=3_000)
     assert_is_held_back(app, watch, "4 countdown")
@@ -169,11 +169,12 @@ def test_a_wrong_address_is_named_and_nothing_is_sent(redis_app, watch):
     assert "s3cr3t" not in wrong_login.target.shown + repr(wrong_login.target)
 
 
-def test_a_missing_rabbitmq_queue_is_not_created(rabbit, make_app, watch):
-    app = make_app(rabbit.url)
-    assert watch(app).check() == Cause(Code.QUEUE_MISSING, f'vhost "/", queue "{app.queue}"')
+def test_a_missing_rabbitmq_queue_is_not_created(rabbit_url, make_app, watch):
+    app = make_app(rabbit_url)
+    virtual_host = app.url.rpartition("/")[2]
+    assert watch(app).check() == Cause(Code.QUEUE_MISSING, f'vhost "{virtual_host}", queue "{app.queue}"')
     assert app.measure() is None
-    assert watch(app, broker=rabbit.url[:-1] + "other").check() == Cause(Code.BROKER, "NotAllowed")
+    assert watch(app, broker=rabbit_url[:-1] + "other").check() == Cause(Code.BROKER, "NotAllowed")
 
 
 def test_watching_leaves_no_key_and_no_result_and_returns_no_message(redis_app, watch):
@@ -215,7 +216,7 @@ def test_a_queue_behind_sentinels_is_watched(make_app, watch, tmp_path):
 
 
 def test_celery_5_2_runs_the_probe_and_shows_a_stuck_pool(url, watch, tmp_path):
-    python = install_celery(tmp_path / "venv", "5.2")
+    python = share_celery("5.2")
     with closing(Application(url, tmp_path, python)) as app:
         app.start_worker()
         target = watch(app, max_wait="2s")

@@ -12,7 +12,7 @@ import psutil
 from experimento.diagnosis import history
 from tests.support import forks
 from tests.support.crashed import CrashedApp
-from tests.support.postgres import postgres
+from tests.support.postgres import create_database
 from tests.support.shops.sinks import Sinks
 from tests.support.waiting import free_port, wait_until
 
@@ -22,9 +22,9 @@ _WORKER = f"exec {_CELERY} worker -l info -c 2 --without-mingle --without-gossip
 
 
 class RebuiltBug(CrashedApp):
-    def __init__(self, folder, sinks, cluster):
+    def __init__(self, folder, sinks):
         super().__init__(folder)
-        self.sinks, self._cluster, self.web_port = sinks, cluster, free_port()
+        self.sinks, self.web_port = sinks, free_port()
 
     def start(self, *, is_fixed):
         """Start one form on an empty database and broker. The experiment file is the same for both."""
@@ -38,7 +38,7 @@ class RebuiltBug(CrashedApp):
             "FIXED": str(int(is_fixed)),
             "SMTP": str(self.sinks.smtp_port),
             "API": str(self.sinks.api_port),
-            "POSTGRESQL": self._cluster.create_database(),
+            "POSTGRESQL": create_database(),
             "CELERY_LOADER": "celery_accounting.loader:Loader",
             "CELERY_ACCOUNTING_PAUSES": "1",
             "CELERY_SKIP_CHECKS": "1",  # a periodic task has no URLs
@@ -92,6 +92,6 @@ def deploy_bug(folder, source):
     """Yield the deployment of a case's file, without any process of its own yet."""
     shutil.copy(source, folder / "bug.py")
     with ExitStack() as stack:
-        bug = RebuiltBug(folder, Sinks(stack), stack.enter_context(postgres()))
+        bug = RebuiltBug(folder, Sinks(stack))
         stack.callback(bug.close)
         yield bug

@@ -11,12 +11,16 @@ import redis
 import sqlalchemy
 
 from comun.i18n.language import use_language
+from experimento.diagnosis import history
+from experimento.diagnosis.stored_proof import read_proof
 from tests.support import forks
 from tests.support.crashed import CrashedApp
-from tests.support.postgres import postgres
+from tests.support.postgres import create_database, find_programs
+from tests.support.recordings import ProofResult, is_replay, replay_recording, save_recording
 from tests.support.shops.sinks import Sinks
 from tests.support.waiting import wait_until
 
+DURABLE = ("--appendonly", "yes", "--appendfsync", "always")
 _TABLES = (
     "jobs (id TEXT PRIMARY KEY, task TEXT, done BOOLEAN DEFAULT FALSE, points INTEGER DEFAULT 0, "
     "is_busy BOOLEAN DEFAULT FALSE, owner TEXT DEFAULT '', credit INTEGER DEFAULT 0)",
@@ -53,13 +57,14 @@ class Races(CrashedApp):
     def __init__(self, folder, sinks, url):
         super().__init__(folder)
         self._sinks = sinks
+        self._kill_keys = ""
         urls = {"sqlite": f"sqlite:///{folder}/app.db", "postgresql": url.replace("postgresql", "postgresql+psycopg")}
         self._engines = {
             name: sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool) for name, url in urls.items()
         }
         self._clients = {
             "sqlite": [sys.executable, "-S", "-c", _SQLITE_CLIENT],
-            "postgresql": [shutil.which("psql") or "psql", url, "-c"],
+            "postgresql": [str(find_programs() / "psql"), url, "-c"],  # on Debian's PATH, it is a slow Perl wrapper
         }
         self._variables = {
             "SMTP": str(sinks.smtp_port),
@@ -68,7 +73,7 @@ class Races(CrashedApp):
             "CELERY_LOADER": "celery_accounting.loader:Loader",
         }
 
-    def start(self, sources, pool):
+    def start(self, sources, pool, redis_options):
         for name, engine in self._engines.items():
             with engine.begin() as connection:
                 for table in _TABLES:
@@ -76,13 +81,15 @@ class Races(CrashedApp):
                     connection.exec_driver_sql(f"CREATE TABLE {table.format(serial=serial)}")
         imports = "import time\nfrom contextlib import suppress\nfrom tests.support.races.app import *\n"
         (self.folder / "generated.py").write_text(imports + "".join(sources))
-        self.start_redis("--appendonly", "yes", "--appendfsync", "always")
-        self.worker_command = (
-            f"CELERY_ACCOUNTING_PAUSES=1 exec {shlex.quote(sys.executable)} -m celery -A tests.support.races.app "
-            f"worker {pool} --without-mingle --without-gossip --pidfile worker.pid >>log 2>&1"
-        )
+        self.start_redis(*redis_options, is_named=True)
+        worker = f"-m celery -A tests.support.races.app worker {pool} --without-mingle --without-gossip >>log 2>&1"
+        self.worker_command = f"export CELERY_ACCOUNTING_PAUSES=1; {forks.make_start(worker, 'worker.pid')}"
         self.run(self.worker_command)
         wait_until(lambda: any(worker.queues for worker in self.list_workers()), 60, step=0.1)
+
+    def allow_kills(self, worker_keys=""):
+        """Say in the next experiment files how to start the worker and the broker."""
+        self._kill_keys = f"{worker_keys}start = {json.dumps(self.worker_command)}\n{self._broker_table}"
 
     def overlap(self, case, *options, every="60s"):
         return self.diagnose_case(case, "--overlaps", *options, every=every)
@@ -96,7 +103,7 @@ class Races(CrashedApp):
             prepare=json.dumps(shlex.join([*self._clients[case.database], script])),
             trigger='args = ["{id}"]' if case.trigger == "once" else f'every = "{every}"',
         )
-        (self.folder / "experiment.toml").write_text(text)
+        (self.folder / "experiment.toml").write_text(text + self._kill_keys)
         shutil.rmtree(self.folder / "runs", ignore_errors=True)
         code = self.call("diagnose", *options)
         with use_language("en"):
@@ -126,6 +133,15 @@ class Races(CrashedApp):
         with self._engines[case.database].connect() as connection:
             return connection.scalar(query, {"task": case.name})
 
+    def read_jobs(self, case):
+        """Return what the latest proof's requests really did. A batch's total is under the name of its case."""
+        jobs = [case.name, *(row.request for row in self.report.crashes)]
+        return {
+            "work": {job: self.count_work(case, job) for job in jobs},
+            "points": self.sum_points(case),
+            "harmed": [row.request for row in self.report.overlap_rows if self.is_harmed(case, row)],
+        }
+
     def is_harmed(self, case, row):
         counts = self.count_work(case, row.request)
         if case.guard == "read_and_write":  # a lock may turn the second run away
@@ -135,11 +151,23 @@ class Races(CrashedApp):
         return max(counts.values(), default=0) > in_sequence or not all(counts[label] for label in case.work)
 
 
+def prove_variant(request, kind, case, *options, **keys):
+    """Prove a case on the test's fixture `races`, or judge its recording if the test is marked `recorded`."""
+    name = f"races/{kind}-{case.name}"
+    if is_replay(request):
+        return replay_recording(name, request.getfixturevalue("tmp_path"))
+    races = request.getfixturevalue("races")
+    code = races.diagnose_case(case, *options, **keys)
+    truth = races.read_jobs(case)
+    save_recording(name, races, truth)
+    proof = read_proof(history.find_latest_folder(races.folder / "runs"), races.report)
+    return ProofResult(code, races.report, proof, " ".join(races.output.split()), truth)
+
+
 @contextmanager
-def deploy_races(folder, sources, pool="-c 2"):
+def deploy_races(folder, sources, pool="-c 2", redis_options=DURABLE):
     with ExitStack() as stack:
-        cluster = stack.enter_context(postgres())
-        races = Races(folder, Sinks(stack), cluster.create_database())
+        races = Races(folder, Sinks(stack), create_database())
         stack.callback(races.close)
-        races.start(sources, pool)
+        races.start(sources, pool, redis_options)
         yield races

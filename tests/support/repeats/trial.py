@@ -190,7 +190,7 @@ def open_shop(folder, stack, url, **variables):
     variables |= {"LIBRARY": stack.library, "DATABASE_URL": url, "PORT_FILE": str(port_file)}
     with closing(ShopDatabase(stack.database, url)) as database, open_bench(folder) as bench:
         bench.start_worker("--pool=solo", "--without-gossip", app=_APP, **variables)
-        server = bench.start([sys.executable, "-m", _APP], **variables)
+        server = bench.start([sys.executable, "-m", _APP], is_cold=False, **variables)
         wait_until(lambda: port_file.read_text() or server.poll() is not None, 60)
         assert server.poll() is None, (folder / "output").read_text()
         with ServerProxy(f"http://127.0.0.1:{port_file.read_text()}") as web:

@@ -1,10 +1,8 @@
 """Run a generated application with its sinks, and read what each request left behind."""
 
 import json
-import shlex
 import socket
 import sqlite3
-import sys
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -14,8 +12,9 @@ from pathlib import Path
 import psycopg
 import redis
 
+from tests.support import forks
 from tests.support.crashed import CrashedApp
-from tests.support.postgres import postgres
+from tests.support.postgres import create_database
 from tests.support.shops.plan import Plan
 from tests.support.shops.sinks import Sinks
 from tests.support.shops.source import ORDER, Source, list_schema
@@ -37,6 +36,16 @@ class Truth:
     effects: Counter[tuple[str, int]] = field(default_factory=Counter)  # by label and item
     runs: dict[str, set[tuple[str, str]]] = field(default_factory=lambda: defaultdict(set))  # (name, id) by event
     states: dict[str, str] = field(default_factory=dict)  # in which each task's last run ended, if the log says
+
+
+def dump_truth(truth: Truth) -> list:
+    runs = {event: sorted(tasks) for event, tasks in truth.runs.items()}
+    return [truth.ref, truth.time, list(truth.effects.items()), runs]
+
+
+def load_truth(ref: str, time: float, effects: list, runs: dict) -> Truth:
+    counts = Counter({tuple(effect): times for effect, times in effects})
+    return Truth(ref, time, counts, defaultdict(set, {event: set(map(tuple, tasks)) for event, tasks in runs.items()}))
 
 
 class Shop(CrashedApp):
@@ -66,7 +75,7 @@ class Shop(CrashedApp):
             '[request]\nid = { json = "/id" }\n[require]\ndeadline = "5s"\n'
         )
         for name, module in modules.items():
-            start = f"echo $$ > {name}.pid; exec {shlex.quote(sys.executable)} -m {module} >>{name}.log 2>&1"
+            start = forks.make_start(f"-m {module} >>{name}.log 2>&1", f"{name}.pid")
             text += f'[[process]]\nname = "{name}"\npid_file = "{name}.pid"\nstart = {json.dumps(start)}\n'
             self.run(start)
         (self.folder / "experiment.toml").write_text(text)
@@ -144,7 +153,7 @@ class Shop(CrashedApp):
 def running_shop(folder: Path, plan: Plan, shop_class: type[Shop] = Shop) -> Iterator[Shop]:
     """Yield the application, ready for requests."""
     with ExitStack() as stack:
-        database = stack.enter_context(postgres()).create_database() if plan.is_postgres else ""
+        database = create_database() if plan.is_postgres else ""
         shop = shop_class(folder, plan, Sinks(stack), database)
         stack.callback(shop.close)
         shop.start()

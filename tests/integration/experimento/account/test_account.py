@@ -4,8 +4,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from kombu import Connection
-from kombu.transport.native_delayed_delivery import MAX_LEVEL, level_name
 
 from benchmarks.account_kills import run_with_kills
 from experimento.account.brokers import snapshot as broker
@@ -17,7 +15,6 @@ from experimento.journal.tasks import Stage
 from experimento.supervision import broker as embedded
 from tests.support.accounted import environment, produce, worker
 from tests.support.broker_process import BrokerProcess
-from tests.support.rabbitmq import rabbitmq
 from tests.support.waiting import free_port, wait_until
 
 pytestmark = pytest.mark.extended
@@ -65,22 +62,6 @@ def redis_process(tmp_path: Path) -> Iterator[BrokerProcess]:
     process.start()
     yield process
     process.kill()
-
-
-@pytest.fixture(scope="module")
-def shared_rabbitmq(tmp_path_factory):
-    with rabbitmq(tmp_path_factory.mktemp("rabbitmq")) as server:
-        yield server
-
-
-@pytest.fixture
-def rabbitmq_url(shared_rabbitmq):
-    """The module's server, without the queues and the exchange of an earlier test."""
-    with Connection(shared_rabbitmq.url) as connection:
-        for queue in ("celery", *map(level_name, range(MAX_LEVEL + 1))):
-            connection.default_channel.queue_delete(queue)
-        connection.default_channel.exchange_delete("celery")
-    return shared_rabbitmq.url
 
 
 def looked(folder: Path, url: str, accepted: list[str] | None = None) -> Account:

@@ -13,7 +13,6 @@ from experimento.causes.findings import diagnose
 from experimento.exits import Exit
 from tests.support import forks
 from tests.support.flawed import flawed
-from tests.support.rabbitmq import rabbitmq
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.extended
@@ -52,8 +51,8 @@ def test_a_pool_whose_processes_all_hang(app):
     assert find_causes(app, longest=3_600)[0] == {(Diagnosis.BACKLOG, Remedy.ADD_CAPACITY)}
 
 
-def test_a_hung_pool_on_rabbitmq(tmp_path):
-    with rabbitmq(tmp_path / "rabbitmq") as server, flawed(tmp_path, server.url, forked=True) as app:
+def test_a_hung_pool_on_rabbitmq(tmp_path, rabbitmq_url):
+    with flawed(tmp_path, rabbitmq_url, forked=True) as app:
         hang_pool(app)
         assert find_causes(app, longest=1)[0] == {(Diagnosis.POOL_STUCK, Remedy.FREE_POOL)}
 

@@ -109,6 +109,7 @@ def test_the_written_commands_start_both_again_and_no_secret_is_recorded(shop):
 
     output, tables = shop.discover(SHOP_KEY="canary")
     assert [table.name for table in tables] == ["worker", "web"], output
+    assert "arranque la aplicación con CELERY_ACCOUNTING_PAUSES=1" in output
     assert (shop.folder / "experiment.toml").read_text().count("SHOP_KEY=${SHOP_KEY}") == 2
     for path in (shop.folder / "experiment.toml", *shop.folder.glob("celery-accounting/*")):
         assert "canary" not in path.read_text()

@@ -3,8 +3,6 @@
 import os
 import re
 from collections import Counter
-from contextlib import ExitStack
-from functools import cache
 
 import pytest
 
@@ -14,6 +12,7 @@ from tests.support.postgres import postgres
 from tests.support.repeats.cases import STACKS, Stack, Variant, list_single_steps, make_case
 from tests.support.repeats.trial import open_shop
 from tests.support.seeds import read_seeds
+from tests.support.shared import keep_running
 
 pytestmark = pytest.mark.extended
 
@@ -22,16 +21,12 @@ pytestmark = pytest.mark.extended
 def try_cases(tmp_path_factory):
     """Return a function that tries cases, stack by stack. It starts only the servers that they need."""
 
-    @cache
-    def start_server(server):
-        return servers.enter_context(server())
-
     def create_database(stack, folder):
         if stack.database == "sqlite":
             return f"sqlite:///{folder}/shop.sqlite3"
         if stack.database == "mariadb":
-            return start_server(mariadb).create_database()
-        return start_server(postgres).create_database().replace("postgresql", f"postgresql+{stack.driver}")
+            return keep_running(mariadb).create_database()
+        return keep_running(postgres).create_database().replace("postgresql", f"postgresql+{stack.driver}")
 
     def try_all(cases, *, is_recorded=True, **variables):
         trials = []
@@ -47,8 +42,7 @@ def try_cases(tmp_path_factory):
                         print(f"\n{'WRONG' if trial.is_wrong else 'UNDECIDED'}: {trial}")  # noqa: T201
         return trials
 
-    with ExitStack() as servers:
-        yield try_all
+    return try_all
 
 
 def check_trials(trials):

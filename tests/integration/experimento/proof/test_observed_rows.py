@@ -2,8 +2,6 @@
 # ruff: noqa: S608
 
 import json
-from contextlib import ExitStack
-from functools import cache
 
 import pytest
 import sqlalchemy
@@ -14,6 +12,7 @@ from experimento.proof.model.recording import OwnedEffect, Recording
 from tests.support.effects_bench import open_bench
 from tests.support.mariadb import mariadb
 from tests.support.postgres import postgres
+from tests.support.shared import keep_running
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.extended
@@ -39,12 +38,6 @@ def bench(tmp_path_factory):
     with open_bench(tmp_path_factory.mktemp("rows")) as bench:
         bench.start_worker("-P", "solo")
         yield bench
-
-
-@pytest.fixture(scope="module")
-def start_server():
-    with ExitStack() as servers:
-        yield cache(lambda server: servers.enter_context(server()))
 
 
 class Database:
@@ -102,13 +95,13 @@ class Database:
 
 
 @pytest.fixture
-def database(request, bench, start_server, tmp_path):
+def database(request, bench, tmp_path):
     if request.param == "sqlite":
         url = f"sqlite:///{tmp_path}/shop.sqlite3"
     elif request.param == "postgres":
-        url = start_server(postgres).create_database().replace("postgresql", "postgresql+psycopg")
+        url = keep_running(postgres).create_database().replace("postgresql", "postgresql+psycopg")
     else:
-        url = start_server(mariadb).create_database()
+        url = keep_running(mariadb).create_database()
     return Database(bench, request.param, url)
 
 

@@ -29,7 +29,7 @@ from experimento.proof.model.harm import LOSSES_AFTER_ERROR
 from experimento.proof.model.row import ErrorOutcome
 from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating
 from experimento.system.reading import read_system
-from tests.support.shops.recordings import list_recordings, load_recording
+from tests.support.recordings import list_recordings, load_recording
 from tests.unit.experimento.diagnosis.test_errors import BODY, fail, judge_errors
 from tests.unit.experimento.diagnosis.test_replay import edit_file, replay
 

@@ -28,7 +28,7 @@ from experimento.proof.model.recording import RELAY, OwnedEffect
 from experimento.proof.model.row import ErrorOutcome, ExpiredKey, NextTick, StaleLock
 from experimento.proof.model.severity import Damage, Occasion, Rating, Severity
 from experimento.system.reading import read_system
-from tests.support.shops.recordings import list_recordings, load_recording
+from tests.support.recordings import list_recordings, load_recording
 from tests.support.trials import call, judge_differences, make_trial, update
 from tests.unit.experimento.diagnosis.test_acceptance import SQL
 from tests.unit.experimento.diagnosis.test_errors import (

@@ -12,7 +12,7 @@ from experimento.diagnosis.model import choose_exit_code
 from experimento.diagnosis.ranking import rank_findings
 from experimento.exits import Exit
 from experimento.proof.model.severity import Severity
-from tests.support.shops.recordings import load_recording
+from tests.support.recordings import load_recording
 from tests.unit.experimento.diagnosis.test_accept_command import accept_all, judge
 from tests.unit.experimento.diagnosis.test_high_findings import render_in_english
 

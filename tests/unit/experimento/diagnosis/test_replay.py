@@ -17,7 +17,7 @@ from experimento.diagnosis.stored_proof import EVIDENCE, read_proof, write_proof
 from experimento.exits import Exit
 from experimento.proof.judge.verdict import judge_trial
 from tests.support.accounted import ROOT
-from tests.support.shops.recordings import load_recording
+from tests.support.recordings import load_recording
 from tests.unit.experimento.diagnosis.test_acceptance import list_printed_tables
 
 EARLY_ACK_TABLE = '[[accept]]\ntask = "shop.fulfil"\noutcome = "lost"\nreason = "known"\n'

@@ -8,27 +8,22 @@ import pytest
 from celery_accounting.effects.record import Action, Operation
 from celery_accounting.event import Event
 from experimento.diagnosis.model import choose_exit_code
-from experimento.diagnosis.replay import replay_proof
 from experimento.proof.judge.verdict import judge_trial
-from experimento.system.reading import read_system
+from tests.support.recordings import list_recordings, load_recording
+from tests.support.shops.deployment import load_truth
 from tests.support.shops.errors import RIGHT, ScoredRow
 from tests.support.shops.judge import JudgedRow, list_faults
 from tests.support.shops.oracle import Verdict
 from tests.support.shops.plan import make_plan
-from tests.support.shops.recordings import list_recordings, load_recording, load_truth
 from tests.support.shops.source import Source
 from tests.support.trials import call, insert, update
-
-
-def replay(recording):
-    return replay_proof(recording.report, recording.proof, read_system(recording.folder / "experiment.toml", {}.get))
 
 
 def test_every_recorded_crash_is_judged_as_its_sinks_show(tmp_path):
     rows = []
     for name in list_recordings("crashes"):
         recording = load_recording(name, tmp_path)
-        report = replay(recording)
+        report = recording.replay()
         source = Source(make_plan(int(name.removeprefix("crashes-"))))
         truths = [load_truth(*truth) for truth in recording.truth]
         judged = [JudgedRow(row, truths, source) for row in report.crashes]
@@ -40,7 +35,7 @@ def test_every_recorded_crash_is_judged_as_its_sinks_show(tmp_path):
 @pytest.mark.parametrize("name", list_recordings("errors"))
 def test_every_recorded_error_is_judged_as_its_sinks_show(tmp_path, name):
     recording = load_recording(name, tmp_path)
-    for row, truth in zip(replay(recording).error_rows, recording.truth, strict=True):
+    for row, truth in zip(recording.replay().error_rows, recording.truth, strict=True):
         assert ScoredRow(row, None, Verdict(truth)).score in RIGHT, (truth, row)
 
 

@@ -21,7 +21,7 @@ from experimento.proof.model.evidence import Observation
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import CrashPoint, NextEffect
 from experimento.proof.model.steps import CrashStep
-from tests.support.shops.recordings import list_recordings, load_recording
+from tests.support.recordings import list_recordings, load_recording
 from tests.support.trials import TASK, call, insert, make_trial, update
 
 MAIL = call("mail", "smtp:25", line=1)
