@@ -20,7 +20,7 @@ environment.enter(make=True)
 
 import click
 
-from comun.config.settings import isolate_environment
+from comun.config.settings import get_user_environment, isolate_environment
 from comun.errors import AccessDenied, ConfigurationError, SuiteError
 from comun.i18n import language
 from comun.i18n.language import LANGUAGES, N_, OPTION, _
@@ -155,11 +155,22 @@ def _print_error(message: str) -> None:
     echo(clean_lines(message), err=True)
 
 
+def _disable_own_recorder() -> None:
+    """Keep this process's files and requests out of the application's effects.
+
+    If the terminal exports `CELERY_ACCOUNTING_PAUSES=1`, the agent has started to record in the suite too.
+    """
+    if recorder := sys.modules.get("celery_accounting.effects.recorder"):
+        recorder.RECORDER.is_enabled = False
+
+
 def run(command: Callable[..., Any] = main) -> int:
     """Run a command and return its exit code. Errors are printed and mapped to an `Exit` code."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:  # set by environment.enter()
         signal.signal(signal.SIGINT, signal.default_int_handler)
     atexit.register(gc.freeze)  # skips a slow garbage collection at exit
+    if "CELERY_ACCOUNTING_PAUSES" in get_user_environment():
+        _disable_own_recorder()
     isolate_environment()
     install_record_factory()
     try:

@@ -147,6 +147,7 @@ class Recorder:
 
     def __init__(self) -> None:
         self.journal: Any = None
+        self.is_enabled = True  # audit hooks cannot be removed, so a process that must record nothing clears this
         self._numbers = count(1)
         self._pauses = pause.Pauses(self)
         self._file = _OpenFile()
@@ -167,6 +168,8 @@ class Recorder:
 
         `store` is the database or the Redis server that it is calling.
         """
+        if not self.is_enabled:
+            return None
         origin = locate_call()
         if origin.is_private or origin.is_background:
             return None
@@ -253,6 +256,8 @@ class Recorder:
         self, number: int, run: Run, effects: Sequence[Effect], uncommitted: Effect | None = None, *, has_ended: bool
     ) -> None:
         """Append one record to the file."""
+        if not self.is_enabled:
+            return
         now = time.time_ns() // 1000
         tally = marked_request.get()
         run_id = tally.token if tally and not run.task else run.id

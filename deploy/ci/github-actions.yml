@@ -21,7 +21,6 @@ jobs:
       SUITE_GIT_URL: https://github.com/OWNER/REPOSITORY # the suite's repository; append @TAG to pin a version
       BROKER_URL: redis://127.0.0.1:6379/0 # for the application
       APP_BROKER_URL: redis://127.0.0.1:6379/0 # for an experiment file that init wrote
-      CELERY_ACCOUNTING_PAUSES: "1" # saves the proof two restarts of the application; never set it in production
       EXPERIMENT: experiment.toml
       LANG: en_US.UTF-8
     steps:
@@ -37,7 +36,7 @@ jobs:
           pip install -r requirements.txt
           pip install "git+$SUITE_GIT_URL#subdirectory=celery_accounting"
       - name: Start the application
-        run: sh start.sh
+        run: CELERY_ACCOUNTING_PAUSES=1 sh start.sh # saves the proof two restarts; never set it in production
       - name: Check the experiment file
         run: experimento check "$EXPERIMENT"
       # To also judge the file's requirements under load and during a worker's restart, uncomment this step.

@@ -15,7 +15,6 @@ availability:
     UV_TOOL_BIN_DIR: /usr/local/bin # on the path
     BROKER_URL: redis://valkey:6379/0 # for the application
     APP_BROKER_URL: redis://valkey:6379/0 # for an experiment file that init wrote
-    CELERY_ACCOUNTING_PAUSES: "1" # saves the proof two restarts of the application; never set it in production
     EXPERIMENT: experiment.toml
     LANG: en_US.UTF-8
   before_script:
@@ -23,7 +22,7 @@ availability:
     - uv tool install "git+$SUITE_GIT_URL" # in its own environment
     - pip install -r requirements.txt
     - pip install "git+$SUITE_GIT_URL#subdirectory=celery_accounting"
-    - sh start.sh
+    - CELERY_ACCOUNTING_PAUSES=1 sh start.sh # saves the proof two restarts; never set it in production
   script:
     - experimento check "$EXPERIMENT"
     # To also judge the file's requirements under load and during a worker's restart, uncomment these lines.

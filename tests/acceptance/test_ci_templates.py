@@ -20,7 +20,7 @@ def test_both_templates_run_the_same_commands():
     assert github_steps == gitlab_steps
     assert github_variables.keys() <= gitlab_variables.keys()
     assert github_variables["EXPERIMENT"] == gitlab_variables["EXPERIMENT"]
-    assert github_variables["CELERY_ACCOUNTING_PAUSES"] == gitlab_variables["CELERY_ACCOUNTING_PAUSES"] == "1"
+    assert "CELERY_ACCOUNTING_PAUSES=1 sh start.sh" in github_steps
 
 
 def test_a_read_only_token_fails_no_job_and_still_gets_the_report(tmp_path):

@@ -15,6 +15,7 @@ from tests.support.manual import Output, Page
 from tests.support.servers import redis_server
 from tests.support.waiting import running_for
 
+pytestmark = pytest.mark.early
 PORTS = [6379, 8000]
 HEADLINE, REPORT = "^shop: ", "^(Informe|Report): "
 SUMMARY = (HEADLINE, "^Celery ")
@@ -30,7 +31,7 @@ def start_and_diagnose(page: Page) -> Output:
     env |= {"PATH": f"{programs}:{env['PATH']}", "PORT": str(page.ports[8000])}
     env["BROKER_URL"] = f"redis://localhost:{page.ports[6379]}/0"  # the shop's default, with the test's port
     page.skip("pip install")  # PYTHONPATH has the package
-    for command in ("cp -r", "redis-server", "export", "start.sh"):
+    for command in ("cp -r", "redis-server", "start.sh"):
         page.run(command).keep()
     init = page.run(" init ").keep(("^(Se envía|Sending)", "^✓ (Tareas|Tasks)"), ("^(Escrito|Written)", None))
     assert init.has("store.charge → store.ship → store.tell")
@@ -93,6 +94,7 @@ def run_ci_job(page: Page, checkout: Path) -> None:
     with redis_server(checkout.parent, "--appendonly", "yes") as port, (checkout / "job.txt").open("w") as output:
         env = page.project.env | {name: value.replace("6379", str(port)) for name, value in variables.items()}
         env |= {"RUNS_DIR": str(checkout / "runs"), "LANGUAGE": "en"}
+        env["CELERY_ACCOUNTING_PAUSES"] = "1"  # a job may set it for every step; the suite must not record itself
         try:
             job = subprocess.run(
                 ["bash", "-ec", "\n".join(script)], cwd=checkout, env=env, stdout=output, stderr=output, check=False
