@@ -5,6 +5,7 @@
 `--checkout` times the command of another version, on its own copy of the example. `--rows` first fills the example's
 table. `--saves` makes its first task save that many rows in a loop, each with its own commit. `--errors` and
 `--overlaps` time those instead of the crashes. Further options go to `diagnose`, such as `-- --severity high`.
+Set `CELERY_ACCOUNTING_PAUSES=1` to start the example as the tutorial does.
 """
 
 import argparse
@@ -21,6 +22,7 @@ from pathlib import Path
 
 import psutil
 
+from celery_accounting.settings import allows_pauses
 from comun.installation import ROOT
 from experimento.causes.trials import Trial
 from experimento.diagnosis import history
@@ -106,7 +108,9 @@ def measure(checkout: Path, folder: Path, old_orders: int, proof_options: list[s
             print(f"{len(loops)} loops: {sum(loops):.1f} s of CPU in the task and the agent")
         if rows := history.read_report(next(folder.glob(f"runs/*/{history.DOCUMENT}")).parent).crashes:
             kills = sum(row.point.trial is Trial.WORKER_KILL for row in rows)
-            stops = 2 + sum(row.point.trial is Trial.DEPLOY for row in rows)  # the first and last set the variable
+            stops = sum(row.point.trial is Trial.DEPLOY and not row.shared_with for row in rows)
+            if not allows_pauses():  # two more set that variable and remove it
+                stops += 2
             needed = kills * time_restart(folder, is_graceful=False) + stops * time_restart(folder, is_graceful=True)
             needed += len(rows) * min(row.seconds for row in rows)
             print(f"{kills + stops} restarts and {len(rows)} requests need {needed:.1f} s; x{seconds / needed:.2f}")

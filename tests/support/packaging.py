@@ -75,7 +75,7 @@ def git_repository(folder):
             shutil.copy(ROOT / name, folder / name)
     identity = ("-c", "user.name=test", "-c", "user.email=test@example.invalid", "-c", "commit.gpgsign=false")
     for words in (("init",), ("add", "."), ("commit", "-m", "Copy")):
-        run("git", *identity, *words, cwd=folder)
+        run("git", "-c", "core.compression=0", *identity, *words, cwd=folder)
     return folder.as_uri()
 
 

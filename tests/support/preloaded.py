@@ -2,7 +2,6 @@
 
 import gc
 import pkgutil
-import sys
 from importlib import import_module
 
 WORKER_LIBRARIES = (
@@ -11,14 +10,15 @@ WORKER_LIBRARIES = (
     *("celery.app.amqp", "celery.app.control", "celery.app.events", "celery.app.log", "celery.backends.redis"),
     *("celery.events.dispatcher", "celery.events.receiver", "celery.events.state", "celery.fixups.django"),
     *("celery.worker.consumer.delayed_delivery", "celery.worker.strategy", "kombu.transport.redis", "flask"),
+    *("billiard.popen_fork", "billiard.sharedctypes", "billiard.synchronize", "celery.concurrency.thread", "runpy"),
     "cffi.cparser",  # billiard loads it in each pool process
 )
-# The commands import these on demand.
+# The commands and the roles import these later. A role's launcher loads settings, so it must not be among them.
 COMMAND_LIBRARIES = (
     "prometheus_client",
     "scipy.special",
     "sqlalchemy.dialects.sqlite",
-    "comun.messaging.envelope",
+    *("comun.messaging.bus", "comun.messaging.redis_transport", "monitor.dashboard.api", "monitor.serving.asgi"),
     "experimento.reports.template_loader",
 )
 # Without click and Celery's command line, which a command must import after it has chosen its language.
@@ -36,6 +36,8 @@ SUITE_LIBRARIES = (
 )
 APPLICATION_LIBRARIES = (
     *("django.core.mail", "django.core.management", "django.core.servers.basehttp", "django.db.migrations.executor"),
+    *("django.core.management.commands.migrate", "django.db.models.sql.compiler", "django.views.defaults"),
+    "celery_accounting.receivers",  # it does nothing until the application installs it
     *("django.db.backends.sqlite3.base", "django.views.debug", "requests", "smtplib", "sqlalchemy.dialects.sqlite"),
 )
 PROFILES = {
@@ -45,7 +47,6 @@ PROFILES = {
     "application": WORKER_LIBRARIES + APPLICATION_LIBRARIES,
     "recording": WORKER_LIBRARIES + APPLICATION_LIBRARIES,  # with the agent's hooks
 }
-ROLES = {"log_manager", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter"}  # their launchers load settings
 
 
 def load(profile):
@@ -60,6 +61,7 @@ def load(profile):
     import_module("tests.support.redis_version").cache_redis_version()
     import_module("celery.utils.imports").load_extension_class_names("celery.result_backends")
     gc.freeze()  # keeps the garbage collector from writing to shared pages
+    gc.set_threshold(20_000)  # as in tests/conftest.py; most forks end before they have much garbage
     gc.enable()
 
 
@@ -69,5 +71,3 @@ def _load_commands(language):
         import_module(f"experimento.cli.{command.name}")
     import_module("comun.dependencies").find_stale_packages()  # these two cache their results
     import_module("experimento.diagnosis.stored_proof")._make_adapter()
-    for name in [name for name in sys.modules if name.partition(".")[0] in ROLES]:
-        del sys.modules[name]

@@ -25,7 +25,7 @@ from experimento.workload.transports.publisher import NotPublished, TaskPublishe
 from tests.support import tls
 from tests.support.accounted import environment, worker
 from tests.support.evidence import DONE, SENT, declare, run_account, send, write_experiment, write_journal
-from tests.support.rabbitmq import virtual_host
+from tests.support.rabbitmq import rabbitmq
 from tests.support.servers import redis_server
 from tests.support.stub import serving
 from tests.support.waiting import free_port, wait_until
@@ -217,9 +217,9 @@ def test_init_finds_workers_under_a_prefix_and_names_a_forgotten_one(server, tmp
 
 
 @pytest.fixture(scope="module")
-def rabbit():
-    with virtual_host() as url:
-        yield url
+def rabbit(tmp_path_factory):
+    with rabbitmq(tmp_path_factory.mktemp("rabbitmq")) as server:
+        yield server.url
 
 
 def declare_queue(url, name, **arguments):
