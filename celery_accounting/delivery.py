@@ -10,6 +10,7 @@ from typing import Any
 
 import celery
 import kombu
+from celery import signals
 from celery.app.defaults import DEFAULTS
 from celery.utils.time import rate
 
@@ -47,6 +48,7 @@ def describe(consumer: Any) -> dict[str, Any]:
         "records_effects": records_effects(),
         "injects_errors": records_effects(),
         "expires_keys": records_effects(),
+        "has_shutdown_hook": len(signals.worker_shutting_down.receivers) > 1,  # one is this package's
         "versions": {"celery": celery.__version__, "kombu": kombu.__version__, "python": platform.python_version()},
         "transport": transport,
         "broker_url": without_secrets(app.conf.broker_read_url),

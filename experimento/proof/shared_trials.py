@@ -41,6 +41,8 @@ def plan_shared_deploys(
     Both tasks are brief, and have the same worker and settings. The stand-in is the one that is easier to harm: of a
     task of 0.1 s and one of 0.8 s, only the second shows that a grace period of 0.5 s is too short.
     """
+    if any(worker.has_shutdown_hook is not False for worker in workers):  # it may close what only one task uses
+        return {}
     groups: dict[Hashable, dict[CrashPoint, _Exposure]] = defaultdict(dict)
     for point in points:
         if point.trial is Trial.DEPLOY and _may_share_deploy(point, usual):
@@ -60,11 +62,29 @@ def plan_shared_deploys(
 
 
 def _may_share_deploy(point: CrashPoint, usual: UsualRequest) -> bool:
-    """Return whether a task is brief, and publishes no message that could expire while its worker restarts."""
+    """Return whether a task is brief, waits for no other, and publishes nothing that could expire in a restart."""
     if not point.process or find_task_occasion(point.task, usual) is not Occasion.BRIEF_CRASH:
+        return False
+    if all(_outlasts_subtask(point.task, baseline.observation) for baseline in usual.baselines):
         return False
     has_expiring_message = any(event.kind == Kind.EXPIRES for event in usual.last.observation.events)
     return not (has_expiring_message and _measure_exposure(point.task, usual).publishes)
+
+
+def _outlasts_subtask(task: str, observation: Observation) -> bool:
+    """Return whether a task ended after all the work of a subtask, as one that calls `delay().get()` does.
+
+    A stopping worker starts no subtask, so that wait lasts until the kill.
+    """
+    events = observation.events
+    ends = {event.task: int(event.time) for event in events if event.kind == Kind.FINISHED}
+    parents = {event.task: event.parent for event in events if event.parent not in ("", event.task)}
+    for child, parent in parents.items():
+        times = [int(event.time) for event in events if event.task == child and event.kind == Kind.STARTED]
+        times += [record.time for record in observation.operations if record.task == child]
+        if observation.own_tasks.get(parent) == task and times and max(times) <= ends.get(parent, 0):
+            return True
+    return False
 
 
 def _measure_exposure(task: str, usual: UsualRequest) -> _Exposure:
@@ -82,7 +102,7 @@ def is_claim_standing(trial: Evidence, later: CrashPoint, usual: UsualRequest) -
     """Return whether whatever turned the next tick away in one hold of a child still stands at a later hold.
 
     A tick sets `jobs.state = 'queued'` and publishes a child, so the next tick finds no job. That stays true while
-    the child sends a mail or writes to `notes`. The tick's query is unknown, so any write to `jobs` may end it.
+    the child reads, mails or calls a service. The tick's query is unknown, so a write to any table may end it.
     """
     observation = trial.observation
     if not (observation and trial.overlap and later.effect and later.rival is Rival.TICK):
@@ -98,7 +118,9 @@ def is_claim_standing(trial: Evidence, later: CrashPoint, usual: UsualRequest) -
         return False
 
     turned_away_at = max((int(event.time) for event in observation.events if event.task in ticks), default=0)
-    is_soon_after = 0 <= reached_at - turned_away_at <= _MAX_AGING * SECOND
+    has_lease = any(row.leases for effect in list_effects(observation.operations) for row in effect.changes or ())
+    max_aging = _JITTER if has_lease else _MAX_AGING
+    is_soon_after = 0 <= reached_at - turned_away_at <= max_aging * SECOND
     return is_soon_after and _are_claims_intact(observation, trial.overlap.operations_before_release, reached_at)
 
 
@@ -109,9 +131,9 @@ def _are_claims_intact(observation: Observation, released_at: int, reached_at: i
         return False
     if not all(effect.kind.is_seen for effect in list_effects(claims)):  # the claim may be anywhere
         return False
-    claimed_stores = {store for effect in list_effects(claims) for store in _list_stores(effect)}
+    stores = {effect.kind for effect in list_effects(claims)} - {EffectKind.MAIL, EffectKind.PUBLISH}
     since_then = list_effects(record for record in observation.operations[released_at:] if record.time < reached_at)
-    return bool(claimed_stores) and not any(_may_release(effect, claimed_stores) for effect in since_then)
+    return bool(stores) and not any(_may_release(effect, stores) for effect in since_then)
 
 
 def _list_ticks(observation: Observation) -> set[str]:
@@ -137,17 +159,6 @@ def _expires_before(claim: Operation, deadline: float) -> bool:
     return any(claim.time + seconds * SECOND < deadline for seconds in lifetimes if seconds)
 
 
-def _list_stores(effect: Effect) -> set[str]:
-    """Return where an effect may keep a claim: each of its tables, or Redis, the files or HTTP as a whole."""
-    if effect.kind in (EffectKind.MAIL, EffectKind.PUBLISH):
-        return set()
-    if effect.kind is not EffectKind.SQL:
-        return {effect.kind.value}
-    tables = {effect.target, *effect.unread, *(row.table for row in effect.changes or ())}
-    return {f"{effect.kind} {table}" for table in tables}
-
-
-def _may_release(effect: Effect, claimed_stores: set[str]) -> bool:
-    """Another task, an unseen driver or an unread table may change anything."""
-    is_opaque = effect.kind is EffectKind.PUBLISH or not effect.kind.is_seen or bool(effect.unread)
-    return is_opaque or not claimed_stores.isdisjoint(_list_stores(effect))
+def _may_release(effect: Effect, stores: set[EffectKind]) -> bool:
+    """The tick may read any table or key, and another task or an unseen driver may change anything."""
+    return effect.kind in {EffectKind.SQL, EffectKind.REDIS, EffectKind.PUBLISH, *stores} or not effect.kind.is_seen

@@ -18,6 +18,7 @@ from experimento.proof.shared_trials import is_claim_standing, plan_shared_deplo
 from tests.support.trials import call, insert, update
 
 CLAIM = update("jobs", "state", 0, 5)
+LEASE = CLAIM._replace(changes=[CLAIM.changes[0]._replace(leases={"claimed_at": 0})])  # of unknown length
 MAIL = call("mail", "smtp.test:25", line=9)
 
 
@@ -35,15 +36,16 @@ def make_usual(observation):
     return UsualRequest([Baseline(observation, frozenset())] * 2, frozenset(observation.own_tasks.values()), "")
 
 
-def plan(durations, *, publishers="", late="", elsewhere="", expiring=""):
+def plan(durations, *, publishers="", late="", elsewhere="", expiring="", parent_of_c="", hook=False):
     """Return the stand-in of each of the tasks `a`, `b` and `c` that has one."""
     events = [make_event("expires", task) for task in expiring]
+    events.append(make_event("sent", "c", parent=parent_of_c))
     points = []
     for task, seconds in zip("abc", durations, strict=True):
         events += [make_event("received", task), make_event("started", task), make_event("finished", task, seconds)]
         points.append(CrashPoint(task, CrashStep.RUNNING, Trial.DEPLOY, process="other" if task in elsewhere else "w"))
     operations = [Operation("p", 1, 0, True, [call("publish", "c")], task, task) for task in publishers]
-    worker = Worker("host", "1", tasks=dict.fromkeys(late, TaskSettings(acks_late=True)))
+    worker = Worker("host", "1", tasks=dict.fromkeys(late, TaskSettings(acks_late=True)), has_shutdown_hook=hook)
     stand_ins = plan_shared_deploys(points, make_usual(observe(events, operations)), [worker])
     return {point.task: stand_in.task for point, stand_in in stand_ins.items()}
 
@@ -59,6 +61,9 @@ def plan(durations, *, publishers="", late="", elsewhere="", expiring=""):
         ((0.01, 0.01, 0.01), {"publishers": "b"}, {"a": "b", "c": "b"}),
         ((0.01, 0.8, 0.5), {"publishers": "a"}, {"c": "b"}),
         ((0.01, 0.01, 0.01), {"publishers": "ab", "expiring": "c"}, {}),
+        ((0.01, 0.05, 0.01), {"publishers": "ab", "parent_of_c": "b"}, {"c": "a"}),  # `b` may wait for `c`
+        ((0.01, 0.01, 0.01), {"hook": True}, {}),
+        ((0.01, 0.01, 0.01), {"hook": None}, {}),  # an older package does not say
     ],
 )
 def test_a_deploy_stands_in_only_for_a_like_task_that_is_no_easier_to_harm(durations, options, stand_ins):
@@ -82,9 +87,10 @@ def can_skip_hold(claims=(CLAIM,), since_then=(), *, seconds=0.1, children=("chi
 @pytest.mark.parametrize(
     "circumstances",
     [
-        {},
-        {"since_then": [insert("notes", "1"), call("http", "POST hooks.test")]},
-        {"claims": [call("redis", "SET lock:*", expiry=600)], "since_then": [CLAIM]},
+        {"seconds": 0.8},
+        {"claims": [LEASE]},
+        {"since_then": [call("http", "POST hooks.test")]},
+        {"claims": [call("redis", "SET lock:*", expiry=600)]},
     ],
 )
 def test_a_claim_stands_while_the_child_works_elsewhere(circumstances):
@@ -95,6 +101,9 @@ def test_a_claim_stands_while_the_child_works_elsewhere(circumstances):
     "circumstances",
     [
         {"since_then": [update("jobs", "retry", 0, 5)]},
+        {"since_then": [insert("started_jobs", "1")]},  # the tick's query may join it
+        {"since_then": [call("redis", "SREM waiting")]},
+        {"claims": [call("http", "POST locks.test")], "since_then": [call("http", "DELETE locks.test")]},
         {"since_then": [call("publish", "release")]},
         {"since_then": [call("driver", "psycopg2")]},
         {"claims": [call("redis", "SET lock:*")], "since_then": [call("redis", "DEL lock:*")]},
@@ -102,6 +111,7 @@ def test_a_claim_stands_while_the_child_works_elsewhere(circumstances):
         {"claims": [CLAIM, call("driver", "psycopg2")]},
         {"claims": []},
         {"seconds": 3},
+        {"claims": [LEASE], "seconds": 0.8},
         {"children": ["child1", "child2"]},  # the next tick was not turned away
         {"second_run": SecondRun.WAITED},
         {"rival": Rival.REDELIVERY},
