@@ -13,26 +13,15 @@ WORKER_LIBRARIES = (
     *("billiard.popen_fork", "billiard.sharedctypes", "billiard.synchronize", "celery.concurrency.thread", "runpy"),
     "cffi.cparser",  # billiard loads it in each pool process
 )
-# The commands and the roles import these later. A role's launcher loads settings, so it must not be among them.
+# The commands import these later. Leave the roles out: a test's application would find their Celery factory.
 COMMAND_LIBRARIES = (
-    "prometheus_client",
-    "scipy.special",
-    "sqlalchemy.dialects.sqlite",
-    *("comun.messaging.bus", "comun.messaging.redis_transport", "monitor.dashboard.api", "monitor.serving.asgi"),
+    *("prometheus_client", "scipy.special", "sqlalchemy.dialects.sqlite"),
     "experimento.reports.template_loader",
 )
 # Without click and Celery's command line, which a command must import after it has chosen its language.
 SUITE_LIBRARIES = (
-    *(
-        "aiohttp",
-        "jinja2",
-        "kombu.transport.redis",
-        "psutil",
-        "pydantic.main",
-        "pydantic.type_adapter",
-        "pydantic.types",
-    ),
-    *("rich.progress", "rich.table", "scipy.special", "sqlite3", "uvloop"),
+    *("aiohttp", "jinja2", "kombu.transport.redis", "psutil", "pydantic.main", "pydantic.type_adapter"),
+    *("pydantic.types", "rich.progress", "rich.table", "scipy.special", "sqlite3", "uvloop"),
 )
 APPLICATION_LIBRARIES = (
     *("django.core.mail", "django.core.management", "django.core.servers.basehttp", "django.db.migrations.executor"),
