@@ -79,6 +79,7 @@ class ActiveReceptor:
             or not (choice.model or choice.portion == limit)
         ):
             choose(self._client, self._configured, configured=self._configured.shown, portion=limit)
+            self._polled_at = float("-inf")  # the heartbeat may have cached the choice of the previous run
 
     def _compute_portion(self, model: Model | Component) -> int | None:
         return compute_batch_limit(model, self._settings.receptor_timeout, self._settings.receptor_concurrency)

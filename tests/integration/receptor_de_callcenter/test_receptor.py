@@ -249,6 +249,16 @@ def test_what_the_settings_say_anew_goes_before_what_was_chosen(settings: Settin
     assert (choice.model, choice.shown) == ("", "tcp://h:1")
 
 
+def test_a_restarted_receptor_gives_no_answer_under_its_old_settings(settings: Settings) -> None:
+    client = store.connect(settings.broker_url)
+    ActiveReceptor(client, replace(settings, receptor_model="bernoulli?p=1")).start()
+    new_settings = replace(settings, receptor_model="bernoulli?p=0")
+    chosen = ActiveReceptor(client, new_settings)
+    chosen.takes_time()  # the heartbeat starts first
+    chosen.start()
+    assert Receptor(new_settings, chosen, bool).answer(IDS) == [DOWN] * 20
+
+
 @pytest.mark.parametrize("model", ["python:os:system", "http://h/", "nothing", 7])
 def test_nobody_who_writes_to_the_store_has_anything_called_but_a_model(settings: Settings, model: object) -> None:
     client = store.connect(settings.broker_url)
