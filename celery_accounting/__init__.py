@@ -44,6 +44,7 @@ def install(
     A repeated call does nothing unless it has arguments.
     """
     from celery_accounting.journal import Journal  # noqa: PLC0415 - it imports `socket`, which gevent patches later
+    from celery_accounting.launch import keep_environment  # noqa: PLC0415 - as below
     from celery_accounting.publications import watch_publications  # noqa: PLC0415 - as below
     from celery_accounting.receivers import RECEIVERS  # noqa: PLC0415 - journal readers do not need Celery
 
@@ -55,6 +56,7 @@ def install(
     RECEIVERS.listen(journal, exception_texts=settings.exception_texts, id_from=settings.id_from)
     if is_first:
         watch_publications(RECEIVERS)
+        keep_environment()
     if allows_pauses():
         from celery_accounting.pause import PAUSES  # noqa: PLC0415 - only in a test environment
         from celery_accounting.ticks import TICKS  # noqa: PLC0415

@@ -6,6 +6,8 @@ import os
 import re
 import sys
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from celery_accounting import settings
@@ -23,6 +25,28 @@ _SET_AT_RUN_TIME = re.compile(
     r"_MP_\w+|CELERY_LOG_(?:LEVEL|FILE|REDIRECT\w*)|celery_dummy_proxy|FORKED_BY_MULTIPROCESSING|SERVER_SOFTWARE"
     r"|RUN_MAIN|WERKZEUG_(?:RUN_MAIN|SERVER_FD)|GUNICORN_(?:FD|PID)"
 )
+ENVIRONMENT_COPY = "celery-accounting-environment"
+
+
+def keep_environment() -> None:
+    """Copy the environment to an anonymous file in memory, so that a restart can restore it. Only Linux has those.
+
+    It never reaches a disk, and `/proc/PID/fd` shows it only to those who could have read `/proc/PID/environ`.
+    """
+    if "setproctitle" not in sys.modules or not hasattr(os, "memfd_create"):
+        return
+    with suppress(OSError):
+        variables = parse_environment(Path("/proc/self/environ").read_bytes())
+        if len(variables) <= 1:  # a title has erased it already, so take what the application has made of it
+            variables = settings.read_environment()
+        entries = [f"{name}={value}" for name, value in variables.items() if not _SET_AT_RUN_TIME.fullmatch(name)]
+        os.write(os.memfd_create(ENVIRONMENT_COPY), os.fsencode("\0".join(entries)))
+
+
+def parse_environment(content: bytes) -> dict[str, str]:
+    """Parse the format of `/proc/PID/environ`."""
+    entries = [entry.partition("=") for entry in os.fsdecode(content).split("\0")]
+    return {name: value for name, separator, value in entries if name and separator}
 
 
 def describe_launch() -> dict[str, Any]:

@@ -27,11 +27,15 @@ def read_loaded_lines(folders: Iterable[Path]) -> dict[str, list[LoadedLine]]:
     return records_by_place
 
 
+def list_loaded_files(folders: Iterable[Path]) -> set[str]:
+    """Return the paths of the source files that the agents have recorded."""
+    return {record.path for records in read_loaded_lines(folders).values() for record in records}
+
+
 def runs_old_code(workers: Iterable[Worker], folders: Iterable[Path]) -> bool:
     """Return whether one of those files, if it is on this machine, has changed since some worker started."""
-    paths = {record.path for records in read_loaded_lines(folders).values() for record in records}
     times = []
-    for path in paths:
+    for path in list_loaded_files(folders):
         with suppress(OSError, ValueError):
             times.append(Path(path).stat().st_mtime)
     edited_at = max(times, default=0.0)

@@ -28,6 +28,7 @@ from experimento.processes.spared import (
     list_spared_matches,
     starts_spared_process,
 )
+from experimento.processes.titles import read_kept_environment
 from experimento.processes.waiting import READY, wait_until
 from experimento.supervision import rollback
 from experimento.supervision.protection import is_protected, list_descendants, signal_process
@@ -54,13 +55,13 @@ class LocalInstance(Instance):
 
     @property
     def is_managed(self) -> bool:
-        return bool(self.process.unit or self.process.container) or not self._shares_namespace()
+        return bool(self.process.unit or self.process.container) or not self.shares_namespace()
 
     def has(self, process: str) -> bool:
         return match_pid(process, self.pids) is not None
 
     def may_include(self, pid: int) -> bool:
-        return pid in self.pids or not self._shares_namespace()
+        return pid in self.pids or not self.shares_namespace()
 
     def measure_start(self) -> float:
         durations = []
@@ -78,13 +79,17 @@ class LocalInstance(Instance):
             if self.is_managed or top.uids().real != os.getuid():
                 return None  # `start` then calls a manager, which needs the suite's environment
             environment = dict(top.environ())
-            if "PATH" in environment:  # otherwise `setproctitle` has overwritten it
+            if "PATH" in environment:  # otherwise `setproctitle` may have overwritten it
+                return environment
+            if copy := read_kept_environment(self.pids):
+                return copy
+            if len(environment) > 1:  # as after `env -i`. What a title leaves looks like one variable at most
                 return environment
         return None
 
     def read_file(self, path: str) -> str:
         with suppress(OSError):
-            root = "" if self._shares_namespace() else f"/proc/{self.top}/root"
+            root = "" if self.shares_namespace() else f"/proc/{self.top}/root"
             return Path(root + path).read_text("utf-8", errors="replace")
         return ""
 
@@ -207,7 +212,8 @@ class LocalInstance(Instance):
     def _has_ended(self) -> bool:
         return not any(map(_is_alive, self.tree))
 
-    def _shares_namespace(self) -> bool:
+    def shares_namespace(self) -> bool:
+        """Return whether it runs in the suite's own PID namespace, and not in a container."""
         try:
             return shares_pid_namespace(self.top)
         except OSError:  # another user's process, or a system without /proc

@@ -2,12 +2,14 @@
 
 import os
 import re
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from shutil import which
 
+_SKIPPED_FOLDERS = (".git", "__pycache__", "node_modules", "site-packages")
 _PYTHON = re.compile(r"python[\d.]*")
 _ANY_FOLDER = r"(\S*/)?"
 
@@ -98,3 +100,16 @@ def _read_interpreter(script: str) -> str:
         line = file.readline(4_096)
         return os.fsdecode(line[2:].strip()) if line.startswith(b"#!") else ""
     return ""
+
+
+def walk_project(folders: Iterable[Path]) -> Iterator[str]:
+    """Yield the files and folders below some folders, breadth-first, without installed packages."""
+    roots = dict.fromkeys(map(str, folders))
+    pending = deque(roots)
+    while pending:
+        with suppress(OSError), os.scandir(pending.popleft()) as entries:
+            for entry in entries:
+                yield entry.path
+                is_skipped = entry.name in _SKIPPED_FOLDERS or entry.path in roots
+                if entry.is_dir(follow_symlinks=False) and not is_skipped:
+                    pending.append(entry.path)

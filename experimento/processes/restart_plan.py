@@ -1,5 +1,6 @@
-"""Plan the restart of an instance before it is ended, and refuse if its `start` command could not work."""
+"""Plan the restart of an instance before it is ended, and refuse if it would not come back as it was."""
 
+import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -7,10 +8,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from shutil import which
 
+from celery_accounting.masking import MASK
 from celery_accounting.settings import PAUSES_VARIABLE
 from comun.config.settings import get_user_environment
 from comun.errors import SuiteError
 from comun.i18n.language import _
+from comun.text import clean
+from experimento.journal.worker_records import read_launches
+from experimento.processes.command_line import is_needed_variable
+from experimento.processes.edited_code import find_syntax_error
 from experimento.processes.find import find_instances
 from experimento.processes.instance import BROKER, Instance
 from experimento.processes.pids import names_spared_process
@@ -24,6 +30,8 @@ _LAUNCH_WORD = re.compile(  # one of the words before a command's program
     r"""|(?P<set>[A-Za-z_]\w*)=(?:[^\s;&'"\\]|\\.|'[^']*'|"(?:[^"\\]|\\.)*")*)"""
 )
 _VARIABLE = re.compile(r"\$\{?(\w+)")
+_ASSIGNMENT = re.compile(r"""(?<![^\s;&'"])(?:(\w+)=|(?:-u|unset) +(\w+))""")
+_MAX_SCRIPT = 65_536  # bytes
 _BARE_WORD = re.compile(r"(?<![^\s;&|'\"(])[\w.-]+(?=\s|$)")  # it may name a program on PATH
 
 
@@ -68,6 +76,7 @@ def plan_restart(instance: Instance, original: Mapping[str, str] | None) -> Rest
     if original is None:
         environment = _borrow_suite_environment(instance)
         if process.start and process.name != BROKER and not instance.is_managed:
+            environment |= _recover_variables(instance, start, environment)
             warnings.append(
                 _("No se puede leer el entorno de «{name}»: se reinicia con el de esta orden.", name=process.name)
             )
@@ -77,6 +86,14 @@ def plan_restart(instance: Instance, original: Mapping[str, str] | None) -> Rest
     _check_command(instance, "start", start, environment)
     _check_command(instance, "stop", process.stop, get_user_environment())
     _check_command(instance, "kill", process.kill, get_user_environment())
+    if process.name != BROKER and (where := find_syntax_error(instance, environment)):
+        raise SuiteError(
+            _(
+                "«{name}» no volvería a arrancar, así que no se detiene: hay un error de sintaxis en {where}.",
+                name=process.name,
+                where=clean(where, 300),
+            )
+        )
 
     redis_state = read_redis_state(instance)
     command = build_redis_start(instance, redis_state) if redis_state else start
@@ -116,6 +133,37 @@ def _borrow_suite_environment(instance: Instance) -> dict[str, str]:
     return environment
 
 
+def _recover_variables(instance: Instance, start: str, borrowed: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables whose values the agent has recorded. Raises SuiteError if a restart would lose another."""
+    launches = (launch for launch in read_launches(instance.system.journals) if instance.has(launch.process))
+    recorded = next((launch.variables for launch in launches), {})
+    needed = {name: value for name, value in recorded.items() if is_needed_variable(name) and name != PAUSES_VARIABLE}
+    known = {name: value for name, value in needed.items() if value != MASK}
+    lost = needed.keys() - known.keys() - borrowed.keys() - _list_assigned_variables(start, instance.system.folder)
+    if lost:
+        raise SuiteError(
+            _(
+                "«{name}» perdería estas variables al reiniciarse, así que no se detiene: {names}. Expórtelas en esta "
+                "terminal o póngalas en «start». Si no necesita alguna, escriba allí «env -u NOMBRE».",
+                name=instance.process.name,
+                names=clean(", ".join(sorted(lost)), 1_000),
+            )
+        )
+    if "PATH" in known and "PATH" in borrowed:  # `start` may need either to find its program
+        known["PATH"] += os.pathsep + borrowed["PATH"]
+    return known
+
+
+def _list_assigned_variables(start: str, folder: Path) -> set[str]:
+    """Return the variables that a command sets or unsets, by itself or in a file that it names, as in `. ./app.env`."""
+    texts = [start]
+    for word in re.findall(r"[\w./-]+", start):
+        with suppress(OSError):
+            if (folder / word).is_file() and (folder / word).stat().st_size <= _MAX_SCRIPT:
+                texts.append((folder / word).read_text("utf-8", errors="replace"))
+    return {match[1] or match[2] for match in _ASSIGNMENT.finditer("\n".join(texts))}
+
+
 def _complete_environment(original: Mapping[str, str], start: str) -> dict[str, str]:
     """Add what `start` needs from the suite's environment: the variables that it names, and PATH for its programs."""
     ours = get_user_environment()
@@ -123,8 +171,8 @@ def _complete_environment(original: Mapping[str, str], start: str) -> dict[str, 
     environment = {name: ours[name] for name in names if name in ours}
     environment.update(original)
     programs = [word for word in _BARE_WORD.findall(start) if which(word, path=ours.get("PATH"))]
-    if not all(which(program, path=original.get("PATH")) for program in programs):
-        environment["PATH"] = f"{original['PATH']}:{ours['PATH']}"
+    if not all(which(program, path=original.get("PATH", os.defpath)) for program in programs):
+        environment["PATH"] = f"{original.get('PATH', os.defpath)}:{ours['PATH']}"
     return environment
 
 

@@ -1,5 +1,7 @@
 """Recover the command line and the environment that `setproctitle` has replaced with a title."""
 
+import glob
+import os
 import re
 from collections import ChainMap
 from collections.abc import Iterable, Mapping, Sequence
@@ -10,6 +12,7 @@ from typing import NamedTuple
 
 import psutil
 
+from celery_accounting.launch import ENVIRONMENT_COPY, parse_environment
 from celery_accounting.masking import MASK
 from experimento.journal.workers import Launch
 from experimento.processes.command_line import is_needed_variable
@@ -68,6 +71,16 @@ def recover_process(
     # What an environment of the application lacks, the process has probably read from its own `.env` file.
     can_start = MASK not in words and (similar is not None or not unknown)
     return RecoveredProcess(replace(process, words=words, environment=environment), unknown, can_start)
+
+
+def read_kept_environment(pids: Iterable[int]) -> dict[str, str]:
+    """Return the copy of its environment that one of these processes keeps in memory; empty if none does."""
+    for pid in pids:
+        for descriptor in glob.iglob(f"/proc/{pid}/fd/*"):  # noqa: PTH207 - it raises nothing if the process ends
+            with suppress(OSError):
+                if os.readlink(descriptor).startswith(f"/memfd:{ENVIRONMENT_COPY} "):  # noqa: PTH115
+                    return parse_environment(Path(descriptor).read_bytes())
+    return {}
 
 
 def rebuild_command(pid: int, title: ProcessTitle) -> tuple[str, ...]:

@@ -1,0 +1,102 @@
+"""A worker is stopped only if it will come back, and with its variables."""
+
+import json
+import os
+import shlex
+import signal
+import sys
+
+import pytest
+
+from comun.errors import SuiteError
+from comun.shell import start_command
+from experimento.processes import local
+from experimento.processes.find import require_instance
+from experimento.processes.restarter import Restarter
+from experimento.system.reading import read_system
+from tests.integration.experimento.discovery.test_process_titles import SETPROCTITLE
+from tests.support.crashed import crashed_app
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.extended, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
+SHOP = """
+import os, celery
+import prices
+app = celery.Celery("shop", broker=os.environ["BROKER"])
+with open("addresses.txt", "a") as file:
+    print(os.environ.get("PAYMENTS_URL", "the default"), file=file)
+"""
+ADDRESS = "http://user:canary@127.0.0.1:1/v1"
+START = f"echo $$ > worker.pid; exec {shlex.quote(sys.executable)} -m celery -A shop worker -P solo --without-mingle"
+
+
+@pytest.fixture(scope="module")
+def app(tmp_path_factory):
+    """A worker with a process title, whose terminal had variables that this one lacks."""
+    with crashed_app(tmp_path_factory.mktemp("restart")) as app:
+        for name, source in {"shop": SHOP, "prices": "", "setproctitle": SETPROCTITLE}.items():
+            (app.folder / f"{name}.py").write_text(source)
+        app.start_redis()
+        own = {"PAYMENTS_URL": ADDRESS, "KITTY_PUBLIC_KEY": "a b", "TERM_SESSION_ID": "w0t0", "RETRIES": "3"}
+        own["CELERY_LOADER"] = "celery_accounting.loader:Loader"
+        command = start_command(START, app.folder, detached=True, env=app.environment | own)
+        wait_until(app.list_workers, 60, step=0.1)
+        yield app
+        os.kill(int((app.folder / "worker.pid").read_text()), signal.SIGKILL)
+        command.wait(30)
+
+
+def find_worker(app, start=START):
+    """Return a restarter, and the running worker."""
+    path = app.folder / "experiment.toml"
+    path.write_text(
+        f'name = "shop"\n[app]\nbroker = "{app.broker}"\njournals = "journal"\n[put]\ntask = "work"\n'
+        f'[[process]]\nname = "worker"\npid_file = "worker.pid"\nstart = {json.dumps(start)}\n'
+    )
+    system = read_system(path, app.environment.get)
+    return Restarter(system, app.folder / "var"), require_instance(system, "worker")
+
+
+def test_a_restart_restores_a_variable_that_the_title_erased(app, monkeypatch):
+    monkeypatch.setenv("PAYMENTS_URL", "this terminal's")
+    restarter, worker = find_worker(app)
+    assert "PAYMENTS_URL" not in worker.tree[0].environ()
+    restarter.stop([worker])
+    restarter.start_all(can_pause=False)
+    assert (app.folder / "addresses.txt").read_text().splitlines() == [ADDRESS, ADDRESS]
+    assert not any(b"canary" in path.read_bytes() for path in app.folder.glob("journal/*"))
+
+
+@pytest.mark.parametrize("remedy", ["export PAYMENTS_URL=x; ", "unset PAYMENTS_URL; ", ". ./app.env; "])
+def test_without_the_agents_copy_a_lost_variable_is_named_before_the_stop(app, monkeypatch, remedy):
+    monkeypatch.setattr(local, "read_kept_environment", lambda _pids: {})  # as on macOS, or with an older agent
+    for name, value in app.environment.items():
+        monkeypatch.setenv(name, value)
+    restarter, worker = find_worker(app)
+    with pytest.raises(SuiteError, match=r"no se detiene: PAYMENTS_URL\."):
+        restarter.stop([worker])
+    assert app.list_workers()
+
+    (app.folder / "app.env").write_text("export PAYMENTS_URL=x\n")
+    restarter, worker = find_worker(app, remedy + START)
+    assert restarter.plan(worker).environment["RETRIES"] == "3"
+
+
+@pytest.mark.parametrize("name", ["shop.py", "prices.py"])
+@pytest.mark.parametrize("source", ["\ndef total(:\n", "\nreturn 1\n", "if True:\npass\n"])
+def test_a_syntax_error_leaves_the_worker_running(app, request, name, source):
+    path = app.folder / name
+    original = path.read_text()
+    request.addfinalizer(lambda: path.write_text(original))
+    path.write_text(source)
+    restarter, worker = find_worker(app)
+    for end in (lambda: restarter.stop([worker]), lambda: restarter.kill(worker)):
+        with pytest.raises(SuiteError, match=f"error de sintaxis en .*{name}:2"):
+            end()
+    assert app.list_workers()
+
+
+def test_a_broken_script_that_nothing_imports_stops_nothing(app):
+    (app.folder / "half_written.py").write_text("def total(:\n")
+    restarter, worker = find_worker(app)
+    assert restarter.plan(worker).command == START
