@@ -8,28 +8,35 @@ They are in the journal's folder, and count only under the opt-in and the lease 
 - `pause-rerun.request` holds `{"task": ID}`, for the task that was last paused as `reserved`. Its worker claims
   the file, and publishes the same message again, once.
 - `pause.clock` has the suite's `ClockEvent`s, and `pause.clock.log` the agents'. They also serve crashes, and last
-  until the next request.
+  until the next request. So do `pause.clock.writes`, which shows who created each key in Redis, and
+  `pause.clock.kept`, with the overdue keys that a run consulted and that were not the request's to remove.
+- `pause-successors.request` holds the usual delay in seconds of each task that the request schedules for much later.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from celery_accounting.event import _StrEnum
 
-FAULT = "fault"  # these two name files, as the steps of a pause do
+FAULT = "fault"  # these three name files, as the steps of a pause do
+SUCCESSORS = "successors"
 RERUN = "rerun"
 CLOCK = "pause.clock"
 CLOCK_LOG = "pause.clock.log"
+CLOCK_WRITES = "pause.clock.writes"
+CLOCK_KEPT = "pause.clock.kept"
 ANY_TASK = "*"  # among the `tasks` of a `ClockEvent`: the id of a tick may be unknown until it runs
 EVERY_TIME = "_every_time"  # follows the code of a permanent fault in an experiment file
 HEADER = "X-Celery-Accounting-Fault"
 MAX_ATTEMPTS = 25  # a permanent fault ends after this many runs, or this many attempts in one run
 MAX_HURRIED = MAX_ATTEMPTS + 5  # the retries of one request that are brought forward
+
+_Record = TypeVar("_Record")
 
 
 class Fault(_StrEnum):
@@ -108,18 +115,45 @@ class ClockEvent(NamedTuple):
     time: float = 0.0  # when it was set, in epoch seconds
     expiry: float = 0.0  # in seconds from then
     wait: float = 0.0  # the seconds that were skipped
-    tasks: Sequence[str] = ()  # the ids of the tasks that did not wait
+    tasks: Sequence[str] = ()  # the ids of the tasks that did not wait, or that set the key; "" is a web request
+
+    @classmethod
+    def parse(cls, fields: Sequence[Any]) -> ClockEvent:
+        """Raises ValueError or TypeError."""
+        kind, *others = fields
+        return cls(ClockEventKind(kind), *others)
 
 
-def read_clock(folder: Path) -> list[ClockEvent]:
-    """Return the events of the current request, as far as they can be read."""
+def read_json_lines(path: Path, parse: Callable[[Any], _Record], *, containing: str = "") -> list[_Record]:
+    """Parse the lines of a file that contain a text, up to the first that cannot be read."""
+    records = []
+    with suppress(OSError, ValueError, TypeError), path.open(encoding="utf-8") as file:
+        for line in file:
+            if containing in line:
+                records += [parse(json.loads(line))]
+    return records
+
+
+def read_clock(folder: Path, *, skips_stop_line: bool = False) -> list[ClockEvent]:
+    """Return the events of the current request. The suite hides them from the agents with a first line of `null`."""
     events = []
     for name in (CLOCK, CLOCK_LOG):
-        with suppress(OSError, ValueError, TypeError):
-            for line in (folder / name).read_bytes().splitlines():
-                kind, *fields = json.loads(line)
-                events.append(ClockEvent(ClockEventKind(kind), *fields))
+        events += read_json_lines(folder / name, ClockEvent.parse, containing="[" if skips_stop_line else "")
     return events
+
+
+def select_overdue_keys(events: Iterable[ClockEvent]) -> dict[str, ClockEvent]:
+    """Return the last `SET` of each key that the skipped waits outlast, with their sum and all its setters."""
+    keys: dict[str, ClockEvent] = {}
+    for event in events:
+        if event.kind is ClockEventKind.SET:
+            earlier_tasks = keys[event.key].tasks if event.key in keys else ()
+            keys[event.key] = event._replace(tasks=sorted({*earlier_tasks, *event.tasks}))
+        elif event.kind is ClockEventKind.EXPIRED:
+            keys.pop(event.key, None)
+        else:
+            keys = {digest: key._replace(wait=key.wait + event.wait) for digest, key in keys.items()}
+    return {digest: key for digest, key in keys.items() if key.wait >= key.expiry}
 
 
 def parse_event(line: bytes) -> FaultEvent:

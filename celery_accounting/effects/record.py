@@ -193,9 +193,10 @@ class Effect(NamedTuple):
             target = "read"
         return " ".join((self.kind, target, *self.stack))
 
-    def describe_expiry(self, set_at: float) -> ClockEvent:
+    def describe_expiry(self, set_at: float, task: str) -> ClockEvent:
         """Return the event of a write that has a `key`."""
-        return ClockEvent(ClockEventKind.SET, self.key, self.target.partition(" ")[2], set_at, self.expiry)
+        name = self.target.partition(" ")[2]
+        return ClockEvent(ClockEventKind.SET, self.key, name, set_at, self.expiry, tasks=[task])
 
 
 class Operation(NamedTuple):

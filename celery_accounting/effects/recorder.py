@@ -115,7 +115,7 @@ class OpenOperation:
             effects = mark_unsure([effect])
         self._run.additions += sum(effect.action in (Action.ADD, Action.UNSURE) for effect in effects)
         self._run.expiring_keys += [
-            effect.describe_expiry(time.time()) for effect in effects if effect.key and self._run.task
+            effect.describe_expiry(time.time(), self._run.task) for effect in effects if effect.key and self._run.task
         ]
         guard(RECORDER.write, self._number, self._run, effects, uncommitted, has_ended=True)
 

@@ -1,4 +1,4 @@
-"""Present what the judge's rules set aside."""
+"""Present what the judge's rules set aside, and what the proof removed."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -12,7 +12,7 @@ from experimento.judgement.wording import capitalise_first
 from experimento.output.document import Bullets, Item, OnPage, Section, Text, Untrusted
 from experimento.proof.judge.excuses import EXCUSES, Excuse
 from experimento.proof.model.row import CrashRow, ExcusedEffect
-from experimento.proof.wording import describe_effect
+from experimento.proof.wording import describe_effect, describe_expired_key
 
 
 def build_excuses(rows: Sequence[CrashRow]) -> OnPage:
@@ -24,6 +24,25 @@ def build_excuses(rows: Sequence[CrashRow]) -> OnPage:
     guesses = [item for rule, item in items.items() if rule.is_guess]
     title = _("Qué no se contó como daño")
     return OnPage([Section(title, [Bullets([*items.values()])])], [Section(title, [Bullets(guesses)])])
+
+
+def build_key_changes(rows: Sequence[CrashRow]) -> list[Section]:
+    """List the keys that the proof removed from Redis, and those that it had to leave although a result needed that."""
+    removed = {key.name: key for row in rows for key in row.expired_keys}
+    kept = {key.name: key for row in rows for key in row.kept_keys}
+    groups = {
+        _("Borradas antes de caducar. Las creó una petición de la prueba"): removed,
+        _(
+            "Sin borrar, así que hay resultados sin decidir. Pueden ser de otro cliente, o celery_accounting es "
+            "anterior a 1.9.2"
+        ): kept,
+    }
+    items = [
+        Item(title, [Untrusted(describe_expired_key(key), LONGEST_CELL) for key in keys.values()])
+        for title, keys in groups.items()
+        if keys
+    ]
+    return [Section(_("Claves de Redis"), [Bullets(items)])] if items else []
 
 
 def _describe_effects(rule: Excuse, rows: Sequence[CrashRow]) -> Iterator[Text]:

@@ -44,6 +44,7 @@ from experimento.proof.wording import (
     describe_difference,
     describe_effect,
     describe_expired_key,
+    describe_kept_key,
     format_difference,
     list_overlap_notes,
     suggest_ignoring,
@@ -317,6 +318,8 @@ def _describe_keys(finding: RankedFinding) -> Iterator[str]:
     expired_keys = {key.name: key for harm in finding.harms if harm.row for key in harm.row.expired_keys}
     locks = {lock.name for harm in finding.harms if harm.row for lock in harm.row.stale_locks}
     yield from (f"{describe_expired_key(key)}." for key in expired_keys.values() if key.name not in locks)
+    kept_keys = {key.name: key for harm in finding.harms if harm.row for key in harm.row.kept_keys}
+    yield from (f"{describe_kept_key(key)}." for key in kept_keys.values())
     if lock := finding.lock:
         yield _("Queda puesta la clave de `{target}`, {lines}.", target=lock.target, lines=_format_lines(lock))
 

@@ -17,7 +17,7 @@ from experimento.causes.findings import Finding, format_count, format_evidence, 
 from experimento.diagnosis import crash_table, error_text, history, unmatched
 from experimento.diagnosis.acceptance_text import build_offers, describe_acceptances
 from experimento.diagnosis.before_after import build_comparison, format_time, make_table
-from experimento.diagnosis.excuse_text import build_excuses
+from experimento.diagnosis.excuse_text import build_excuses, build_key_changes
 from experimento.diagnosis.findings_text import build_findings, name_finding
 from experimento.diagnosis.model import (
     DiagnosisReport,
@@ -112,6 +112,7 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
         *([] if ends_with_findings else background),
         Section(_("No se examinó"), [unexamined, *build_other_tasks(report)]),
         build_excuses(report.crashes),
+        *build_key_changes(report.crashes),
         _build_acceptances(report, findings),
         *(changes if ends_with_findings else []),
         OnPage([Details(_("Ajustes registrados"), [settings] if settings.rows else [])]),

@@ -99,6 +99,7 @@ class Worker:
     records_effects: bool = False
     injects_errors: bool = False  # false also for an agent before 1.8
     expires_keys: bool = False  # since 1.9, which also fails reads and child processes, and expires time limits
+    checks_ownership: bool = False  # of a key before it removes it, and hurries no usual successor; since 1.9.2
     publishes_tasks: bool = False  # for `[put] in_worker`; since 1.9
     intervals: Mapping[Text, Number | None] = field(default_factory=dict)  # of the tasks in `beat_schedule`, if known
     # Recorded from celery_accounting 1.6 on. The defaults predict no risk, so check `configuration` first.

@@ -150,6 +150,7 @@ def list_overlap_notes(row: CrashRow) -> list[str]:
 def _format_consequences(row: CrashRow, *, is_whole: bool) -> str:
     keys = {key.name: describe_expired_key(key) for key in row.expired_keys}
     keys |= {lock.name: _describe_lock(lock) for lock in row.stale_locks}
+    keys |= {key.name: describe_kept_key(key) for key in row.kept_keys}
     text = "".join(f" ({description})" for description in keys.values())
     if row.others:
         others = [f"{clean(name, 200)}: {_(OUTCOME_TITLES[outcome])}" for name, outcome in row.others.items()]
@@ -181,6 +182,11 @@ def describe_expired_key(key: ExpiredKey) -> str:
         expiry=spoken(key.expiry),
         wait=spoken(round(key.wait)),
     )
+
+
+def describe_kept_key(key: ExpiredKey) -> str:
+    """Name a key that a later run found, although it would have expired."""
+    return _("{expiry}; no era seguro borrarla", expiry=describe_expired_key(key))
 
 
 def name_error_outcome(row: CrashRow) -> str:
@@ -313,7 +319,7 @@ def describe_difference(difference: EffectDifference, *, is_error: bool = False)
         effect = f"{effect} ({reason})"
     doubtful = _DOUBTFUL_AFTER_ERROR if is_error else _DOUBTFUL_DEVIATIONS
     if difference.deviation in doubtful:
-        was_seen = difference.doubt in (Doubt.SAME_PATCH, Doubt.LEASE, Doubt.OVERLAP, Doubt.SPLIT_TOTAL)
+        was_seen = difference.doubt in (Doubt.SAME_PATCH, Doubt.LEASE, Doubt.KEPT_KEY, Doubt.OVERLAP, Doubt.SPLIT_TOTAL)
         return effect if was_seen else _(doubtful[difference.deviation], effect=effect)
     if not difference.count:
         return _("falta {effect}", effect=effect)

@@ -185,6 +185,24 @@ def test_a_mark_expires_during_the_wait_that_the_proof_skips(jobs, option, wait)
     assert "outlast_wait" in {finding.remedy.value for row in doubled if row.expired_keys for finding in row.findings}
     assert {effect.target for row in doubled for effect in row.effects} == {"INCRBY credits:*"}
     assert f"`credited:*` expires after 1 min, and the next run comes after {wait}." in jobs.text
+    assert "Removed before they expired" in jobs.text
+
+
+def test_another_clients_hash_survives_and_tomorrows_run_waits(jobs):
+    entries = {f"user{number}".encode(): b"1" for number in range(500)}
+    with redis.Redis.from_url(jobs.app.broker) as store:
+        store.hset("online", mapping=entries)
+
+        jobs.prove("send_digest", "--errors", "--severity", "high")
+        assert not any(field.startswith(b"tomorrow") for field in store.hkeys("online"))
+        assert jobs.find_row("http", "refused").error.skipped_wait == 180
+        assert "Keys in Redis" not in jobs.text  # the task only writes to the hash
+
+        jobs.prove("greet", "--errors", "--severity", "high")
+        assert jobs.find_row("http", "refused").is_undecided
+        assert not any(row.is_unexamined for row in jobs.report.crashes)
+        assert "`online` expires after 2 min 50 s, and the next run comes after 3 min; it was not safe" in jobs.text
+        assert store.hgetall("online").items() >= entries.items()
 
 
 @pytest.mark.parametrize(

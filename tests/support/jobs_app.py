@@ -253,3 +253,19 @@ def bill_with_a_fixed_key(job):
 @app.task
 def find_nothing_to_do(job):
     execute("UPDATE jobs SET state = 'done' WHERE id = ?", job)
+
+
+@app.task(**RETRY)
+def send_digest(job):
+    try:
+        store.pipeline().hset("online", job, 1).expire("online", 170).execute()
+        call("PUT", job)
+    finally:
+        send_digest.apply_async([f"tomorrow-{job}"], countdown=86_400)
+
+
+@app.task(**RETRY)
+def greet(job):
+    if not store.hexists("online", job):
+        store.pipeline().incr(f"greetings:{job}").hset("online", job, 1).expire("online", 170).execute()
+    call("PUT", job)

@@ -13,6 +13,7 @@ from datetime import datetime, timezone
 from inspect import BoundArguments, signature
 from typing import Any
 
+from celery_accounting import pause
 from celery_accounting.effects.faults.handlers import (
     find_publication_error,
     locate_failed_callback,
@@ -23,7 +24,7 @@ from celery_accounting.effects.injection import DESCENDANT, FAILED_RUN, ActiveFa
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.recorder import RECORDER, guard
 from celery_accounting.effects.runs import Run, current_run
-from celery_accounting.faults import MAX_HURRIED, Fault, FaultEventKind
+from celery_accounting.faults import MAX_HURRIED, SUCCESSORS, Fault, FaultEventKind, read_json_lines
 
 _HURRIED = "hurried"  # the markers: one for each retry that was brought forward
 _ENDING = "ending"  # a run has published such a retry, and has not ended yet
@@ -196,12 +197,12 @@ def _hurry_retry(
     call = signature(send_task).bind(*args, **kwargs)
     if call.arguments.get("name") != run.name:
         return None
-    is_usual_successor = run.name in active.request.polling_tasks and call.arguments.get("task_id") != run.task
-    if is_usual_successor and not sys.exc_info()[1]:  # such as tomorrow's run
-        return None
     delay = _compute_delay(call.arguments.get("countdown"), call.arguments.get("eta"))
+    has_new_id = call.arguments.get("task_id") != run.task
+    if has_new_id and _is_usual_successor(run.name, delay, active):
+        return None
     if not active.claim_slot(_HURRIED, MAX_HURRIED):
-        run.is_busy_loop = not delay and call.arguments.get("task_id") != run.task  # `retry` has its own limit
+        run.is_busy_loop = not delay and has_new_id  # `retry` has its own limit
         return None
     active.add_marker(_RETRIED, (run.task, run.name))
     if delay:
@@ -212,6 +213,18 @@ def _hurry_retry(
     if (expires := call.arguments.get("expires")) and _compute_lifetime(expires) < delay:
         call.arguments["expires"] = datetime.now(timezone.utc)  # as it would be after its real wait
     return call
+
+
+def _is_usual_successor(name: str, delay: float, active: ActiveFault) -> bool:
+    """Return whether a task schedules its next run, as it does without an error, rather than a retry.
+
+    A digest schedules tomorrow's in `finally`, so an exception in flight is not enough: a retry is also much sooner.
+    """
+    usual_delays = read_json_lines(pause.get_path(active.folder, SUCCESSORS, "request"), dict)
+    usual_delay = usual_delays[0].get(name, math.inf) if usual_delays else math.inf
+    if delay >= usual_delay / 2:
+        return True
+    return name in active.request.polling_tasks and not sys.exc_info()[1]
 
 
 def _is_waiting(run: Run, active: ActiveFault) -> bool:

@@ -10,6 +10,8 @@ import re
 import sys
 import time
 from collections.abc import Callable, Hashable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import partial
 from inspect import iscoroutinefunction
 from itertools import dropwhile, takewhile
@@ -62,6 +64,10 @@ _REPLIES_WITH_COUNT = frozenset(
     """SETNX MSETNX HSETNX SADD PFADD EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST DEL UNLINK HDEL SREM ZREM LREM XDEL XACK
     ZREMRANGEBYSCORE ZREMRANGEBYLEX ZREMRANGEBYRANK LPUSHX RPUSHX ZPOPMIN ZPOPMAX XTRIM""".split()  # noqa: SIM905
 )
+_BLIND_WRITES = frozenset(
+    "SET SETEX PSETEX MSET HSET HMSET ZADD LPUSH RPUSH LTRIM XADD PFADD EXPIRE PEXPIRE EXPIREAT PEXPIREAT".split()  # noqa: SIM905
+)
+_MAX_PENDING_WRITES = 200  # of one pipeline, since each costs a round trip. Its further keys are never removed
 _LOOKUPS = ("GET", "MGET", "EXISTS", "TTL", "PTTL")
 _FLAG = re.compile(r"(?i)|1|x|true|yes|ok|done|sent|[a-z]+(?:ed|[ai]d[ao])")
 _SCRIPTS = ("EVAL", "EVALSHA", "FCALL")
@@ -85,6 +91,9 @@ _PUBLICATIONS = frozenset(("LPUSH", "PUBLISH"))  # kombu's other commands only d
 _ABORT_ERRORS = frozenset(("WatchError", "ExecAbortError", "NoScriptError", "DataError", "AuthenticationError"))
 
 _Fields = Sequence[tuple[Any, Any]]  # names with their values
+
+_pending_writes: ContextVar[Sequence[Sequence[Any]]] = ContextVar("pending_writes", default=())
+"""During a proof, the commands of the application's latest call that may create or fill a key."""
 
 
 def watch(module: Any) -> None:
@@ -129,11 +138,13 @@ def _identify_store(client: Any) -> Hashable:
 def _attempt(send: Callable[..., Any], client: Any, connection: Any, request: Any, /, *args: Any, **kwargs: Any) -> Any:
     """Make one attempt, with its fault if it has one. `request` is a command's name, or a pipeline's commands."""
     call = partial(send, client, connection, request, *args, **kwargs)
-    for name, key in guard(clock.take_overdue_keys, _list_words(request, args)) or ():
-        connection.send_command("PTTL", name)
-        if clock.claim_expiry(key, connection.read_response()):
-            connection.send_command("PEXPIRE", name, 0)
-            connection.read_response()
+    server = _unwrap_connection(connection)
+    for query in _plan_queries(server, request, args):
+        reply = None
+        server.send_command(*query.words)
+        with _ignore_refusal():
+            reply = server.read_response()
+        guard(query.on_reply, reply)
     injection = _find_injection(request)
     if not injection:
         return call()
@@ -154,11 +165,12 @@ async def _attempt_async(
     send: Callable[..., Any], client: Any, connection: Any, request: Any, /, *args: Any, **kwargs: Any
 ) -> Any:
     call = partial(send, client, connection, request, *args, **kwargs)
-    for name, key in guard(clock.take_overdue_keys, _list_words(request, args)) or ():
-        await connection.send_command("PTTL", name)
-        if clock.claim_expiry(key, await connection.read_response()):
-            await connection.send_command("PEXPIRE", name, 0)
-            await connection.read_response()
+    for query in _plan_queries(connection, request, args):
+        reply = None
+        await connection.send_command(*query.words)
+        with _ignore_refusal():
+            reply = await connection.read_response()
+        guard(query.on_reply, reply)
     injection = _find_injection(request)
     if not injection:
         return await call()
@@ -175,13 +187,59 @@ async def _attempt_async(
     return await connection.read_response()
 
 
-def _list_words(request: Any, command: Sequence[Any]) -> Iterator[Any]:
-    """Yield the words of a command, or of all the commands of a pipeline."""
-    if isinstance(request, (list, tuple)):
-        for words, _options in request:
-            yield from words
-    else:
-        yield from command
+def _plan_queries(connection: Any, request: Any, command: Sequence[Any]) -> Iterator[clock.Query]:
+    """Yield what the proof's clock sends before a command or a pipeline. Each is planned just before it is sent."""
+    queries = _list_queries(connection, request, command)
+    while query := guard(next, queries, None):
+        yield query
+
+
+def _list_queries(connection: Any, request: Any, single_command: Sequence[Any]) -> Iterator[clock.Query]:
+    # After a `MULTI` that the application sent by hand, a query would become part of its transaction.
+    is_in_transaction = getattr(connection, "accounting_is_in_transaction", False)
+    is_pipeline = isinstance(request, (list, tuple))
+    if not is_pipeline and _name_command(request) in ("MULTI", "EXEC", "DISCARD"):
+        connection.accounting_is_in_transaction = _name_command(request) == "MULTI"
+    if is_in_transaction:
+        return
+    commands = [words for words, _options in request] if is_pipeline else [single_command]
+    for command in commands if clock.has_overdue_keys() else ():
+        is_consulted = not _is_blind_write(command)
+        yield from filter(None, (clock.plan_removal(word, is_consulted=is_consulted) for word in command[1:]))
+    # A pipeline's writes to one key are one record, since they all see the key as it was before the pipeline.
+    operands_by_key: dict[Any, list[Any]] = {}
+    for command in _pending_writes.get():
+        if command in commands:
+            key, operands = _split_key(_name_command(command[0]), command[1:])
+            operands_by_key.setdefault(key, []).extend(operands)
+    for key, operands in operands_by_key.items():
+        yield clock.plan_write_record(key, operands, partial(_encode, connection))
+
+
+def _is_blind_write(command: Sequence[Any]) -> bool:
+    """Return whether a command only writes, unlike `SET NX`, `SADD` or `INCR`, whose reply may decide what follows."""
+    name = _name_command(command[0])
+    return name in _BLIND_WRITES and not _read_options(name, command[2:]) & {"NX", "XX", "GET", "CH", "INCR"}
+
+
+def _encode(connection: Any, word: Any) -> bytes:
+    """Return a word as the server gets it. The client itself refuses one of another type."""
+    is_valid = isinstance(word, (str, bytes, bytearray, memoryview, int, float)) and not isinstance(word, bool)
+    return bytes(connection.encoder.encode(word)) if is_valid else b""
+
+
+@contextmanager
+def _ignore_refusal() -> Iterator[None]:
+    """Hide the server's refusal of a query, as under an ACL without `EVAL`."""
+    try:
+        yield
+    except Exception as exc:
+        if not any(cls.__name__ == "ResponseError" for cls in type(exc).__mro__):
+            raise
+
+
+def _unwrap_connection(connection: Any) -> Any:
+    return getattr(connection, "_conn", connection)  # client-side caching wraps it
 
 
 def _find_injection(request: Any) -> Injection | None:
@@ -197,7 +255,7 @@ def _find_injection(request: Any) -> Injection | None:
 
 
 def _find_descriptor(connection: Any) -> int | None:
-    connection = getattr(connection, "_conn", connection)  # client-side caching wraps it
+    connection = _unwrap_connection(connection)
     return cuts.find_descriptor(getattr(connection, "_sock", None) or getattr(connection, "_writer", None))
 
 
@@ -220,6 +278,7 @@ def _describe_commands(client: Any, commands: Sequence[Sequence[Any]], *, is_pip
     """Describe the writes among some commands as one operation; None if they only read."""
     if in_watched_call.get():  # Celery is publishing a task
         return None
+    _pending_writes.set(())
     names = [_name_command(command[0]) for command in commands]
     if run := current_run.get():
         keys = [key for name, command in zip(names, commands) if name in _LOOKUPS for key in command[1:]]
@@ -231,6 +290,9 @@ def _describe_commands(client: Any, commands: Sequence[Sequence[Any]], *, is_pip
         return None
     write_indexes = [index for index, name in enumerate(names) if name not in _READS]
     effects = [_describe_write(caller, names[index], commands[index][1:]) for index in write_indexes]
+    if RECORDER.read_version() >= 3:
+        writes = [commands[index] for index in write_indexes if _may_store(names[index])]
+        _pending_writes.set(writes[:_MAX_PENDING_WRITES])
 
     def conclude(result: Any, error: BaseException | None) -> list[Effect]:
         if error is not None:
@@ -249,6 +311,12 @@ def _describe_commands(client: Any, commands: Sequence[Sequence[Any]], *, is_pip
         ]
 
     return Intent(effects[0], partial(cuts.conclude_attempts, conclude))
+
+
+def _may_store(name: str) -> bool:
+    """Return whether a command that writes may add something to its key."""
+    only_sets_expiry = "EXPIRE" in name or name in ("PERSIST", "GETEX")
+    return not only_sets_expiry and "PUBLISH" not in name and _ACTIONS.get(name) is not Action.REMOVE
 
 
 def _may_have_written(error: BaseException, *, can_fail_midway: bool) -> bool:

@@ -145,7 +145,8 @@ class Crasher(ABC):
             return None
         self._follower.uncrashed.note_crash(point)
         evidence = replace(collect_evidence(), seconds=time.monotonic() - tries.began, sent_at=probe.sent_at)
-        evidence = replace(evidence, expired_keys=self._control.read_expired_keys())
+        clock = self._control.clock
+        evidence = replace(evidence, expired_keys=clock.read_expired_keys(), kept_keys=clock.read_kept_keys())
         is_rolled_back = point.effect is not None and point.effect.follows_early_publication
         may_be_chance = not is_rolled_back and self._follower.uncrashed.has_seen(self._list_failures(probe))
         is_mixed = False
@@ -225,6 +226,7 @@ class Crasher(ABC):
                 sent_at=row.sent_at,
                 awaited_later_request=has_left_work and not was_swept_meanwhile,
                 expired_keys=row.expired_keys,
+                kept_keys=evidence.kept_keys,
             )
         if not failed:
             return evidence

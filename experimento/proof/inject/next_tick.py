@@ -88,8 +88,8 @@ def _skip_wait(control: PauseControl, probe: Probe, seconds: float, keys: Sequen
     events = []
     for operation in probe.operations:
         written = [effect for effect in operation.effects if effect.key and effect in keys and operation.has_ended]
-        events += [effect.describe_expiry(operation.time / SECOND) for effect in written]
-    control.restart_clock([*events, ClockEvent(ClockEventKind.SKIPPED, wait=seconds, tasks=[ANY_TASK])])
+        events += [effect.describe_expiry(operation.time / SECOND, operation.task) for effect in written]
+    control.clock.restart([*events, ClockEvent(ClockEventKind.SKIPPED, wait=seconds, tasks=[ANY_TASK])])
 
 
 def _list_stale_locks(watcher: EffectWatcher, probe: Probe, crash: Crash) -> list[Effect]:

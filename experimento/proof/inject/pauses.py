@@ -5,7 +5,7 @@ import os
 import secrets
 import threading
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,8 +21,8 @@ from experimento.journal.agent_files import find_worker_folders, write_for_agent
 from experimento.journal.containers import find_record_files
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import Worker
+from experimento.proof.inject.key_clock import KeyClock
 from experimento.proof.model.points import CrashPoint, NextEffect
-from experimento.proof.model.row import ExpiredKey
 
 _RENEWAL = pause.LEASE_SECONDS / 10
 
@@ -46,11 +46,14 @@ class PauseControl:
     The requests, and the salt of the effects' digests, are valid only inside a `with` block. It leaves no file behind.
     """
 
-    def __init__(self, journals: Iterable[Path], workers: Iterable[Worker]) -> None:
+    def __init__(self, journals: Iterable[Path], workers: Sequence[Worker]) -> None:
         self._folders = _find_agent_folders(tuple(journals), workers)
+        # A worker that the file does not name may share these folders, and take a retry.
+        running = [*workers, *(worker for worker in read_workers(list(self._folders)) if worker.is_alive)]
+        self.has_unsafe_agent = any(worker.injects_errors and not worker.checks_ownership for worker in running)
+        self.clock = KeyClock(self._folders, may_remove=not self.has_unsafe_agent)
         self._salt = pause.COUNTERS_PREFIX + secrets.token_hex(16)
         self._earlier_tasks: set[str] = set()  # the ids of the tasks that have been paused before
-        self._expired_keys: list[ExpiredKey] = []  # this request's, from before its clock was restarted
         self._is_over = threading.Event()
         self._renewer = threading.Thread(target=self._renew_lease, daemon=True)
 
@@ -66,7 +69,7 @@ class PauseControl:
         self._renewer.join()
         self._remove(pause.LEASE)
         self._remove(pause.QUERIES)
-        self._remove(f"{faults.CLOCK}*")
+        self.clock.remove_files()
         self._remove("pause-*")
 
     @property
@@ -76,8 +79,7 @@ class PauseControl:
 
     def mark_request(self) -> None:
         """Tell the agents that a request begins. They leave timestamps from now on out of the comparison."""
-        self._expired_keys = []
-        self._remove(f"{faults.CLOCK}*")
+        self.clock.reset()
         for folder in self._folders:
             self._write(folder / pause.LEASE, f"{self._salt}\n{time.time():.0f}")
 
@@ -125,6 +127,11 @@ class PauseControl:
         self.request(faults.FAULT, **request._asdict())
         return request.token
 
+    def name_successors(self, delays: Mapping[str, float]) -> None:
+        """Tell the agents the usual delay of each task that the request schedules, so that none passes for a retry."""
+        for folder in self._folders:
+            self._write(pause.get_path(folder, faults.SUCCESSORS, "request"), json.dumps(delays))
+
     def read_fault_log(self, token: str) -> list[faults.FaultEvent]:
         """Return what the agents have done so far about a fault."""
         events = []
@@ -133,26 +140,6 @@ class PauseControl:
                 for line in files.read_text(pause.get_path(folder, faults.FAULT, "log")).splitlines():
                     events.append(faults.parse_event(line.encode()))
         return [event for event in events if event.token == token]
-
-    def write_clock(self, events: Sequence[faults.ClockEvent]) -> None:
-        """Tell the agents which keys the request has set so far, and which wait the suite is skipping."""
-        for folder in self._folders:
-            self._write(folder / faults.CLOCK, "\n".join(map(json.dumps, events)))
-
-    def restart_clock(self, events: Sequence[faults.ClockEvent]) -> None:
-        """Like `write_clock`, for a wait that follows everything that the agents have logged."""
-        self._expired_keys = self.read_expired_keys()
-        self._remove(faults.CLOCK_LOG)
-        self.write_clock(events)
-
-    def read_expired_keys(self) -> list[ExpiredKey]:
-        """Return the keys that the agents have removed during this request, each name once."""
-        keys = {key.name: key for key in self._expired_keys}
-        for folder in self._folders:
-            for event in faults.read_clock(folder):
-                if event.kind is faults.ClockEventKind.EXPIRED:
-                    keys.setdefault(event.name, ExpiredKey(event.name, event.expiry, event.wait))
-        return list(keys.values())
 
     def read_status(self, step: str) -> PauseStatus | None:
         """Return the status of a step's pause; None until a task has reached it."""

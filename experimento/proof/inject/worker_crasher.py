@@ -54,7 +54,7 @@ class WorkerCrasher(TaskCrasher):
         watcher = self._follower.watcher
         if keys := watcher and watcher.list_expiring_keys(probe):
             skip = ClockEvent(ClockEventKind.SKIPPED, wait=self._add_hold(crash).held, tasks=tasks)
-            self._control.write_clock([*keys, skip])
+            self._control.clock.write([*keys, skip])
 
     def _will_rabbitmq_requeue(self, crash: Crash) -> bool:
         """Return whether RabbitMQ will requeue the crashed task. That takes a moment, so the queue may not show it."""

@@ -21,7 +21,7 @@ from experimento.proof.judge.stale_locks import add_stale_locks, advise_on_long_
 from experimento.proof.judge.totals import add_partial_totals
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
-from experimento.proof.model.points import EffectDifference
+from experimento.proof.model.points import Doubt, EffectDifference
 from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorResult, choose_worst
 from experimento.proof.model.severity import Occasion, Rating
 
@@ -62,7 +62,7 @@ def judge(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Ver
     verdict = advise_on_long_claim(verdict, analysis, usual)
     verdict = add_stale_locks(verdict, evidence)
     verdict = blame_held_locks(verdict, analysis, usual)
-    if evidence.later_failure:
+    if evidence.is_blamed_for_later_failure:
         case = BREAKS_LATER_REQUESTS.blame(Fact.of("later_failed", why=evidence.later_failure))
         harms = [*verdict.harms, Harm.blame(HarmKind.FAILED, evidence.point, case)]
         verdict = replace(verdict, harms=harms, worst_case=None)
@@ -103,10 +103,11 @@ def judge_trial(evidence: Evidence, usual: UsualRequest | None) -> CrashRow:
 def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -> CrashRow:
     """Return a verdict with the released codes and keys. The reports and the JUnit cases read only this."""
     outcome = verdict.kind.row_outcome
-    if evidence.later_failure:
+    if evidence.is_blamed_for_later_failure:
         outcome = choose_worst([outcome, CrashOutcome.FAILED])
     files = usual.describe_effects(verdict.stray_files or ()) if usual and outcome is CrashOutcome.ONCE else []
     requests = [evidence.request] if evidence.request else []
+    depends_on_kept_key = any(effect.doubt is Doubt.KEPT_KEY for effect in verdict.effects)
     return CrashRow(
         evidence.point,
         outcome,
@@ -128,6 +129,7 @@ def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -
         error=_describe_error(verdict, evidence, usual),
         excused=tuple(verdict.excused),
         expired_keys=tuple(evidence.expired_keys),
+        kept_keys=tuple(evidence.kept_keys) if depends_on_kept_key else (),
         worst_case=make_row(verdict.worst_case, evidence, usual) if verdict.worst_case else None,
         next_tick=evidence.next_tick,
         doubt_rating=verdict.doubt_rating,

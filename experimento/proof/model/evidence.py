@@ -211,6 +211,7 @@ class Evidence:
     sent_at: float = 0.0  # in epoch seconds
     seconds: float = 0.0
     expired_keys: Sequence[ExpiredKey] = ()
+    kept_keys: Sequence[ExpiredKey] = ()  # those that should have expired too, and that it was not safe to remove
 
     # Only after an injected error.
     fault_log: Sequence[FaultEvent] = ()
@@ -260,6 +261,11 @@ class Evidence:
     def find_in_log(self, kind: FaultEventKind) -> str:
         """Return the detail of the last event of a kind, or ""."""
         return next((event.detail for event in reversed(self.fault_log) if event.kind is kind), "")
+
+    @property
+    def is_blamed_for_later_failure(self) -> bool:
+        """Whether later requests failed, and not because the proof had to leave a tick's lock in their way."""
+        return bool(self.later_failure) and not (self.kept_keys and self.next_tick and self.next_tick.locks)
 
     @property
     def skipped_wait(self) -> float:

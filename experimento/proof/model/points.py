@@ -42,6 +42,7 @@ class Doubt(StrEnum):
     SHARED = "shared"  # a task worked for several requests, and nothing shows which part was this one's
     SAME_PATCH = "same_patch"  # an identical PATCH may set a value again, or add something again
     OVERLAP = "overlap"  # only two runs at once have it, and it may just record that one was turned away
+    KEPT_KEY = "kept_key"  # a key in Redis that should have expired may have turned a run away
     LEASE = "lease"  # a time in a row may have turned away a run that the proof did not let wait
     REDONE = "redone"  # a sweeper ran a failed task again, which may store other values on purpose
     SPLIT_TOTAL = "split_total"  # two runs added unusual amounts, whose digests cannot be added up
@@ -59,6 +60,7 @@ DOUBTS = {
     Doubt.OVERWRITTEN: N_("una escritura posterior pudo usar el valor de la repetición"),
     Doubt.SAME_PATCH: N_("se envió otra vez el mismo PATCH, y solo el servicio sabe si eso cambia algo"),
     Doubt.OVERLAP: N_("solo ocurre con dos ejecuciones a la vez"),
+    Doubt.KEPT_KEY: N_("depende de que caduque una clave de Redis"),
     Doubt.LEASE: N_("una fila tiene una reserva que pudo caducar durante la espera omitida"),
     Doubt.REDONE: N_("otra ejecución rehízo el trabajo con otros valores"),
     Doubt.SPLIT_TOTAL: N_("cada ejecución sumó otra cantidad que la normal, y no se sabe si juntas dan el total"),

@@ -108,7 +108,7 @@ class OverlapResult:
 
 @dataclass(frozen=True, slots=True)
 class ExpiredKey:
-    """A key in Redis that the agent removed, because it would not have outlasted a wait that the proof skipped."""
+    """A key in Redis that would not have outlasted a wait that the proof skipped."""
 
     name: str
     expiry: float
@@ -173,7 +173,8 @@ class CrashRow:
     needed_later_request: bool = False  # its work stayed undone until the task of the next request did it
     error: ErrorResult | None = None  # set if the point's `fault` was injected
     excused: tuple[ExcusedEffect, ...] = ()
-    expired_keys: tuple[ExpiredKey, ...] = ()
+    expired_keys: tuple[ExpiredKey, ...] = ()  # the agent removed them
+    kept_keys: tuple[ExpiredKey, ...] = ()  # it could not do so safely, and the result depends on that
     worst_case: "CrashRow | None" = None  # the row if its doubts are harm, which an `[[accept]]` table may cover
     doubt_rating: Rating = UNRATED  # of the worst that it may hide, if it is undecided
     needs_result: bool = False  # with `--severity high`, a supplementary error has to be decided too
@@ -210,7 +211,7 @@ class CrashRow:
     @property
     def is_unexamined(self) -> bool:
         """Whether it has no result, and goes under "Not examined" without making the proof inconclusive."""
-        if self.outcome is not CrashOutcome.UNKNOWN or self.needs_result:
+        if self.outcome is not CrashOutcome.UNKNOWN or self.needs_result or self.kept_keys:
             return False
         was_note_in_release = {effect.doubt for effect in self.effects} == {Doubt.REDONE}
         return self.point.is_supplementary or was_note_in_release

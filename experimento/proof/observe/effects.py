@@ -88,7 +88,8 @@ class EffectWatcher:
         keys = []
         for position, operation in enumerate(probe.operations):
             if operation.has_ended and actors.identify(position).party.is_request:
-                keys += [effect.describe_expiry(operation.time / SECOND) for effect in operation.effects if effect.key]
+                set_at = operation.time / SECOND
+                keys += [effect.describe_expiry(set_at, operation.task) for effect in operation.effects if effect.key]
         return keys
 
     def has_overlap(self, probe: Probe) -> bool:

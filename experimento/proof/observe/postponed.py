@@ -1,6 +1,7 @@
 """Recognise the tasks that are scheduled for so much later that a proof does not wait for them, such as a reminder."""
 
 from collections.abc import Collection, Sequence
+from math import inf
 
 from celery_accounting import delays
 from celery_accounting.event import Event, Kind
@@ -17,6 +18,7 @@ class PostponedTasks:
         self._longest = max(self._deadline, system.tables.app.longest if system.tables.app else 0.0)
         self.delays: dict[str, float] = {}  # seconds, by task id
         self.names: set[str] = set()  # of those that the proof's own requests scheduled
+        self.usual_delays: dict[str, float] = {}  # the shortest without a fault, by task name
 
     def learn(self, events: Sequence[Event], *, follows_fault: bool) -> None:
         """Add the postponed tasks among some new events.
@@ -30,6 +32,8 @@ class PostponedTasks:
             limit = self._longest if follows_fault and event.name not in self.names else self._deadline
             if recorded.get(event.task, 0.0) > limit:
                 self.delays[event.task] = recorded[event.task]
+            if event.kind == Kind.PUBLISHED and event.parent and event.task in self.delays and not follows_fault:
+                self.usual_delays[event.name] = min(self.delays[event.task], self.usual_delays.get(event.name, inf))
 
     def wait_longer(self, tasks: Collection[str]) -> bool:
         """From now on wait up to `[app] longest`, if that is enough for one of these tasks. Return whether it is."""

@@ -7,6 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
+from itertools import filterfalse
 from pathlib import Path
 
 import psycopg
@@ -15,6 +16,7 @@ import redis
 from tests.support import forks
 from tests.support.crashed import CrashedApp
 from tests.support.postgres import create_database
+from tests.support.shops.bystander import Bystander, is_bystanders
 from tests.support.shops.plan import Plan
 from tests.support.shops.sinks import Sinks
 from tests.support.shops.source import ORDER, Source, list_schema
@@ -59,6 +61,7 @@ class Shop(CrashedApp):
         self._store = self.redis.removesuffix("0") + "1"
         self._variables = {"CELERY_LOADER": "celery_accounting.loader:Loader"}
         self.web_port = free_port()
+        self.bystander = Bystander(folder, self._store, self.broker, self._connect)
 
     def start(self) -> None:
         self._write_files()
@@ -66,6 +69,7 @@ class Shop(CrashedApp):
             for statement in list_schema(self.source):
                 database.execute(statement)
         self.start_redis("--appendonly", "yes")
+        self.bystander.store_data()
         worker = f"celery -A shop.base worker -l info -P {self.plan.pool} -c 2 --without-mingle --without-gossip"
         modules = {"worker": worker, "web": _SERVERS[self.plan.framework].format(self.web_port)}
         modules |= {"relay": "shop.relay"} if self.plan.handover.has_relay else {}
@@ -143,7 +147,7 @@ class Shop(CrashedApp):
     def _read_store(self) -> Iterator[tuple]:
         with redis.Redis.from_url(self._store, decode_responses=True) as store:
             readers = {"list": store.llen, "set": store.scard}
-            for key in store.keys():  # noqa: SIM118 - a command
+            for key in filterfalse(is_bystanders, store.keys()):
                 label, ref, item = key.split(":")
                 read = store.exists if label.endswith("_lock") else readers.get(store.type(key), store.get)
                 yield ref, label, item, int(read(key) or 0)  # it may have expired meanwhile
@@ -158,3 +162,4 @@ def running_shop(folder: Path, plan: Plan, shop_class: type[Shop] = Shop) -> Ite
         stack.callback(shop.close)
         shop.start()
         yield shop
+        shop.bystander.check_data()

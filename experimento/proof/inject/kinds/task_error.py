@@ -29,7 +29,7 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
             self._check_alone(point, probe)
             token = self._request_fault(task, point)
             probe.mark_crash()
-            self._control.write_clock(self._watcher.list_expiring_keys(probe))
+            self._control.clock.write(self._watcher.list_expiring_keys(probe))
             self._control.release(pause.RESERVED)
             return self._follow_error(point, probe, task, token)
         finally:

@@ -651,3 +651,20 @@ def test_a_visible_failure_is_harm_once_a_sweeper_calls_its_work_done(is_closed,
     evidence, usual = make_trial([MAIL], [], Trial.TASK_ERROR, failure="OSError")
     analysis = replace(analyze(evidence, ERROR_POLICY, usual), is_closed_by_sweeper=is_closed)
     assert [harm.remedy.value for harm in ERROR_POLICY.decide(analysis).harms] == remedies
+
+
+@pytest.mark.parametrize("trial", [Trial.CHILD_KILL, Trial.TASK_ERROR])
+@pytest.mark.parametrize(
+    ("usual", "seen", "is_undecided"),
+    [
+        ("mail mark call", "mail mark call", True),  # only the key may have prevented a second mail
+        ("mark call", "mark", True),  # it may have turned the second run away
+        ("mark call", "mark mark call", False),  # the second run did all the work
+        ("mail mark call", "mail mark mail mark call", False),  # the repeat is certain
+    ],
+)
+def test_a_result_is_undecided_only_if_it_may_depend_on_a_kept_key(trial, usual, seen, is_undecided):
+    effects = {"mail": MAIL, "mark": MARK, "call": call("http", "POST done", line=9)}
+    usual, seen = ([effects[name] for name in names.split()] for names in (usual, seen))
+    row = judge_trial(*make_trial(usual, seen, trial, kept_keys=[ExpiredKey("mark:*", 60, 180)]))
+    assert row.is_undecided == bool(row.kept_keys) == is_undecided

@@ -1,0 +1,128 @@
+"""A skipped wait removes only a key that the request created, and that no other client has changed."""
+
+import random
+import time
+import uuid
+
+import pytest
+
+from celery_accounting.faults import ANY_TASK, ClockEvent, ClockEventKind
+from experimento.proof.inject.key_clock import KeyClock
+from tests.support.effects_bench import open_bench
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.extended
+# What the request writes, and what another client may write to the same key without touching its expiry.
+WRITES = [
+    (["SET", "ñ 1"], ["SET", "theirs", "KEEPTTL"]),
+    (["SETNX", b"\xff\x00"], ["APPEND", "theirs"]),
+    (["INCRBY", 1], ["INCRBY", 1]),
+    (["HSET", "ours", 1.5], ["HSET", "theirs", 1.5]),
+    (["HSET", "ours", "a"], ["HSET", "ours", "b"]),
+    (["SADD", "ours"], ["SADD", "theirs"]),
+    (["RPUSH", "ours"], ["RPUSH", "ours"]),
+    (["ZADD", 3, "ours"], ["ZINCRBY", 1, "ours"]),
+]
+INTRUSIONS = ("none", "before", "same_before", "after", "renewal", "other_task")
+CLIENTS = """
+import asyncio, redis, redis.asyncio
+
+def plain(commands):
+    with redis.from_url(REDIS, single_connection_client=True) as client:
+        return [client.execute_command(*command) for command in commands]
+
+def pipeline(commands):
+    with redis.from_url(REDIS) as client:
+        pipe = client.pipeline()
+        for command in commands:
+            pipe.execute_command(*command)
+        return pipe.execute()
+
+def coroutine(commands):
+    async def send():
+        async with redis.asyncio.from_url(REDIS) as client:
+            return [await client.execute_command(*command) for command in commands]
+    return asyncio.run(send())
+"""
+
+
+@pytest.fixture(scope="module")
+def bench(tmp_path_factory):
+    with open_bench(tmp_path_factory.mktemp("expiry")) as bench:
+        bench.start_worker("--concurrency=1")
+        yield bench
+
+
+def make_clock(bench, *, may_remove=True):
+    clock = KeyClock({bench.journal: bench.lease}, may_remove=may_remove)
+    clock.reset()
+    return clock
+
+
+def send_commands(bench, commands, client="plain"):
+    """Send commands from a task, and return its id and their replies."""
+    sent = bench.send(bench.write(f"return {client}({commands!r})", CLIENTS))
+    return sent.id, bench.finish(sent)[0]
+
+
+def skip_wait(bench, clock, task):
+    ends = [operation for operation in bench.read() if operation.task == task and operation.has_ended]
+    keys = [effect.describe_expiry(end.time / 1e6, task) for end in ends for effect in end.effects if effect.key]
+    clock.write([*keys, ClockEvent(ClockEventKind.SKIPPED, wait=1_800, tasks=[ANY_TASK])])
+
+
+@pytest.mark.parametrize("client", ["plain", "pipeline", "coroutine"])
+def test_only_the_requests_own_keys_are_removed(bench, client):
+    cases = [(uuid.uuid4().hex, *writes, intrusion) for writes in WRITES for intrusion in INTRUSIONS]
+    random.Random(client).shuffle(cases)
+    commands = {name: [] for name in ("request", *INTRUSIONS)}
+    for key, ours, theirs, intrusion in cases:
+        commands["request"] += [[ours[0], key, *ours[1:]], ["EXPIRE", key, 1_200]]
+        name, *operands = {"same_before": ours, "renewal": ["EXPIRE", 1_200]}.get(intrusion, theirs)
+        commands[intrusion].append([name, key, *operands])
+    clock = make_clock(bench)
+
+    for command in commands["before"] + commands["same_before"]:
+        bench.redis.execute_command(*command)
+    task, _replies = send_commands(bench, commands["request"], client)
+    written_at = time.monotonic()
+    send_commands(bench, commands["other_task"], client)
+    wait_until(lambda: time.monotonic() > written_at + 1, 30)  # a renewal shows as a later expiry
+    for command in commands["after"] + commands["renewal"]:
+        bench.redis.execute_command(*command)
+    expected = {key: None if intrusion == "none" else bench.redis.dump(key) for key, *_writes, intrusion in cases}
+    skip_wait(bench, clock, task)
+    _task, replies = send_commands(bench, [["EXISTS", key] for key in expected], client)
+
+    assert [case for case in cases if bench.redis.dump(case[0]) != expected[case[0]]] == []
+    assert replies == [content is not None for content in expected.values()]
+
+
+@pytest.mark.parametrize(
+    ("command", "is_reported"),
+    [(["HSET", "online", "a", 1], False), (["HSETNX", "online", "a", 1], True), (["HLEN", "online"], True)],
+)
+def test_a_kept_key_is_reported_if_the_run_consults_it(bench, command, is_reported):
+    clock = make_clock(bench)
+    bench.redis.hset("online", "theirs", 1)
+    skip_wait(bench, clock, send_commands(bench, [["EXPIRE", "online", 1_200]])[0])
+    send_commands(bench, [command])
+    assert [key.name for key in clock.read_kept_keys()] == ["online"] * is_reported
+    assert (clock.read_expired_keys(), bench.redis.hget("online", "theirs")) == ([], b"1")
+
+
+@pytest.mark.parametrize("obstacle", ["older agent", "acl"])
+def test_an_own_key_is_kept_and_reported_if_it_cannot_be_checked(bench, request, obstacle):
+    clock = make_clock(bench, may_remove=obstacle != "older agent")
+    bench.redis.delete("mark")
+    if obstacle == "acl":
+        bench.redis.execute_command("ACL SETUSER default -eval")
+        request.addfinalizer(lambda: bench.redis.execute_command("ACL SETUSER default +eval"))
+    skip_wait(bench, clock, send_commands(bench, [["SETEX", "mark", 1_200, 1]])[0])
+    assert send_commands(bench, [["EXISTS", "mark"]])[1] == [1]
+    assert [key.name for key in clock.read_kept_keys()] == ["mark"]
+
+
+def test_a_transaction_that_is_sent_by_hand_gets_only_its_own_replies(bench):
+    _task, replies = send_commands(bench, [["MULTI"], ["INCRBY", uuid.uuid4().hex, 7], ["EXEC"]])
+    assert replies[-1] == [7]
