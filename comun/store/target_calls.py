@@ -3,6 +3,7 @@
 import hashlib
 import math
 from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 import redis
@@ -10,6 +11,7 @@ import redis
 from comun import store
 from comun.causes import Cause, Code
 from comun.config.durations import spoken
+from comun.config.schedules import Cron
 from comun.config.targets import Heartbeat, Target
 from comun.errors import StoreUnavailable
 from comun.store import TARGET_CALLS, Command, entries, listening
@@ -18,7 +20,9 @@ from comun.store.script import Script
 
 PAUSE = 5.0  # seconds beyond a target's interval after which a gap between visits counts as an outage of the suite
 JITTER = 0.25  # seconds by which a punctual call may be late, at least
-CLOCK_SKEW = 2.0  # seconds by which a cron job's clock may be ahead
+CLOCK_SKEW = 2.0  # seconds by which a cron job's clock may be further ahead than its calls have shown
+MOST_EARLY = 60.0  # seconds by which a call may precede its scheduled time
+EARLY_SHARE = 0.25  # the same limit, as a share of the time since the scheduled time before
 # What a job can report besides its exit status.
 START = "start"
 FAIL = "fail"
@@ -72,6 +76,7 @@ class CallRecord(NamedTuple):
     renewed: float = 0.0  # the latest start of a run that succeeded
     dismissed: float = 0.0  # runs that started up to this time are given up for dead
     hung_checks: float = 0.0  # the number of consecutive checks that found a run overdue
+    belated: float = 0.0  # the last call that came just before a scheduled time, but ended an earlier run
 
     @property
     def has_failed(self) -> bool:
@@ -122,7 +127,7 @@ class CallRecord(NamedTuple):
             return Cause(Code.HEARTBEAT, f"/{START}: {_compare_seconds(lasted, heartbeat.grace)}")
         if not self.called:
             return Cause(Code.NO_HEARTBEAT)
-        allowed = _find_due(heartbeat, self.called) + heartbeat.grace - self.called
+        allowed = self._find_due(heartbeat, self.called) + heartbeat.grace - self.called
         return Cause(Code.HEARTBEAT, _compare_seconds(now - self.called, allowed))
 
     def visited(self, heartbeat: Heartbeat, now: float, *, was_stopped: bool) -> "CallRecord":
@@ -133,10 +138,48 @@ class CallRecord(NamedTuple):
         is_new = not self.called and not self.since
         is_excused = (
             was_stopped
-            and now > _find_due(heartbeat, max(self.called, self.since))
+            and now > self._find_due(heartbeat, max(self.called, self.since))
             and self.lateness(heartbeat, self.seen) <= 0
         )
-        return self._replace(since=now if is_new or is_excused else self.since, seen=now)
+        belated = self.called if self._is_belated(heartbeat) else self.belated
+        return self._replace(since=now if is_new or is_excused else self.since, seen=now, belated=belated)
+
+    def _find_due(self, heartbeat: Heartbeat, base: float) -> float:
+        """Return when the next call falls due after `base`, which is the last call or the start of an allowance."""
+        cron = heartbeat.cron
+        if cron is None:
+            return base + heartbeat.period
+        if base != self.called:
+            return cron.find_next(base + min(CLOCK_SKEW, heartbeat.period / 30))
+        return cron.find_next(self._find_early_run(heartbeat) or base)
+
+    def _find_early_run(self, heartbeat: Heartbeat) -> float | None:
+        """Return the scheduled time that the last call counts for, if the call came before it."""
+        if heartbeat.cron is None or self._is_belated(heartbeat):
+            return None
+        return _find_imminent_run(heartbeat.cron, self.called)
+
+    def _is_belated(self, heartbeat: Heartbeat) -> bool:
+        """Return whether the last call looks early for a run, but belongs to the one before.
+
+        An hourly job has an hour of grace and calls at 10:59:30. If the run of 10:00 has not called yet, this is its
+        call, and the run of 11:00 still owes one.
+        """
+        cron = heartbeat.cron
+        if cron is None or (next_run := _find_imminent_run(cron, self.called)) is None:
+            return False
+        has_start = self.previous < self.started < self.called
+        if self.belated == self.called or (has_start and _find_imminent_run(cron, self.started) != next_run):
+            return True
+        last_run = cron.find_previous(next_run)
+        was_early = self.previous != self.belated and _find_imminent_run(cron, self.previous) == last_run
+        is_owed = 0 < max(self.previous, self.since) < last_run and not was_early
+        return is_owed and not has_start and self.called <= last_run + heartbeat.grace
+
+    def _measure_lead(self, heartbeat: Heartbeat) -> float:
+        """Return the seconds by which a cron job's next call may be early, judging by its last."""
+        run = self._find_early_run(heartbeat)
+        return run - self.called + min(CLOCK_SKEW, heartbeat.period / 30) if run else 0.0
 
     def _find_oldest_run(self, heartbeat: Heartbeat, now: float, heard: Listening) -> float:
         """Return the start of the oldest unfinished run whose end the monitor cannot have missed, or infinity."""
@@ -154,7 +197,7 @@ class CallRecord(NamedTuple):
         other only stops the clock. Once an expected call has failed to come while the monitor listened, no later
         interruption excuses it.
         """
-        deadline = _find_due(heartbeat, base) + heartbeat.grace
+        deadline = self._find_due(heartbeat, base) + heartbeat.grace
         excused_until = base
         for start, end in gaps:
             if end <= base or start > deadline:
@@ -163,7 +206,8 @@ class CallRecord(NamedTuple):
             deadline += max(0.0, end - max(start, min(earliest for earliest, _latest, _period in expected)))
             for earliest, latest, period in expected:
                 if start <= latest and earliest <= end:
-                    due = heartbeat.cron.find_next(end) if heartbeat.cron else end + period
+                    cron = heartbeat.cron
+                    due = cron.find_next(end + self._measure_lead(heartbeat)) if cron else end + period
                     deadline = max(deadline, due + heartbeat.grace)
                     excused_until = end
         return deadline
@@ -177,11 +221,11 @@ class CallRecord(NamedTuple):
         and the run is expected to last as long as the previous one.
         """
         if cron := heartbeat.cron:
-            due = _find_due(heartbeat, base) if after == base else cron.find_next(after)
-            run = (
-                min(heartbeat.grace, self.called - cron.find_previous(self.called)) if self.called else heartbeat.grace
-            )
-            yield due, due + run + max(JITTER, heartbeat.period / 50), heartbeat.period
+            lead = self._measure_lead(heartbeat)
+            due = self._find_due(heartbeat, base) if after == base else cron.find_next(after + lead)
+            last_duration = self.called - cron.find_previous(self.called) if self.called else math.inf
+            duration = 0.0 if lead else min(heartbeat.grace, last_duration)
+            yield due - lead, due + duration + max(JITTER, heartbeat.period / 50), heartbeat.period
             return
         for period in (heartbeat.period, self.called - self.previous):
             if 0 < period <= heartbeat.period + heartbeat.grace:
@@ -258,6 +302,8 @@ class TargetCalls:
             record = stored.visited(heartbeat, now, was_stopped=was_stopped and not heard.is_recorded)
             fields[f"{target.key}:since"] = record.since
             fields[f"{target.key}:seen"] = record.seen
+            if record.belated != stored.belated:
+                fields[f"{target.key}:belated"] = record.belated
             if not record.is_pending(heartbeat, now, heard):
                 ready.append(target)
         self._write(fields)
@@ -288,11 +334,12 @@ def build_forget_command(key: str) -> Command:
     return "HDEL", TARGET_CALLS, *(f"{key}:{name}" for name in CallRecord._fields)
 
 
-def _find_due(heartbeat: Heartbeat, called: float) -> float:
-    """Return the time at which the call after the one at `called` falls due."""
-    if heartbeat.cron is None:
-        return called + heartbeat.period
-    return heartbeat.cron.find_next(called + min(CLOCK_SKEW, heartbeat.period / 30))
+@lru_cache(maxsize=16_384)  # more than the targets of a file, each of which asks about its last call at every check
+def _find_imminent_run(cron: Cron, called: float) -> float | None:
+    """Return the scheduled time for which a call is slightly early, if any."""
+    run = cron.find_next(called) if called else math.inf
+    lead = run - called
+    return run if lead <= MOST_EARLY and lead <= EARLY_SHARE * (run - cron.find_previous(run)) else None
 
 
 def _decode_record(texts: Sequence[str | None]) -> CallRecord:

@@ -4,6 +4,7 @@ import math
 import random
 import re
 from datetime import datetime
+from itertools import pairwise
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -172,3 +173,51 @@ def test_a_run_whose_end_may_have_been_lost_is_forgotten_after_the_next_run():
     record = CallRecord(called=T + 64, runs=(T,), renewed=T + 60)
     assert (record.is_pending(MINUTE, now, heard), record.cause(MINUTE, now, heard)) == (False, None)
     assert record.checked(MINUTE, now, heard, 1).dismissed == T
+
+
+def replay_calls(heartbeat, since, calls):
+    """Return the record after these calls, none of which may be overdue."""
+    record = CallRecord(since=since)
+    for call in calls:
+        assert record.cause(heartbeat, call) is None
+        record = record._replace(called=call, previous=record.called).visited(heartbeat, call, was_stopped=False)
+    return record
+
+
+@pytest.mark.parametrize(
+    "expression",
+    ["30 2 * * *", "0 * * * *", "* * * * *", "*/30 * * * * *", "0 4 * * MON-FRI", "0 0 1 * *", "0-2 4 * * *"],
+)
+@pytest.mark.parametrize("seed", range(3))
+def test_each_call_counts_for_its_own_run_whether_early_or_late(expression, seed):
+    rng = random.Random(seed)
+    cron = Cron(expression, ZoneInfo("Europe/Madrid"))
+    runs = [cron.find_next(at("2026-10-22 00:00Z"))]  # the clocks change three days later
+    for _run in range(10):
+        runs.append(cron.find_next(runs[-1]))
+    period = min(later - earlier for earlier, later in pairwise(runs))
+    for count in range(1, len(runs)):
+        grace = rng.choice([2, period / 10, period, 3 * period])
+        offsets = rng.choice([[-5], [-5, -0.5, 0, 1], [-5, min(grace, period - 6)], [min(grace, period - 1)]])
+        heartbeat = Heartbeat(period, grace, cron=cron)
+        record = replay_calls(heartbeat, runs[0] - 10, [run + rng.choice(offsets) for run in runs[:count]])
+        assert record.lateness(heartbeat, runs[count] + grace) == 0
+
+
+@pytest.mark.parametrize(
+    ("fields", "gap", "due"),
+    [
+        ({"called": "02 03:59:00"}, (), "03 04:00"),
+        ({"called": "02 03:58:59"}, (), "02 04:00"),  # too early: somebody ran it by hand
+        ({"since": "02 03:59:30"}, (), "02 04:00"),  # adding the target is no call
+        ({"started": "02 03:59:50", "called": "02 03:59:55"}, (), "03 04:00"),
+        ({"started": "01 04:00:00", "called": "02 03:59:55"}, (), "02 04:00"),  # yesterday's run ends at last
+        ({"called": "01 03:59:50"}, ("02 03:59:45", "02 03:59:55"), "03 04:00"),  # the suite missed the early call
+        ({"called": "01 03:59:50"}, ("02 03:58:00", "02 03:59:00"), "02 04:00"),
+    ],
+)
+def test_only_a_call_just_before_its_time_counts_as_early(fields, gap, due):
+    heartbeat = Heartbeat(86_400, 600, cron=Cron("0 4 * * *"))
+    record = CallRecord(**{name: at(f"2026-06-{time}Z") for name, time in fields.items()})
+    gaps = (tuple(at(f"2026-06-{time}Z") for time in gap),) if gap else ()
+    assert record.lateness(heartbeat, at(f"2026-06-{due}Z") + 600, Listening(math.inf, gaps)) == 0
