@@ -11,28 +11,38 @@ from functools import partial
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
+from comun.alerts.delivery import Delivery
+from comun.alerts.failures import FAILURES, DeliveryFailed, describe, read_retry_after
 from comun.config.addresses import encode_wide_login
 from comun.config.parsers import split_urls
 from comun.config.settings import Settings, get_bare_environment
-from comun.http.retry_after import parse_retry_after
-from comun.i18n.language import _
-from comun.reasons import reason
 from comun.shell import running_command
 
+__all__ = [
+    "ATTEMPTS",
+    "FAILURES",
+    "FIRST_PAUSE",
+    "LONGEST_PAUSE",
+    "TIMEOUT",
+    "Deliver",
+    "DeliveryFailed",
+    "channels",
+    "compute_pause",
+    "deliver_with_retries",
+    "describe",
+    "hash_destination",
+    "post",
+    "read_retry_after",
+    "run",
+]
+
 log = logging.getLogger(__name__)
-TIMEOUT = 10.0  # seconds for one attempt
+TIMEOUT = 10.0  # seconds for one attempt of the webhook or the command
 ATTEMPTS = 22  # 8.5 minutes in all
 FIRST_PAUSE = 1.0  # seconds before the first retry; doubles each time
 LONGEST_PAUSE = 30.0  # seconds; a mended channel should not stay silent for longer
-LONGEST_RETRY_AFTER = 3_600.0  # seconds
-RATE_LIMIT_PAUSE = 30.0  # seconds
-FAILURES = (OSError, ValueError, subprocess.SubprocessError)  # the errors of a failed delivery
 
 Deliver = Callable[[Mapping[str, Any]], None]
-
-
-class DeliveryFailed(OSError):
-    """Raised when a service does not accept an alert. The message holds no secret."""
 
 
 def channels(settings: Settings) -> dict[str, Deliver]:
@@ -50,7 +60,7 @@ def channels(settings: Settings) -> dict[str, Deliver]:
 
         for position, url in enumerate(split_urls(settings.alert_urls), 1):
             service = Service(url, position)
-            configured[service.name] = partial(_send, service.send)
+            configured[service.name] = service
     return configured
 
 
@@ -70,39 +80,32 @@ def deliver_with_retries(
     is_wanted: Callable[[], bool] = lambda: True,
     report: Callable[[str], object] = log.warning,
 ) -> bool | None:
-    """Deliver one alert, retrying with backoff. Return True on success and False after the last attempt.
+    """Deliver one alert that is in no backlog, retrying with backoff. Return whether anybody may have got it.
 
     Returns None if `is_wanted` is false before a retry. Each failure is passed to `report`.
     """
+    delivery = Delivery(alert)
     for attempt in range(1, attempts + 1):
         try:
-            deliver(alert)
+            delivery.attempt(deliver, time.time(), {})
         except FAILURES as exc:
             report(f"alert channel={name} attempt={attempt} failed={describe(exc)}")
-            backoff = min(first_pause * 2 ** (attempt - 1), LONGEST_PAUSE)
-            pause = max(backoff, read_retry_after(exc, time.time()))
+            pause = max(compute_pause(attempt, first_pause, LONGEST_PAUSE), read_retry_after(exc, time.time()))
         else:
             return True
-        if attempt < attempts:
-            time.sleep(pause)
-            if not is_wanted():
-                return None
+        if attempt == attempts or delivery.is_refused or delivery.is_resting(deliver, time.time() + pause, {}):
+            break
+        time.sleep(pause)
+        if not is_wanted():
+            return None
     log.error("alert channel=%s given up: %s", name, alert["text"])
-    return False
+    return delivery.may_have_arrived
 
 
-def read_retry_after(failure: Exception, now: float) -> float:
-    """Return the seconds that a refusal's Retry-After header asks for, as a number or a date; 0 without one."""
-    if isinstance(failure, DeliveryFailed):  # Apprise does not pass the header on
-        return RATE_LIMIT_PAUSE if str(failure) == "HTTP 429" else 0.0
-    response = getattr(failure, "response", None)
-    text = "" if response is None else response.headers.get("Retry-After", "").strip()
-    return min(parse_retry_after(text, now) or 0.0, LONGEST_RETRY_AFTER)
-
-
-def _send(send: Callable[[Mapping[str, Any], float], str | None], alert: Mapping[str, Any]) -> None:
-    if (failure := send(alert, TIMEOUT)) is not None:
-        raise DeliveryFailed(failure)
+def compute_pause(failures: int, first: float, longest: float) -> float:
+    """Return the seconds to wait after consecutive failures."""
+    doublings = min(failures - 1, 64)  # a float cannot hold 2 ** 1024
+    return min(first * 2.0**doublings, longest)
 
 
 def post(address: str, alert: Mapping[str, Any]) -> None:
@@ -131,19 +134,3 @@ def run(command: str, alert: Mapping[str, Any]) -> None:
         process.communicate(text.encode(), TIMEOUT)
     if process.returncode:
         raise subprocess.CalledProcessError(process.returncode, process.args)
-
-
-def describe(failure: Exception) -> str:
-    """Describe a failed delivery. The error's own message is avoided: it may quote a secret URL or command."""
-    if isinstance(failure, DeliveryFailed):
-        return str(failure)
-    if (response := getattr(failure, "response", None)) is not None:
-        return f"HTTP {response.status_code}"
-    if isinstance(failure, subprocess.CalledProcessError):
-        return _("código de salida {code}", code=failure.returncode)
-    cause: BaseException | None = failure
-    while cause is not None:  # requests wraps the system's error several times
-        if isinstance(cause, OSError) and cause.errno:
-            return f"{type(failure).__name__}: {reason(cause)}"
-        cause = cause.__cause__ or cause.__context__
-    return type(failure).__name__

@@ -2,14 +2,14 @@
 
 import json
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import redis
 
 from comun import store
-from comun.alerts.channels import FAILURES, describe
+from comun.alerts.failures import RecipientsFailed, describe
 from comun.alerts.wording import format_local_time
 from comun.errors import StoreUnavailable
 from comun.i18n.language import LANGUAGES, _, current, use_language
@@ -25,28 +25,25 @@ class ChannelFailure(NamedTuple):
     since: float  # epoch seconds
     attempts: int  # consecutive
     at: float = 0.0  # of the last one
+    is_partial: bool = False  # whether other recipients got the alert
 
     def describe(self) -> str:
-        return _(
-            "El canal de alertas «{channel}» no entrega nada desde {time}: {error}",
-            channel=self.channel,
-            time=format_local_time(self.since),
-            error=self.errors[current()],
-        )
+        values = {"channel": self.channel, "time": format_local_time(self.since), "error": self.errors[current()]}
+        if self.is_partial:
+            return _("El canal de alertas «{channel}» entrega solo en parte desde {time}: {error}", **values)
+        return _("El canal de alertas «{channel}» no entrega nada desde {time}: {error}", **values)
 
 
-def deliver_and_record(
-    client: redis.Redis, channel: str, deliver: Callable[[Any], None], alert: Mapping[str, Any]
-) -> None:
-    """Make one attempt, and record its result if the store is available. Raises the channel's error."""
-    try:
-        deliver(alert)
-    except FAILURES as exc:
-        with suppress(StoreUnavailable), store.translate_errors():
-            _record_failure(client, channel, exc)
-        raise
+def record_attempt(client: redis.Redis, channel: str, failure: Exception | None, *, is_deferred: bool = False) -> None:
+    """Record the result of an attempt, if the store is available.
+
+    A deferred alert starts no failure: a channel that has delivered since then works, even if it rejects that alert.
+    """
     with suppress(StoreUnavailable), store.translate_errors():
-        client.hdel(store.CHANNEL_FAILURES, channel)
+        if failure is None:
+            client.hdel(store.CHANNEL_FAILURES, channel)
+        elif not is_deferred or channel in read_failures(client):
+            _record_failure(client, channel, failure)
 
 
 def read_failures(client: redis.Redis) -> dict[str, ChannelFailure]:
@@ -67,6 +64,7 @@ def _record_failure(client: redis.Redis, channel: str, exc: Exception) -> None:
             errors[language] = clean(describe(exc))
     earlier = read_failures(client).get(channel, ChannelFailure(channel, errors, time.time(), 0))
     fields = {"errors": errors, "since": earlier.since, "attempts": earlier.attempts + 1, "at": time.time()}
+    fields["is_partial"] = isinstance(exc, RecipientsFailed) and exc.is_partial
     client.hset(store.CHANNEL_FAILURES, channel, json.dumps(fields))
 
 
@@ -75,4 +73,7 @@ def _decode_failure(entry: tuple[str, str]) -> ChannelFailure:
     fields = json.loads(text)
     errors = {language: clean(fields["errors"][language]) for language in LANGUAGES}
     since = entries.parse_time(fields["since"])
-    return ChannelFailure(clean(channel, 64), errors, since, int(fields["attempts"]), entries.parse_time(fields["at"]))
+    at = entries.parse_time(fields["at"])
+    return ChannelFailure(
+        clean(channel, 64), errors, since, int(fields["attempts"]), at, bool(fields.get("is_partial"))
+    )

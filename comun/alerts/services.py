@@ -1,36 +1,30 @@
 """Send alerts to chat, push and mail services through Apprise (https://appriseit.com/services)."""
 
 import hashlib
-import logging
 import re
-from collections.abc import Mapping
+import smtplib
+from collections.abc import Collection, Mapping
+from http import HTTPStatus
 from typing import Any
 from urllib.parse import unquote
 
 import apprise
+from apprise.plugins.email import NotifyEmail
 
+from comun.alerts.failures import DeliveryFailed, FailureKind, Miss, RecipientsFailed, classify_failure, classify_status
 from comun.alerts.pagers import KEY_ATTRIBUTES, Pager, list_steps
-from comun.alerts.wording import describe_alert
+from comun.alerts.recipients import Recipient, RecipientTracker, read_smtp_code, track_recipients
+from comun.alerts.wording import build_message, describe_alert
 from comun.config.addresses import add_login_hint
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.secrets import mask
 from comun.text import clean
 
-_HTTP_STATUS = re.compile(r"\berror[=:] ?([1-5]\d\d)\b")  # Apprise reports the status only in its log message
-
-
-def _reduce_to_status(record: logging.LogRecord) -> bool:
-    """Keep only the HTTP status of a message that has one. After a topic named like a secret, it would be masked."""
-    if status := _HTTP_STATUS.search(logging.LogRecord.getMessage(record)):
-        record.msg = status[0]
-        record.args = ()
-    return True
-
-
-# Apprise's messages can quote parts of a URL, such as an ntfy topic. `send` returns them with those parts masked.
-logging.getLogger("apprise").propagate = False
-logging.getLogger("apprise").addFilter(_reduce_to_status)
+TIMEOUT = 60.0  # seconds for each recipient, in case a server outlasts Apprise's shorter limits on each read
+PAGER_TIMEOUT = 10.0  # seconds for a request that does not go through Apprise
+_PUBLIC_RECIPIENTS = ("NotifySlack", "NotifyTelegram")  # elsewhere, a topic or a device's token may be the credential
+_MAIL_OR_PHONE = re.compile(r"[^@\s]+@[^@\s]+\.\w+|\+\d{7,15}")
 
 
 class Service:
@@ -39,8 +33,9 @@ class Service:
     def __init__(self, url: str, position: int) -> None:
         """Raises ConfigurationError, which names the URL by its `position` in the setting."""
         scheme, _separator, rest = url.partition("://")
-        self._apprise = apprise.Apprise(asset=apprise.AppriseAsset(app_id="Monitor", async_mode=False))
-        service = apprise.Apprise.instantiate(url, asset=self._apprise.asset)
+        asset = apprise.AppriseAsset(app_id="Monitor", async_mode=False, service_timeout=0)
+        self._apprise = apprise.Apprise(asset=asset)
+        service = apprise.Apprise.instantiate(url, asset=asset)
         if service is None or not self._apprise.add(service):
             message = _(
                 "ALERT_URLS: Apprise no acepta la dirección {position} ({scheme}://…). Cada servicio tiene su "
@@ -52,37 +47,155 @@ class Service:
         self.name = f"{scheme.lower()}-{hashlib.sha256(url.encode()).hexdigest()[:8]}"
         self._secrets = {part for text in (rest, unquote(rest)) for part in re.split(r"[/:@?&=,#]", text)}
         self._pager = Pager(service, url) if type(service).__name__ in KEY_ATTRIBUTES else None
+        self.is_pager = self._pager is not None
+        self._url = url
+        self._plugin: Any = service
+        track_recipients(service)
+        if isinstance(service, NotifyEmail):
+            _address_copies_separately(service)
+
+    def __call__(self, alert: Mapping[str, Any]) -> None:
+        """Send an alert to all recipients. Raises RecipientsFailed or requests' error."""
+        self.resume(alert, set(), ())
 
     def send(self, alert: Mapping[str, Any], timeout: float) -> str | None:
         """Send an alert once. Return None on success, otherwise the reason, or raise requests' error.
 
         `timeout` is in seconds.
         """
-        title, body = describe_alert(alert)
-        if self._pager is None:
-            return self._notify(title, body, _choose_type(alert), timeout)
-        self._pager.select_incident(alert)
-        for step in list_steps(alert):
-            is_sent = self._pager.update_by_alias(step, f"{title}\n{body}", timeout)
-            if not is_sent and (failure := self._notify(title, body, step, timeout)):
-                return failure
+        try:
+            self.resume(alert, set(), (), timeout)
+        except RecipientsFailed as exc:
+            return str(exc)
         return None
 
-    def _notify(self, title: str, body: str, notify_type: apprise.NotifyType, timeout: float) -> str | None:
+    def resume(
+        self, alert: Mapping[str, Any], receipts: set[str], resting: Collection[str], timeout: float | None = None
+    ) -> None:
+        """Send what has no receipt, except to the `resting` recipients, and add the new receipts."""
+        if self._pager is None:
+            self._send_message(alert, _choose_type(alert), receipts, resting, timeout)
+            return
+        self._pager.select_incident(alert)
+        for step in list_steps(alert):
+            if not self._pager.update_by_alias(step, build_message(alert), timeout or PAGER_TIMEOUT):
+                self._send_message(alert, step, receipts, resting, timeout)
+
+    def _send_message(
+        self,
+        alert: Mapping[str, Any],
+        notify_type: apprise.NotifyType,
+        receipts: set[str],
+        resting: Collection[str],
+        timeout: float | None,
+    ) -> None:
+        """Try each recipient once. If a failure keeps the plugin from the rest, call it again without that one."""
+        title, body = describe_alert(alert)
+        failed: dict[str, Recipient] = {}
+        while True:
+            tracker = RecipientTracker(self._url, notify_type.value, receipts, {*resting, *failed})
+            with tracker.following():
+                status = self._notify(title, body, notify_type, timeout or TIMEOUT * max(1, len(self._plugin)))
+            receipts |= tracker.receipts
+            if status is apprise.AppriseResultStatus.SUCCESS:
+                break
+            is_abandoned = status is apprise.AppriseResultStatus.TIMEOUT
+            if is_abandoned:
+                tracker.active.error = DeliveryFailed(status.name, kind=FailureKind.UNCONFIRMED)
+            first, *others = tracker.list_failed()
+            tried = [recipient for recipient in others if not _was_cut_off(recipient)]
+            failed |= {recipient.id: recipient for recipient in (first, *tried)}
+            has_tried_all = tried == others and len(tracker.recipients) >= len(self._plugin)
+            if has_tried_all or is_abandoned or first is tracker.whole:
+                break
+
+        misses = [self._explain_miss(recipient, tracker) for recipient in failed.values()]
+        for recipient in tracker.skipped.values():
+            if recipient.id not in failed:
+                error = DeliveryFailed(_("no confirma la entrega"))
+                misses.append(Miss(recipient.id, error, FailureKind.UNCONFIRMED, self._label(recipient, tracker)))
+        if misses:
+            raise RecipientsFailed(misses, is_partial=bool(receipts))
+
+    def _notify(
+        self, title: str, body: str, notify_type: apprise.NotifyType, timeout: float
+    ) -> apprise.AppriseResultStatus:
         with self._apprise.notify(
-            body=body,
-            title=title,
-            notify_type=notify_type,
-            body_format=apprise.NotifyFormat.TEXT,
-            timeout=timeout,
-            log_level=logging.WARNING,
+            body=body, title=title, notify_type=notify_type, body_format=apprise.NotifyFormat.TEXT, timeout=timeout
         ) as result:
-            if result:
-                return None
-            messages = " ".join(entry.message for entry in result.logs()) or result.status.name
-        if status := _HTTP_STATUS.search(messages):
-            return f"HTTP {status[1]}"
-        return clean(mask(messages, self._secrets), 300)
+            return result.status
+
+    def _explain_miss(self, recipient: Recipient, tracker: RecipientTracker) -> Miss:
+        # Some plugins ask about all recipients before they send to any.
+        evidence = recipient if recipient.error or recipient.statuses or recipient.warnings else tracker.whole
+        error = self._find_error(evidence)
+        kind = classify_failure(error)
+
+        # One result for several people does not say who failed. Signal, for one, answers 400 and delivers to the rest.
+        is_shared = self._count_people() > max(1, len(tracker.recipients))
+        is_unexplained = not evidence.error and not evidence.statuses
+        is_ambiguous = any(status < 300 or status == HTTPStatus.BAD_REQUEST for status in evidence.statuses)
+        if is_shared and (is_unexplained or is_ambiguous) and not self.is_pager:
+            kind = FailureKind.UNCONFIRMED
+        return Miss(recipient.id, error, kind, self._label(recipient, tracker))
+
+    def _count_people(self) -> int:
+        """Return the number of recipients. A plugin's length counts a batch of them as one."""
+        return max(len(self._plugin), len(getattr(self._plugin, "targets", None) or ()))
+
+    def _find_error(self, recipient: Recipient) -> Exception:
+        if code := read_smtp_code(recipient.error):
+            return DeliveryFailed(f"SMTP {code}", kind=FailureKind.REFUSED if code >= 500 else FailureKind.TRANSIENT)
+        if recipient.error:
+            return recipient.error
+        if not recipient.statuses:
+            return DeliveryFailed(clean(mask(" ".join(recipient.warnings), self._secrets), 300) or "FAILURE")
+        status = max(recipient.statuses)  # a login or a lookup may have succeeded
+        kind = classify_status(status)
+        is_slack_bot = type(self._plugin).__name__ == "NotifySlack" and self._plugin.mode == "bot"
+        if is_slack_bot and status == HTTPStatus.OK:
+            return DeliveryFailed("HTTP 200, ok=false", kind=FailureKind.REFUSED)
+        return DeliveryFailed(f"HTTP {status}", kind=kind, status=status)
+
+    def _label(self, recipient: Recipient, tracker: RecipientTracker) -> str:
+        """Name one of several recipients. One who may be a secret gets their position in the URL, as `#2`."""
+        is_one_of_several = recipient.id in tracker.recipients and len(tracker.recipients) > 1
+        if not is_one_of_several or self._count_people() < 2:
+            return ""
+        _offset, text = self._locate(recipient.key)
+        if text and (type(self._plugin).__name__ in _PUBLIC_RECIPIENTS or _MAIL_OR_PHONE.fullmatch(text)):
+            return clean(text, 80)
+        ordered = sorted(tracker.recipients.values(), key=lambda other: self._locate(other.key)[0])
+        return f"#{[other.id for other in ordered].index(recipient.id) + 1}"
+
+    def _locate(self, key: object) -> tuple[int, str]:
+        """Return the offset and text with which the URL names a plugin's key, such as `("message", "#ops")`."""
+        targets = getattr(self._plugin, "targets", None)
+        is_indexed = isinstance(targets, list) and len(targets) == len(self._plugin)  # and not in batches
+        if is_indexed and isinstance(key, int) and 0 <= key < len(self._plugin):
+            key = self._plugin.targets[key]
+        url = unquote(self._url)
+        texts = [str(item) for item in key if item] if isinstance(key, tuple) else [str(key)]
+        for text in sorted(texts, key=len, reverse=True):
+            if matches := list(re.finditer(rf"(?<![\w.-]){re.escape(text.lstrip('+#@'))}(?![\w.-])", url)):
+                return matches[-1].start(), text
+        return len(url), ""
+
+
+def _address_copies_separately(mail: Any) -> None:
+    """Give each `cc` and `bcc` address its own message. Apprise would add them to that of each `to`, on every retry."""
+    if visible := sorted(mail.cc - mail.bcc):
+        mail.headers["Cc"] = ", ".join(visible)
+    addressed = {address for _name, address in mail.targets}
+    mail.targets += [(mail.names.get(address), address) for address in sorted((mail.cc | mail.bcc) - addressed)]
+    mail.cc = set()
+    mail.bcc = set()
+
+
+def _was_cut_off(recipient: Recipient) -> bool:
+    """Return whether the mail server hung up before this recipient's message was sent."""
+    error = recipient.error
+    return isinstance(error, smtplib.SMTPServerDisconnected) and classify_failure(error) is FailureKind.TRANSIENT
 
 
 def _choose_type(alert: Mapping[str, Any]) -> apprise.NotifyType:

@@ -15,16 +15,17 @@ import urllib.error
 import urllib.request
 import uuid
 from base64 import b64encode
-from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import filterfalse
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from comun import files, store
-from comun.alerts import channels, health
+from comun.alerts import channels
+from comun.alerts.outlet import Outlet
 from comun.alerts.refusal import RefusalJudge
 from comun.alerts.stoppage import Facts, Stoppage, StoppageJudge, build_alert
 from comun.alerts.wording import FAILED_START, STOPPAGES
@@ -64,11 +65,11 @@ class Watchdog:
         self._check_broker = check_broker
         self._state_file = state_file
         self._is_supervisor = is_supervisor
-        self._saved: Stoppage | None = None  # in the state file, until every channel has had its recovery
+        self._saved: Stoppage | None = None  # in the state file, until every channel's backlog has its recovery
         self._name = f"{socket.gethostname()}:{state_file}" if state_file and is_supervisor else uuid.uuid4().hex
         self._say: Callable[[str], object] = partial(log.warning, "%s")
         self._outlets = [
-            _Outlet(name, partial(health.deliver_and_record, self._client, name, deliver))
+            Outlet(name, deliver, self._client, state_file and _name_backlog(state_file, name), self._report)
             for name, deliver in deliveries.items()
         ]
         self._informed: list[str] | None = None  # the channels that have every alert, as last saved
@@ -84,6 +85,7 @@ class Watchdog:
     def start(self, say: Callable[[str], object] | None = None) -> None:
         """Start polling. `say` shows a message to the user; by default it is logged."""
         self._say = say or self._say
+        self._drop_removed_backlogs()
         self._restore()
         self._inform_new_channels()
         self._loop.start()
@@ -92,6 +94,8 @@ class Watchdog:
         """Stop before a graceful shutdown, which is no cause for an alert."""
         self._is_stopped = True
         self._loop.stop()
+        for outlet in self._outlets:
+            outlet.stop()
         self._forget_delivered()
         if self._state_file and self._is_supervisor and self._saved is None:
             with suppress(OSError):
@@ -102,6 +106,9 @@ class Watchdog:
         now = time.monotonic()
         if self._is_stopped:
             return
+        if self._holds_lease:  # workers share their files
+            for outlet in self._outlets:
+                outlet.resume()
         if self._judge.stoppage is None:  # whoever sends an alert also sends its recovery
             self._is_sender = self._holds_lease
         if alert := self._judge.observe(facts, now, time.time()):
@@ -141,20 +148,20 @@ class Watchdog:
         alert = self._refusals.observe(facts.file_errors, now, time.time())
         if alert and self._is_refusal_sender:  # the terminal has shown the errors already
             for outlet in self._outlets:
-                outlet.put(alert, self._say)
+                outlet.put(alert)
 
     def _send(self, alert: Mapping[str, Any]) -> None:
         self._say(alert["message"])
         if self._is_sender:
             for outlet in self._outlets:
-                outlet.put(alert, self._say)
+                outlet.put(alert)
             if self._judge.stoppage:
                 self._save()
 
     def _forget_delivered(self) -> None:
-        """Forget an interruption once its recovery is out. Until then, the next start would send it again."""
+        """Forget an interruption once its recovery is sent or saved. Until then, the next start sends it again."""
         self._save_informed()
-        if not all(outlet.is_idle for outlet in self._outlets):
+        if not all(outlet.backlog.is_durable for outlet in self._outlets):
             return
         if self._outlets and self._is_refusal_sender:
             self._refusals.save()
@@ -184,9 +191,11 @@ class Watchdog:
             self._save()
 
     def _save_informed(self) -> None:
-        """Record which channels have had every alert, for the next start."""
+        """Record which channels have had every alert or have it in their backlog, for the next start."""
         informed = [
-            channels.hash_destination(self._settings, outlet.name) for outlet in self._outlets if outlet.is_idle
+            channels.hash_destination(self._settings, outlet.name)
+            for outlet in self._outlets
+            if outlet.backlog.is_durable
         ]
         has_open_alert = self._judge.stoppage or self._refusals.alerted
         if self._state_file and has_open_alert and informed != self._informed:
@@ -204,8 +213,20 @@ class Watchdog:
             informed = json.loads(files.read_text(self._state_file.with_suffix(INFORMED_SUFFIX)))
             for outlet in self._outlets:
                 if not outlet.was_used and channels.hash_destination(self._settings, outlet.name) not in informed:
-                    for alert in alerts:
-                        outlet.put(alert, self._say)
+                    for alert in filterfalse(outlet.backlog.has_subject, alerts):
+                        outlet.put(alert)
+
+    def _drop_removed_backlogs(self) -> None:
+        """Delete the alerts of channels that are gone. If one came back, they would be out of date."""
+        if self._state_file is None:
+            return
+        kept = {_name_backlog(self._state_file, outlet.name) for outlet in self._outlets}
+        with suppress(OSError):
+            for file in set(self._state_file.parent.glob(_name_backlog(self._state_file, "*").name)) - kept:
+                file.unlink()
+
+    def _report(self, message: str) -> None:
+        self._say(message)
 
     def _ping(self) -> None:
         failure = ping(self._settings.alert_ping_url)
@@ -224,37 +245,8 @@ def make_worker_watchdog(settings: Settings, check_broker: Callable[[], object])
     return Watchdog(settings, deliveries, check_broker, settings.var_dir / name, is_supervisor=False, refusals=refusals)
 
 
-class _Outlet:
-    """Delivers one channel's alerts in order, from memory."""
-
-    def __init__(self, name: str, deliver: channels.Deliver) -> None:
-        self.name = name
-        self.was_used = False
-        self._deliver = deliver
-        self._alerts: deque[tuple[Mapping[str, Any], Callable[[str], object]]] = deque()
-        self._loop = Loop(f"watchdog-{name}", self._drain, lambda: None)
-
-    @property
-    def is_idle(self) -> bool:
-        return not self._alerts
-
-    def put(self, alert: Mapping[str, Any], report: Callable[[str], object]) -> None:
-        self.was_used = True
-        self._alerts.append((alert, report))
-        self._loop.wake()
-
-    def _drain(self) -> None:
-        while self._alerts:
-            alert, report = self._alerts[0]
-            try:
-                is_delivered = channels.deliver_with_retries(self.name, self._deliver, alert, report=report)
-                while not is_delivered and len(self._alerts) == 1:  # the latest alert is never given up
-                    time.sleep(channels.LONGEST_PAUSE)
-                    with suppress(*channels.FAILURES):
-                        self._deliver(alert)
-                        is_delivered = True
-            finally:
-                self._alerts.popleft()
+def _name_backlog(state_file: Path, channel: str) -> Path:
+    return state_file.with_suffix(f".{channel}.pending")
 
 
 def ping(url: str) -> str:

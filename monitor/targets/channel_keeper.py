@@ -22,6 +22,7 @@ from monitor.targets.state import Flip
 from monitor.targets.storage import States
 
 ATTEMPTS_BEFORE_NOTICE = 4  # seven seconds of retries, so that one lost request alarms nobody
+SECONDS_BEFORE_NOTICE = 30.0  # for a channel that hangs, which gets fewer attempts
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +99,7 @@ def _update_notice(
 ) -> tuple[KnownChannel, list[Command]]:
     """Return the channel, and the commands that tell each of the `others` once that it fails or has recovered."""
     notice = channel.notice
-    if failure and failure.attempts >= ATTEMPTS_BEFORE_NOTICE and notice is None:
+    if failure and _has_lasted(failure) and notice is None:
         with use_session_language():
             notice = Stoppage(FAILING_CHANNEL, f"{failure.channel}: {failure.errors[current()]}", failure.since, now)
     if notice is None:
@@ -111,6 +112,10 @@ def _update_notice(
     unaware = sorted(others.difference(channel.notified))
     commands = journal.build_commands([], [cast(Alert, build_alert(notice))], unaware)
     return replace(channel, notice=notice, notified=(*channel.notified, *unaware)), commands
+
+
+def _has_lasted(failure: health.ChannelFailure) -> bool:
+    return failure.attempts >= ATTEMPTS_BEFORE_NOTICE or failure.at - failure.since >= SECONDS_BEFORE_NOTICE
 
 
 def _decode_channels(text: str) -> dict[str, KnownChannel]:

@@ -2,12 +2,13 @@
 
 import json
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import cast
 
 import redis
 
 from comun import store
-from comun.config.targets import DEFAULT
+from comun.alerts.delivery import Delivery, decode_delivery, encode_delivery, name_subject
 from comun.messages import Status
 from comun.store import Command, entries
 from monitor.counters.commands import push_items
@@ -75,30 +76,49 @@ class Journal:
         with store.translate_errors():
             self._client.lrem(_make_alerts_key(channel), -1, json.dumps(alert))
 
-    def settle_alert(self, channel: str, alert: Alert, *, is_delivered: bool) -> None:
-        """Remove an alert from a channel's queue, and defer it unless it was delivered. Raises StoreUnavailable.
-
-        It replaces its target's deferred alert: "down" must not arrive after "recovered".
-        """
-        text = json.dumps(alert)
-        key = store.DEFERRED_ALERTS + channel
-        subject = str(alert.get("target", DEFAULT) or alert.get("first_failure"))  # one about a channel has no target
-        deferral = ("HDEL", key, subject) if is_delivered else ("HSET", key, subject, text)
-        commands = [("LREM", _make_alerts_key(channel), -1, text), deferral]
-        with store.translate_errors():
-            self._client.eval(f"{store.RUN} run(ARGV[1])", 0, json.dumps(commands))
-
-    def list_deferred(self, channel: str) -> list[Alert]:
-        """Return a channel's deferred alerts, oldest first. Raises StoreUnavailable."""
-        stored = entries.fetch_reply(self._client, "HGETALL", store.DEFERRED_ALERTS + channel) or {}
-        deferred = entries.decode_entries(store.DEFERRED_ALERTS, stored.values(), _decode_alert)
-        return sorted(deferred, key=lambda alert: alert["since"])
-
     def list_undelivered(self, channel: str) -> list[Alert]:
         """Return a channel's queued and deferred alerts. Raises StoreUnavailable."""
         key = _make_alerts_key(channel)
         queued = entries.fetch_reply(self._client, "LRANGE", key, 0, -1) or ()
-        return entries.decode_entries(key, queued, _decode_alert) + self.list_deferred(channel)
+        deferred = [cast(Alert, delivery.alert) for delivery in StoredBacklog(self, channel).list_deferred()]
+        return entries.decode_entries(key, queued, _decode_alert) + deferred
+
+
+class StoredBacklog:
+    """One channel's `Backlog` in the store. Every method raises StoreUnavailable."""
+
+    def __init__(self, journal: Journal, channel: str, *, per_incident: bool = False) -> None:
+        self._journal = journal
+        self._channel = channel
+        self._key = store.DEFERRED_ALERTS + channel
+        self._name_subject = partial(name_subject, per_incident=per_incident)
+        self._old_fields: dict[str, str] | None = None  # field → subject, where an earlier release named it otherwise
+
+    def next_alert(self) -> Alert | None:
+        return self._journal.next_alert(self._channel)
+
+    def list_deferred(self) -> list[Delivery]:
+        stored = entries.fetch_reply(self._journal.client, "HGETALL", self._key) or {}
+        deferred = dict(entries.decode_entries(store.DEFERRED_ALERTS, stored.items(), _decode_deferred))
+        subjects = {field: self._name_subject(delivery.alert) for field, delivery in deferred.items()}
+        self._old_fields = {field: subject for field, subject in subjects.items() if field != subject}
+        oldest_first = sorted(deferred, key=lambda field: deferred[field].alert["since"])
+        latest = {subjects[field]: deferred[field] for field in oldest_first}
+        return list(latest.values())
+
+    def settle(self, delivery: Delivery, *, is_finished: bool) -> None:
+        if self._old_fields is None:
+            self.list_deferred()
+        subject = self._name_subject(delivery.alert)
+        old_fields = [field for field, old_subject in (self._old_fields or {}).items() if old_subject == subject]
+        commands: list[Command] = [
+            ("LREM", _make_alerts_key(self._channel), -1, json.dumps(delivery.alert)),
+            ("HDEL", self._key, subject, *old_fields),
+        ]
+        if not is_finished:
+            commands.append(("HSET", self._key, subject, json.dumps(encode_delivery(delivery))))
+        with store.translate_errors():
+            self._journal.client.eval(f"{store.RUN} run(ARGV[1])", 0, json.dumps(commands))
 
 
 def build_commands(events: Sequence[Event], alerts: Sequence[Alert], channels: Iterable[str]) -> list[Command]:
@@ -137,7 +157,7 @@ def _decode_event(text: str) -> Event:
 
 def _decode_alert(text: str) -> Alert:
     alert = json.loads(text)
-    entries.parse_time(alert["since"])
+    decode_delivery(alert)
     if (
         json.dumps(alert) != text
         or not isinstance(alert["text"], str)
@@ -145,6 +165,11 @@ def _decode_alert(text: str) -> Alert:
     ):
         raise ValueError("not an alert of ours")  # `drop_alert` finds an alert only by its exact JSON
     return cast(Alert, alert)
+
+
+def _decode_deferred(entry: tuple[str, str]) -> tuple[str, Delivery]:
+    field, text = entry
+    return field, decode_delivery(_decode_alert(text))
 
 
 def _make_alerts_key(channel: str) -> str:

@@ -10,6 +10,7 @@ import pytest
 import requests
 from apprise.plugins.base import NotifyBase
 
+from comun import store
 from comun.alerts.channels import FAILURES, channels, describe
 from comun.alerts.pagers import KEY_ATTRIBUTES
 from comun.alerts.stoppage import Stoppage, build_alert
@@ -18,6 +19,7 @@ from comun.config.settings import Settings
 from comun.messages import Status
 from monitor.targets import alerts
 from monitor.targets.state import Flip, TargetState, apply_flip
+from tests.support.inboxes import Sender
 
 UUID = "5b1c0000-0000-4000-8000-000000000000"
 SERVICES = {  # URL, the field with the key, and the field and value that close an incident
@@ -164,3 +166,24 @@ def test_all_responders_are_in_the_request_that_opens_the_incident(pager):
     deliver(pager, make_alerts("api")[0])
     (incident,) = pager.open.values()
     assert len(incident["responders"]) == 2
+
+
+@pytest.mark.parametrize("is_from_last_release", [False, True])
+def test_a_deferred_recovery_outlasts_the_targets_next_incident(pager, broker_url, is_from_last_release):
+    sender = Sender(broker_url, alert_urls=SERVICES[pager.service][0])
+    down, _reminder, up, _removed = make_alerts("api")
+    sender.send(down)
+    (first,) = pager.open
+    accepted = pager.status
+    pager.status = 403
+    if is_from_last_release:
+        sender.client.hset(store.DEFERRED_ALERTS + sender.name, "api", json.dumps(up))
+    else:
+        sender.send(up)
+    sender.restart()
+    sender.send(make_alerts("api", T + 60_000_000)[0])
+    pager.status = accepted
+    sender.wait(10)
+    (second,) = pager.open
+    assert second != first
+    assert not sender.backlog.list_deferred()

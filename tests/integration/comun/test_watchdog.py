@@ -5,9 +5,11 @@ import threading
 import time
 
 from comun import store
+from comun.alerts.channels import channels
 from comun.alerts.watchdog import Watchdog, ping
 from comun.config.settings import Settings
 from comun.store import monitoring
+from tests.support.inboxes import serving_inboxes
 from tests.support.waiting import wait_until
 from tests.support.watched import serving_world
 
@@ -107,3 +109,28 @@ def test_a_failed_ping_is_described_without_its_url(monkeypatch):
         world.broken.add("secret")
         assert [ping(f"{world.url}/{path}") for path in ("fine", "secret")] == ["", "HTTP 500"]
         assert ping(world.url.replace("//", "//ana:word@") + "/fine") == ""
+
+
+def test_a_restart_sends_a_recovery_only_to_the_recipient_who_lacks_it(broker_url, tmp_path, monkeypatch):
+    file, client = tmp_path / "watchdog.json", store.connect(broker_url)
+    file.write_text('["broker", "", 1790000000.25, 1790000060.0]')
+    with serving_inboxes(monkeypatch) as inboxes:
+        settings = Settings(broker_url=broker_url, alert_urls="tgram://123456789:token/1001/1002")
+        first, second = (Watchdog(settings, channels(settings), bool, file) for _start in range(2))
+        inboxes.faults["1002"] = "gone"
+        earlier_threads = set(threading.enumerate())
+        try:
+            first.start()
+            keep_reporting(client, inboxes.texts["1001"], 1)
+            first.stop()
+            for thread in set(threading.enumerate()) - earlier_threads:
+                if thread.name.startswith("watchdog"):
+                    thread.join(60)
+            inboxes.faults.clear()
+            second.start()
+            keep_reporting(client, inboxes.texts["1002"], 1)
+            wait_until(lambda: not list(tmp_path.glob("*.pending")), 30)
+        finally:
+            first.stop()
+            second.stop()
+    assert len(inboxes.texts["1001"]) == len(inboxes.texts["1002"]) == 1

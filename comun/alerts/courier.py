@@ -1,0 +1,166 @@
+"""Decide which of a channel's alerts to try, and when.
+
+Alerts leave in order. One that fails is retried at the head of the queue only while nobody can have it and the failure
+may pass. Otherwise it is deferred, so that a failing recipient does not hold up the next alert of the others.
+"""
+
+import logging
+import time
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+import redis
+
+from comun.alerts import health
+from comun.alerts.channels import ATTEMPTS, FIRST_PAUSE, LONGEST_PAUSE, compute_pause
+from comun.alerts.delivery import Delivery
+from comun.alerts.failures import FAILURES, describe, read_retry_after
+
+log = logging.getLogger(__name__)
+LONGEST_REFUSED_PAUSE = 1_800.0  # seconds between attempts at recipients who refuse for good
+MAX_DEFERRED = 20_000  # a pager keeps one alert per incident; this is two for each target of the largest file
+
+
+class Backlog(Protocol):
+    """A channel's undelivered alerts."""
+
+    def next_alert(self) -> Mapping[str, Any] | None:
+        """Return the oldest queued alert without removing it."""
+
+    def list_deferred(self) -> list[Delivery]: ...
+
+    def settle(self, delivery: Delivery, *, is_finished: bool) -> None:
+        """Remove an alert from the queue, and the deferred one with its subject. Defer it unless it is finished."""
+
+
+@dataclass(slots=True)
+class _Backoff:
+    failures: int = 0
+    start: float = 0.0  # of the pause, in epoch seconds
+    pause: float = 0.0
+
+    def measure_wait(self, now: float) -> float:
+        """Return the seconds that are left of the pause. Setting the clock back ends it."""
+        return max(0.0, self.start + self.pause - now) if now >= self.start else 0.0
+
+
+class Courier:
+    """Delivers one channel's backlog. It never sleeps: its owner calls `deliver_next` from a loop."""
+
+    def __init__(
+        self,
+        name: str,
+        deliver: Callable[[Any], None],
+        backlog: Backlog,
+        client: redis.Redis,
+        *,
+        report: Callable[[str], object] = log.warning,
+        attempts: int = ATTEMPTS,
+        first_pause: float = FIRST_PAUSE,
+        longest_pause: float = LONGEST_PAUSE,
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        """`client` is the store that records the channel's health. Each failure is passed to `report`."""
+        self._name = name
+        self._deliver = deliver
+        self._backlog = backlog
+        self._client = client
+        self._report = report
+        self._attempts = attempts
+        self._first_pause = first_pause
+        self._longest_pause = longest_pause
+        self._clock = clock
+        self._accepted_at: dict[str, float] = {}  # by recipient
+        self._queue_backoff = _Backoff()
+        # Deferred alerts that fail alike share a backoff, so a dead address is not tried once for each target.
+        self._backoffs: defaultdict[object, _Backoff] = defaultdict(_Backoff)
+        self._reading = _Backoff()  # of the deferred alerts, which may be thousands
+
+    def deliver_next(self) -> bool:
+        """Make the attempt that is due, if any. Return whether to call again at once. Raises the backlog's errors."""
+        now = self._clock()
+        if alert := self._backlog.next_alert():
+            is_due = not self._queue_backoff.measure_wait(now)
+            if is_due:
+                self._try_queued(Delivery(alert))
+            return is_due
+        delivery = None if self._reading.measure_wait(now) else self._choose_deferred(now)
+        return delivery is not None and self._try_deferred(delivery)
+
+    def _try_queued(self, delivery: Delivery) -> None:
+        attempt = self._queue_backoff.failures + 1
+        failure = self._attempt(delivery, str(attempt))
+        health.record_attempt(self._client, self._name, failure)
+        makes_way = delivery.may_have_arrived or delivery.is_refused or attempt >= self._attempts
+        if failure and not makes_way:
+            self._extend(self._queue_backoff, failure, is_refused=False)
+            return
+        self._queue_backoff = _Backoff()
+        self._settle(delivery, failure)
+
+    def _try_deferred(self, delivery: Delivery) -> bool:
+        """Return whether the alert got any further."""
+        backoff = self._get_backoff(delivery)
+        was_refused = delivery.is_refused
+        receipts = len(delivery.receipts)
+        failure = self._attempt(delivery, "deferred")
+        health.record_attempt(self._client, self._name, failure, is_deferred=True)
+        has_advanced = failure is None or len(delivery.receipts) > receipts
+        if failure and not has_advanced:
+            self._extend(backoff, failure, is_refused=was_refused)
+        self._settle(delivery, failure)
+        return has_advanced
+
+    def _attempt(self, delivery: Delivery, number: str) -> Exception | None:
+        try:
+            delivery.attempt(self._deliver, self._clock(), self._accepted_at)
+        except FAILURES as exc:
+            self._report(f"alert channel={self._name} attempt={number} failed={describe(exc)}")
+            return exc
+        return None
+
+    def _settle(self, delivery: Delivery, failure: Exception | None) -> None:
+        self._reading = _Backoff()
+        if failure is None:
+            for backoff in self._backoffs.values():
+                backoff.pause = 0.0
+        elif not (backoff := self._get_backoff(delivery)).measure_wait(self._clock()):
+            self._extend(backoff, failure, is_refused=delivery.is_refused)
+        self._backlog.settle(delivery, is_finished=failure is None)
+
+    def _choose_deferred(self, now: float) -> Delivery | None:
+        """Return the due alert that has waited longest. They take turns, so none blocks the others."""
+        deferred = sorted(self._backlog.list_deferred(), key=lambda delivery: delivery.alert["since"])
+        while len(deferred) > MAX_DEFERRED:
+            self._backlog.settle(deferred.pop(0), is_finished=True)
+        for obstacle in self._backoffs.keys() - set(map(_name_obstacle, deferred)):
+            del self._backoffs[obstacle]
+
+        shortest_wait = self._longest_pause
+        for delivery in sorted(deferred, key=lambda delivery: delivery.tried if delivery.tried <= now else 0.0):
+            if delivery.is_resting(self._deliver, now, self._accepted_at):
+                continue
+            backoff = self._get_backoff(delivery)
+            last_accepted = max((self._accepted_at.get(recipient, 0.0) for recipient in delivery.missing), default=0.0)
+            is_mended = last_accepted > backoff.start
+            if is_mended or not backoff.measure_wait(now):
+                return delivery
+            shortest_wait = min(shortest_wait, backoff.measure_wait(now))
+        self._reading = _Backoff(start=now, pause=shortest_wait)
+        return None
+
+    def _get_backoff(self, delivery: Delivery) -> _Backoff:
+        return self._backoffs[_name_obstacle(delivery)]
+
+    def _extend(self, backoff: _Backoff, failure: Exception, *, is_refused: bool) -> None:
+        backoff.failures += 1
+        backoff.start = self._clock()
+        longest = LONGEST_REFUSED_PAUSE if is_refused else self._longest_pause
+        pause = compute_pause(backoff.failures, self._first_pause, longest)
+        backoff.pause = max(pause, read_retry_after(failure, backoff.start))
+
+
+def _name_obstacle(delivery: Delivery) -> object:
+    return delivery.missing, delivery.is_refused

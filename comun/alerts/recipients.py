@@ -1,0 +1,151 @@
+"""Follow an Apprise plugin through its recipients, to skip those who have an alert and to learn why others fail.
+
+Apprise returns one result for a whole URL. But a plugin asks `is_delivered` before each recipient and each part of a
+split message, and calls `mark_delivered` after it. What it logs in between is about that recipient.
+"""
+
+import logging
+import re
+import smtplib
+import sys
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any
+
+from comun.alerts.delivery import hash_values
+
+_current: ContextVar["RecipientTracker"] = ContextVar("tracker")  # Apprise copies it to the thread that sends
+_RESPONSE_LINE = re.compile(r'" ([1-5]\d\d) \S+$')  # of urllib3: `"POST /topic HTTP/1.1" 429 87`
+
+
+@dataclass(slots=True)
+class Recipient:
+    """What one attempt has seen of a recipient."""
+
+    id: str
+    key: object  # as the plugin identifies them; None stands for the whole URL
+    pending: set[int] = field(default_factory=set)  # the parts of the message that were tried and not accepted
+    error: OSError | None = None
+    statuses: list[int] = field(default_factory=list)  # HTTP
+    warnings: list[str] = field(default_factory=list)  # may hold secrets
+
+
+class RecipientTracker:
+    """Answers a plugin's questions during one call of `notify`."""
+
+    def __init__(self, url: str, step: str, receipts: Collection[str], excluded: Collection[str]) -> None:
+        """`step` tells apart the messages of one alert. The recipients with `excluded` ids get nothing."""
+        self.receipts = set(receipts)
+        self.whole = Recipient(hash_values(url), None)  # collects the evidence of all recipients too
+        self.recipients: dict[str, Recipient] = {}
+        self.skipped: dict[str, Recipient] = {}  # the excluded ones who lack the message
+        self.active = self.whole
+        self._url = url
+        self._step = step
+        self._excluded = excluded
+        self._part = 0
+        self._is_over = False
+
+    @contextmanager
+    def following(self) -> Iterator[None]:
+        token = _current.set(self)
+        try:
+            yield
+        finally:
+            self._is_over = True  # after a timeout, Apprise's thread would go on sending
+            _current.reset(token)
+
+    def is_delivered(self, key: object, per_message: bool = False) -> bool:
+        if self._is_over:
+            return True
+        if _is_part_marker(key):
+            self._part += 1
+        recipient = self.active = self._find_recipient(key)
+        if self._make_receipt(recipient, key, per_message) in self.receipts:
+            return True
+        if recipient.id in self._excluded:
+            self.skipped[recipient.id] = recipient
+            return True
+        recipient.pending.add(self._part)
+        return False
+
+    def mark_delivered(self, key: object, per_message: bool = False) -> None:
+        if self._is_over:
+            return
+        recipient = self._find_recipient(key)
+        recipient.pending.discard(self._part)
+        is_incomplete = bool(self.skipped) if recipient is self.whole else recipient.id in self.skipped
+        if not is_incomplete:
+            self.receipts.add(self._make_receipt(recipient, key, per_message))
+
+    def list_failed(self) -> list[Recipient]:
+        """Return the recipients to blame for a failed call."""
+        failed = [recipient for recipient in self.recipients.values() if recipient.pending]
+        return failed or [self.whole]
+
+    def _find_recipient(self, key: object) -> Recipient:
+        if _is_part_marker(key):
+            return self.whole
+        if self.active.key and isinstance(key, tuple) and self.active.key in key:
+            return self.active  # a step for this recipient, such as Telegram's `("body", chat, 0)`
+        recipient_id = hash_values(self._url, key)
+        return self.recipients.setdefault(recipient_id, Recipient(recipient_id, key))
+
+    def _make_receipt(self, recipient: Recipient, key: object, per_message: bool) -> str:
+        part = None if per_message else self._part
+        return f"{recipient.id}:{hash_values(self._step, part, None if _is_part_marker(key) else key)}"
+
+
+def track_recipients(plugin: Any) -> None:
+    """Make a plugin ask the current tracker. Apprise's own forgets everything when `notify` returns."""
+    plugin.retry = 0
+    plugin.is_delivered = lambda key, per_message=False: _current.get().is_delivered(key, per_message)
+    plugin.mark_delivered = lambda key, per_message=False: _current.get().mark_delivered(key, per_message)
+
+
+def read_smtp_code(error: OSError | None) -> int | None:
+    if isinstance(error, smtplib.SMTPRecipientsRefused):
+        return min(code for code, _text in error.recipients.values())
+    return error.smtp_code if isinstance(error, smtplib.SMTPResponseException) else None
+
+
+def _is_part_marker(key: object) -> bool:
+    """Return whether this is the sentinel with which Apprise asks about a whole part of the message."""
+    return type(key) is object
+
+
+def _list_concerned() -> list[Recipient]:
+    tracker = _current.get(None)
+    if tracker is None:
+        return []
+    return [tracker.whole] if tracker.active is tracker.whole else [tracker.whole, tracker.active]
+
+
+def _note_plugin_record(record: logging.LogRecord) -> bool:
+    """Note a warning, and the error that the plugin is handling. Drop the record: it can quote parts of the URL."""
+    error = sys.exc_info()[1]
+    for recipient in _list_concerned():
+        if isinstance(error, OSError) and not isinstance(error, ValueError):  # requests' JSON error is both
+            recipient.error = error
+        if record.levelno >= logging.WARNING:
+            recipient.warnings.append(record.getMessage())
+    return False
+
+
+def _note_response(record: logging.LogRecord) -> bool:
+    """Note an HTTP status. A plugin may log the service's own code instead, as ntfy's 42901 for a 429."""
+    concerned = _list_concerned()
+    if not concerned:
+        return logging.getLogger("urllib3").isEnabledFor(record.levelno)
+    if response := _RESPONSE_LINE.search(logging.LogRecord.getMessage(record)):  # before any masking
+        for recipient in concerned:
+            recipient.statuses.append(int(response[1]))
+    return False
+
+
+logging.getLogger("apprise").propagate = False
+for _name, _filter in (("apprise", _note_plugin_record), ("urllib3.connectionpool", _note_response)):
+    logging.getLogger(_name).setLevel(logging.DEBUG)
+    logging.getLogger(_name).addFilter(_filter)
