@@ -23,7 +23,6 @@ import os
 from typing import Literal
 
 from celery_accounting.identity import request, request_id
-from celery_accounting.settings import allows_pauses, load, records_effects
 
 __all__ = ["install", "request", "request_id"]
 
@@ -47,6 +46,7 @@ def install(
     from celery_accounting.launch import keep_environment  # noqa: PLC0415 - as below
     from celery_accounting.publications import watch_publications  # noqa: PLC0415 - as below
     from celery_accounting.receivers import RECEIVERS  # noqa: PLC0415 - journal readers do not need Celery
+    from celery_accounting.settings import allows_pauses, load, records_effects  # noqa: PLC0415 - slow to import
 
     if RECEIVERS.listening and not (folder or exceptions or segments or segment_size):
         return

@@ -11,11 +11,13 @@ from pathlib import Path
 from typing import Any
 
 from celery_accounting import settings
+from celery_accounting.credentials import find_command_secrets, is_local_path, is_secret_variable
 from celery_accounting.masking import MASK, mask_message
-from celery_accounting.secret_patterns import is_secret
 
-OPAQUE = re.compile(r"(?=.*\d)(?=.*[a-z])(?=.*[A-Z])[\w+/=-]{24,}|[a-z]{2,4}[_-](?:live|test)?[_-]?\w{24,}")
-_HARMLESS_NAME = re.compile(r"CELERY_(?:LOADER|ACCOUNTING_\w+)|\w*PATH|\w*_(?:MODULE|APP|DIR|HOST)|LANG|LC_\w+|TZ")
+_HARMLESS_NAME = re.compile(r"CELERY_(?:LOADER|ACCOUNTING_\w+)|(?:PYTHON|MAN|\w*LIBRARY_)?PATH|LANG|LC_\w+|TZ")
+_HOSTS = re.compile(r"(?:(?:\w+://)?(?:[\w.-]+|\[[\da-f:]+\]|::1?)(?::\d{1,5})?/?(?:,|\Z))+|unix://[\w./-]+")
+_MODULE = re.compile(r"[\w./-]+(?::[\w.]+(?:\((?:['\"][a-z]+['\"])?\))?)?")
+_WORDS = re.compile(r"(?:[A-Z]?[a-z]{0,15}\d{0,4}[/\\_.:~ -])*[A-Z]?[a-z]{0,15}\d{0,4}")  # a path without a token
 _HARMLESS_VALUE = re.compile(
     r"(?i:true|false|yes|no|on|off|[\d.]{0,5}|(?:rediss?|amqps?|sqlite|db\+sqlite|rpc)://[\w./:-]*)"
 )
@@ -63,7 +65,7 @@ def describe_launch() -> dict[str, Any]:
         # The `celery` command copies `--broker` and `--result-backend` to these variables.
         is_option = name in _FROM_OPTIONS and any(word.endswith(value) for word in sys.argv)
         if not is_option and not _SET_AT_RUN_TIME.fullmatch(name):
-            is_harmless = is_plain_setting(name, value) and not _may_hold_secret(value, secrets)
+            is_harmless = is_plain_setting(name, value) and mask_message(value, secrets) == value
             variables[name] = value if is_harmless else MASK
     return {"command": [sys.executable, *_mask_arguments(_list_arguments(), secrets)], "variables": variables}
 
@@ -72,10 +74,23 @@ def is_plain_setting(name: str, value: str) -> bool:
     """Return whether a variable is of a kind that is no secret, such as a flag, a module or a path."""
     if not value:
         return True
-    if is_secret(name) or "PASS" in name.upper():
+    if is_secret_variable(name, value) or find_command_secrets([value]):
         return False
     is_path = value.startswith("/") and os.path.exists(value)  # noqa: PTH110 - Path.exists raises for a long name
-    return bool(is_path or _HARMLESS_NAME.fullmatch(name) or _HARMLESS_VALUE.fullmatch(value))
+    if is_path or _HARMLESS_NAME.fullmatch(name) or _HARMLESS_VALUE.fullmatch(value):
+        return True
+    return _fits_name(name, value)
+
+
+def _fits_name(name: str, value: str) -> bool:
+    """Return whether a value is just the host, module or path that its name promises, unlike `app:password@db`."""
+    if name.endswith("_HOST"):
+        return bool(_HOSTS.fullmatch(value))
+    if name.endswith(("_MODULE", "_APP")):
+        return bool(_MODULE.fullmatch(value))
+    if name.endswith(("PATH", "_DIR")):
+        return is_local_path(value) or bool(_WORDS.fullmatch(value))
+    return False
 
 
 def _list_arguments() -> list[str]:
@@ -93,13 +108,6 @@ def _list_arguments() -> list[str]:
 
 
 def _mask_arguments(words: Sequence[str], secrets: Sequence[str]) -> Iterator[str]:
-    for previous, word in zip(["", *words], words):
-        follows_secret_option = previous.startswith("-") and "=" not in previous and is_secret(previous)
-        *names, value = word.split("=")  # as in `--env=DB_PASS=…`
-        is_assignment = any(is_secret(name) or "PASS" in name for name in names) or _may_hold_secret(value, secrets)
-        yield MASK if follows_secret_option or is_assignment or _may_hold_secret(word, secrets) else word
-
-
-def _may_hold_secret(text: str, secrets: Sequence[str]) -> bool:
-    is_opaque = not text.startswith(("/", "--")) and OPAQUE.fullmatch(text)
-    return bool(is_opaque) or mask_message(text, secrets) != text
+    positions = {secret.position for secret in find_command_secrets(words)}
+    for position, word in enumerate(words):
+        yield MASK if position in positions or mask_message(word, secrets) != word else word

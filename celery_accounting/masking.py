@@ -13,30 +13,36 @@ from contextlib import suppress
 from itertools import islice
 from urllib.parse import unquote
 
+from celery_accounting.credentials import find_credentials, is_secret_variable
 from celery_accounting.secret_patterns import (
     MASK,
     find_anchor,
+    find_logins,
     find_named_values,
     find_secrets,
-    find_slashed_logins,
-    find_tokens,
     is_lookup_key,
-    is_secret,
     is_secret_field,
     list_parts,
     replace_spans,
 )
+from celery_accounting.sql_errors import find_sql_values
 
-__all__ = ["MASK", "list_argument_secrets", "list_secrets", "mask_message", "mask_values", "without_secrets"]
+__all__ = [
+    "MASK",
+    "list_argument_secrets",
+    "list_secrets",
+    "mask_mail_addresses",
+    "mask_message",
+    "mask_values",
+    "without_secrets",
+]
 
 _MAX_ARGUMENTS = 2_000  # values searched for credentials, those nearest the top first
 _MAX_ARGUMENT_LENGTH = 4_096  # characters; a longer value cannot be quoted whole in the recorded text
 _MAX_SEARCHED_TEXT = 65_536  # characters of all the strings that are searched for credentials inside them
-_SHELL_VARIABLE = re.compile(r"PWD=/|(?:XDG|DESKTOP)_SESSION")  # named like credentials, but folders and plain words
 _SCHEME = re.compile(r"[\w+.-]+")
 _NEXT_URL = re.compile(r";(?=[\w+.-]+://)")
 _PLAIN_SCHEMES = re.compile(r"rediss?|redis\+socket|sentinel|(py)?amqps?|db\+[\w+]+|file")  # secrets only before the @
-_USERINFO = re.compile(r"(?<=://)[^/\s]*(?=@)")
 _QUERY_VALUE = re.compile(r"""[?&][\w.\[\]%-]{1,64}=([^&\s'"<>]+)""")  # any parameter may be a key, whatever its name
 _PATH = re.compile(r"""(?:https?://[^/\s]*|(?<=url: ))/[^\s?'"]*""")  # urllib3 names only the path, after `url: `
 _TOKEN_IN_PATH = re.compile(r"(?<=/)(?=[^/]*\d)(?=[^/]*[A-Za-z])[\w:%~=+-]{16,}(?=/|$)")
@@ -62,21 +68,18 @@ def list_secrets(environ: Mapping[str, str]) -> list[str]:
     """Return the credentials in an environment."""
     values = []
     for name, value in environ.items():
-        if (is_secret(name) or "PASS" in name.upper()) and not _SHELL_VARIABLE.match(f"{name}={value}"):
+        if is_secret_variable(name, value):
             values.append(value)
         values += _list_url_passwords(value)
+        if "HOST" in name.upper():  # `app:password@db`
+            values += _list_url_passwords(f"://{value}")
         if "HOOK" in name.upper() and "://" in value:  # a webhook's path is its credential
             values.append(value.partition("://")[2].partition("/")[2].partition("?")[0])
     return list_parts(values)
 
 
 def _list_url_passwords(text: str) -> list[str]:
-    return [unquote(text[start:end].partition(":")[2]) for start, end in _find_logins(text)]
-
-
-def _find_logins(text: str) -> Iterator[tuple[int, int]]:
-    yield from (match.span() for match in _USERINFO.finditer(text))
-    yield from find_slashed_logins(text)
+    return [unquote(text[start:end].partition(":")[2]) for start, end in find_logins(text)]
 
 
 def list_argument_secrets(arguments: Iterable[tuple[str, object]]) -> list[str]:
@@ -123,12 +126,11 @@ def _parse_json(text: str) -> object:
 
 
 def mask_message(text: str, secrets: Iterable[str]) -> str:
-    """Return an exception's message without these secrets, values named like credentials, and the keys of any URL."""
+    """Return an exception's message without these secrets, other credentials, SQL values and the keys of any URL."""
     spans = [
         *find_secrets(text, ((secret, find_anchor(secret)) for secret in secrets)),
-        *find_named_values(text),
-        *find_tokens(text),
-        *_find_logins(text),
+        *find_credentials(text),
+        *find_sql_values(text),
         *(match.span(1) for match in _QUERY_VALUE.finditer(text)),
     ]
     return _PATH.sub(lambda path: _TOKEN_IN_PATH.sub(MASK, path[0]), replace_spans(text, spans))
@@ -148,6 +150,11 @@ def mask_values(text: str, mask_path: Callable[[str], str] = _mask_path) -> str:
     """Return an exception's message without mail addresses, a command's arguments, and the values in a URL's path."""
     text = _COMMAND.sub(_mask_arguments, text)
     text = _URL_PATH.sub(lambda url: url["origin"] + mask_path(url["path"]), text)
+    return mask_mail_addresses(text)
+
+
+def mask_mail_addresses(text: str) -> str:
+    """Mask each mail address, also a percent-encoded one."""
     return _MAIL_ADDRESS.sub(MASK, text)
 
 

@@ -1,6 +1,5 @@
 """Find credentials in text: known values however they are escaped, and values that their name gives away.
 
-`comun` and `celery_accounting` cannot import each other, so each has this file, and a test keeps the two identical.
 It runs on Python 3.9, which has no possessive quantifiers: a repetition that may be retried is bounded instead.
 """
 
@@ -30,13 +29,15 @@ _PASSWORD_NAME = re.compile(
     r"(?:pass(?:word|wd|phrase|code)|secret|api[_-]?key|contraseña|(?<![a-z])(?:pwd|pin|otp|cvv|cvc))$"
 )
 _LINE_NAME = re.compile(r"(?:proxy-|http_)?authorization|(?:set-|http_)?cookie|pass(?:word|wd|phrase)|contraseña")
-_JWT = re.compile(r"(?<![\w-])eyJ[\w-]{6,}\.[\w-]{6,}\.[\w-]*")
+JWT = re.compile(r"(?<![\w-])eyJ[\w-]{6,}\.[\w-]{6,}\.[\w-]*")
 _BEARER = re.compile(r"(?<=Bearer )(?![a-z]{1,14}(?![\w~+/=-]|\.\w))[\w.~+/=-]{8,}")  # not `Bearer authentication`
 _PREFIXED_KEY = re.compile(  # OpenAI and Anthropic, Stripe, GitHub, GitLab, Slack, Google and AWS
     r"(?:sk-|[sr]k_(?:live|test)_|whsec_|gh[pousr]_|github_pat_|glpat-|xox[abprs]-|AIza)"
     r"(?=[\w-]{0,40}[A-Z0-9])[\w-]{16,}|A[KS]IA[A-Z0-9]{16}"
 )
 _WORD_START = re.compile(r"(?<![A-Za-z0-9])|(?<=%[0-9A-Fa-f]{2})|(?<=\\[nrt])")
+# Not `?to=a@b` or `[user@]host`. A double quote ends the URL, unless it is in a password.
+_LOGIN = re.compile(r'://(?![^/\s?:@]*(?::\d+)?\?\w+=)([\w.%+-]*:(?!\d+\\*")[^/\s]*|[^/\s"]*)@(?!\])')
 # `://user:head/tail@server`, up to the last `@` before a further URL.
 _SLASHED_LOGIN = re.compile(
     r"""://(?P<login>(?P<user>[^/\s:"\[]{0,128}):(?P<head>[^/\s"]{0,256})(?!(?<=:)//)/(?P<tail>(?:(?!://)[^\s"]){0,256}))"""
@@ -135,10 +136,17 @@ def list_parts(values: Iterable[str]) -> list[str]:
 
 def find_tokens(text: str) -> Iterator[tuple[int, int]]:
     """Yield the spans of JSON Web Tokens, bearer tokens and keys with a well-known prefix."""
-    for start, pattern in (("eyJ", _JWT), ("Bearer ", _BEARER)):
+    for start, pattern in (("eyJ", JWT), ("Bearer ", _BEARER)):
         if start in text:
             yield from (match.span() for match in pattern.finditer(text))
     yield from (key.span() for key in _PREFIXED_KEY.finditer(text) if _WORD_START.match(text, key.start()))
+
+
+def find_logins(text: str) -> Iterator[tuple[int, int]]:
+    """Yield the spans of the `user:password` of URLs."""
+    if "@" in text:
+        yield from (match.span(1) for match in _LOGIN.finditer(text))
+        yield from find_slashed_logins(text)
 
 
 def find_slashed_logins(text: str) -> Iterator[tuple[int, int]]:

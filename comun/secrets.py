@@ -12,19 +12,19 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from urllib.parse import unquote, unquote_plus
 
-from comun.secret_patterns import (
+from celery_accounting.credentials import find_credentials
+from celery_accounting.secret_patterns import (
     DISTINCTIVE,
     MASK,
     SHORTEST,
     find_anchor,
-    find_named_values,
     find_secrets,
     find_slashed_logins,
-    find_tokens,
     is_secret,
     list_parts,
     replace_spans,
 )
+from celery_accounting.sql_errors import find_sql_values
 
 __all__ = [
     "MASK",
@@ -40,8 +40,6 @@ __all__ = [
 
 _LOOKAHEAD = 16_384  # characters searched beyond a cut, for a secret that straddles it
 _URL = re.compile(r"([A-Za-z][\w+.-]*)://(?:([^/?#]*)@)?([^/?#]*)([^?#]*)(?:\?([^#]*))?(?:#(.*))?", re.DOTALL)
-_USERINFO = re.compile(r'://(?![^/\s?:@]*(?::\d+)?\?\w+=)([^/\s"]*)@(?!\])')  # not `?to=a@b` or `[user@]host`
-_PARAMETER = re.compile(r"""(?:[?&]|&amp;)([\w.\[\]-]{1,64})=([^&\s'"<>]+)""")
 
 # Each secret with its anchor, grouped by the anchor's last characters.
 # Replaced on change, because threads iterate over it.
@@ -88,13 +86,17 @@ def is_url(text: str) -> bool:
 
 
 def mask(text: str, also: Iterable[str] = (), *, end: int | None = None) -> str:
-    """Return `text[:end]` without the registered secrets, those in `also`, and any value named like a credential.
+    """Return `text[:end]` without the registered secrets, those in `also`, other credentials and SQL values.
 
     A secret is recognised under URL, JSON, HTML, shell and regular expression escaping, and when `end` cuts it.
     """
     window = text if end is None or len(text) <= end else text[: end + _LOOKAHEAD]
     extra = ((secret, find_anchor(secret)) for secret in also if len(secret) >= SHORTEST)
-    spans = [*find_secrets(window, chain(_select_registered(window), extra)), *_find_credentials(window)]
+    spans = [
+        *find_secrets(window, chain(_select_registered(window), extra)),
+        *find_credentials(window),
+        *find_sql_values(window),
+    ]
     return replace_spans(window, spans, end)
 
 
@@ -126,13 +128,3 @@ def _select_registered(text: str) -> Iterator[tuple[str, str]]:
         keys = groups.keys() & {"", *(text[index : index + _GROUP_LENGTH] for index in range(len(text)))}
     for key in keys:
         yield from groups[key].items()
-
-
-def _find_credentials(text: str) -> Iterator[tuple[int, int]]:
-    if "@" in text:
-        yield from (match.span(1) for match in _USERINFO.finditer(text))
-        yield from find_slashed_logins(text)
-    if "=" in text:
-        yield from (match.span(2) for match in _PARAMETER.finditer(text) if is_secret(match[1]))
-    yield from find_tokens(text)
-    yield from find_named_values(text)

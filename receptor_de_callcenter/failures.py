@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from comun.causes import Cause, Code
 from comun.reasons import DURING_LOOKUP, is_exhausted
+from comun.secrets import is_secret
 
 # Python's own messages for these errors name identifiers and types, never values.
 _PROGRAMMING_ERRORS = (
@@ -22,7 +23,6 @@ _PROGRAMMING_ERRORS = (
     *(IndexError, ZeroDivisionError, RecursionError),
 )
 _PROSE = re.compile(r"(?:[^\W\d_]{1,16}[,.!]?(?: |$)){1,20}")
-_SENSITIVE = re.compile(r"pass|secret|token|key|bearer|auth|clave|contraseña", re.IGNORECASE)
 _MAX_CHAINED = 8  # exceptions examined in one chain
 _MAX_FRAMES = 30  # innermost frames shown for each exception
 
@@ -102,7 +102,7 @@ def _extract_safe_message(exc: BaseException) -> str:
     if dis.opname[code.co_code[last.tb_lasti]] != "RAISE_VARARGS":
         return message if type(exc) in _PROGRAMMING_ERRORS else ""
     # A `raise` statement: only plain words that are written in the source, and so quote no data.
-    return message if message in code.co_consts and _PROSE.fullmatch(message) and not _SENSITIVE.search(message) else ""
+    return message if message in code.co_consts and _PROSE.fullmatch(message) and not is_secret(message) else ""
 
 
 def _find_innermost(entry: TracebackType | None) -> TracebackType | None:

@@ -20,11 +20,12 @@ from typing import Any, ParamSpec, TypeVar
 import redis
 from celery.exceptions import TaskPredicate
 
+from celery_accounting.masking import list_secrets
 from comun.config.settings import get_user_environment
 from comun.errors import MalformedMessage, StoreUnavailable, WrongResult
 from comun.installation import ROOT
 from comun.messages import Role
-from comun.secrets import is_secret, mask
+from comun.secrets import mask
 from comun.store import role_errors
 from comun.store.retry import Loop
 from comun.store.role_errors import STUCK_SECONDS, ErrorKind, RoleError
@@ -37,7 +38,6 @@ _TICK = 1.0  # seconds between two samples of the stacks
 _STUCK_LIFETIME = 15  # seconds; time for a killed worker's replacement to get stuck too
 _RECOVERY = 60  # seconds for which an error stays after a success, so that an intermittent one does not flicker
 _MAX_TEXT = 2_000  # characters of an exception
-_DESKTOP_VARIABLES = ("PWD", "XDG_", "DESKTOP_")  # named like secrets, as is `XDG_SESSION_CLASS=user`
 _PACKAGES = {"comun", *(role.module.partition(".")[0] for role in Role)}
 # These modules only call a role's code.
 _PLUMBING = (
@@ -226,11 +226,7 @@ def build_error(
 
 def describe_exception(exc: BaseException) -> str:
     """Return an exception's class and message. Edited code may quote any variable, such as `PAYMENTS_TOKEN`."""
-    secrets = [
-        value
-        for name, value in get_user_environment().items()
-        if is_secret(name) and not name.startswith(_DESKTOP_VARIABLES)
-    ]
+    secrets = list_secrets(get_user_environment())
     return mask(f"{type(exc).__name__}: {exc}", secrets, end=_MAX_TEXT).removesuffix(": ")
 
 

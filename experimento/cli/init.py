@@ -16,6 +16,7 @@ import click
 import psutil
 from celery import Celery
 
+from celery_accounting.credentials import find_secret_words
 from comun import files
 from comun.brokers.address import BrokerAddress, add_key_prefix
 from comun.brokers.connection import connect
@@ -25,6 +26,7 @@ from comun.http.client import HttpError, fetch
 from comun.http.conditions import parse_json
 from comun.i18n.language import N_, _
 from comun.inputs import text_reader
+from comun.inputs.variables import VARIABLE
 from comun.installation import accounting_install_command, shell_join
 from comun.secrets import mask_url
 from experimento.account.brokers import snapshot as brokers
@@ -33,17 +35,20 @@ from experimento.cli.init_output import make_reporter, update_file, write_experi
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds
 from experimento.cli.vary_offer import offer_after_refusal, offer_to_vary
+from experimento.discovery.command_secrets import protect_template
 from experimento.discovery.from_curl import DiscoveryRequest, MayBeDuplicate, discover
 from experimento.discovery.from_task import TaskRequest, discover_task
 from experimento.discovery.queue_targets import describe_queue_targets
 from experimento.discovery.redirects import read_redirect
 from experimento.discovery.repetition import AUTO
+from experimento.discovery.vault import Vault
 from experimento.exits import Exit
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import select_current_workers
 from experimento.output.terminal import echo
 from experimento.processes.paths import PathSpeller
 from experimento.runs.records import NAME
+from experimento.system import env_file
 from experimento.system.reading import read_system
 from experimento.system.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
 from experimento.system.suite import OWN, is_own_suite, split_url_option
@@ -168,16 +173,15 @@ def command(
     name = name if NAME.fullmatch(name) else "experiment"
     options = add_key_prefix(transport_options or {}, prefix)
     order = DiscoveryRequest((), out, name, wait, journals, broker or "", options, vary)
-    for path in (out, order.env_file) if curls or task else (out,):  # before any request is sent
-        if os.path.lexists(path) and (url or curls or task) and not force:
-            raise ConfigurationError(_("{path}: ya existe; elija otro con --out, o reemplácelo con --force", path=path))
+    if (url or curls or task) and not force:  # before any request is sent
+        _refuse_existing(out)
+        if not url:
+            _refuse_existing(order.env_file)
     if task:
         _write_from_task(order, task)
         return Exit.MET
     if url:
-        split_url_option(url, "init")
-        is_suite = is_own_suite(url, Settings.load())
-        write_experiment(out, files.read_text(OWN) if is_suite else _generate_from_url(url, order))
+        _write_from_url(order, url, force=force)
     elif curls:
         _write_from_curl(replace(order, commands=[_read_curl_argument(curl) for curl in curls]), curls, force=force)
     else:
@@ -188,6 +192,11 @@ def command(
     if targets:
         _suggest_proof(out)
     return Exit.MET
+
+
+def _refuse_existing(path: Path) -> None:
+    if os.path.lexists(path):
+        raise ConfigurationError(_("{path}: ya existe; elija otro con --out, o reemplácelo con --force", path=path))
 
 
 def _read_task_options(options: dict[str, Any]) -> TaskRequest | None:
@@ -286,7 +295,24 @@ def _read_pasted_text() -> str:
     return "\n".join(lines)
 
 
-def _generate_from_url(url: str, order: DiscoveryRequest) -> str:
+def _write_from_url(order: DiscoveryRequest, url: str, *, force: bool) -> None:
+    split_url_option(url, "init")
+    vault = Vault(variable)
+    text = files.read_text(OWN) if is_own_suite(url, Settings.load()) else _generate_from_url(url, order, vault)
+    if vault.values:
+        if not force:
+            _refuse_existing(order.env_file)
+        write_secrets(order.env_file, env_file.format_variables(vault.values))
+    write_experiment(order.file, text)
+
+
+def _protect_url(name: str, url: str, vault: Vault) -> str:
+    if VARIABLE.search(url):
+        return protect_template(f"{name}_SECRET", url, vault)
+    return vault.variable(name, url) if find_secret_words([url]) else url
+
+
+def _generate_from_url(url: str, order: DiscoveryRequest, vault: Vault) -> str:
     address = order.broker or variable("BROKER_URL") or "redis://127.0.0.1:6379/0"
     written_address = (
         address if order.broker or variable("BROKER_URL") is None else "${BROKER_URL}"
@@ -302,7 +328,14 @@ def _generate_from_url(url: str, order: DiscoveryRequest) -> str:
                 command=accounting_install_command(),
             )
         )
-    return render_starter_file(order.name, url, written_address, operation, workers, transport_options=options)
+    url = _protect_url("APP_URL", url.rstrip("/") if operation else url, vault)
+    if workers:  # otherwise the file has no broker
+        written_address = _protect_url("APP_BROKER_URL", written_address, vault)
+        options = vault.protect_options(options)
+    env_name = order.env_file.name if vault.values else ""
+    return render_starter_file(
+        order.name, url, written_address, operation, workers, transport_options=options, env_file=env_name
+    )
 
 
 def _fetch_operation(url: str) -> Operation | None:
@@ -376,7 +409,9 @@ def _describe_worker(process: psutil.Process, folder: Path) -> RunningWorker:
         value = os.path.relpath(cwd / pid_file, folder)
     else:
         speller = PathSpeller.of(folder, cwd, variables.get("PATH", ""))
-        patterns = (speller.build_pattern(word, is_program=index == 0) for index, word in enumerate(words[1:]))
+        patterns = [speller.build_pattern(word, is_program=index == 1) for index, word in enumerate(words)]
+        for position in find_secret_words(words):
+            patterns[position] = ".+"
         key = "command"
-        value = " ".join(patterns)
+        value = " ".join(patterns[1:])
     return RunningWorker(key, value, journals_path, "CELERY_ACCOUNTING_ID" in variables)

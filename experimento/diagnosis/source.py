@@ -13,8 +13,9 @@ from io import StringIO
 from itertools import pairwise
 from pathlib import Path
 
+from celery_accounting.credentials import UNKNOWN, find_command_secrets
 from celery_accounting.effects.loaded_files import LoadedLine, hash_source
-from celery_accounting.masking import mask_message
+from celery_accounting.masking import mask_mail_addresses, mask_message
 from celery_accounting.secret_patterns import MASK, is_secret_field
 from comun import files
 from comun.secrets import mask
@@ -140,6 +141,9 @@ def _list_secret_children(node: ast.AST) -> list[ast.AST | None]:
             pairs = [(left, right), (right, left)]
         case ast.Tuple([name, value]):
             pairs = [(name, value)]
+        case ast.List(items) | ast.Tuple(items):  # may be a command, such as `["mysql", "-p…"]`
+            words = [str(item.value) if isinstance(item, ast.Constant) else UNKNOWN for item in items]
+            return [items[secret.position] for secret in find_command_secrets(words)]
         case ast.arguments():
             pairs = list(zip(reversed(node.posonlyargs + node.args), reversed(node.defaults), strict=False))
             pairs += zip(node.kwonlyargs, node.kw_defaults, strict=True)
@@ -180,7 +184,8 @@ def _mask_literal(text: str, secrets: Sequence[str], *, is_secret: bool) -> str:
 
 
 def _mask_text(text: str, secrets: Sequence[str]) -> str:
-    return _RANDOM_WORD.sub(MASK, mask_message(mask(text, secrets), ()))
+    text = mask_message(mask(text, secrets), ())
+    return _RANDOM_WORD.sub(MASK, mask_mail_addresses(text))
 
 
 def _format_line(line: str) -> str:

@@ -8,6 +8,7 @@ from pathlib import Path
 from string import ascii_lowercase
 from typing import Any
 
+from celery_accounting.credentials import holds_secret
 from celery_accounting.event import Kind
 from comun.i18n.language import _
 from comun.inputs.variables import escape_literal
@@ -24,7 +25,6 @@ from experimento.processes import describe, machine
 from experimento.processes.machine import LocalProcess, make_relative
 from experimento.processes.titles import recover_process
 from experimento.runs.latency import END_TO_END, GET
-from experimento.system.credentials import holds_secret
 from experimento.system.schema import derive_hop_name
 
 _UTILISATION = 0.5  # share of the workers' capacity that the proposed load takes
@@ -168,19 +168,10 @@ class Draft:
             text = self._protect_url(_BROKER, address) if is_fixed else f"${{{_BROKER}:-{address}}}"
         else:
             text = f"${{{_BROKER}}}"
-        return {"broker": text, **({"transport_options": self._protect_options(options)} if options else {})}
+        return {"broker": text, **({"transport_options": self.vault.protect_options(options)} if options else {})}
 
     def _protect_url(self, name: str, url: str) -> str:
         return self.vault.variable(name, url) if holds_secret(url) else escape_literal(url)
-
-    def _protect_options(self, options: Mapping[str, Any]) -> dict[str, Any]:
-        return {
-            name: self._protect_options(value) if isinstance(value, dict)
-            else self.vault.variable(name, value) if isinstance(value, str) and "password" in name
-            else value
-            for name, value in options.items()
-            if value is not None
-        }  # fmt: skip
 
     def add_hops(self, trace: Trace, whole: Trace) -> None:
         hops = trace.hops
@@ -228,7 +219,8 @@ class Draft:
                 self.found(_("Testigo: el backend de resultados, {url}", url=clean(mask_url(url), 200)))
                 keys = {"result_backend": self._protect_url("APP_RESULT_BACKEND", url)}
                 self.lines += toml_text.format_table(
-                    "[[witness]]", keys | ({"transport_options": self._protect_options(options)} if options else {})
+                    "[[witness]]",
+                    keys | ({"transport_options": self.vault.protect_options(options)} if options else {}),
                 )
                 return
             why = _("backend de resultados «{kind}»: {why}", kind=clean(worker.result_backend, 40), why=why)

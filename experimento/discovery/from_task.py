@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from celery_accounting.credentials import find_secret_words
 from comun.config.durations import spoken
 from comun.config.settings import get_user_environment, variable
 from comun.errors import ConfigurationError
@@ -13,6 +14,7 @@ from comun.secrets import is_secret
 from comun.text import clean
 from experimento.causes.discarded import describe_unknown_task
 from experimento.discovery import applications, toml_text
+from experimento.discovery.command_secrets import protect_command, protect_template
 from experimento.discovery.draft import Draft
 from experimento.discovery.from_curl import DiscoveryRequest, explain_enabling_journals, format_header
 from experimento.discovery.observation import JournalObserver
@@ -21,7 +23,6 @@ from experimento.discovery.vault import Vault
 from experimento.journal.worker_records import read_beats
 from experimento.journal.workers import Worker
 from experimento.system import env_file
-from experimento.system.credentials import holds_secret
 from experimento.system.preparation import TICK_WARNING
 
 
@@ -51,8 +52,11 @@ def discover_task(order: DiscoveryRequest, request: TaskRequest, report: Reporte
         raise ConfigurationError(f"{why} {explain_enabling_journals(observer.nearby)}")
     owners = _find_owners(request.task, running)
     vault = Vault(variable)
-    given = {key: _protect(key, value, vault) for key, value in request._asdict().items() if value is not None}
-    put = {**given, "task": request.task, "in_worker": True}
+    put = {key: value for key, value in request._asdict().items() if value is not None}
+    put |= {key: _protect(key, put[key], vault) for key in ("args", "kwargs") if key in put}
+    if request.prepare:
+        put["prepare"] = protect_command("PREPARE_SECRET", request.prepare, vault)
+    put["in_worker"] = True
     if interval := _choose_interval(request, owners):
         put["every"] = f"{interval:.10g}s"
     draft = Draft(order.file.resolve().parent, vault, environment, report.found, report.missing)
@@ -104,5 +108,8 @@ def _protect(name: str, value: Any, vault: Vault) -> Any:
         return {key: _protect(key, item, vault) for key, item in value.items()}
     if isinstance(value, list):
         return [_protect(name, item, vault) for item in value]
-    is_literal = isinstance(value, str) and value and not VARIABLE.search(value)
-    return vault.variable(name, value) if is_literal and (is_secret(name) or holds_secret(value)) else value
+    if not isinstance(value, str) or not value:
+        return value
+    if VARIABLE.search(value):
+        return protect_template(f"{name}_SECRET", value, vault)
+    return vault.variable(name, value) if is_secret(name) or find_secret_words([value]) else value

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 from urllib.parse import unquote
 
+from celery_accounting.secret_patterns import JWT
 from comun.http.client import Response
 from comun.http.conditions import parse_json
 from comun.secrets import is_secret
@@ -15,7 +16,6 @@ from experimento.discovery.call import Call, iter_json_leaves, mark_reference
 from experimento.discovery.vault import SCHEME
 from experimento.discovery.words import UNSET
 from experimento.system import cookies
-from experimento.system.credentials import JWT
 from experimento.system.request_values import RequestPart, RequestValue
 from experimento.system.session import parse_html_fields
 

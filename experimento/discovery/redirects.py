@@ -7,11 +7,11 @@ from typing import NamedTuple
 
 from yarl import URL
 
+from celery_accounting.credentials import holds_secret
 from comun.http.client import REDIRECTS, Response, join_url
 from comun.i18n.language import _
 from comun.secrets import MASK, mask_url
 from comun.text import clean
-from experimento.system.credentials import holds_secret
 
 _MAX_ADDRESS = 300  # characters
 _PATH_PARAMETER = re.compile(r";[^/]*")  # such as `;jsessionid=…`

@@ -2,13 +2,16 @@
 
 import json
 import re
+from collections.abc import Mapping
 from itertools import count
+from typing import Any
 
-from comun.inputs.variables import escape_for_query, escape_literal
+from celery_accounting.credentials import holds_secret
+from celery_accounting.secret_patterns import is_secret_field
+from comun.inputs.variables import VARIABLE, escape_for_query, escape_literal
 from comun.secrets import is_secret, register
 from experimento.discovery.call import REFERENCE, Call, mark_reference
 from experimento.discovery.words import Lookup
-from experimento.system.credentials import holds_secret
 from experimento.system.request_values import RequestPart, RequestValue
 
 SCHEME = re.compile(r"(?:(?:Bearer|Token|JWT|Basic|Api-?Key) +)?", re.IGNORECASE)  # of an Authorization header
@@ -28,9 +31,20 @@ class Vault:
         base = re.sub(r"[^A-Z0-9]+", "_", re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name).upper()).strip("_") or "SECRET"
         base = f"APP_{base}" if base[0].isdigit() or base.startswith("SUITE_") else base
         names = (base if number == 1 else f"{base}_{number}" for number in count(1))
-        name = next(name for name in names if (self.values.get(name) or self._environment(name) or value) == value)
+        name = next(name for name in names if {self.values.get(name), self._environment(name)} <= {None, "", value})
         self.values[name] = value
         return f"${{{name}}}"
+
+    def protect_options(self, options: Mapping[str, Any]) -> dict[str, Any]:
+        """Return a broker's transport options with variables for their secrets."""
+        protected = {name: value for name, value in options.items() if value is not None}
+        for name, value in protected.items():
+            is_literal = isinstance(value, str) and value and not VARIABLE.search(value)
+            if isinstance(value, dict):
+                protected[name] = self.protect_options(value)
+            elif is_literal and (is_secret_field(name) or holds_secret(value)):
+                protected[name] = self.variable(name, value)
+        return protected
 
     def protect(self, call: Call) -> None:
         """Replace the secrets of a request."""

@@ -11,15 +11,13 @@ from typing import Protocol
 
 import psutil
 
+from celery_accounting.credentials import find_secret_words, holds_secret
 from celery_accounting.launch import is_plain_setting
 from celery_accounting.settings import PAUSES_VARIABLE
 from comun.inputs.variables import escape_literal
-from comun.secrets import is_secret
 from experimento.processes.machine import DENIED, LocalProcess, make_relative
 from experimento.processes.paths import PathSpeller
-from experimento.system.credentials import holds_secret
 
-_SECRET_OPTIONS = ("--requirepass", "-setcookie")  # of Redis and of Erlang
 # Variables of the terminal or the login session, which no worker needs.
 _SESSION = re.compile(
     r"_|PWD|OLDPWD|SHLVL|SHELL|PS[0-4]|PROMPT.*|LINES|COLUMNS|DISPLAY|WINDOWID|STY|MAIL|LESS.*|PAGER|EDITOR|COLORTERM"
@@ -48,10 +46,11 @@ class SecretStore(Protocol):
 def build_pattern(process: LocalProcess, folder: Path, *, wildcard: str) -> str:
     """Return a regular expression for a process's command line, with `wildcard` in place of each secret."""
     speller = _make_speller(process, folder)
+    secret_positions = find_secret_words(process.words)
     patterns = []
     for index, word in enumerate(process.words):
-        if _is_secret_word(process.words, index):
-            patterns.append(wildcard)
+        if index in secret_positions:
+            patterns.append(r"[\s\S]+" if re.search(r"\s", word) else wildcard)
         else:
             is_program = index < 2  # the second word may be an interpreter's script
             patterns.append(speller.build_pattern(word, is_program=is_program))
@@ -89,22 +88,14 @@ def _make_speller(process: LocalProcess, folder: Path) -> PathSpeller:
 
 def _quote_command(words: Sequence[str], vault: SecretStore) -> str:
     """Quote a command for the shell, with a variable in place of each secret."""
+    secret_positions = find_secret_words(words)
     quoted = []
     for index, word in enumerate(words):
-        if _is_secret_word(words, index):
+        if index in secret_positions:
             quoted.append(vault.variable("WORKER_ARGUMENT", word))
         else:
             quoted.append(_quote(word))
     return " ".join(quoted)
-
-
-def _is_secret_word(words: Sequence[str], index: int) -> bool:
-    """Return whether a word looks like a secret, or follows an option such as `--password`."""
-    previous = words[index - 1] if index else ""
-    if previous in _SECRET_OPTIONS or holds_secret(words[index]):
-        return True
-    is_option_value = previous.startswith("--") and "=" not in previous
-    return is_option_value and is_secret(previous)
 
 
 def _build_directory_change(process: LocalProcess, folder: Path) -> str:

@@ -4,7 +4,7 @@ import json
 import re
 from collections.abc import Callable
 
-from comun.secret_patterns import find_named_values
+from celery_accounting.secret_patterns import find_named_values
 from comun.secrets import MASK, mask, mask_registered
 from comun.text import escape_lines
 

@@ -91,18 +91,23 @@ def render_starter_file(
     workers: Sequence[RunningWorker],
     *,
     transport_options: Mapping[str, Any] | None = None,
+    env_file: str = "",
 ) -> str:
     """Return the text of the file. `broker` is written verbatim, so it may be a `${VARIABLE}`."""
     app = [f"broker = {_format_string(broker)}"]
     app += [f"transport_options = {format_toml_value(dict(transport_options))}"] if transport_options else []
-    return "\n".join(_iter_lines(name, url, app, operation, workers)) + "\n"
+    header = [
+        _("# Este archivo lo escribió la orden «init». La orden «check» lo comprueba con una petición."),
+        f"name = {_format_string(name)}",
+    ]
+    if env_file:
+        header.append(f"env_file = {_format_string(env_file)}")
+    return "\n".join([*header, *_iter_lines(url, app, operation, workers)]) + "\n"
 
 
 def _iter_lines(
-    name: str, url: str, app: list[str], operation: Operation | None, workers: Sequence[RunningWorker]
+    url: str, app: list[str], operation: Operation | None, workers: Sequence[RunningWorker]
 ) -> Iterator[str]:
-    yield _("# Este archivo lo escribió la orden «init». La orden «check» lo comprueba con una petición.")
-    yield f"name = {_format_string(name)}"
     yield from ("", "[put]")
     if operation is None:
         yield _("# Supuesto: la aplicación no describe su API (no tiene /openapi.json).")

@@ -12,8 +12,8 @@ from comun.i18n.language import _
 from comun.inputs.variables import LITERAL, VARIABLE, Lookup
 
 is_plain_word = re.compile(r"[\w@%+:,./-]+", re.ASCII).fullmatch  # means the same in every context
-_HERE_DOCUMENT = re.compile(r"""<<(-?)[ \t]*((?:[\w.-]|\\\w|'[^'\n]*'|"[^"\n]*")+)""")
-_SCRIPT = re.compile(  # `sh -c '…'`: another shell parses the argument again
+HERE_DOCUMENT = re.compile(r"""<<(-?)[ \t]*((?:[\w.-]|\\\w|'[^'\n]*'|"[^"\n]*")+)""")
+SCRIPT = re.compile(  # `sh -c '…'`: another shell parses the argument again
     r"""((?:ba|da|a|k|z)?sh(?:[ \t]+(?:-\w+|pipefail))*?[ \t]+-\w*c[ \t]+)"""
     r"""('[^']*+'|"(?>[^"\\`$]|\\.|\$(?=\{))*+")(?![^\s;&|)<>])""",
     re.DOTALL,
@@ -103,10 +103,10 @@ class _Expansion:
             end = self._find_line_end(offset)
         elif char == "\n" and self._documents:
             return self._expand_here_documents(end)
-        elif before != "<" and (document := _HERE_DOCUMENT.match(command, offset)):
+        elif before != "<" and (document := HERE_DOCUMENT.match(command, offset)):
             self._documents.append(document)
             end = document.end()
-        elif before in f"{_BOUNDARY}/" and (script := _SCRIPT.match(command, offset)) and VARIABLE.search(script[2]):
+        elif before in f"{_BOUNDARY}/" and (script := SCRIPT.match(command, offset)) and VARIABLE.search(script[2]):
             source = script[2][1:-1]
             source = re.sub(r'\\([$`"\\])', r"\1", source) if script[2][0] == '"' else source
             return script[1] + shlex.quote(expand(source, self._lookup)), script.end()

@@ -13,7 +13,7 @@ import pytest
 from comun.config.settings import ROOT
 
 ENTER = "from experimento import environment\nenvironment.enter({})\nimport click\nprint('con click')\n"
-FIRST_SHARED_MODULES = ("aliases.py", "installation.py", "dependencies.py", "secrets.py", "secret_patterns.py")
+FIRST_SHARED_MODULES = ("aliases.py", "installation.py", "dependencies.py", "secrets.py")
 
 
 @pytest.fixture
@@ -27,6 +27,7 @@ def project(tmp_path: Path) -> Path:
     for name in ("__init__.py", "aliases.txt", *FIRST_SHARED_MODULES):
         shutil.copy(ROOT / "comun" / name, tmp_path / "comun")
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
+    (tmp_path / "celery_accounting").symlink_to(ROOT / "celery_accounting")
     shutil.copytree(ROOT / "comun" / "i18n", tmp_path / "comun" / "i18n")
     (tmp_path / "experimento" / "__main__.py").write_text(ENTER.format("make=True"))
     (tmp_path / "prueba.py").write_text(ENTER.format(""))

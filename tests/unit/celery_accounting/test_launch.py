@@ -21,6 +21,7 @@ def _setproctitle(monkeypatch):
         ("--env=DBPASS=canary --workers=2", "*** --workers=2"),
         ("--login from-environment", "--login ***"),
         ("--login=Zq87xCanaryZq87xCanaryZq87x", "***"),
+        ("--db app:canary@db -P solo", "--db *** -P solo"),
         ("--app pytest", "--app pytest"),  # a password that is also a module's name
     ],
 )
@@ -50,3 +51,23 @@ def test_nothing_is_recorded_without_setproctitle(monkeypatch):
 def test_a_flag_is_no_secret_in_any_spelling(monkeypatch, value):
     monkeypatch.setenv("SHOP_SEARCH", value)
     assert describe_launch()["variables"]["SHOP_SEARCH"] == value
+
+
+@pytest.mark.parametrize(
+    ("name", "secret", "plain"),
+    [
+        ("SLACK_WEBHOOK_PATH", "/services/team/canary", "/usr/hook.sh"),
+        ("NOTIFY_PATH", "/bot17:canary9Xq/send", "/api/v2/orders"),
+        ("DB_HOST", "app:canary@db:5432", "db-1.internal:5432"),
+        ("CACHE_HOST", "cache:6379:canary", "[::1]:6379,cache:6380"),
+        ("WEBHOOK_HOST", "https://chat.example/canary", "http://127.0.0.1:8000"),
+        ("ORACLE_HOST", "app/canary@db", "127.0.0.1"),
+        ("BACKUP_DIR", "app:canary@nas:/backups", "/usr/not/made/Yet9x"),
+        ("FLASK_APP", "shop:create('x9-canary')", "shop:create('test')"),
+    ],
+)
+def test_a_harmless_name_does_not_reveal_a_secret_value(monkeypatch, name, secret, plain):
+    monkeypatch.setenv(name, secret)
+    assert describe_launch()["variables"][name] == "***"
+    monkeypatch.setenv(name, plain)
+    assert describe_launch()["variables"][name] == plain

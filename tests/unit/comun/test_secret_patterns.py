@@ -8,15 +8,14 @@ import re
 import shlex
 import traceback
 from dataclasses import dataclass
-from pathlib import Path
 from pprint import pformat
 from urllib.parse import quote, urlencode
 
 import pytest
 
-import celery_accounting.secret_patterns
+from celery_accounting import secret_patterns
 from celery_accounting.masking import list_secrets, mask_message
-from comun import secret_patterns, secrets
+from comun import secrets
 from comun.installation import ROOT
 from comun.text import clean
 
@@ -138,10 +137,6 @@ READABLE = [
 ]
 
 
-def test_both_packages_have_the_same_patterns():
-    assert Path(secret_patterns.__file__).read_text() == Path(celery_accounting.secret_patterns.__file__).read_text()
-
-
 @each_masker
 @pytest.mark.parametrize(("text", "masked"), [*MASKED, *((text, text) for text in READABLE)])
 def test_a_value_is_masked_if_its_name_is_that_of_a_credential(mask, text, masked):
@@ -240,6 +235,7 @@ def test_the_suites_own_messages_stay_readable():
         *("token", "token ", "token=", "token:", "token: a ", "token='", 'token="a ', "'token', ", "token=(", "\\"),
         *("'token': [", "token=(a) ", "<token>", "Cookie: ", "--token ", "eyJ", "://", "Bearer ", ",", " ", "?a="),
         *("""token=["a" '""", "token=[[]", "://a:b/", "://a:/@", "sk-", "key='", "a password: a ", "'token': ['A "),
+        *("mysql -p", "curl -u '", "Key (a)=(", "[SQL: ", "Duplicate entry '", "://a:"),
     ],
 )
 @pytest.mark.timeout(120)

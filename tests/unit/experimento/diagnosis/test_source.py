@@ -56,6 +56,10 @@ def test_two_files_of_one_name_are_ambiguous_only_within_a_proof(tmp_path):
         "Client('hunter4f9a8b7c6d5e4f')",
         "send()  # password: hunter",
         "send('from-the-file')",
+        "send_mail(to=['Ana <hunter@shop.example>'])",
+        "send(f'{name}, write to hunter+a@shop.example')  # or to hunter@shop.example",
+        "system('mysql -phunter shop')",
+        "run(['curl', '-u', 'ana:hunter', url])",
     ],
 )
 def test_secrets_are_masked(tmp_path, code):
