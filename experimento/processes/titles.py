@@ -57,7 +57,8 @@ def recover_process(
     similar = next((environment for environment in environments if "CELERY_LOADER" in environment), None)
     words = launch.command if launch else ()
     title = parse_title(process.words)
-    if title and (not words or MASK in words):  # a worker's title shows even its secret arguments
+    # A worker's title shows even its secret arguments.
+    if title and (not words or (MASK in words and _has_same_arguments(title, words))):
         words = rebuild_command(process.pid, title) or words
     if not words:
         return None
@@ -71,6 +72,12 @@ def recover_process(
     # What an environment of the application lacks, the process has probably read from its own `.env` file.
     can_start = MASK not in words and (similar is not None or not unknown)
     return RecoveredProcess(replace(process, words=words, environment=environment), unknown, can_start)
+
+
+def _has_same_arguments(title: ProcessTitle, words: Sequence[str]) -> bool:
+    """Return whether a title splits into the recorded words. It does not if one of them has a space."""
+    recorded = words[-len(title.arguments) :]
+    return all(word in (MASK, argument) for word, argument in zip(recorded, title.arguments, strict=False))
 
 
 def read_kept_environment(pids: Iterable[int]) -> dict[str, str]:

@@ -18,9 +18,11 @@ from experimento.discovery.draft import Draft
 from experimento.discovery.vault import Vault
 from experimento.journal.tail import JournalEntry
 from experimento.journal.trace import Trace
-from experimento.processes import machine
+from experimento.journal.workers import Launch
+from experimento.processes import machine, titles
 from experimento.processes.ancestors import loops_over_celery
 from experimento.processes.describe import describe_worker
+from experimento.processes.machine import LocalProcess
 from experimento.processes.pids import find_top_pid
 from experimento.system.schema import Process
 from tests.support.waiting import free_port, wait_until
@@ -182,3 +184,12 @@ def test_the_table_finds_and_starts_the_worker_in_another_checkout(tmp_path, mon
     assert output == f"{there}/src ../lib worker --logfile=../logs/worker.log\n"
     restarted = ("../venv/bin/python3", "../venv/bin/celery", "worker", "--logfile=../logs/worker.log")
     assert all(re.search(keys["command"], " ".join(line)) for line in (words, other_words, restarted))
+
+
+@pytest.mark.parametrize(("secret", "can_start"), [("canary", True), ("two canaries", False)])
+def test_a_secret_argument_is_taken_from_a_title_only_if_it_is_one_word(monkeypatch, secret, can_start):
+    monkeypatch.setattr(titles, "_find_interpreter", lambda _pid: "python")
+    title = f"[celeryd: celery@host:MainProcess] -active- (-A shop worker --password {secret})"
+    launch = Launch("host", "1", ("python", "celery", "-A", "shop", "worker", "--password", "***"), {})
+    recovered = titles.recover_process(LocalProcess(1, (title,)), launch, [])
+    assert (recovered.can_start, recovered.process.words[-1]) == (can_start, secret if can_start else "***")
