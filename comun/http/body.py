@@ -4,11 +4,13 @@ import codecs
 import re
 import struct
 import zlib
+from collections.abc import Mapping
 from contextlib import suppress
 
 BODY_LIMIT = 4 << 20  # bytes, as received and after decompression
 SHORT_BODY = 65_536  # bytes that any working service delivers at once
 _USUAL_PAUSE = 1.0  # seconds without data that a lost packet can explain
+_LIVE_TYPES = ("text/event-stream", "multipart/x-mixed-replace", "audio/", "video/", "application/ogg")
 _MAX_CODINGS = 4
 _MAX_MEMBERS = 1_000  # concatenated gzip streams
 _CHARSET = re.compile(r"""charset\s*=\s*["']?([\w.:-]{1,40})""", re.IGNORECASE | re.ASCII)
@@ -68,6 +70,13 @@ class BodyProgress:
         pause = now - self._latest_at
         usual_pause = max(_USUAL_PAUSE, 2 * self._longest_pause)
         return pause < min(usual_pause, self._latest_at - self._first_at)
+
+
+def is_live_stream(headers: Mapping[str, str]) -> bool:
+    """Return whether a response declares a body without an end. A video with a length is a download."""
+    if "icy-name" in headers:  # a radio declares a huge length
+        return True
+    return "Content-Length" not in headers and headers.get("Content-Type", "").lower().startswith(_LIVE_TYPES)
 
 
 def decompress(body: bytes, content_encoding: str, *, is_partial: bool = False) -> bytes:

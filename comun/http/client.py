@@ -308,6 +308,7 @@ def _decode(response: aiohttp.ClientResponse, raw: bytes, limit: int, *, is_part
     headers = response.headers
     body = raw
     unread = ""
+    is_partial = is_partial or len(raw) > limit  # the rest may have been read and discarded
     if "Content-Encoding" in headers:
         try:
             body = decompress(raw, ",".join(headers.getall("Content-Encoding")), is_partial=is_partial)

@@ -16,7 +16,7 @@ from yarl import URL
 
 from comun.config.addresses import encode_wide_login
 from comun.http import keep_alive
-from comun.http.body import BODY_LIMIT, SHORT_BODY, BodyProgress
+from comun.http.body import BODY_LIMIT, SHORT_BODY, BodyProgress, is_live_stream
 from comun.http.errors import ClientLimit, translate
 from comun.http.network import proxy_for, tls_context
 from comun.http.repair import HEAD_LIMIT, RepairingProtocol, ResetWatcher
@@ -73,6 +73,7 @@ class Connection:
         keeps_alive: bool = True,
         discard_after: int | None = None,
         timer: asyncio.Timeout | None = None,
+        finishes_downloads: bool = False,
     ) -> None:
         """`omit` names headers that the client must not add by itself.
 
@@ -81,8 +82,10 @@ class Connection:
 
         Of an uncompressed body, the bytes beyond `discard_after` are read but not returned. `timer` is the caller's
         timeout: a long body that is still arriving when it expires is returned as partial.
+
+        If it `finishes_downloads`, it reads and discards the body beyond `limit`, except that of a live stream.
         """
-        self.limit = limit  # maximum body bytes to read
+        self.limit = limit  # maximum body bytes to return
         self.reached = False  # set when a request has a connection; the caller resets it
         self.certificate: Mapping[str, Any] | None = None  # the peer's verified certificate on the last connection
         self.tls_sessions: list[ssl.SSLObject] = []  # of every request, unless it keeps alive
@@ -91,6 +94,7 @@ class Connection:
         self._omit = omit
         self._discard_after = discard_after
         self._timer = timer
+        self._finishes_downloads = finishes_downloads
         self._watcher: ResetWatcher | None = None
         self._keeps_alive = keeps_alive
         self._destination = destination
@@ -157,6 +161,9 @@ class Connection:
         self.discarding_since = None
         try:
             await self._receive_body(response, body, progress, time_left)
+            if progress.size > self.limit and self._finishes_downloads and not is_live_stream(response.headers):
+                while part := await response.content.readany():
+                    progress.record(len(part), time.monotonic())
         except asyncio.CancelledError:
             has_timed_out = self._timer is not None and self._timer.expired()
             is_short = response.content_length is not None and response.content_length <= SHORT_BODY

@@ -78,7 +78,7 @@ class HttpTransport:
         )
         self._template = template or RequestTemplate(put, Path())
         self._url = None if "{" in self._template.table.url else prepare(put.url)
-        self._connection = Connection(names, omit=self._template.omitted_headers)
+        self._connection = Connection(names, omit=self._template.omitted_headers, finishes_downloads=True)
 
     @property
     def reached(self) -> bool:

@@ -38,7 +38,7 @@ def put_on(url: str, *, timeout: float = 10.0, threads: int = 2) -> list[Record]
         ("escapes", {RequestOutcome.REFUSED}),
         ("huge_number", {RequestOutcome.REFUSED}),
         ("huge", {RequestOutcome.UNKNOWN}),  # beyond the limit of a body
-        ("endless", {RequestOutcome.UNKNOWN}),  # beyond the limit of a body
+        ("endless", {RequestOutcome.UNKNOWN}),  # read until the timeout
         ("gzip_bomb", {RequestOutcome.UNKNOWN}),  # beyond the limit of a body
         ("endless_headers", {RequestOutcome.UNKNOWN}),  # beyond the limits of the headers
         ("endless_line", {RequestOutcome.UNKNOWN}),  # beyond the limits of the headers
