@@ -29,7 +29,7 @@ from experimento.account.witnesses.text import make_command_witness
 from experimento.cli import localized
 from experimento.cli.options import system as system_options
 from experimento.cli.options.ids import IdLines, IdsFile
-from experimento.cli.options.output import EXTENSIONS, format_option
+from experimento.cli.options.output import EXTENSIONS, PRINTABLE, advise_on_extension, format_option
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
 from experimento.journal.gaps import Damage
@@ -305,5 +305,8 @@ def _check_extensions(paths: tuple[Path, ...]) -> tuple[Path, ...]:
     """Reject output files with an unknown extension before any journal is read."""
     for path in paths:
         if path.suffix not in RENDERERS:
-            raise click.BadParameter(_("«{path}» debe terminar en {forms}.", path=path, forms=", ".join(RENDERERS)))
+            message = _("«{path}» debe terminar en {forms}.", path=path, forms=", ".join(RENDERERS))
+            if path.suffix.lower() in PRINTABLE:
+                message += " " + advise_on_extension(path, ["html"])
+            raise click.BadParameter(message)
     return paths

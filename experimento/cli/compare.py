@@ -9,7 +9,7 @@ from comun.errors import AccessDenied
 from comun.i18n.language import LANGUAGES, N_, _, use_language
 from comun.text import clean
 from experimento.cli import localized
-from experimento.cli.options.output import file_option, format_option
+from experimento.cli.options.output import file_option, format_option, warn_of_wrong_extension
 from experimento.cli.options.quantities import Choice
 from experimento.comparison import comparability, history_report
 from experimento.comparison import report as comparison_report
@@ -158,6 +158,7 @@ def _write_report(formats: Mapping[str, Callable[..., str]], form: str, out: Pat
     """Write the report to `out`, or to stdout (in colour for the text format)."""
     if out is not None:
         report.write_report(out, formats[form](*arguments))
+        warn_of_wrong_extension(out, form, formats)
     else:
         click.echo(formats[form](*arguments, *([make_painter(), measure_width()] if form == "text" else [])), nl=False)
 

@@ -8,7 +8,7 @@ import click
 from comun.i18n.language import N_, _
 from comun.installation import shell_join
 from experimento.cli import localized
-from experimento.cli.options.output import file_option, format_option
+from experimento.cli.options.output import file_option, format_option, warn_of_wrong_extension
 from experimento.cli.options.requirements import METRICS, outage, parse_requirements, require
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen, shorten_path
@@ -73,6 +73,7 @@ def command(
     summary = judge_folder(folder, required, outage)
     if out is not None:
         formats.write_report(out, formats.render(summary, form))
+        warn_of_wrong_extension(out, form, formats.FORMATS)
     elif form == "text":
         print_report(summary)
     else:
@@ -115,6 +116,7 @@ def _report_diagnosis(folder: Path, form: str, out: Path | None) -> Exit:
     earlier = history.find_earlier_report(folder.resolve().parent, report)
     if out is not None:
         formats.write_report(out, render.FORMATS[form](report, earlier))
+        warn_of_wrong_extension(out, form, render.FORMATS)
     elif form == "text":
         render.print_text(make_screen(), report, earlier)
     else:

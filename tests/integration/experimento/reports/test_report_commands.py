@@ -452,3 +452,31 @@ def test_the_conclusion_of_a_comparison_is_coloured(folder: Path, tmp_path: Path
     assert "\n<yellow>Difiere" in shown
     same = compare_figures(measure_run(run_folder.read_run(folder)), measure_run(run_folder.read_run(folder)))
     assert "\n<green>" in comparison_report.render_text("a", "a", same, lambda text, name: f"<{name}>{text}")
+
+
+@pytest.mark.parametrize(
+    ("name", "options", "advice"),
+    [
+        ("informe.pdf", [], "informe.html, abra"),
+        ("informe.DOCX", [], "informe.html, abra"),
+        ("informe.png", ["--format", "html"], "informe.html, abra"),
+        ("informe.xlsx", [], "informe.csv"),
+        ("informe.htm", [], "--format html"),
+        ("informe.yaml", [], "Formatos disponibles"),
+        ("informe.htm", ["--format", "html"], None),
+        *((name, [], None) for name in ("informe", "informe.txt", "informe.MD", "informe-1.6")),
+    ],
+)
+def test_an_extension_of_another_format_gets_a_warning(folder, tmp_path, name, options, advice):
+    result = report(folder, "--out", tmp_path / name, *options)
+    assert result.return_value == json.loads((folder / SUMMARY).read_text("utf-8"))["exit"]
+    assert (tmp_path / name).read_text("utf-8")
+    assert advice in result.stderr if advice else not result.stderr
+
+
+def test_a_diagnosis_and_a_comparison_advise_only_formats_that_they_have(folder, tmp_path):
+    diagnosis = report(ROOT / "tests/fixtures/b4398b67/replay", "--out", tmp_path / "a.xlsx")
+    assert "disponibles: text, html, markdown, junit, json." in diagnosis.stderr
+    other = write_run(make_run(500, name="other"), tmp_path / "other")
+    comparison = CliRunner().invoke(cli_compare.command, [str(folder), str(other), "--out", str(tmp_path / "a.html")])
+    assert "disponibles: text, markdown, json." in comparison.stderr
