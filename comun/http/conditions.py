@@ -20,6 +20,7 @@ from comun.text import clean
 log = logging.getLogger(__name__)
 MISSING: Any = object()  # a value that a document lacks, as opposed to null
 MATCH_TIMEOUT = 1.0  # CPU seconds for a regular expression; a linear search of the largest body takes about half
+_JSON_WITH_TEXT = re.compile(rb'(?:\xef\xbb\xbf)?\s*[{\["]')  # the start of a value that can hold a stray byte
 _DAY = 86_400.0
 # A response may hold secrets, so a cause quotes only numbers, booleans, null and these words.
 _STATES = frozenset(
@@ -56,7 +57,9 @@ def parse_json(body: bytes | str, default: Any = None) -> Any:
         try:
             return json.loads(body)  # also detects UTF-16 and UTF-32
         except UnicodeDecodeError:
-            return json.loads(decode_text(cast(bytes, body)))
+            raw = cast(bytes, body)
+            # Repairing megabytes of a binary download would stall the load generator.
+            return json.loads(decode_text(raw)) if _JSON_WITH_TEXT.match(raw) else default
     except (ValueError, RecursionError):
         return default
 
