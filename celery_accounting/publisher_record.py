@@ -15,6 +15,7 @@ from typing import Any
 from celery_accounting.worker_record import KEPT, WorkerRecord
 
 SUFFIX = ".publisher.json"
+_MAX_SIZE = 16 * 1024 * 1024  # bytes of a record that is read
 REFRESH = 10.0  # seconds between two updates of `seen`, while the process publishes
 _MAX_APPS = 8
 _MAX_TASKS = 1_000  # per application
@@ -71,7 +72,8 @@ class PublisherRecord(WorkerRecord):
         kept = []
         for path in self._list_own_host():
             with suppress(OSError, ValueError, LookupError, TypeError, OverflowError):  # damaged, or just removed
-                record = json.loads(path.read_text("utf-8")) if path.is_file() else {}
+                is_readable = path.is_file() and path.stat().st_size <= _MAX_SIZE
+                record = json.loads(path.read_text("utf-8")) if is_readable else {}
                 is_over = "stopped" in record or _has_ended(str(record["process"]), self._content["process"])
                 if is_over and path != self._path and _identify(record) == _identify(self._content):
                     path.unlink()

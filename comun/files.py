@@ -1,6 +1,9 @@
 """Safe access to the suite's own files: regular files only, no symlinks, owner-only permissions."""
 
 import errno
+import itertools
+import json
+import logging
 import os
 import stat
 import sys
@@ -8,14 +11,22 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, NamedTuple, TextIO, cast
+from typing import Any, BinaryIO, NamedTuple, TextIO, cast
 
 from comun.i18n.language import _
+from comun.inputs.text_reader import GIB, MIB, TooLarge, read_bounded, refuse_if_out_of_memory
 from comun.reasons import WORDS, reason
+from comun.reasons import describe_error as describe_error  # noqa: PLC0414 a public name of this module
 
 if sys.platform != "win32":
     import fcntl
 
+log = logging.getLogger(__name__)
+
+# Bytes of a file that is read whole. docs/inputs.md says which file has which limit.
+STATE_LIMIT = 16 * MIB  # what a process notes about itself
+STORED_LIMIT = 128 * MIB
+GROWING_LIMIT = 8 * GIB  # a file that grows with every request
 OWN_FILE = 0o600  # mode of a new file
 OWN_DIRECTORY = 0o700  # mode of a new directory
 _OTHERS = 0o002  # write permission bit
@@ -28,15 +39,39 @@ class NotOwned(OSError):
     """Raised when other users can write to a directory, and so could replace its files."""
 
 
-def read_bytes(path: Path) -> bytes:
-    """Read a regular file. Raises OSError as `open_bytes` does."""
+def read_bytes(path: Path, limit: int = STORED_LIMIT) -> bytes:
+    """Read a regular file. Raises OSError as `open_bytes` does, and TooLarge.
+
+    TooLarge is no OSError, so that a caller that ignores a missing or damaged file does not ignore this one.
+    """
     with open_bytes(path, "rb") as file:
-        return file.read()
+        return read_bounded(file, path, limit)
 
 
-def read_text(path: Path) -> str:
-    """Read a regular UTF-8 file. Raises OSError as `open_bytes` does, and UnicodeDecodeError."""
-    return read_bytes(path).decode()
+def read_text(path: Path, limit: int = STORED_LIMIT) -> str:
+    """Read a regular UTF-8 file. Raises as `read_bytes` does, and UnicodeDecodeError."""
+    with refuse_if_out_of_memory(path):
+        return read_bytes(path, limit).decode()
+
+
+def read_json(path: Path, limit: int = STORED_LIMIT) -> Any:
+    """Read a regular JSON file. Raises as `read_bytes` does, ValueError and RecursionError."""
+    with refuse_if_out_of_memory(path):
+        return json.loads(read_bytes(path, limit))
+
+
+def read_state(path: Path) -> Any:
+    """Like `read_json`, for a process that must go on without the file and will write it anew.
+
+    A file that is too large is renamed, with a warning, and raises FileNotFoundError.
+    """
+    try:
+        return read_json(path, STATE_LIMIT)
+    except TooLarge as exc:
+        names = (path.with_name(f"{path.name}.ajeno-{number}") for number in itertools.count(1))
+        aside = path.rename(next(name for name in names if not name.exists()))
+        log.warning("%s", _("Aviso: {why}. Se aparta como {name}.", why=exc, name=aside.name))
+        raise FileNotFoundError(errno.ENOENT, exc.cause, str(path)) from exc
 
 
 def replace(path: Path, text: str) -> None:
@@ -108,12 +143,6 @@ def check_directory(path: Path, *, shared: bool = False) -> None:
         )
         remedy = "chown" if info.st_uid not in owners else "chmod o-w" if shared else "chmod go-w"
         raise NotOwned(errno.EPERM, text.format(remedy=remedy), str(path))
-
-
-def describe_error(exc: OSError) -> str:
-    """Format an OSError as `path: reason`."""
-    path = exc.filename2 or exc.filename  # filename2 is the target of a rename
-    return f"{path}: {reason(exc)}" if path else reason(exc)
 
 
 def _opener(path: str, flags: int) -> int:

@@ -43,3 +43,9 @@ def reason(exc: OSError) -> str:
         return _("fallo de TLS ({why})", why=getattr(exc, "reason", None) or exc.strerror or exc)
     text = WORDS.get(exc.errno or 0)
     return _(text) if text else exc.strerror or str(exc)
+
+
+def describe_error(exc: OSError) -> str:
+    """Format an OSError as `path: reason`."""
+    path = exc.filename2 or exc.filename  # filename2 is the target of a rename
+    return f"{path}: {reason(exc)}" if path else reason(exc)

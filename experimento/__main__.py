@@ -8,6 +8,7 @@ import io
 import logging
 import signal
 import sys
+import traceback
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -194,6 +195,10 @@ def run(command: Callable[..., Any] = main) -> int:
         code = Exit.INTERNAL  # an uncaught error would exit with 1, which means "not met"
         if isinstance(exc, OSError) and exc.errno == errno.ENOSPC:  # writing the records or redirected output
             click.echo(_("No se puede seguir: {why}.", why=reason(exc)), err=True)
+            code = Exit.UNAVAILABLE
+        elif isinstance(exc, MemoryError):  # a stored run may be read, and still be too large to judge
+            traceback.clear_frames(exc.__traceback__)  # frees memory for the message
+            click.echo(_("No se puede seguir: {why}.", why=_("no hay memoria suficiente")), err=True)
             code = Exit.UNAVAILABLE
         else:
             log.exception(_("defecto interno"))

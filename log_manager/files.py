@@ -12,7 +12,12 @@ from pathlib import Path
 from typing import BinaryIO
 
 from comun import files
-from comun.inputs.text_reader import MIB, UnreadableText, detect_encoding
+from comun.inputs.text_reader import (
+    MIB,
+    TooLarge,
+    UnreadableText,
+    detect_encoding,
+)
 from comun.ledger_format import BLOCK_HEADER, Committed, ends_a_line, is_pending_block
 from comun.resaved import CONVERSION_LIMIT, convert_to_utf8, has_checks, is_blank, is_resaved, relocate_mark
 
@@ -191,7 +196,7 @@ class AppendedFile:
         emptied.
         """
         with suppress(FileNotFoundError):
-            record = files.read_bytes(self._block)
+            record = self._read_block()
             block = record[BLOCK_HEADER.size :]
             with files.open_bytes(self.path, "rb+") as file:
                 is_whole_file = file.read(len(block) + 1) == block and len(block) != offset  # not the committed text
@@ -228,10 +233,16 @@ class AppendedFile:
         """Return whether the file from offset `offset` holds only the uncommitted block or line endings."""
         record = b""
         with suppress(FileNotFoundError):
-            record = files.read_bytes(self._block)
+            record = self._read_block()
         file.seek(offset)
         tail = file.read(len(record) + MIB)
         return not file.read(1) and (is_blank(tail) or is_pending_block(tail, offset, record))
+
+    def _read_block(self) -> bytes:
+        try:
+            return files.read_bytes(self._block, files.GROWING_LIMIT)
+        except TooLarge as exc:  # after an OSError, the messages wait in their queue
+            raise OSError(errno.EFBIG, exc.cause, str(self._block)) from exc
 
     def _set_aside(self, source: BinaryIO) -> Path:
         """Copy foreign bytes to a new file and return its path. A failed copy is deleted."""

@@ -66,7 +66,7 @@ def alert_failed_start(
 def _read_interruption(state_file: Path) -> tuple[str, float] | None:
     """Return the code and start of an interruption that is already open. A file without an alert means a crash."""
     with suppress(OSError, *entries.DECODE_ERRORS):
-        if stored := json.loads(files.read_text(state_file)):
+        if stored := files.read_state(state_file):
             code, _detail, since, _detected = stored
             return code, entries.parse_time(since)
         return "suite", state_file.stat().st_mtime

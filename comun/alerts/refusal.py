@@ -72,6 +72,6 @@ class RefusalJudge:
     def _read_state(self) -> Stoppage | None:
         if self._state_file:
             with suppress(OSError, *entries.DECODE_ERRORS):
-                _code, detail, since, detected = json.loads(files.read_text(self._state_file))
+                _code, detail, since, detected = files.read_state(self._state_file)
                 return Stoppage(INVALID_FILE, str(detail), entries.parse_time(since), entries.parse_time(detected))
         return None

@@ -180,7 +180,7 @@ class Watchdog:
         if self._state_file is None:
             return
         with suppress(OSError, *entries.DECODE_ERRORS):
-            stored = json.loads(files.read_text(self._state_file))
+            stored = files.read_state(self._state_file)
             last_seen = self._state_file.stat().st_mtime
             if stored and stored[0] in STOPPAGES:
                 self._judge.stoppage = Stoppage(stored[0], str(stored[1]), *map(entries.parse_time, stored[2:]))
@@ -210,7 +210,7 @@ class Watchdog:
         open_alerts = filter(None, (self._judge.stoppage, self._refusals.alerted))
         alerts = [build_alert(stoppage) for stoppage in open_alerts if stoppage.code != FAILED_START]
         with suppress(OSError, *entries.DECODE_ERRORS):
-            informed = json.loads(files.read_text(self._state_file.with_suffix(INFORMED_SUFFIX)))
+            informed = files.read_state(self._state_file.with_suffix(INFORMED_SUFFIX))
             for outlet in self._outlets:
                 if not outlet.was_used and channels.hash_destination(self._settings, outlet.name) not in informed:
                     for alert in filterfalse(outlet.backlog.has_subject, alerts):

@@ -1,6 +1,5 @@
 """Find the broker of the suite that `up` or `broker` supervises, from the files in VAR_DIR."""
 
-import json
 import os
 import sys
 from collections.abc import Callable, Mapping
@@ -56,7 +55,7 @@ def read_running_addresses(var_dir: Path) -> Addresses | None:
         files.check_directory(var_dir)
         if not supervisor_is_running(var_dir):
             return None
-        state = json.loads(files.read_text(var_dir / STATE_FILE))
+        state = files.read_json(var_dir / STATE_FILE)
         broker_url = addresses.broker(state["broker_url"])
         store_url = state["store_url"]
         receptor = {name: str(value) for name, value in state.get("receptor", {}).items()}

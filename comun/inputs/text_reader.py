@@ -9,8 +9,9 @@ import io
 import os
 import re
 import stat
+import traceback
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 from typing import IO
@@ -21,6 +22,7 @@ from comun.i18n.language import _
 from comun.text import clean
 
 MIB = 1 << 20
+GIB = 1 << 30
 DOCUMENT_LIMIT = 4 * MIB  # bytes of a file that is read whole: an experiment file, a services file, a secret
 LIST_LIMIT = 256 * MIB  # bytes of a list whose entries stay in memory: ids, replay times
 ENTRY_LIMIT = 5_000_000  # lines of such a list
@@ -48,6 +50,27 @@ class UnreadableText(ConfigurationError):
     def __init__(self, name: object, cause: str) -> None:
         super().__init__(f"{clean(name)}: {cause}" if name else cause)
         self.cause = cause
+
+
+class TooLarge(UnreadableText):
+    """Raised when input exceeds its size limit or the available memory. Unlike damaged input, it may be valid."""
+
+
+@contextmanager
+def refuse_if_out_of_memory(name: object) -> Iterator[None]:
+    """Turn a MemoryError into TooLarge, while the input `name` is read or parsed."""
+    try:
+        yield
+    except MemoryError as exc:
+        traceback.clear_frames(exc.__traceback__)  # frees what was parsed, since the message needs memory too
+        raise TooLarge(name, _("no hay memoria suficiente para leerlo")) from None
+
+
+def read_bounded(stream: IO[bytes], name: object, limit: int) -> bytes:
+    """Return the rest of a stream. Raises TooLarge for more than `limit` bytes."""
+    with refuse_if_out_of_memory(name), io.BytesIO() as content:
+        content.writelines(_read_chunks(stream, name, limit))
+        return content.getvalue()
 
 
 def detect_encoding(head: bytes) -> tuple[str, int]:
@@ -84,7 +107,7 @@ def read_text(path: Path | str, limit: int = DOCUMENT_LIMIT) -> str:
 
     Raises OSError, and UnreadableText for a binary file or one of more than `limit` bytes.
     """
-    with Path(path).open("rb") as stream:
+    with refuse_if_out_of_memory(path), Path(path).open("rb") as stream:
         return "".join(_read_line_blocks(stream, path, limit))
 
 
@@ -108,9 +131,10 @@ def stream_lines(
 
 def list_lines(stream: IO[bytes], name: object) -> list[str]:
     """Return all lines of a list. Raises UnreadableText as `stream_lines` does, and for more than ENTRY_LIMIT lines."""
-    lines = list(islice(stream_lines(stream, name), ENTRY_LIMIT + 1))
+    with refuse_if_out_of_memory(name):
+        lines = list(islice(stream_lines(stream, name), ENTRY_LIMIT + 1))
     if len(lines) > ENTRY_LIMIT:
-        raise UnreadableText(name, _("supera el límite de {n} líneas", n=count(ENTRY_LIMIT)))
+        raise TooLarge(name, _("supera el límite de {n} líneas", n=count(ENTRY_LIMIT)))
     return lines
 
 
@@ -125,7 +149,7 @@ def _read_line_blocks(stream: IO[bytes], name: object, limit: int | None, *, all
             raise UnreadableText(name, cause)
         if length + len(text.partition("\n")[0]) > LINE_LIMIT:
             cause = _("la línea {line} supera el límite de {size}", line=number, size=_format_size(LINE_LIMIT))
-            raise UnreadableText(name, cause)
+            raise TooLarge(name, cause)
         whole, ending, rest = text.rpartition("\n")
         if ending:
             yield _repair_encoding("".join([*pending, whole, ending]))
@@ -166,7 +190,7 @@ def _read_chunks(stream: IO[bytes], name: object, limit: int | None) -> Iterator
     while chunk := stream.read(_BLOCK):
         total += len(chunk)
         if limit is not None and max(known_size, total) > limit:
-            raise UnreadableText(name, _("supera el límite de {size}", size=_format_size(limit)))
+            raise TooLarge(name, _("supera el límite de {size}", size=_format_size(limit)))
         yield chunk
 
 
@@ -181,6 +205,8 @@ def _repair_encoding(text: str) -> str:
 
 
 def _format_size(limit: int) -> str:
+    if limit % GIB == 0:
+        return f"{limit // GIB} GiB"
     return f"{limit // MIB} MiB" if limit % MIB == 0 else f"{limit} B"
 
 

@@ -8,10 +8,10 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
-from comun import files
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs import text_reader
+from comun.reasons import describe_error
 
 MAX_DEPTH = 100  # nesting of tables and arrays
 MAX_DIGITS = 100  # of one number
@@ -43,7 +43,7 @@ def read(path: Path) -> str:
     try:
         return text_reader.read_text(path)
     except OSError as exc:
-        raise ConfigurationError(files.describe_error(exc)) from exc
+        raise ConfigurationError(describe_error(exc)) from exc
 
 
 def parse(text: str, path: Path) -> dict[str, Any]:

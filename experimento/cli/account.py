@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -38,7 +37,7 @@ from experimento.journal.segments import find_load_folders
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import select_current_workers
 from experimento.output.progress import ProgressBar, make_console
-from experimento.output.terminal import print_document
+from experimento.output.terminal import echo, print_document
 from experimento.reports import account as render
 from experimento.reports.formats import write_report
 from experimento.runs import records
@@ -220,9 +219,13 @@ def _find_recorded_requests(account: Account, runs: Path) -> list[str]:
     names = {gap.name for gap in account.gaps}
     loads = []
     for plan in runs.glob(f"**/{records.PLAN}"):
-        with suppress(records.UnreadableRun):
+        try:
             if records.read_plan(plan.parent).get("request") in names:
                 loads.append(records.read_records(plan.parent))
+        except records.RunTooLarge as exc:
+            echo(_("Aviso: se omite {why}", why=exc), err=True)
+        except records.UnreadableRun:
+            continue
     if not loads:
         return []
     unpublished = {

@@ -10,9 +10,11 @@ from comun import files
 from comun.errors import ConfigurationError
 from comun.formats import check_version
 from comun.i18n.language import _
-from comun.inputs.text_reader import UnreadableText, read_text
+from comun.inputs.text_reader import TooLarge, UnreadableText, read_text, refuse_if_out_of_memory
 from experimento.diagnosis.acceptance import Coverage
 from experimento.diagnosis.model import VERSION, DiagnosisReport, judge_risks
+from experimento.output.terminal import echo
+from experimento.runs.validation import check_memory_for_models
 
 DOCUMENT = "diagnosis.json"
 PAGE = "diagnosis.html"
@@ -32,8 +34,15 @@ def render_json(report: DiagnosisReport) -> str:
 
 
 def find_latest_folder(out: Path) -> Path | None:
-    """Return the folder of the newest readable diagnosis in a runs folder, or None."""
-    times = {folder: report.time for folder, report in _read_reports(out)}
+    """Return the folder of the newest diagnosis in a runs folder that is not damaged, or None."""
+    times = {}
+    for path in out.glob(f"*/{DOCUMENT}"):
+        try:
+            times[path.parent] = read_report(path.parent).time
+        except TooLarge:  # an older verdict must not take its place
+            times[path.parent] = path.lstat().st_mtime
+        except ConfigurationError:
+            continue
     return max(times, key=times.__getitem__, default=None)
 
 
@@ -54,11 +63,15 @@ def read_report(folder: Path) -> DiagnosisReport:
     """Read the diagnosis in a folder. Raises ConfigurationError."""
     path = folder / DOCUMENT
     try:
-        document = json.loads(read_text(path, limit=_MAX_SIZE))
-        check_version(path, document["version"], VERSION)
-        report = _REPORT.validate_python(document)
+        with refuse_if_out_of_memory(path):
+            document = json.loads(read_text(path, limit=_MAX_SIZE))
+            check_version(path, document["version"], VERSION)
+            check_memory_for_models(path.stat().st_size)
+            report = _REPORT.validate_python(document)
         judge_risks(report)  # reads the stored findings
         Coverage(report)  # and their effects
+    except TooLarge:
+        raise
     except (OSError, UnreadableText, ValueError, LookupError, TypeError, AttributeError, RecursionError) as exc:
         raise ConfigurationError(_("{path}: no es un diagnóstico legible", path=path)) from exc
     return report
@@ -110,6 +123,9 @@ def _read_reports(out: Path) -> Iterator[tuple[Path, DiagnosisReport]]:
     for path in out.glob(f"*/{DOCUMENT}"):
         try:
             report = read_report(path.parent)
+        except TooLarge as exc:
+            echo(_("Aviso: se omite {why}", why=exc), err=True)
+            continue
         except ConfigurationError:
             continue  # damaged, or from a newer release: `--before` would say so
         yield path.parent, report

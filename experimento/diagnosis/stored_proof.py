@@ -21,6 +21,7 @@ from comun.errors import ConfigurationError
 from comun.formats import check_version
 from comun.i18n.language import _
 from comun.inputs import toml_reader
+from comun.inputs.text_reader import refuse_if_out_of_memory
 from experimento.causes.model import Deployment
 from experimento.diagnosis import history
 from experimento.diagnosis.model import DiagnosisReport
@@ -28,6 +29,7 @@ from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.points import EffectDifference
 from experimento.proof.under_load import Proof
+from experimento.runs.validation import check_memory_for_models
 from experimento.system.reading import System
 
 VERSION = 1
@@ -88,15 +90,19 @@ def read_proof(folder: Path, report: DiagnosisReport) -> StoredProof:
     """Read the evidence of a report. Raises ConfigurationError."""
     path = folder / EVIDENCE
     quoted = _index_texts(report)
+    adapter = _make_adapter()
 
     def restore(text: str, _key: str) -> str:
         match = _REFERENCE.fullmatch(text)
         return quoted.get(match[2], match[1]) if match else text
 
     try:
-        document = json.loads(files.read_bytes(path))
+        document = files.read_json(path)
         check_version(path, document["version"], VERSION)
-        proof = _make_adapter().validate_python(_map_texts(document, restore))
+        with refuse_if_out_of_memory(path):
+            document = _map_texts(document, restore)
+            check_memory_for_models(path.stat().st_size)
+            proof = adapter.validate_python(document)
     except OSError as exc:
         raise ConfigurationError(files.describe_error(exc)) from exc
     except (ValueError, LookupError, TypeError, RecursionError) as exc:

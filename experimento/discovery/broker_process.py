@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 
 import psutil
 
+from comun import files
 from comun.brokers.address import BrokerAddress
 from comun.brokers.connection import connect, make_redis_client
 from comun.errors import SuiteError
@@ -118,7 +119,7 @@ def _rebuild_redis_command(url: str, pid: int, program: str) -> tuple[str, ...]:
 
 def _list_options(settings: Mapping[str, str], file: str) -> Iterator[str]:
     """Yield the options for the values that neither the configuration file nor a default gives."""
-    lines = Path(file).read_text("utf-8", errors="replace").splitlines() if file else []
+    lines = files.read_bytes(Path(file).resolve()).decode(errors="replace").splitlines() if file else []
     configured = {name: value.strip().strip("\"'") for name, _space, value in (line.partition(" ") for line in lines)}
     for name, value in settings.items():
         if value != configured.get(name, _REDIS_DEFAULTS.get(name)):

@@ -20,7 +20,7 @@ from comun.secrets import mask
 
 def main(experiment: Path, journal: Path) -> None:
     isolate_environment()
-    result = run_experiment(json.loads(files.read_text(experiment)), settings={})
+    result = run_experiment(files.read_json(experiment), settings={})
     for run in (*result.get("run", ()), *result.get("rollbacks", ())):
         if "exception" in run:
             run["exception"] = [mask(line) for line in run["exception"]]

@@ -42,7 +42,7 @@ class FaultProxy:
 
     def _poll_control(self) -> None:
         try:
-            mode = json.loads(files.read_text(self._control))
+            mode = files.read_json(self._control)
         except (OSError, ValueError):
             mode = PASS
         if mode == self._mode:

@@ -1,6 +1,5 @@
 """Run a fault's experiment in a subprocess, and measure the outcome."""
 
-import json
 import os
 import shutil
 import signal
@@ -107,7 +106,7 @@ def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -
         for message in messages:
             echo(message)
     try:
-        entries: Mapping[str, Any] = json.loads(files.read_text(journal))
+        entries: Mapping[str, Any] = files.read_json(journal)
     except (OSError, ValueError):
         error = _("el motor terminó con el código {code}", code=engine.returncode)
         return FaultRun(fault, failed=(error,), output=output.name)

@@ -27,6 +27,7 @@ from experimento.supervision import broker as embedded
 from experimento.supervision import rollback
 from experimento.supervision.broker import find_free_port
 from experimento.supervision.running import Running, read_supervised
+from experimento.system.commands import read_output
 
 # Control files in `VAR_DIR/faults`.
 CONTROL = "link.json"
@@ -131,7 +132,8 @@ def _wait_ready(box: Sandbox, process: subprocess.Popen[bytes], output: Path) ->
 
     if wait_until(lambda: process.poll() is not None or is_ready(), READY) and process.poll() is None:
         return
-    tail = output.read_text("utf-8", errors="replace").strip()[-500:]
+    with output.open("rb") as file:
+        tail = read_output(file).strip()[-500:]
     raise SuiteError(_("La suite del experimento no arranca: {said}", said=tail))
 
 

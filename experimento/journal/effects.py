@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from celery_accounting.effects.record import RUN_BOUNDARY, SUFFIX, Operation, parse
 from comun import files
+from comun.inputs.text_reader import read_bounded, refuse_if_out_of_memory
 from experimento.journal.containers import find_record_files
 
 _RECORD_START = re.compile(rb'\[\d+,"(?P<process>[\w.-]+)",')
@@ -33,16 +34,16 @@ class EffectTail:
         self._cut_processes: set[str] = set()
 
     def read(self) -> list[EffectEntry]:
-        """Return the complete lines since the last call."""
+        """Return the complete lines since the last call. Raises TooLarge."""
         entries = []
         for path, size in self._measure_files():
             if (offset := self._offsets.get(path, 0)) == size:
                 continue
             offset = 0 if size < offset else offset  # the agent has begun the file again
-            with suppress(OSError), files.open_bytes(path, "rb") as source:
+            with suppress(OSError), refuse_if_out_of_memory(path), files.open_bytes(path, "rb") as source:
                 source.seek(max(0, offset - 1))
                 is_inside_line = offset > 0 and source.read(1) != b"\n"
-                *lines, rest = source.read().split(b"\n")
+                *lines, rest = read_bounded(source, path, files.GROWING_LIMIT).split(b"\n")
                 self._offsets[path] = source.tell() - len(rest)
                 if is_inside_line and lines and not _RECORD_START.match(lines[0]):
                     del lines[0]  # it was being written when this reader began

@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 from celery_accounting import beat_record, publisher_record
 from celery_accounting.worker_record import SUFFIX, VERSION
+from comun.files import STATE_LIMIT
 from comun.formats import check_version
-from comun.inputs.text_reader import UnreadableText, read_text
+from comun.inputs.text_reader import TooLarge, UnreadableText, read_text, refuse_if_out_of_memory
 from comun.process_start import read_start_time
 from experimento.journal.containers import ENDED, Container, find_record_files, name_mark
 from experimento.journal.workers import Beat, Launch, Publisher, Worker
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from pydantic import TypeAdapter
 
 _NAMESPACE = Path("/proc/self/ns/pid")  # its inode identifies this process's PID namespace
-_DAMAGE = (OSError, UnreadableText, ValueError, LookupError, TypeError, AttributeError, RecursionError)
+_DAMAGE = (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError)
 
 
 class Liveness:
@@ -44,9 +45,9 @@ class Liveness:
 
 
 def read_workers(folders: Iterable[Path], containers: Sequence[Container] = ()) -> list[Worker]:
-    """Return every recorded life of a worker under these folders, oldest first. Raises NewerFormat.
+    """Return every recorded life of a worker under these folders, oldest first. Raises NewerFormat or TooLarge.
 
-    Journals of celery_accounting 1.3 and older have no records. An unreadable record counts as a missing one.
+    Journals of celery_accounting 1.3 and older have no records. A damaged record counts as a missing one.
     """
     folders = tuple(folders)
     paths = find_record_files(folders, SUFFIX)
@@ -122,11 +123,17 @@ def _load(path: Path) -> Any:
 
 
 def _read_file(path: Path) -> str:
-    return read_text(path) if path.is_file() else ""  # a FIFO would block
+    try:
+        return read_text(path, STATE_LIMIT) if path.is_file() else ""  # a FIFO would block
+    except TooLarge:
+        raise
+    except UnreadableText:
+        return ""
 
 
 def _parse_record(path: Path, text: str) -> Any:
-    record = json.loads(text)
+    with refuse_if_out_of_memory(path):
+        record = json.loads(text)
     check_version(path, record["version"], VERSION)
     return record
 

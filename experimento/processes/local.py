@@ -10,7 +10,9 @@ from pathlib import Path
 import psutil
 
 from comun.errors import SuiteError
+from comun.files import STORED_LIMIT
 from comun.i18n.language import _
+from comun.inputs.text_reader import read_bounded
 from comun.process_start import read_start_time
 from experimento.causes.deploy import Deploy
 from experimento.journal.workers import Worker
@@ -90,7 +92,8 @@ class LocalInstance(Instance):
     def read_file(self, path: str) -> str:
         with suppress(OSError):
             root = "" if self.shares_namespace() else f"/proc/{self.top}/root"
-            return Path(root + path).read_text("utf-8", errors="replace")
+            with Path(root + path).open("rb") as file:
+                return read_bounded(file, path, STORED_LIMIT).decode(errors="replace")
         return ""
 
     def check_permission(self) -> None:

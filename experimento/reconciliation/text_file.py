@@ -179,7 +179,7 @@ class TextFile:
             return 0
         pending_block = b""
         with suppress(OSError):
-            pending_block = files.read_bytes(self._block_path)
+            pending_block = files.read_bytes(self._block_path, files.GROWING_LIMIT)
         if extra > len(pending_block) + MIB or not ends_a_line(self._file, self.mark.length):
             return extra
         self._file.seek(self.mark.length)

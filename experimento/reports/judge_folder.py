@@ -1,6 +1,5 @@
 """Judge a run folder and write its summary and report: the last step of `load`, `report` and `capacity` probes."""
 
-import json
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -9,6 +8,7 @@ import numpy as np
 
 from comun import files, formats
 from comun.i18n.language import _
+from comun.inputs.text_reader import TooLarge
 from comun.reasons import reason
 from experimento.judgement.models import Summary
 from experimento.judgement.requirements import DEFAULT, MetricKind, Requirement, parse_requirement
@@ -68,10 +68,10 @@ def judge_folder(folder: Path, requirements: Sequence[Requirement], outage: Decl
 
 
 def _check_summary(path: Path) -> None:
-    """Raise UnreadableRun rather than overwrite a newer release's summary. A damaged one may be replaced."""
+    """Raise UnreadableRun rather than overwrite a newer or too large summary. A damaged one may be replaced."""
     try:
-        formats.check_version(path, json.loads(files.read_bytes(path))["version"], formats.SUMMARY_VERSION)
-    except formats.NewerFormat as exc:
+        formats.check_version(path, files.read_json(path)["version"], formats.SUMMARY_VERSION)
+    except (formats.NewerFormat, TooLarge) as exc:
         raise records.UnreadableRun(str(exc)) from exc
     except (OSError, ValueError, LookupError, TypeError, RecursionError):
         return

@@ -63,10 +63,11 @@ def read_events(run: Path) -> list[Event]:
     """Return a run's events in time order, or an empty list if it has no event file. Raises UnreadableRun."""
     path = run / EVENTS
     try:
-        lines = records.read_text(path).splitlines()
+        with records.refuse_if_too_large(path):
+            lines = records.read_text(path).splitlines()
+            return sorted(records.read_lines(path, lines, Event.from_line, _NO_EVENT), key=lambda event: event.at)
     except FileNotFoundError:
         return []
-    return sorted(records.read_lines(path, lines, Event.from_line, _NO_EVENT), key=lambda event: event.at)
 
 
 def describe_exit_code(code: int) -> str:

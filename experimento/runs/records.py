@@ -1,7 +1,8 @@
 """Request records (`records*.jsonl`, one line per intended request), and file access for run folders."""
 
 import json
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from contextlib import contextmanager
 from datetime import datetime
 from enum import StrEnum
 from pathlib import Path
@@ -10,11 +11,12 @@ from typing import Any, NamedTuple, Self, TextIO, TypeVar
 from comun import files, formats, run_names
 from comun.errors import AccessDenied, ConfigurationError, SuiteError
 from comun.i18n.language import N_, _
+from comun.inputs.text_reader import TooLarge, refuse_if_out_of_memory
 from comun.reasons import reason
 from comun.text import clean
 from experimento.runs import stored_messages
 from experimento.runs.models import RecordLine, RunPlan
-from experimento.runs.validation import WrongShape, validate
+from experimento.runs.validation import WrongShape, check_memory_for_models, validate
 
 T = TypeVar("T")
 
@@ -28,11 +30,17 @@ PLAN = "run.json"  # the requested load, its timing and the generator's health
 RECONCILIATION = "reconciliation.json"  # the result of reconciling the run's checks
 VERSION = 2  # covers all files and is stored in PLAN; version 1 has sentences instead of message codes
 DECODER = json.JSONDecoder(object_hook=stored_messages.decode)
+_LINES_PER_CHECK = 1_000  # between checks of the free memory
+_LONG_LINE = 500  # bytes
 _NO_RECORD = N_("{path}, línea {number}: no es un registro ({why})")
 
 
 class UnreadableRun(SuiteError):
     """Raised when a folder is not a run folder, or one of its files cannot be read."""
+
+
+class RunTooLarge(UnreadableRun):
+    """Raised when a file of a run exceeds its size limit or the available memory."""
 
 
 class RequestOutcome(StrEnum):
@@ -104,14 +112,17 @@ def read_records(run: Path) -> list[Record]:
 
 
 def _read_file(path: Path) -> list[Record]:
-    *lines, _ = read_text(path).split("\n")
-    return read_lines(path, lines, Record.from_line, _NO_RECORD)
+    with refuse_if_too_large(path):
+        *lines, _ = read_text(path).split("\n")
+        return read_lines(path, lines, Record.from_line, _NO_RECORD)
 
 
 def read_lines(path: Path, lines: Iterable[str], read_one: Callable[[str], T], refusal: str) -> list[T]:
     """Parse each line with `read_one`. Raises UnreadableRun, formatted from `refusal`, at the first bad line."""
     parsed = []
     for number, line in enumerate(lines, 1):
+        if number % _LINES_PER_CHECK == 0:
+            check_memory_for_models(_LINES_PER_CHECK * _LONG_LINE)
         try:
             parsed.append(read_one(line))
         except (ValueError, KeyError, TypeError, RecursionError) as exc:
@@ -195,7 +206,9 @@ def read_model(path: Path, model: type[T]) -> T | None:
     Raises UnreadableRun if it is invalid or its version is above VERSION.
     """
     try:
-        document = DECODER.decode(read_text(path))
+        with refuse_if_too_large(path):
+            document = DECODER.decode(read_text(path))
+            check_memory_for_models(path.stat().st_size)
         if isinstance(document, dict):  # check the version first: a newer one may have another model
             formats.check_version(path, document.get("version"), VERSION)
         return validate(document, model)
@@ -217,14 +230,26 @@ def read_plan(run: Path) -> RunPlan:
 
 def read_text(path: Path) -> str:
     """Read a text file of a run. Raises FileNotFoundError, or UnreadableRun for any other failure."""
+    limit = files.GROWING_LIMIT if path.suffix == ".jsonl" else files.STORED_LIMIT
     try:
-        return files.read_text(path)
+        with refuse_if_too_large(path):
+            return files.read_text(path, limit)
     except FileNotFoundError:
         raise
     except OSError as exc:
         raise UnreadableRun(_("No se puede leer {what}.", what=files.describe_error(exc))) from exc
     except UnicodeDecodeError as exc:
         raise UnreadableRun(_("{path}: no es texto en UTF-8", path=path)) from exc
+
+
+@contextmanager
+def refuse_if_too_large(path: Path) -> Iterator[None]:
+    """Raise RunTooLarge if a file exceeds its limit or the memory, while it is read or parsed."""
+    try:
+        with refuse_if_out_of_memory(path):
+            yield
+    except TooLarge as exc:
+        raise RunTooLarge(str(exc)) from exc
 
 
 def check_allowed(made: Iterable[Record]) -> None:

@@ -137,10 +137,11 @@ def read_trails(run: Path, hops: int) -> dict[str, Trail]:
     """Read a run's trails, each with `hops` timestamps. An unreconciled run has none. Raises UnreadableRun."""
     path = run / TRAILS
     try:
-        lines = records.read_text(path).splitlines()
+        with records.refuse_if_too_large(path):
+            lines = records.read_text(path).splitlines()
+            return dict(records.read_lines(path, lines, partial(_parse_line, hops), _NO_TRAIL))
     except FileNotFoundError:
         return {}
-    return dict(records.read_lines(path, lines, partial(_parse_line, hops), _NO_TRAIL))
 
 
 def _parse_line(hops: int, line: str) -> tuple[str, Trail]:

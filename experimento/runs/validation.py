@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from pydantic import TypeAdapter
 
 T = TypeVar("T")
+_MODEL_FACTOR = 6  # bytes of memory for each byte of JSON; the models of a proof take about half of that
 
 
 class WrongShape(TypeError):
@@ -37,6 +38,11 @@ Number = Annotated[float, _Schema(gt=-LATEST, lt=LATEST, allow_inf_nan=False)]
 Text = Annotated[str, _Schema(min_length=0)]
 # For a field whose readers accept any value.
 Unchecked = Annotated[T, _Schema(type="any")]
+
+
+def check_memory_for_models(json_size: int) -> None:
+    """Raise MemoryError unless that many bytes of JSON can be validated. Out of memory, pydantic aborts or hangs."""
+    bytes(_MODEL_FACTOR * json_size)  # a large block is only reserved, and never touched
 
 
 def validate(value: object, model: type[T], name: str = "") -> T:

@@ -56,7 +56,7 @@ def ask_suite(var_dir: Path, supervisor: int, *, pickup_timeout: float = PICKUP_
                     _("La suite (PID {pid}) no responde. Si la ha actualizado, reiníciela.", pid=supervisor)
                 )
             time.sleep(0.05)
-        return [(name, failure) for name, failure in json.loads(files.read_text(reply))]
+        return [(name, failure) for name, failure in files.read_json(reply)]
     except OSError as exc:
         raise SuiteError(files.describe_error(exc)) from exc
     finally:

@@ -181,7 +181,7 @@ def _load_identity(path: Path) -> dict[str, str]:
     server is installed.
     """
     try:
-        saved = dict(json.loads(files.read_text(path)))
+        saved = dict(files.read_json(path))
     except (OSError, ValueError, TypeError, RecursionError):
         saved = {}
     password = saved.get("password")

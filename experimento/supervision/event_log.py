@@ -1,5 +1,6 @@
 """The supervisor's event log, `events.jsonl` in VAR_DIR. Each run copies the events of its time span."""
 
+import errno
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -7,6 +8,7 @@ from pathlib import Path
 
 from comun import files
 from comun.i18n.language import _
+from comun.inputs.text_reader import TooLarge, refuse_if_out_of_memory
 from comun.reasons import reason
 from experimento.runs.events import EVENTS, Event, EventKind
 
@@ -67,6 +69,9 @@ def read_events(var_dir: Path, start: int, end: int) -> list[Event]:
 
 def _read_lines(path: Path) -> list[str]:
     try:
-        return files.read_bytes(path).decode(errors="replace").splitlines()
+        with refuse_if_out_of_memory(path):
+            return files.read_bytes(path).decode(errors="replace").splitlines()
+    except TooLarge as exc:  # it must not end the supervisor or a load
+        raise OSError(errno.EFBIG, exc.cause, str(path)) from exc
     except FileNotFoundError:
         return []

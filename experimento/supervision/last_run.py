@@ -74,7 +74,7 @@ def write(var_dir: Path, run: LastRun) -> None:
 def read(var_dir: Path) -> LastRun | None:
     """Return the record; None if it is missing or damaged."""
     with suppress(OSError, ValueError, LookupError, TypeError, RecursionError):
-        values = json.loads(files.read_text(var_dir / FILE))
+        values = files.read_state(var_dir / FILE)
         arguments, targets, variables = (list(map(str, values[key])) for key in ("arguments", "targets", "variables"))
         service_command = str(values.get("service_command", ""))
         return LastRun(int(values["pid"]), arguments, str(values["targets_file"]), targets, variables, service_command)

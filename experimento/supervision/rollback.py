@@ -20,6 +20,7 @@ import redis
 from comun import files, store
 from comun.errors import StoreUnavailable
 from comun.i18n.language import _
+from comun.inputs.text_reader import TooLarge
 from comun.process_start import read_start_time
 from comun.reasons import reason
 from comun.shell import running_command, start_command
@@ -133,13 +134,13 @@ def replay(var_dir: Path, own: str = "", *, last: bool = False, experiments: boo
 
 def _replay_file(path: Path, own: str, *, last: bool) -> Iterator[str]:
     try:
-        record = json.loads(files.read_text(path))
+        record = files.read_json(path)
         owner = (record["by"], record["born"])
         steps = list(record["steps"])
         name = str(record["fault"])
     except FileNotFoundError:
         return  # another process has just replayed it
-    except (OSError, ValueError, LookupError, TypeError) as exc:
+    except (OSError, TooLarge, ValueError, LookupError, TypeError) as exc:
         yield _("{path}: no dice qué deshacer ({why}).", path=path, why=exc)
         return
     is_alive = owner[1] is not None and read_start_time(owner[0]) == owner[1]

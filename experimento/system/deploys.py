@@ -25,7 +25,7 @@ def blame_deploy(history: Path, account: Account, findings: Iterable[Finding]) -
     """Yield the findings. Those about tasks that died with a deployed worker get the deploy's cause."""
     deploy = Deploy((), 0.0, to_all=False, was_killed=False)
     with suppress(OSError, ValueError, TypeError):
-        deploy = Deploy(**json.loads(files.read_text(history / _FILE)))
+        deploy = Deploy(**files.read_json(history / _FILE))
     workers = {worker.key: worker for worker in account.workers if worker.key in deploy.workers}
     for finding in findings:
         requests = finding.requests if workers and finding.diagnosis in _CUT_SHORT else ()

@@ -20,6 +20,7 @@ from comun import files
 from comun.config.settings import Settings, get_bare_environment
 from comun.errors import SuiteError
 from comun.i18n.language import COMMAND_VARIABLE, N_, _, command, current
+from comun.inputs.text_reader import MIB, TooLarge
 from comun.installation import WORK_DIR, python_command
 from comun.run_names import is_folder_name
 from comun.text import clean
@@ -72,7 +73,7 @@ class RunProcess:
     def current(self) -> responses.CurrentRun | None:
         """Return the progress of the most recent run, or None if the panel has never started one."""
         try:
-            record: dict[str, Any] = json.loads(files.read_bytes(self._folder / "started.json"))
+            record: dict[str, Any] = files.read_state(self._folder / "started.json")
         except (OSError, ValueError):
             return None
         folder = self._read_run_folder()
@@ -101,7 +102,7 @@ class RunProcess:
         if current is None or current["id"] != run_id or current["stage"] == "ended":
             raise RunRefused(_("Esa ejecución ya no está en marcha."))
         path = self._folder / "started.json"
-        record = json.loads(files.read_bytes(path))
+        record = files.read_json(path)
         if record["stopped"] != current["stage"]:
             files.replace(path, json.dumps({**record, "stopped": current["stage"]}))
             with suppress(ProcessLookupError):
@@ -181,13 +182,13 @@ class RunProcess:
         return lock is None
 
     def _read_run_folder(self) -> Path | None:
-        with suppress(OSError, UnicodeDecodeError):
+        with suppress(OSError, TooLarge, UnicodeDecodeError):
             folder = Path(files.read_text(self._folder_file).strip())
             return folder if is_folder_name(folder.name) else None
         return None
 
     def _read_last_output_line(self) -> str:
-        with suppress(OSError):
+        with suppress(OSError, TooLarge):
             lines = files.read_bytes(self._output).decode(errors="replace").split("\n")
             return next((clean(line, 300) for line in reversed(lines) if line.strip()), "")
         return ""
@@ -205,12 +206,12 @@ def _build_language_variables() -> dict[str, str]:
 def _read_stage(folder: Path | None) -> str:
     if folder is None:
         return "starting"
-    with suppress(OSError, ValueError):
-        return "settling" if "ended" in json.loads(files.read_text(folder / PLAN)) else "loading"
+    with suppress(OSError, TooLarge, ValueError):
+        return "settling" if "ended" in files.read_json(folder / PLAN) else "loading"
     return "loading"
 
 
 def _count_lines(path: Path) -> int:
-    with suppress(OSError):
-        return files.read_bytes(path).count(b"\n")
+    with suppress(OSError), files.open_bytes(path, "rb") as file:
+        return sum(block.count(b"\n") for block in iter(lambda: file.read(MIB), b""))
     return 0

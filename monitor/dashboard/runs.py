@@ -5,6 +5,7 @@ elsewhere, so their contents are not trusted.
 """
 
 import json
+import logging
 import os
 import threading
 from collections.abc import Callable, Mapping
@@ -15,9 +16,12 @@ from typing import Any
 
 from comun import files, run_names
 from comun.formats import SUMMARY_VERSION
+from comun.inputs.text_reader import TooLarge
 from comun.text import clean
 from monitor.dashboard import responses
 from monitor.dashboard.responses import REQUIREMENT_KINDS, VERDICTS
+
+log = logging.getLogger(__name__)
 
 FOLDER = run_names.FOLDER  # pattern of a run folder's name: no path, no markup, not hidden
 MAX_RUNS = 30  # runs
@@ -170,15 +174,16 @@ def _list_requirements(document: Mapping[str, Any]) -> list[responses.JudgedRequ
 
 def _read(path: Path) -> bytes | None:
     try:
-        if files.stat_regular(path).st_size <= MAX_FILE_SIZE:
-            return files.read_bytes(path)
+        return files.read_bytes(path, MAX_FILE_SIZE)
+    except TooLarge as exc:
+        log.warning("%s", exc)
     except OSError:
         pass
     return None
 
 
 def _parse_document(text: bytes | None) -> Mapping[str, Any]:
-    with suppress(ValueError, RecursionError):
+    with suppress(ValueError, RecursionError, MemoryError):
         return _as_mapping(json.loads(text or b"{}"))
     return {}
 

@@ -237,7 +237,7 @@ class _QueueCheck:
     def _load_wait(self) -> _Wait | None:
         """Return the wait that the last call left, unless that call is too old to show that it has lasted."""
         with suppress(OSError, TypeError, ValueError):
-            wait = _Wait(**json.loads(files.read_text(self._path)))
+            wait = _Wait(**files.read_state(self._path))
             if 0 <= time.time() - wait.seen <= max(self._queue.max_wait, _CALL_INTERVAL):
                 return wait
         return None
