@@ -53,8 +53,8 @@ class HostileHandler(Handler):
     def huge(self) -> None:
         """Send 300 MB where a few bytes are meant."""
         self._head(f"Content-Length: {HUGE}")
-        for _ in range(HUGE // len(_PART) + 1):
-            if not self._send(_PART):
+        for start in range(0, HUGE, len(_PART)):
+            if not self._send(_PART[: HUGE - start]):
                 return
 
     def endless(self) -> None:
