@@ -157,13 +157,21 @@ class Connection:
 
     async def _read_body(self, response: aiohttp.ClientResponse, time_left: TimeLeft | None) -> bytes:
         body = bytearray()
+        try:
+            await self._follow_body(response, body, time_left)
+            return bytes(body)
+        finally:
+            body.clear()  # an error's traceback would keep it until the next garbage collection
+
+    async def _follow_body(self, response: aiohttp.ClientResponse, body: bytearray, time_left: TimeLeft | None) -> None:
+        """Fill `body`, discard the rest of a download, and raise if the response was cut or has stalled."""
         progress = BodyProgress()
         self.discarding_since = None
         try:
             await self._receive_body(response, body, progress, time_left)
             if progress.size > self.limit and self._finishes_downloads and not is_live_stream(response.headers):
-                while part := await response.content.readany():
-                    progress.record(len(part), time.monotonic())
+                while size := len(await response.content.readany()):
+                    progress.record(size, time.monotonic())
         except asyncio.CancelledError:
             has_timed_out = self._timer is not None and self._timer.expired()
             is_short = response.content_length is not None and response.content_length <= SHORT_BODY
@@ -174,7 +182,6 @@ class Connection:
             has_framing = "Content-Length" in response.headers or "Transfer-Encoding" in response.headers
             if not has_framing:
                 raise self._watcher.reset
-        return bytes(body)
 
     async def _receive_body(
         self, response: aiohttp.ClientResponse, body: bytearray, progress: BodyProgress, time_left: TimeLeft | None
