@@ -72,8 +72,7 @@ class ErrorInjector(Crasher):
             return bool(self._watcher.count_namesakes(idle))
 
     def _crash_with_retries(self, point: CrashPoint, crash_request: CrashRequest) -> Evidence:
-        schedules_itself = self._watcher.usual.postponed_tasks.intersection(self._watcher.usual.list_polling_tasks())
-        if point.task in schedules_itself and self._control.has_unsafe_agent:
+        if point.task in self._watcher.usual.postponed_tasks and self._control.has_unsafe_agent:
             why = _("un celery_accounting anterior a 1.9.2 adelantaría la siguiente ejecución que programa esta tarea")
             return Evidence(Crash(point), why=why)
         if self._is_linked_by_time(point) and self._has_steady_traffic:
