@@ -47,7 +47,7 @@ class FileBacklog:
             if self._is_loaded or self._file is None:
                 return
             self._is_loaded = True
-            stored = json.loads(files.read_text(self._file))
+            stored = files.read_state(self._file)
             self._queue = [decode_delivery(alert).alert for alert in stored["queue"]]
             self._deferred = {self._name_subject(decode_delivery(alert).alert): alert for alert in stored["deferred"]}
             self._is_saved = True
