@@ -31,6 +31,12 @@ def redis_url(tmp_path):
         yield f"redis://127.0.0.1:{port}/0"
 
 
+def decide_once(target, folder):
+    """Return the outcome of one check; None if it is unknown, as when a busy worker misses the survey."""
+    (outcome,) = check_once([target], folder).values()
+    return None if outcome.is_up is None else outcome
+
+
 @pytest.fixture
 def run_traffic(tmp_path, broker_url):
     """Return a function that runs a shop, and returns what it did and its target. `keys` of None is no target."""
@@ -47,7 +53,7 @@ def run_traffic(tmp_path, broker_url):
             wait_until(lambda: (target and target.check(), app.count_done() == 6)[1], 30, step=0.1)
             if target:
                 target.await_decision()
-                (target.once,) = check_once([target.target], folder).values()
+                target.once = wait_until(lambda: decide_once(target.target, folder), 60)
             if url.startswith("redis") and shop.remote_control:  # without it, kombu may never reconnect
                 wait_until(lambda: not target or not target.surveyor._lock.locked(), 30)
                 app.cut_connections()
