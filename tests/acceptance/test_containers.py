@@ -158,7 +158,8 @@ def in_image() -> Iterator[Callable[..., list[str]]]:
     buildah("rmi", IMAGE, f"{IMAGE}-base")
 
 
-@pytest.mark.slow  # minutes, and alone
+@pytest.mark.slow  # minutes
+@pytest.mark.timeout(1_800)  # CI builds the image beside the extended tests
 def test_the_image_starts_the_suite_as_a_user_who_cannot_write_into_the_program(
     in_image: Callable[..., list[str]],
 ) -> None:
