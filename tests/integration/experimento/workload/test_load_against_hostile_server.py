@@ -89,7 +89,7 @@ def test_no_answer_fills_the_memory(behaviour: str) -> None:
             _current, peak = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()
-    assert peak < 60_000_000  # 4 MiB for each request in flight, and a few copies of the one that is judged
+    assert peak < 50_000_000  # 4 MiB for each request in flight, and a few copies of the one that is judged
 
 
 def test_the_time_allowed_is_that_of_the_whole_request() -> None:
