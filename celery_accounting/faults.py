@@ -8,8 +8,9 @@ They are in the journal's folder, and count only under the opt-in and the lease 
 - `pause-rerun.request` holds `{"task": ID}`, for the task that was last paused as `reserved`. Its worker claims
   the file, and publishes the same message again, once.
 - `pause.clock` has the suite's `ClockEvent`s, and `pause.clock.log` the agents'. They also serve crashes, and last
-  until the next request. So do `pause.clock.writes`, which shows who created each key in Redis, and
-  `pause.clock.kept`, with the overdue keys that a run consulted and that were not the request's to remove.
+  until the next request. So do `pause.clock.writes`, which shows who created each key in Redis,
+  `pause.clock.scripted`, with the expiries that scripts have set, and `pause.clock.kept`, with the overdue keys that
+  a run consulted and that were not the request's to remove.
 - `pause-successors.request` holds the usual delay in seconds of each task that the request schedules for much later.
 """
 
@@ -29,6 +30,7 @@ RERUN = "rerun"
 CLOCK = "pause.clock"
 CLOCK_LOG = "pause.clock.log"
 CLOCK_WRITES = "pause.clock.writes"
+CLOCK_SCRIPTED = "pause.clock.scripted"
 CLOCK_KEPT = "pause.clock.kept"
 ANY_TASK = "*"  # among the `tasks` of a `ClockEvent`: the id of a tick may be unknown until it runs
 EVERY_TIME = "_every_time"  # follows the code of a permanent fault in an experiment file

@@ -7,8 +7,9 @@ kept and reported. `celery_accounting.faults` describes the files.
 
 from __future__ import annotations
 
+import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from hashlib import sha1
 from typing import Any, NamedTuple
@@ -20,6 +21,7 @@ from celery_accounting.faults import (
     ANY_TASK,
     CLOCK_KEPT,
     CLOCK_LOG,
+    CLOCK_SCRIPTED,
     CLOCK_WRITES,
     ClockEvent,
     ClockEventKind,
@@ -28,16 +30,33 @@ from celery_accounting.faults import (
     select_overdue_keys,
 )
 
-_MAX_WORDS = 256  # of one command that are logged. A key with further ones is kept
+_MAX_WORDS = 256  # of one write that are logged. A key with further ones is kept
 _REMOVED = 1  # the replies of the script
 _UNAFFECTED = 0  # it is gone, or it would have outlasted the wait
-# One script, so that nobody can write between the check and the removal. A later expiry than expected means that
-# somebody renewed the key; 5 ms allow for rounding. An earlier one may also come from a busy machine.
+_NO_KEY = -2  # as `PTTL` says it
+_NOBODY = "?"  # the owner of a key that is never removed
+# A deadline is the epoch millisecond at which a key expires. Redis 6 lacks PEXPIRETIME, so there it may be 1 ms off.
+_READ_DEADLINE = """
+local function read_deadline(key)
+    local left = redis.call('PTTL', key)
+    if left < 0 then return left, left end
+    local deadline = redis.pcall('PEXPIRETIME', key)
+    if type(deadline) == 'number' then return deadline, left end
+    local now = redis.call('TIME')
+    return now[1] * 1000 + math.floor(now[2] / 1000) + left, left
+end
+"""
+_LIST_DEADLINES = """
+local deadlines = {}
+for index, key in ipairs(KEYS) do deadlines[index] = {read_deadline(key)} end
+return deadlines
+"""
+# One script, so that nobody can write between the check and the removal.
 _REMOVE_IF_OWN = """
 local key, salt, expected, wait = KEYS[1], ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3])
-local left = redis.call('PTTL', key)
+local deadline, left = read_deadline(key)
 if left < 0 or left > wait then return 0 end
-if #ARGV == 3 or left > expected + 5 or left < expected - 5000 then return -1 end
+if #ARGV == 3 or math.abs(deadline - expected) > 1 then return -1 end
 
 local kind = redis.call('TYPE', key).ok
 local words
@@ -71,9 +90,43 @@ class _Write(NamedTuple):
 
     key: str  # `Effect.key`
     task: str  # the writer's id; empty outside a task
-    time: float  # just before the write, in epoch seconds
+    time: float  # just after the write, in epoch seconds
     words: Sequence[str]  # the digests of the command's operands
-    is_creation: bool = False
+    old_deadline: int
+    new_deadline: int
+
+
+class WriteLog:
+    """Logs one call's writes, with the deadline that each key has just before and just after it.
+
+    `script_keys` has the masked names of the keys that a script gets. Only the server knows which expiry it sets.
+    """
+
+    def __init__(self, words_by_key: Mapping[Any, Sequence[bytes]], script_keys: Mapping[Any, str]) -> None:
+        self._words_by_key = words_by_key
+        self._script_keys = script_keys
+        self._old_deadlines: list[int] = []
+        command = ("EVAL", _READ_DEADLINE + _LIST_DEADLINES, len(words_by_key), *words_by_key)
+        self.before = Query(command, self._keep_deadlines)
+        self.after = Query(command, self._log_writes)
+
+    def _keep_deadlines(self, reply: Sequence[Sequence[int]] | None) -> None:
+        self._old_deadlines = [deadline for deadline, _left in reply or ()]
+
+    def _log_writes(self, reply: Sequence[Sequence[int]] | None) -> None:
+        runs = RUNS.find()
+        task = runs[0].task if len(runs) == 1 else ""
+        salt = _read_salt()
+        now = time.time()
+        for name, old_deadline, (deadline, left) in zip(self._words_by_key, self._old_deadlines, reply or ()):
+            key = RECORDER.read_digests().identify(name)
+            words = self._words_by_key[name][:_MAX_WORDS]
+            digests = [sha1(salt + word, usedforsecurity=False).hexdigest() for word in words]
+            append_event(RECORDER.folder / CLOCK_WRITES, _Write(key, task, now, digests, old_deadline, deadline))
+            if name in self._script_keys and left > 0 and _is_renewed(old_deadline, deadline):
+                expiry = math.ceil(left / 1000)
+                event = ClockEvent(ClockEventKind.SET, key, self._script_keys[name], now, expiry, tasks=[_NOBODY])
+                append_event(RECORDER.folder / CLOCK_SCRIPTED, event)
 
 
 def note_run_end(run: Run) -> None:
@@ -95,21 +148,8 @@ def find_overdue_keys(run: Run, parent_id: str) -> None:
     if early_tasks.isdisjoint((run.task, parent_id, ANY_TASK)):
         return
     append_event(RECORDER.folder / CLOCK_LOG, ClockEvent(ClockEventKind.SKIPPED, tasks=[run.task]))  # for its children
-    run.overdue_keys = select_overdue_keys(events)
-
-
-def plan_write_record(name: Any, operands: Sequence[Any], encode: Callable[[Any], bytes]) -> Query:
-    """Return the query that tells whether a write is about to create its key, and then logs that write."""
-    runs = RUNS.find()
-    task = runs[0].task if len(runs) == 1 else ""
-    salt = _read_salt()
-    words = [sha1(salt + encode(word), usedforsecurity=False).hexdigest() for word in operands[:_MAX_WORDS]]
-    key = RECORDER.read_digests().identify(name)
-
-    def log_write(count: int | None) -> None:
-        append_event(RECORDER.folder / CLOCK_WRITES, _Write(key, task, time.time(), words, is_creation=count == 0))
-
-    return Query(("EXISTS", name), log_write)
+    scripted = read_json_lines(RECORDER.folder / CLOCK_SCRIPTED, ClockEvent.parse)
+    run.overdue_keys = select_overdue_keys([*scripted, *events])
 
 
 def has_overdue_keys() -> bool:
@@ -131,11 +171,10 @@ def plan_removal(word: Any, *, is_consulted: bool) -> Query | None:
     if writes and writes[0].time > key.time:  # the overdue key is gone, and this is a new one
         del run.overdue_keys[key.key]
         return None
-    own_words = _list_own_words(key, writes)
-    seconds_left = key.time + key.expiry - time.time()
-    arguments = (_read_salt(), round(seconds_left * 1000), round(key.wait * 1000), *own_words)
+    deadline, own_words = _trace_own_state(key, writes)
+    arguments = (_read_salt(), deadline, round(key.wait * 1000), *own_words)
     on_reply = partial(_log_removal, run, key, is_consulted=is_consulted)
-    return Query(("EVAL", _REMOVE_IF_OWN, 1, word, *arguments), on_reply)
+    return Query(("EVAL", _READ_DEADLINE + _REMOVE_IF_OWN, 1, word, *arguments), on_reply)
 
 
 def _log_removal(run: Run, key: ClockEvent, reply: int | None, *, is_consulted: bool) -> None:
@@ -152,23 +191,40 @@ def _read_writes_since_creation(key: ClockEvent) -> list[_Write]:
     """Return a key's writes from its latest creation on; none if no agent saw it created during this request."""
     writes: list[_Write] = []
     for write in read_json_lines(RECORDER.folder / CLOCK_WRITES, _Write._make, containing=key.key):
-        if write.is_creation:
-            writes = [write]
+        if write.old_deadline == _NO_KEY:
+            writes = [] if write.new_deadline == _NO_KEY else [write]
         elif writes:
             writes.append(write)
     return writes
 
 
-def _list_own_words(key: ClockEvent, writes: Sequence[_Write]) -> list[str]:
-    """Return the digests of what the request wrote to a key; none unless it also created that key."""
+def _trace_own_state(key: ClockEvent, writes: Sequence[_Write]) -> tuple[int, list[str]]:
+    """Return the deadline that the request gave a key, and the digests of what it wrote there.
+
+    There are none if somebody else created the key, or renewed it between two writes.
+    """
     if not writes:
-        return []
+        return _NO_KEY, []
     creation, *later_writes = writes
-    if key.tasks and creation.task not in key.tasks:  # release 1.6 does not name the tasks
-        return []
-    # Outside tasks, a later write may be another client's request.
-    own_writes = [write for write in later_writes if write.task and write.task in key.tasks]
-    return [word for write in (creation, *own_writes) for word in write.words]
+    owners = key.tasks or [creation.task]  # release 1.6 does not name the tasks
+    if creation.task not in owners:
+        return _NO_KEY, []
+    deadline = creation.new_deadline
+    words = list(creation.words)
+    for write in later_writes:
+        if _is_renewed(deadline, write.old_deadline):
+            return _NO_KEY, []
+        if write.task not in owners:
+            continue
+        if write.time <= key.time:
+            deadline = write.new_deadline
+        if write.task:  # outside tasks, it may be another client's request
+            words += write.words
+    return deadline, words
+
+
+def _is_renewed(old_deadline: int, new_deadline: int) -> bool:
+    return abs(new_deadline - old_deadline) > 1
 
 
 def _read_salt() -> bytes:

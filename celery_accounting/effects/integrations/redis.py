@@ -1,31 +1,33 @@
-"""Record the writes of redis-py and valkey-py. A pipeline is one operation, and an unknown command is `UNSURE`.
+"""Record the writes of redis-py and valkey-py. A pipeline is one operation.
 
 A fault cuts the connection during one attempt, below the client's `Retry`.
 """
 
 from __future__ import annotations
 
-import math
-import re
-import sys
-import time
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
 from inspect import iscoroutinefunction
-from itertools import dropwhile, takewhile
-from types import FrameType
 from typing import Any
 
 from celery_accounting.effects.faults import clock, cuts
-from celery_accounting.effects.faults.handlers import ignores_redis_errors
 from celery_accounting.effects.injection import Injection
-from celery_accounting.effects.modules import get_module_name
-from celery_accounting.effects.parts import describe_parts
+from celery_accounting.effects.integrations.redis_effects import (
+    LOOKUPS,
+    READS,
+    SCRIPTS,
+    decode_word,
+    describe_write,
+    has_changed,
+    is_blind_write,
+    list_written_keys,
+    name_command,
+)
 from celery_accounting.effects.patching import watch_call, wrap
 from celery_accounting.effects.queries import note_query
-from celery_accounting.effects.record import CURRENT_VALUE, Action, Effect, EffectKind
+from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import (
     RECORDER,
     Caller,
@@ -39,61 +41,14 @@ from celery_accounting.effects.recorder import (
 from celery_accounting.effects.runs import current_run
 from celery_accounting.effects.targets import generalise_key
 
-_READS = frozenset(
-    """GET MGET GETRANGE GETBIT STRLEN SUBSTR LCS EXISTS TYPE TTL PTTL EXPIRETIME PEXPIRETIME KEYS SCAN RANDOMKEY DUMP
-    TOUCH OBJECT MEMORY DBSIZE HGET HMGET HGETALL HKEYS HVALS HLEN HEXISTS HSTRLEN HSCAN HRANDFIELD HTTL HPTTL LLEN
-    LRANGE LINDEX LPOS SCARD SMEMBERS SISMEMBER SMISMEMBER SRANDMEMBER SSCAN SDIFF SINTER SINTERCARD SUNION ZCARD ZCOUNT
-    ZLEXCOUNT ZRANGE ZRANGEBYSCORE ZRANGEBYLEX ZREVRANGE ZREVRANGEBYSCORE ZREVRANGEBYLEX ZRANK ZREVRANK ZSCORE ZMSCORE
-    ZSCAN ZRANDMEMBER ZDIFF ZINTER ZUNION XLEN XRANGE XREVRANGE XREAD XINFO XPENDING BITCOUNT BITPOS BITFIELD_RO PFCOUNT
-    GEOPOS GEODIST GEOHASH GEOSEARCH SORT_RO EVAL_RO EVALSHA_RO FCALL_RO SCRIPT PING ECHO INFO TIME ROLE LASTSAVE AUTH
-    HELLO SELECT CLIENT COMMAND CONFIG SLOWLOG LATENCY PUBSUB SENTINEL CLUSTER READONLY WAIT WATCH UNWATCH MULTI EXEC
-    DISCARD QUIT JSON.GET JSON.MGET JSON.TYPE FT.SEARCH FT.AGGREGATE FT.INFO""".split()  # noqa: SIM905 - a long list
-)
-_COMMANDS = {
-    Action.ADD: """INCR INCRBY INCRBYFLOAT DECR DECRBY APPEND HINCRBY HINCRBYFLOAT ZINCRBY LPUSH RPUSH LPUSHX RPUSHX
-        LINSERT XADD PUBLISH SPUBLISH LPOP RPOP BLPOP BRPOP SPOP ZPOPMIN ZPOPMAX BZPOPMIN BZPOPMAX RPOPLPUSH BRPOPLPUSH
-        LMOVE BLMOVE""",  # a repeated pop takes another element
-    Action.SET: """SET SETEX PSETEX SETNX GETSET MSET MSETNX HSET HMSET HSETNX SADD ZADD PFADD GEOADD SETBIT SETRANGE
-        LSET EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST GETEX JSON.SET""",
-    Action.REMOVE: """DEL UNLINK GETDEL HDEL SREM ZREM ZREMRANGEBYSCORE ZREMRANGEBYLEX XDEL XACK FLUSHDB FLUSHALL
-        JSON.DEL""",
-}
-_ACTIONS = {command: action for action, commands in _COMMANDS.items() for command in commands.split()}
-# With these, an empty or zero reply means that nothing changed.
-_REPLIES_WITH_COUNT = frozenset(
-    """SETNX MSETNX HSETNX SADD PFADD EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST DEL UNLINK HDEL SREM ZREM LREM XDEL XACK
-    ZREMRANGEBYSCORE ZREMRANGEBYLEX ZREMRANGEBYRANK LPUSHX RPUSHX ZPOPMIN ZPOPMAX XTRIM""".split()  # noqa: SIM905
-)
-_BLIND_WRITES = frozenset(
-    "SET SETEX PSETEX MSET HSET HMSET ZADD LPUSH RPUSH LTRIM XADD PFADD EXPIRE PEXPIRE EXPIREAT PEXPIREAT".split()  # noqa: SIM905
-)
-_MAX_PENDING_WRITES = 200  # of one pipeline, since each costs a round trip. Its further keys are never removed
-_LOOKUPS = ("GET", "MGET", "EXISTS", "TTL", "PTTL")
-_FLAG = re.compile(r"(?i)|1|x|true|yes|ok|done|sent|[a-z]+(?:ed|[ai]d[ao])")
-_SCRIPTS = ("EVAL", "EVALSHA", "FCALL")
-_RENEWALS = ("do_reacquire", "do_extend")  # the methods of redis-py's `Lock` that give it a new expiry
-_ZADD_OPTIONS = ("NX", "XX", "GT", "LT", "CH", "INCR")
-_SET_COMPARISONS = ("IFEQ", "IFNE")  # a value follows these options
-_TTL = "\0ttl"  # stands for a key's expiry, as if it were a field
-# A command that sets an expiry → the option of `SET` that has the same unit.
-_EXPIRY_OPTIONS = {
-    "SETEX": "EX",
-    "PSETEX": "PX",
-    "EXPIRE": "EX",
-    "PEXPIRE": "PX",
-    "EXPIREAT": "EXAT",
-    "PEXPIREAT": "PXAT",
-}
+_MAX_PENDING_WRITES = 200  # of one pipeline that are logged. Its further keys are never removed
 _DEFAULT_PORT = 6379
-_MAX_COUNT_DIGITS = 18
 _PUBLICATIONS = frozenset(("LPUSH", "PUBLISH"))  # kombu's other commands only declare and look up queues
 # After one of these errors, no command has run.
 _ABORT_ERRORS = frozenset(("WatchError", "ExecAbortError", "NoScriptError", "DataError", "AuthenticationError"))
 
-_Fields = Sequence[tuple[Any, Any]]  # names with their values
-
-_pending_writes: ContextVar[Sequence[Sequence[Any]]] = ContextVar("pending_writes", default=())
-"""During a proof, the commands of the application's latest call that may create or fill a key."""
+_pending_writes: ContextVar[Sequence[tuple[Sequence[Any], Caller]]] = ContextVar("pending_writes", default=())
+"""During a proof, the commands of the application's latest call that write."""
 
 
 def watch(module: Any) -> None:
@@ -137,14 +92,21 @@ def _identify_store(client: Any) -> Hashable:
 
 def _attempt(send: Callable[..., Any], client: Any, connection: Any, request: Any, /, *args: Any, **kwargs: Any) -> Any:
     """Make one attempt, with its fault if it has one. `request` is a command's name, or a pipeline's commands."""
-    call = partial(send, client, connection, request, *args, **kwargs)
     server = _unwrap_connection(connection)
-    for query in _plan_queries(server, request, args):
-        reply = None
-        server.send_command(*query.words)
-        with _ignore_refusal():
-            reply = server.read_response()
-        guard(query.on_reply, reply)
+    commands = guard(_list_clocked_commands, server, request, args) or []
+    removals = _plan_removals(commands)
+    while removal := guard(next, removals, None):
+        _send_query(server, removal)
+    write_log = guard(_plan_write_log, server, commands)
+
+    def call() -> Any:
+        if write_log:
+            _send_query(server, write_log.before)
+        reply = send(client, connection, request, *args, **kwargs)
+        if write_log:
+            _send_query(server, write_log.after)
+        return reply
+
     injection = _find_injection(request)
     if not injection:
         return call()
@@ -164,13 +126,20 @@ def _attempt(send: Callable[..., Any], client: Any, connection: Any, request: An
 async def _attempt_async(
     send: Callable[..., Any], client: Any, connection: Any, request: Any, /, *args: Any, **kwargs: Any
 ) -> Any:
-    call = partial(send, client, connection, request, *args, **kwargs)
-    for query in _plan_queries(connection, request, args):
-        reply = None
-        await connection.send_command(*query.words)
-        with _ignore_refusal():
-            reply = await connection.read_response()
-        guard(query.on_reply, reply)
+    commands = guard(_list_clocked_commands, connection, request, args) or []
+    removals = _plan_removals(commands)
+    while removal := guard(next, removals, None):
+        await _send_query_async(connection, removal)
+    write_log = guard(_plan_write_log, connection, commands)
+
+    async def call() -> Any:
+        if write_log:
+            await _send_query_async(connection, write_log.before)
+        reply = await send(client, connection, request, *args, **kwargs)
+        if write_log:
+            await _send_query_async(connection, write_log.after)
+        return reply
+
     injection = _find_injection(request)
     if not injection:
         return await call()
@@ -187,39 +156,51 @@ async def _attempt_async(
     return await connection.read_response()
 
 
-def _plan_queries(connection: Any, request: Any, command: Sequence[Any]) -> Iterator[clock.Query]:
-    """Yield what the proof's clock sends before a command or a pipeline. Each is planned just before it is sent."""
-    queries = _list_queries(connection, request, command)
-    while query := guard(next, queries, None):
-        yield query
+def _send_query(connection: Any, query: clock.Query) -> None:
+    reply = None
+    connection.send_command(*query.words)
+    with _ignore_refusal():
+        reply = connection.read_response()
+    guard(query.on_reply, reply)
 
 
-def _list_queries(connection: Any, request: Any, single_command: Sequence[Any]) -> Iterator[clock.Query]:
+async def _send_query_async(connection: Any, query: clock.Query) -> None:
+    reply = None
+    await connection.send_command(*query.words)
+    with _ignore_refusal():
+        reply = await connection.read_response()
+    guard(query.on_reply, reply)
+
+
+def _list_clocked_commands(connection: Any, request: Any, single_command: Sequence[Any]) -> list[Sequence[Any]]:
+    """Return the commands of an attempt, if the proof's clock may send its queries around them."""
     # After a `MULTI` that the application sent by hand, a query would become part of its transaction.
     is_in_transaction = getattr(connection, "accounting_is_in_transaction", False)
     is_pipeline = isinstance(request, (list, tuple))
-    if not is_pipeline and _name_command(request) in ("MULTI", "EXEC", "DISCARD"):
-        connection.accounting_is_in_transaction = _name_command(request) == "MULTI"
+    if not is_pipeline and name_command(request) in ("MULTI", "EXEC", "DISCARD"):
+        connection.accounting_is_in_transaction = name_command(request) == "MULTI"
     if is_in_transaction:
-        return
-    commands = [words for words, _options in request] if is_pipeline else [single_command]
+        return []
+    return [words for words, _options in request] if is_pipeline else [single_command]
+
+
+def _plan_removals(commands: Sequence[Sequence[Any]]) -> Iterator[clock.Query]:
+    """Yield a query for each overdue key of some commands. Each depends on the replies to the earlier ones."""
     for command in commands if clock.has_overdue_keys() else ():
-        is_consulted = not _is_blind_write(command)
+        is_consulted = not is_blind_write(command)
         yield from filter(None, (clock.plan_removal(word, is_consulted=is_consulted) for word in command[1:]))
-    # A pipeline's writes to one key are one record, since they all see the key as it was before the pipeline.
-    operands_by_key: dict[Any, list[Any]] = {}
-    for command in _pending_writes.get():
-        if command in commands:
-            key, operands = _split_key(_name_command(command[0]), command[1:])
-            operands_by_key.setdefault(key, []).extend(operands)
-    for key, operands in operands_by_key.items():
-        yield clock.plan_write_record(key, operands, partial(_encode, connection))
 
 
-def _is_blind_write(command: Sequence[Any]) -> bool:
-    """Return whether a command only writes, unlike `SET NX`, `SADD` or `INCR`, whose reply may decide what follows."""
-    name = _name_command(command[0])
-    return name in _BLIND_WRITES and not _read_options(name, command[2:]) & {"NX", "XX", "GET", "CH", "INCR"}
+def _plan_write_log(connection: Any, commands: Sequence[Sequence[Any]]) -> clock.WriteLog | None:
+    """Return the log of the application's writes among some commands. A pipeline's writes to a key are one record."""
+    words_by_key: dict[Any, list[bytes]] = {}
+    script_keys = {}
+    for command, caller in _pending_writes.get():
+        for key, words in list_written_keys(command) if command in commands else ():
+            words_by_key.setdefault(key, []).extend(_encode(connection, word) for word in words)
+            if name_command(command[0]) in SCRIPTS:
+                script_keys[key] = generalise_key(decode_word(key), caller.origin.files)
+    return clock.WriteLog(words_by_key, script_keys) if words_by_key else None
 
 
 def _encode(connection: Any, word: Any) -> bytes:
@@ -248,10 +229,10 @@ def _find_injection(request: Any) -> Injection | None:
         return None
     is_pipeline = isinstance(request, (list, tuple))
     first_words = [command[0] for command, _options in request] if is_pipeline else [request]
-    names = set(map(_name_command, first_words))
+    names = set(map(name_command, first_words))
     if publication := cuts.get_injection(EffectKind.PUBLISH):
         return publication if names & _PUBLICATIONS else None
-    return cuts.get_injection(EffectKind.REDIS) if names - _READS else None
+    return cuts.get_injection(EffectKind.REDIS) if names - READS else None
 
 
 def _find_descriptor(connection: Any) -> int | None:
@@ -279,44 +260,37 @@ def _describe_commands(client: Any, commands: Sequence[Sequence[Any]], *, is_pip
     if in_watched_call.get():  # Celery is publishing a task
         return None
     _pending_writes.set(())
-    names = [_name_command(command[0]) for command in commands]
+    names = [name_command(command[0]) for command in commands]
     if run := current_run.get():
-        keys = [key for name, command in zip(names, commands) if name in _LOOKUPS for key in command[1:]]
-        run.key_lookups.update(dict.fromkeys(map(_decode, keys), run.additions))
-    if _READS.issuperset(names):
+        keys = [key for name, command in zip(names, commands) if name in LOOKUPS for key in command[1:]]
+        run.key_lookups.update(dict.fromkeys(map(decode_word, keys), run.additions))
+    if READS.issuperset(names):
         return None
     caller = RECORDER.find_caller(_identify_store(client))
     if not caller:
         return None
-    write_indexes = [index for index, name in enumerate(names) if name not in _READS]
-    effects = [_describe_write(caller, names[index], commands[index][1:]) for index in write_indexes]
+    write_indexes = [index for index, name in enumerate(names) if name not in READS]
+    effects = [describe_write(caller, names[index], commands[index][1:]) for index in write_indexes]
     if RECORDER.read_version() >= 3:
-        writes = [commands[index] for index in write_indexes if _may_store(names[index])]
-        _pending_writes.set(writes[:_MAX_PENDING_WRITES])
+        _pending_writes.set([(commands[index], caller) for index in write_indexes[:_MAX_PENDING_WRITES]])
 
     def conclude(result: Any, error: BaseException | None) -> list[Effect]:
         if error is not None:
-            can_fail_midway = is_pipeline or names[0] in _SCRIPTS
+            can_fail_midway = is_pipeline or names[0] in SCRIPTS
             if _may_have_written(error, can_fail_midway=can_fail_midway):
                 return mark_unsure(effects)
             return []
-        is_lock_script = names[0] in _SCRIPTS and effects[0].action in (Action.SET, Action.REMOVE)
+        is_lock_script = names[0] in SCRIPTS and effects[0].action in (Action.SET, Action.REMOVE)
         if is_lock_script and result == 0:  # the caller does not hold the lock
             return []
         replies = result if is_pipeline else [result]
         return [
             effect
             for index, effect in zip(write_indexes, effects)
-            if _has_changed(names[index], commands[index], replies[index])
+            if has_changed(names[index], commands[index], replies[index])
         ]
 
     return Intent(effects[0], partial(cuts.conclude_attempts, conclude))
-
-
-def _may_store(name: str) -> bool:
-    """Return whether a command that writes may add something to its key."""
-    only_sets_expiry = "EXPIRE" in name or name in ("PERSIST", "GETEX")
-    return not only_sets_expiry and "PUBLISH" not in name and _ACTIONS.get(name) is not Action.REMOVE
 
 
 def _may_have_written(error: BaseException, *, can_fail_midway: bool) -> bool:
@@ -326,188 +300,3 @@ def _may_have_written(error: BaseException, *, can_fail_midway: bool) -> bool:
         return False
     is_refused = "ResponseError" in error_classes
     return can_fail_midway or not is_refused
-
-
-def _has_changed(name: str, command: Sequence[Any], reply: Any) -> bool:
-    """Return whether a write changed anything, as far as its reply shows."""
-    if isinstance(reply, Exception):
-        return name in _SCRIPTS  # a script keeps what it wrote before the error
-    options = _read_options(name, command[2:])
-    if name == "SET" and "GET" in options:
-        key_existed = reply is not None  # the reply is the previous value
-        if "NX" in options:
-            return not key_existed
-        return key_existed or "XX" not in options
-    is_counted_zadd = name == "ZADD" and options & {"NX", "CH"} and "INCR" not in options
-    if name in _REPLIES_WITH_COUNT or name == "SET" or is_counted_zadd:
-        return bool(reply)
-    if "POP" in name or "MOVE" in name or name in ("GETDEL", "GETEX"):
-        return reply is not None
-    return True
-
-
-def _read_options(name: str, operands: Sequence[Any]) -> set[str]:
-    """Return the options of a `SET` or a `ZADD`, in upper case. Only its position tells an option from a value."""
-    if name == "SET":  # value option ...
-        words = [_decode(word).upper() for word in operands[1:]]
-        return {word for previous, word in zip(["", *words], words) if previous not in _SET_COMPARISONS}
-    if name == "ZADD":  # option ... score member ...
-        return {_decode(word).upper() for word in takewhile(_is_zadd_option, operands)}
-    return set()
-
-
-def _describe_write(caller: Caller, name: str, arguments: Sequence[Any]) -> Effect:
-    """Return the effect of one command that writes."""
-    key, operands = _split_key(name, arguments)
-    expiry = _read_expiry(name, operands) if caller.digests else 0.0
-    if lock_method := _find_lock_method():
-        action = Action.REMOVE if lock_method == "do_release" else Action.SET
-        if lock_method in _RENEWALS and name in _SCRIPTS:  # token milliseconds ...
-            expiry = _read_expiry("PEXPIRE", operands[1:]) if caller.digests else 0.0
-        operands = ()  # a lock's token is random, so it is not compared
-    elif name == "ZADD" and "INCR" in _read_options(name, operands):
-        action = Action.ADD
-    else:
-        action = _ACTIONS.get(name, Action.UNSURE)
-
-    digests = caller.digests
-    values = {}
-    counts_from = []
-    if action is Action.ADD:
-        item = digests.identify_content(name, key, *operands)
-        counts_from = [CURRENT_VALUE] if _adds_one(name, operands) else []
-    elif action is Action.SET and operands:
-        members, fields = _split_operands(name, operands)
-        item = digests.identify(key, *members)
-        values = digests.describe_fields(key, fields)
-        counts_from = [digests.identify(int(value) - 1) for _field, value in fields if _is_count(value)]
-    else:
-        item = digests.identify(key, *operands)
-
-    masked_name = name if name.replace(".", "").isalpha() else "*"
-    masked_key = generalise_key(_decode(key), caller.origin.files)
-    target = f"{masked_name} {masked_key}".strip()
-    effect = caller.make_effect(EffectKind.REDIS, target, action, item, values)
-    if not digests:
-        return effect
-    has_one_field = name in ("HINCRBY", "HSET") and len(operands) == 2
-    hash_field = generalise_key(_decode(operands[0]), caller.origin.files) if has_one_field else ""
-    if expiry and _is_best_effort(effect, name, key, operands):
-        effect = effect._replace(action=Action.CACHE, is_best_effort=True)
-    return effect._replace(
-        expiry=expiry,
-        counts_from=counts_from,
-        hash_field=hash_field,
-        parts=describe_parts(digests, {"": operands}),
-        key=digests.identify(key) if expiry else "",
-    )
-
-
-def _is_best_effort(effect: Effect, name: str, key: Any, operands: Sequence[Any]) -> bool:
-    """Return whether an expiring write fills a cache. It does not if its absence would repeat an effect.
-
-    That is so if the run looked the key up, and then sent or added something, or stores a mere flag such as `1`.
-    """
-    is_plain_set = name in ("SET", "SETEX", "PSETEX") and not _read_options(name, operands) & {"NX", "GET"}
-    if not (is_plain_set and operands and effect.action is Action.SET and RECORDER.read_version() >= 3):
-        return False
-    run = current_run.get()
-    if run and _decode(key) in run.key_lookups:
-        value = operands[0] if name == "SET" else operands[-1]
-        is_timestamp = not effect.values
-        if run.additions > run.key_lookups[_decode(key)] or is_timestamp or _FLAG.fullmatch(_decode(value)):
-            return False
-    return ignores_redis_errors(effect.stack)
-
-
-def _adds_one(name: str, operands: Sequence[Any]) -> bool:
-    """Return whether a command adds one to a number, or one entry to a list or a stream."""
-    if name in ("LPUSH", "RPUSH"):
-        return len(operands) == 1
-    if name in ("INCRBY", "HINCRBY", "ZINCRBY") and operands:
-        amount = operands[0] if name == "ZINCRBY" else operands[-1]
-        return _is_count(amount) and int(amount) == 1
-    return name in ("INCR", "XADD")
-
-
-def _is_count(value: Any) -> bool:
-    if isinstance(value, (str, bytes)):
-        return len(value) <= _MAX_COUNT_DIGITS and value.isascii() and value.isdigit()
-    return type(value) is int
-
-
-def _read_expiry(name: str, operands: Sequence[Any]) -> float:
-    """Return the seconds after which a command makes its key expire; 0 if it does not."""
-    if name in _EXPIRY_OPTIONS:
-        options: Sequence[Any] = (_EXPIRY_OPTIONS[name], *operands[:1])
-    elif name == "SET":  # value option ...
-        options = operands[1:]
-    elif name == "GETEX":
-        options = operands
-    else:
-        return 0.0
-    words = [_decode(word).upper() for word in options]
-    for option, amount in zip(words, words[1:]):
-        if option in _EXPIRY_OPTIONS.values() and amount.isdecimal():
-            seconds = float(amount) / (1000 if option.startswith("P") else 1)
-            if option.endswith("AT"):
-                seconds -= time.time()
-            return seconds if 0 < seconds < math.inf else 0.0
-    return 0.0
-
-
-def _split_key(name: str, arguments: Sequence[Any]) -> tuple[Any, Sequence[Any]]:
-    """Return a command's first key and the arguments after it; both are empty if it has no key."""
-    if name in _SCRIPTS:  # EVAL script key_count key ...
-        key_count = int(arguments[1])
-        arguments = arguments[2:] if key_count else ()
-    if not arguments:
-        return "", ()
-    return arguments[0], arguments[1:]
-
-
-def _split_operands(name: str, operands: Sequence[Any]) -> tuple[Sequence[Any], _Fields]:  # noqa: PLR0911 - one per syntax
-    """Return the members that a command sets inside its key, and the fields with their new values.
-
-    `HSET key a 1` gives `["a"]` and `[("a", 1)]`. The key's own value is the field "".
-    """
-    if name in ("SET", "SETNX", "GETSET"):  # value option ...
-        return (), [("", operands[0])]
-    if name in ("SETEX", "PSETEX"):  # ttl value
-        return (), [("", operands[-1])]
-    if name in ("MSET", "MSETNX"):  # value key value ...
-        other_keys = operands[1::2]
-        return other_keys, list(zip(("", *other_keys), operands[::2]))
-    if name == "ZADD":  # option ... score member ...
-        pairs = list(dropwhile(_is_zadd_option, operands))
-        return pairs[1::2], list(zip(pairs[1::2], pairs[::2]))
-    if name in ("HSET", "HMSET", "HSETNX", "SETBIT", "SETRANGE", "LSET", "JSON.SET"):  # field value ...
-        return operands[::2], list(zip(operands[::2], operands[1::2]))
-    if name in ("EXPIREAT", "PEXPIREAT"):
-        return (_TTL,), [(_TTL, operands[0])]
-    if name in ("EXPIRE", "PEXPIRE", "GETEX"):  # a time to live is not compared
-        return (_TTL,), []
-    return operands, []
-
-
-def _is_zadd_option(word: Any) -> bool:
-    return isinstance(word, (str, bytes)) and _decode(word).upper() in _ZADD_OPTIONS
-
-
-def _find_lock_method() -> str:
-    """Return the method of redis-py's `Lock` that is sending the command, or "". A tracer may be in between."""
-    frame: FrameType | None = sys._getframe(1)
-    while frame:
-        module_name = get_module_name(frame)
-        if module_name.startswith(("redis", "valkey")) and module_name.endswith(".lock"):
-            return frame.f_code.co_name
-        frame = frame.f_back
-    return ""
-
-
-def _name_command(first_word: Any) -> str:
-    return _decode(first_word).upper().partition(" ")[0]
-
-
-def _decode(word: Any) -> str:
-    return bytes(word).decode(errors="replace") if isinstance(word, (bytes, memoryview)) else str(word)

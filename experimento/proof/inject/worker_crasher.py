@@ -51,10 +51,9 @@ class WorkerCrasher(TaskCrasher):
 
     def _skip_hold(self, crash: Crash, probe: Probe, tasks: Sequence[str]) -> None:
         """Let the request's keys expire for some tasks as they would during the visibility timeout."""
-        watcher = self._follower.watcher
-        if keys := watcher and watcher.list_expiring_keys(probe):
+        if watcher := self._follower.watcher:
             skip = ClockEvent(ClockEventKind.SKIPPED, wait=self._add_hold(crash).held, tasks=tasks)
-            self._control.clock.write([*keys, skip])
+            self._control.clock.write([*watcher.list_expiring_keys(probe), skip])
 
     def _will_rabbitmq_requeue(self, crash: Crash) -> bool:
         """Return whether RabbitMQ will requeue the crashed task. That takes a moment, so the queue may not show it."""

@@ -117,7 +117,8 @@ def test_a_lock_that_the_lost_attempt_took_is_recorded_although_the_retry_is_den
 
 def test_a_script_whose_answer_is_lost_runs_twice(bench, proxy):
     script = bench.redis.script_load("return redis.call('INCR', KEYS[1])")
-    outcome = make_case(bench, f"client.evalsha({script!r}, 1, 'n')").inject_like_proxy(proxy, b"EVAL", "answer_lost")
+    case = make_case(bench, f"client.evalsha({script!r}, 1, 'n')")
+    outcome = case.inject_like_proxy(proxy, b"EVALSHA", "answer_lost")
     assert outcome.stored == len(outcome.effects) == 2
 
 
@@ -127,7 +128,7 @@ def test_a_lock_that_the_lost_attempt_released_is_released_once(bench, proxy):
 
     bench.redis.script_load(bench.redis.lock("held").LUA_RELEASE_SCRIPT)
     case = Case(bench, "return attempt(lambda: client.lock('held').do_release('token'))", CLIENT, drain)
-    outcome = case.inject_like_proxy(proxy, b"EVAL", "answer_lost")
+    outcome = case.inject_like_proxy(proxy, b"EVALSHA", "answer_lost")
     assert "LockNotOwnedError" in outcome.result[0]
     assert (outcome.stored, summarise(outcome.effects)) == (None, "redis remove")
 

@@ -1,7 +1,6 @@
 """A skipped wait removes only a key that the request created, and that no other client has changed."""
 
 import random
-import time
 import uuid
 
 import pytest
@@ -9,7 +8,6 @@ import pytest
 from celery_accounting.faults import ANY_TASK, ClockEvent, ClockEventKind
 from experimento.proof.inject.key_clock import KeyClock
 from tests.support.effects_bench import open_bench
-from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.extended
 # What the request writes, and what another client may write to the same key without touching its expiry.
@@ -85,9 +83,7 @@ def test_only_the_requests_own_keys_are_removed(bench, client):
     for command in commands["before"] + commands["same_before"]:
         bench.redis.execute_command(*command)
     task, _replies = send_commands(bench, commands["request"], client)
-    written_at = time.monotonic()
     send_commands(bench, commands["other_task"], client)
-    wait_until(lambda: time.monotonic() > written_at + 1, 30)  # a renewal shows as a later expiry
     for command in commands["after"] + commands["renewal"]:
         bench.redis.execute_command(*command)
     expected = {key: None if intrusion == "none" else bench.redis.dump(key) for key, *_writes, intrusion in cases}
@@ -126,3 +122,35 @@ def test_an_own_key_is_kept_and_reported_if_it_cannot_be_checked(bench, request,
 def test_a_transaction_that_is_sent_by_hand_gets_only_its_own_replies(bench):
     _task, replies = send_commands(bench, [["MULTI"], ["INCRBY", uuid.uuid4().hex, 7], ["EXEC"]])
     assert replies[-1] == [7]
+
+
+@pytest.mark.parametrize("shift", [-2_000, -3, 3])  # milliseconds
+def test_a_key_is_kept_if_another_client_moves_its_expiry_only_slightly(bench, shift):
+    clock = make_clock(bench)
+    key = uuid.uuid4().hex
+    task, _replies = send_commands(bench, [["SETEX", key, 1_200, 1]])
+    bench.redis.set(key, 1, pxat=bench.redis.pexpiretime(key) + shift)
+    skip_wait(bench, clock, task)
+    assert send_commands(bench, [["EXISTS", key]])[1] == [1]
+
+
+@pytest.mark.parametrize("client", ["plain", "pipeline", "coroutine"])
+def test_the_keys_to_which_a_script_gave_a_short_expiry_are_kept_and_reported(bench, client):
+    clock = make_clock(bench)
+    keys = ["short", "long", "shorter", "untouched"]
+    bench.redis.set("untouched", 1, ex=1_200)
+    script = "for i, seconds in ipairs({1200, 9000, 600}) do redis.call('SET', KEYS[i], 1, 'EX', seconds) end"
+    skip_wait(bench, clock, send_commands(bench, [["EVAL", script, len(keys), *keys]], client)[0])
+    assert send_commands(bench, [["EXISTS", *keys]])[1] == [4]
+    assert [key.name for key in clock.read_kept_keys()] == ["short", "shorter"]
+
+
+@pytest.mark.parametrize(("extension", "is_left"), [(300, False), (900, True)])
+def test_an_extended_lock_expires_at_its_new_time(bench, extension, is_left):
+    clock = make_clock(bench)
+    key = uuid.uuid4().hex
+    body = f"lock = redis.from_url(REDIS).lock({key!r}, timeout=1_200); lock.acquire(); lock.extend({extension})"
+    sent = bench.send(bench.write(body, CLIENTS))
+    bench.finish(sent)
+    skip_wait(bench, clock, sent.id)
+    assert (send_commands(bench, [["EXISTS", key]])[1], clock.read_kept_keys()) == ([is_left], [])
