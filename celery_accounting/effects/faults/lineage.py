@@ -29,6 +29,7 @@ from celery_accounting.faults import MAX_HURRIED, SUCCESSORS, Fault, FaultEventK
 _HURRIED = "hurried"  # the markers: one for each retry that was brought forward
 _ENDING = "ending"  # a run has published such a retry, and has not ended yet
 _RETRIED = "retried"  # a task has published such a retry
+_EARLY_SUCCESSOR = "early"  # a task that usually schedules its next run has had one brought forward
 _RUNNING = "running"  # a task with this name and these arguments has its turn
 _MAX_ENDING = 10.0  # seconds that a retry waits for that run
 _POLL = 0.005  # seconds
@@ -219,12 +220,16 @@ def _is_usual_successor(name: str, delay: float, active: ActiveFault) -> bool:
     """Return whether a task schedules its next run, as it does without an error, rather than a retry.
 
     A digest schedules tomorrow's in `finally`, so an exception in flight is not enough: a retry is also much sooner.
+    "In an hour, after a failure" may be either. So only the first such message is a retry, and no series is hurried.
     """
     usual_delays = read_json_lines(pause.get_path(active.folder, SUCCESSORS, "request"), dict)
     usual_delay = usual_delays[0].get(name, math.inf) if usual_delays else math.inf
     if delay >= usual_delay / 2:
         return True
-    return name in active.request.polling_tasks and not sys.exc_info()[1]
+    if name in active.request.polling_tasks and not sys.exc_info()[1]:
+        return True
+    has_usual_successor = usual_delay < math.inf
+    return has_usual_successor and delay > 0 and not active.add_marker(_EARLY_SUCCESSOR, name)
 
 
 def _is_waiting(run: Run, active: ActiveFault) -> bool:

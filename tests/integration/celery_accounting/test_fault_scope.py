@@ -90,6 +90,20 @@ def test_a_permanent_fault_ends_after_so_many_runs(bench, task, way):
     assert list_kinds(bench) == ["injected", "hurried"] * faults.MAX_ATTEMPTS + ["passed"]
 
 
+def test_only_one_early_run_is_hurried_of_a_task_that_usually_schedules_tomorrows(bench, task, request):
+    bench.request_fault(task, record_effect(bench, "charge").site, is_permanent=True)
+    successors = pause.get_path(bench.journal, faults.SUCCESSORS, "request")
+    successors.write_text(json.dumps({"charge": 86_400}))
+    request.addfinalizer(successors.unlink)
+    start(bench, "charge", "enqueue", task_id=task)
+
+    def list_early_events():
+        return [event.kind for event in accounted.events(bench.journal) if event.parent == task]
+
+    wait_until(lambda: "finished" in list_early_events(), 60)
+    assert list_kinds(bench) == ["injected", "hurried", "injected"]
+
+
 def test_a_permanent_fault_ends_for_good_after_so_many_attempts_in_a_run(bench, task):
     bench.request_fault(task, record_effect(bench, "loop", 1).site, occurrence=3, is_permanent=True)
     assert send(bench, "loop", 30, task_id=task).get(60) == list(range(3, 3 + faults.MAX_ATTEMPTS))
