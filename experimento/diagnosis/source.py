@@ -20,6 +20,7 @@ from celery_accounting.secret_patterns import MASK, is_secret_field
 from comun import files
 from comun.secrets import mask
 from comun.text import escape_lines
+from experimento.diagnosis.split_addresses import mask_split_addresses
 from experimento.journal.loaded_files import read_loaded_lines
 from experimento.system.reading import System
 
@@ -104,14 +105,25 @@ def _mask_source(source: str, secrets: Sequence[str]) -> list[str]:
 
     # Go backwards, so that a replacement moves no literal that is still to come. Columns count bytes.
     literals.sort(key=lambda pair: (pair[0].lineno, pair[0].col_offset), reverse=True)
+    unmasked_lines = tuple(lines)
     for literal, is_secret in literals:
         for number in range(literal.lineno, (literal.end_lineno or literal.lineno) + 1):
             line = lines[number - 1].encode()
             start = literal.col_offset if number == literal.lineno else 0
             end = literal.end_col_offset if number == literal.end_lineno else len(line)
-            masked = _mask_literal(line[start:end].decode(), secrets, is_secret=is_secret)
+            before, after = _read_context(unmasked_lines, number, start, end)
+            masked = _mask_literal(line[start:end].decode(), secrets, before, after, is_secret=is_secret)
             lines[number - 1] = line[:start].decode() + masked + line[end:].decode()
     return lines
+
+
+def _read_context(lines: Sequence[str], number: int, start: int, end: int | None) -> tuple[str, str]:
+    """Return the source before and after a span of bytes in a line, as far as an excerpt could show it."""
+    line = lines[number - 1].encode()
+    reach = 2 * CONTEXT_LINES
+    before = [*lines[max(0, number - 1 - reach) : number - 1], line[:start].decode()]
+    after = [line[end:].decode(), *lines[number : number + reach]]
+    return "\n".join(before), "\n".join(after)
 
 
 def _find_literals(node: ast.AST, *, is_secret: bool) -> Iterator[tuple[ast.expr, bool]]:
@@ -173,18 +185,19 @@ def _is_lookup_name(parent: ast.AST, child: ast.AST) -> bool:
     return isinstance(parent, ast.Subscript) and child is parent.slice
 
 
-def _mask_literal(text: str, secrets: Sequence[str], *, is_secret: bool) -> str:
+def _mask_literal(text: str, secrets: Sequence[str], before: str, after: str, *, is_secret: bool) -> str:
     """Mask one line of a literal, and keep its quotes."""
     parts = _QUOTED.fullmatch(text)
     if not parts or not parts[2]:
         return text
     opening, content, closing = parts.groups()
-    masked = MASK if is_secret else _mask_text(content, secrets)
+    masked = MASK if is_secret else _mask_text(content, secrets, before + opening, closing + after)
     return f"{opening}{masked}{closing}"
 
 
-def _mask_text(text: str, secrets: Sequence[str]) -> str:
+def _mask_text(text: str, secrets: Sequence[str], before: str = "", after: str = "") -> str:
     text = mask_message(mask(text, secrets), ())
+    text = mask_split_addresses(text, before, after)
     return _RANDOM_WORD.sub(MASK, mask_mail_addresses(text))
 
 

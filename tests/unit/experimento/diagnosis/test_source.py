@@ -1,6 +1,7 @@
 """Excerpts come from the file that was loaded, and hold no secrets."""
 
 import json
+import re
 from types import SimpleNamespace
 
 import pytest
@@ -66,6 +67,39 @@ def test_secrets_are_masked(tmp_path, code):
     text = "".join(read(tmp_path, load(tmp_path, code.encode()))[0].lines)
     assert "***" in text
     assert "hunter" not in text
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        'f"<ana@shop.example>, {name}"',
+        'b"<ana@shop.example>"',
+        'f"{name}@<shop.example>"',
+        'f"Write to <ana>@{host} today"',
+        'f"<ana+>{order.id:0{width}}<x>@<shop.example>"',
+        """{"ñ": f"<ana>{row['id']}@{host}.<example>"}""",
+        """f"{send('<ana>@' + host)}" """.strip(),
+        'f"""Hello,\n<ana>{n}@<shop.example>\nBye"""',
+        'b"<ana>%d@<shop.example>" % n',
+        '"<ana>@%(host)s" % values',
+        '"{}@<shop.example>".format(name)',
+        'name + "@<shop.example>"',
+        '"<ana>" + str(n) + "@<shop.example>"',
+        '"<ana>" + "@" + "<shop.example>"',
+        '"<ana>" "@<shop>" f".<example>"',
+        '("Write to <ana>"  # the owner\n "@<shop.example> today")',
+        '("<ana>@"\n + "<shop.example>")',
+        '"<ana>\\\n@<shop.example>"',
+        "send()  # to <ana>{n}@<shop.example>",
+        # None of these is an address.
+        'name = "ana"\n@app.task\ndef send(): a@b.transposed  # as @app.task does',
+        'say(f"Hello @{name}", "celery@web", "uplot@1.6", mail.split("@"))',
+    ],
+)
+def test_only_the_written_parts_of_an_address_are_masked(tmp_path, code):
+    """They are between angle brackets here."""
+    (excerpt,) = read(tmp_path, load(tmp_path, re.sub("[<>]", "", code).encode()))
+    assert "\n".join(excerpt.lines) == re.sub("<.*?>", "***", code)
 
 
 @pytest.mark.parametrize(
