@@ -23,6 +23,9 @@ OPAQUE = re.compile(r"(?=.*\d)(?=.*[a-z])(?=.*[A-Z])[\w+/=-]{24,}|[a-z]{2,4}[_-]
 _MAX_OPAQUE_LENGTH = 4_096  # characters
 _PARAMETER = re.compile(r"""(?:[?&]|&amp;)([\w.\[\]-]{1,64})=([^&\s'"<>]+)""")
 _NAMED = re.compile(r"""([\w-]{1,64})\\?["']?\s*[=:>]""")  # `password=…`, `"token": …`, `<secret>…`
+_BOT_TOKEN = re.compile(r"(?<!:/)/bot(\d+(?::|%3[Aa])[\w-]+)")  # Telegram's, of any length; not `http://bot1:8000`
+# What the name of a file seldom has: a query, a login, `id:token`, or a long word of letters and digits.
+_UNLIKE_A_FILE = re.compile(r"[?=@#%]|\d:\w|(?=[A-Za-z\d]{8})[A-Za-z]{0,64}\d{1,64}[A-Za-z]")
 _SHELL_VARIABLE = re.compile(r"PWD=/|XDG_|DESKTOP_")  # named like credentials, but folders and plain words
 
 # What precedes a password in the arguments of each program. A space separates two arguments.
@@ -83,6 +86,8 @@ def _find_labelled_secrets(text: str) -> Iterator[tuple[int, int]]:
     """Yield the spans that a name, a prefix or an option gives away."""
     if "=" in text:
         yield from (match.span(2) for match in _PARAMETER.finditer(text) if is_secret(match[1]))
+    if "/bot" in text:
+        yield from (match.span(1) for match in _BOT_TOKEN.finditer(text))
     yield from find_tokens(text)
     yield from find_named_values(text)
     for command in _PROGRAM_IN_TEXT.finditer(text) if " -" in text else ():
@@ -110,9 +115,16 @@ def is_secret_variable(name: str, value: str) -> bool:
 
 
 def is_local_path(text: str) -> bool:
-    """Return whether a path starts in a folder of this machine, unlike the path of a URL."""
-    top = re.match(r"[/\\]?[^/\\]*", text)
-    return bool(top and os.path.exists(top[0]))  # noqa: PTH110 - Path.exists raises for a long name
+    """Return whether a path starts in a folder of this machine, and the part that does not exist holds no token.
+
+    The path of a URL may start like a local one: `/dev/notify/x7Kq2mPz`.
+    """
+    existing = 0  # characters
+    for part in re.finditer(r"[^/\\]+", text):
+        if not os.path.exists(text[: part.end()]):  # noqa: PTH110 - Path.exists raises for a long name
+            break
+        existing = part.end()
+    return text == "/" or (existing > 0 and not _UNLIKE_A_FILE.search(text, existing))
 
 
 def _is_random(text: str) -> bool:

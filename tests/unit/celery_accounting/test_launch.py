@@ -58,6 +58,11 @@ def test_a_flag_is_no_secret_in_any_spelling(monkeypatch, value):
     [
         ("SLACK_WEBHOOK_PATH", "/services/team/canary", "/usr/hook.sh"),
         ("NOTIFY_PATH", "/bot17:canary9Xq/send", "/api/v2/orders"),
+        ("TELEGRAM_PATH", "/bot123456:AAshort/sendMessage", "/bot/send"),
+        ("TELEGRAM_PATH", "/bot1234:canary/send", "/usr/bot1"),
+        ("NOTIFY_PATH", "/dev/notify/x7Kq2mPz", "/dev/notify/report2027.sqlite3"),  # `/dev` is also a folder
+        ("NOTIFY_PATH", "/dev/notify?k=canary", "/usr/lib/python3:/usr/not/made"),
+        ("NOTIFY_PATH", "//chat.example/AAcanary", "./not/made"),
         ("DB_HOST", "app:canary@db:5432", "db-1.internal:5432"),
         ("CACHE_HOST", "cache:6379:canary", "[::1]:6379,cache:6380"),
         ("WEBHOOK_HOST", "https://chat.example/canary", "http://127.0.0.1:8000"),
