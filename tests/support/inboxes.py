@@ -23,6 +23,7 @@ from tests.support import stub
 from tests.support.waiting import free_port
 
 # Besides these faults, `silent` takes the message and hangs up, and `hanging` takes it and never answers.
+# `losing` hangs up without keeping it, which the sender cannot distinguish from `silent`.
 SMTP_REPLIES = {"gone": "550 No such user", "busy": "451 Try later", "limited": "421 Too many messages"}
 HTTP_STATUSES = {"gone": 410, "busy": 503, "limited": 429}
 
@@ -54,8 +55,9 @@ class Inboxes:
         mail = message_from_bytes(envelope.content, policy=policy.default)
         self.mails.append(mail)
         for address in envelope.rcpt_tos:
-            self.texts[address].append(f"{mail['Subject']}\n{mail.get_body(('plain',)).get_content()}")
-            if self.faults.get(address) == "silent":
+            if self.faults.get(address) != "losing":
+                self.texts[address].append(f"{mail['Subject']}\n{mail.get_body(('plain',)).get_content()}")
+            if self.faults.get(address) in ("silent", "losing"):
                 server.transport.abort()
         return "250 OK"
 
@@ -70,12 +72,12 @@ class ChatHandler(stub.Handler):
         faults = [inboxes.find_fault(recipient, text) for recipient in recipients]
         for recipient, fault in zip(recipients, faults, strict=True):
             inboxes.attempts[recipient] += 1
-            if fault not in HTTP_STATUSES:
+            if fault not in (*HTTP_STATUSES, "losing"):
                 inboxes.texts[recipient].append(text)
         self._reply(next(filter(None, faults), None), is_batch=len(recipients) > 1)
 
     def _reply(self, fault, *, is_batch):
-        if fault == "silent":
+        if fault in ("silent", "losing"):
             self.close_connection = True
         elif fault == "hanging":
             self.hang()
