@@ -7,7 +7,7 @@ may pass. Otherwise it is deferred, so that a failing recipient does not hold up
 import logging
 import time
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -16,10 +16,11 @@ import redis
 from comun.alerts import health
 from comun.alerts.channels import ATTEMPTS, FIRST_PAUSE, LONGEST_PAUSE, compute_pause
 from comun.alerts.delivery import Delivery
-from comun.alerts.failures import FAILURES, describe, read_retry_after
+from comun.alerts.failures import FAILURES, FailureKind, Miss, RecipientsFailed, describe, read_retry_after
 
 log = logging.getLogger(__name__)
 LONGEST_REFUSED_PAUSE = 1_800.0  # seconds between attempts at recipients who refuse for good
+SLOW_ATTEMPT = 3.0  # seconds; Apprise's shortest timeout is 4 s
 MAX_DEFERRED = 20_000  # a pager keeps one alert per incident; this is two for each target of the largest file
 
 
@@ -73,6 +74,7 @@ class Courier:
         self._longest_pause = longest_pause
         self._clock = clock
         self._accepted_at: dict[str, float] = {}  # by recipient
+        self._spared: dict[str, _Backoff] = {}  # the recipients whom the first attempt at a new alert leaves out
         self._queue_backoff = _Backoff()
         # Deferred alerts that fail alike share a backoff, so a dead address is not tried once for each target.
         self._backoffs: defaultdict[object, _Backoff] = defaultdict(_Backoff)
@@ -91,7 +93,8 @@ class Courier:
 
     def _try_queued(self, delivery: Delivery) -> None:
         attempt = self._queue_backoff.failures + 1
-        failure = self._attempt(delivery, str(attempt))
+        spared = [recipient for recipient, pause in self._spared.items() if pause.measure_wait(self._clock())]
+        failure = self._attempt(delivery, str(attempt), spared if attempt == 1 else ())
         health.record_attempt(self._client, self._name, failure)
         makes_way = delivery.may_have_arrived or delivery.is_refused or attempt >= self._attempts
         if failure and not makes_way:
@@ -113,13 +116,24 @@ class Courier:
         self._settle(delivery, failure)
         return has_advanced
 
-    def _attempt(self, delivery: Delivery, number: str) -> Exception | None:
+    def _attempt(self, delivery: Delivery, number: str, spared: Collection[str] = ()) -> Exception | None:
         try:
-            delivery.attempt(self._deliver, self._clock(), self._accepted_at)
+            delivery.attempt(self._deliver, self._clock(), self._accepted_at, spared)
         except FAILURES as exc:
             self._report(f"alert channel={self._name} attempt={number} failed={describe(exc)}")
+            if isinstance(exc, RecipientsFailed) and exc.is_partial:
+                self._spare_recipients([miss for miss in exc.misses if miss.recipient not in spared], delivery.tried)
             return exc
+        self._spared = {name: pause for name, pause in self._spared.items() if name not in delivery.missing}
         return None
+
+    def _spare_recipients(self, misses: Iterable[Miss], tried: float) -> None:
+        """Defer the next alerts of those who hang or ask for a pause. Ten alerts would cost the others ten timeouts."""
+        now = self._clock()
+        for miss in misses:
+            may_hang = now - tried >= SLOW_ATTEMPT and miss.kind is not FailureKind.REFUSED
+            pause = max(read_retry_after(miss.error, now), self._longest_pause if may_hang else 0.0)
+            self._spared[miss.recipient] = _Backoff(start=now, pause=pause)
 
     def _settle(self, delivery: Delivery, failure: Exception | None) -> None:
         self._reading = _Backoff()

@@ -41,8 +41,10 @@ class Delivery:
     def may_have_arrived(self) -> bool:
         return bool(self.receipts or self.unconfirmed)
 
-    def attempt(self, deliver: Callable[[Any], None], now: float, accepted_at: dict[str, float]) -> None:
-        """Send the alert to those who lack it. Raises one of FAILURES.
+    def attempt(
+        self, deliver: Callable[[Any], None], now: float, accepted_at: dict[str, float], spared: Collection[str] = ()
+    ) -> None:
+        """Send the alert to those who lack it, except the `spared` recipients. Raises one of FAILURES.
 
         `accepted_at` has the time at which each recipient last accepted any alert, and is updated.
         """
@@ -51,7 +53,7 @@ class Delivery:
         earlier_receipts = set(self.receipts)
         try:
             if isinstance(deliver, Resumable):
-                deliver.resume(self.alert, self.receipts, resting)
+                deliver.resume(self.alert, self.receipts, resting.union(spared))
             else:
                 deliver(self.alert)
                 self.receipts.add(_hash_address(deliver))
@@ -61,7 +63,8 @@ class Delivery:
             new_misses = [miss for miss in misses if miss.recipient not in resting]
             self.is_refused = all(miss.kind is FailureKind.REFUSED for miss in new_misses)
             for miss in new_misses:
-                if miss.kind is FailureKind.UNCONFIRMED and not is_pager(deliver):  # a pager drops copies by their key
+                may_have_it = miss.kind is FailureKind.UNCONFIRMED and miss.recipient not in spared
+                if may_have_it and not is_pager(deliver):  # a pager drops copies by their key
                     self.unconfirmed.setdefault(miss.recipient, []).append(now)
             raise
         finally:

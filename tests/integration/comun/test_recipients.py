@@ -123,6 +123,27 @@ def test_a_dead_address_does_not_slow_the_retry_of_another(broker_url, inboxes):
     assert inboxes.list_numbers(MAILS[1]) == [1, 2]
 
 
+@pytest.mark.parametrize(("fault", "delay"), [("limited", 0), ("busy", 15), ("losing", 15)])
+def test_a_burst_of_alerts_waits_only_once_for_a_slow_or_limited_recipient(broker_url, inboxes, fault, delay):
+    first, failing, last = SERVICES["ntfy"][1]
+    sender = Sender(broker_url, alert_urls=make_url("ntfy", inboxes))
+
+    def fail_slowly(recipient, _text):
+        if recipient != failing:
+            return None
+        sender.now += delay
+        return fault
+
+    inboxes.find_fault = fail_slowly
+    sender.send(*(make_alert(number, f"site{number}") for number in range(5)))
+    assert inboxes.list_numbers(first) == inboxes.list_numbers(last) == [0, 1, 2, 3, 4]
+    assert inboxes.attempts[failing] == 1
+
+    inboxes.find_fault = lambda _recipient, _text: None
+    sender.wait(60, step=30)
+    assert sorted(inboxes.list_numbers(failing)) == [0, 1, 2, 3, 4]
+
+
 def test_a_rate_limit_with_the_services_own_code_is_respected(broker_url, inboxes):
     inboxes.faults["topic"] = "limited"
     sender = Sender(broker_url, alert_urls="ntfy://127.0.0.1/topic?mode=private")
