@@ -73,10 +73,12 @@ class BodyProgress:
 
 
 def is_live_stream(headers: Mapping[str, str]) -> bool:
-    """Return whether a response declares a body without an end. A video with a length is a download."""
+    """Return whether a response declares a body without an end. A video with a length or to save is a download."""
     if "icy-name" in headers:  # a radio declares a huge length
         return True
-    return "Content-Length" not in headers and headers.get("Content-Type", "").lower().startswith(_LIVE_TYPES)
+    if "Content-Length" in headers or headers.get("Content-Disposition", "").lower().startswith("attachment"):
+        return False
+    return headers.get("Content-Type", "").lower().startswith(_LIVE_TYPES)
 
 
 def decompress(body: bytes, content_encoding: str, *, is_partial: bool = False) -> bytes:

@@ -119,6 +119,13 @@ def test_a_live_stream_is_left_at_the_limit(header):
         assert load(url, OWN_ID)[0].outcome is RequestOutcome.ACCEPTED
 
 
+def test_a_video_to_save_is_read_to_its_end_even_without_a_length():
+    parts = [head(CLOSE, "Content-Type: video/mp4", "Content-Disposition: attachment"), *[MEGABYTE] * 20]
+    with serving(parts) as (url, sizes):
+        load(url, OWN_ID, timeout=60)
+        assert sizes.get(timeout=60) == sum(map(len, parts))
+
+
 def test_memory_does_not_grow_with_the_download():
     with serving(make_video(200)) as (url, sizes):
         tracemalloc.start()
