@@ -18,15 +18,21 @@ from comun.inputs.variables import escape_literal
 from experimento.processes.machine import DENIED, LocalProcess, make_relative
 from experimento.processes.paths import PathSpeller
 
-# Variables of the terminal or the login session, which no worker needs.
+TERMINAL_VARIABLE = "CELERY_ACCOUNTING_TERMINAL"  # the session from which a restart took its variables
+# Variables of the terminal, the desktop session or a version manager, which no worker needs.
 _SESSION = re.compile(
     r"_|PWD|OLDPWD|SHLVL|SHELL|PS[0-4]|PROMPT.*|LINES|COLUMNS|DISPLAY|WINDOWID|STY|MAIL|LESS.*|PAGER|EDITOR|COLORTERM"
     r"|(?:TERM|TMUX|SSH_|XDG_|DBUS_|GNOME_|VTE_|KONSOLE_|ITERM_|VSCODE_|WT_|XPC_|LS_?COLORS|HIST|PYTEST_|_OLD_).*"
     r"|no_proxy|NO_PROXY|VIRTUAL_ENV.*"
     r"|(?:KITTY_|ALACRITTY_|WEZTERM_|GHOSTTY_|WARP_|TILIX_|ZELLIJ|XTERM|LC_TERMINAL|WAYLAND_|WSL|DESKTOP_|GTK_|KDE_).*"
-    r"|(?:ZSH|BASH_|STARSHIP_|ATUIN_|FZF_|DIRENV_|_?P9K_|POSH_|SUDO_|__CF|_CE_|CONDA_(?:PROMPT|SHLVL)).*"
+    r"|(?:ZSH|BASH_|STARSHIP_|ATUIN_|FZF_|DIRENV_|_?P9K_|POSH_|SUDO_|__CF|_CE_|CONDA_(?:PROMPT|SHLVL|DEFAULT)).*"
     r"|WINDOW|COLORFGBG|CLICOLOR|VISUAL|GPG_TTY|GIT_ASKPASS|SESSION_MANAGER|SECURITYSESSIONID|COMMAND_MODE|MOTD_SHOWN"
     r"|USER|LOGNAME|XAUTHORITY|ZDOTDIR|INSIDE_EMACS|LaunchInstanceID"
+    r"|_*(?:NVM|FNM|VOLTA|PNPM|NODENV|PYENV|RBENV|GOENV|JENV|ASDF|MISE|SDKMAN|RUSTUP|HOMEBREW|rvm)_.*"
+    r"|(?:GDM|GDK_|GIO_|GJS_|QT_|XCURSOR_|IM_CONFIG_|CLUTTER_|HYPRLAND_|PAM_KWALLET|MEMORY_PRESSURE_|GPG_AGENT).*"
+    r"|XMODIFIERS|WINDOWPATH|SWAYSOCK|I3SOCK|INVOCATION_ID|JOURNAL_STREAM|MANAGERPID|SYSTEMD_EXEC_PID|DEBUGINFOD_URLS"
+    r"|BROWSER|CHROME_DESKTOP|ORIGINAL_XDG_CURRENT_DESKTOP|PULSE_SERVER|INFOPATH|FPATH|MANPAGER|HOSTTYPE"
+    rf"|MAKEFLAGS|MAKELEVEL|MFLAGS|{TERMINAL_VARIABLE}"
 )
 # Variables that are written even if this process has them too, because a later command may run in another terminal.
 _APPLICATION = re.compile(

@@ -60,12 +60,12 @@ def describe_titled_process(
     locator = _build_locator(process, folder)
     if recovered is None:
         return describe_process(process, folder, vault, ours, locator=locator, is_worker=is_worker, has_title=True)
-    # A restart cannot copy this environment. So write `SHOP_KEY` for `-A shop`, even if this terminal has it too.
+    # A restart may not find this environment. So write `SHOP_KEY` for `-A shop`, even if this terminal has it too.
     command_names = {re.split("[.:_]", word.rpartition("=")[2])[0].upper() for word in recovered.process.words}
     own_variables = {name for name in recovered.process.environment or () if name.partition("_")[0] in command_names}
     ours = {name: value for name, value in ours.items() if name not in own_variables}
     table = describe_process(
-        recovered.process, folder, vault, ours, locator=locator, is_worker=is_worker, is_guess=True
+        recovered.process, folder, vault, ours, locator=locator, is_worker=is_worker, is_guess=recovered.is_guess
     )
     is_started_directly = "exec env" in table.keys.get("start", "") and "wrapper" not in table.keys
     if not is_started_directly:
@@ -85,7 +85,7 @@ def describe_titled_process(
             names=clean(", ".join(unknown)),
         )
         return table._replace(remark=remark, is_guess=True)
-    return table._replace(is_guess=True)
+    return table._replace(is_guess=recovered.is_guess)
 
 
 def describe_process(

@@ -8,17 +8,17 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from shutil import which
 
-from celery_accounting.masking import MASK
 from celery_accounting.settings import PAUSES_VARIABLE
 from comun.config.settings import get_user_environment
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.text import clean
 from experimento.journal.worker_records import read_launches
-from experimento.processes.command_line import is_needed_variable
 from experimento.processes.edited_code import find_syntax_error
+from experimento.processes.erased_environment import rebuild_environment
 from experimento.processes.find import find_instances
 from experimento.processes.instance import BROKER, Instance
+from experimento.processes.local import LocalInstance
 from experimento.processes.pids import names_spared_process
 from experimento.processes.redis_restart import RedisState, build_redis_start, read_redis_state
 from experimento.supervision import rollback
@@ -30,8 +30,6 @@ _LAUNCH_WORD = re.compile(  # one of the words before a command's program
     r"""|(?P<set>[A-Za-z_]\w*)=(?:[^\s;&'"\\]|\\.|'[^']*'|"(?:[^"\\]|\\.)*")*)"""
 )
 _VARIABLE = re.compile(r"\$\{?(\w+)")
-_ASSIGNMENT = re.compile(r"""(?<![^\s;&'"])(?:(\w+)=|(?:-u|unset) +(\w+))""")
-_MAX_SCRIPT = 65_536  # bytes
 _BARE_WORD = re.compile(r"(?<![^\s;&|'\"(])[\w.-]+(?=\s|$)")  # it may name a program on PATH
 
 
@@ -65,23 +63,24 @@ class Restart:
         return steps
 
 
-def plan_restart(instance: Instance, original: Mapping[str, str] | None) -> Restart:
+def plan_restart(
+    instance: Instance, original: Mapping[str, str] | None, *, earlier: Mapping[str, str] | None = None
+) -> Restart:
     """Plan a restart with the instance's `original` environment, or with the suite's if that is unknown.
 
+    `earlier` is the environment of its last plan, in case it has died since.
     Raises SuiteError if the restart would fail.
     """
     process = instance.process
     start = instance.choose_start()
     warnings = [instance.describe_spared_process()]
-    if original is None:
-        environment = _borrow_suite_environment(instance)
-        if process.start and process.name != BROKER and not instance.is_managed:
-            environment |= _recover_variables(instance, start, environment)
-            warnings.append(
-                _("No se puede leer el entorno de «{name}»: se reinicia con el de esta orden.", name=process.name)
-            )
-    else:
+    if original is not None:
         environment = _complete_environment(original, start)
+    elif process.start and process.name != BROKER and not instance.is_managed:
+        environment, warning = _recover_environment(instance, start, earlier)
+        warnings.append(warning)
+    else:
+        environment = _borrow_suite_environment(instance)
 
     _check_command(instance, "start", start, environment)
     _check_command(instance, "stop", process.stop, get_user_environment())
@@ -133,35 +132,24 @@ def _borrow_suite_environment(instance: Instance) -> dict[str, str]:
     return environment
 
 
-def _recover_variables(instance: Instance, start: str, borrowed: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables whose values the agent has recorded. Raises SuiteError if a restart would lose another."""
-    launches = (launch for launch in read_launches(instance.system.journals) if instance.has(launch.process))
-    recorded = next((launch.variables for launch in launches), {})
-    needed = {name: value for name, value in recorded.items() if is_needed_variable(name) and name != PAUSES_VARIABLE}
-    known = {name: value for name, value in needed.items() if value != MASK}
-    lost = needed.keys() - known.keys() - borrowed.keys() - _list_assigned_variables(start, instance.system.folder)
-    if lost:
-        raise SuiteError(
-            _(
-                "«{name}» perdería estas variables al reiniciarse, así que no se detiene: {names}. Expórtelas en esta "
-                "terminal o póngalas en «start». Si no necesita alguna, escriba allí «env -u NOMBRE».",
-                name=instance.process.name,
-                names=clean(", ".join(sorted(lost)), 1_000),
-            )
+def _recover_environment(
+    instance: Instance, start: str, earlier: Mapping[str, str] | None
+) -> tuple[dict[str, str], str]:
+    """Return a substitute for an environment that cannot be read, and a warning about it. Raises SuiteError."""
+    name = instance.process.name
+    ours = _borrow_suite_environment(instance)
+    warning = _("No se puede leer el entorno de «{name}»: se reinicia con el de esta orden.", name=name)
+    launch = next((launch for launch in read_launches(instance.system.journals) if instance.has(launch.process)), None)
+    if launch is None or not isinstance(instance, LocalInstance):
+        return dict(earlier or ours), warning
+    environment, inferred = rebuild_environment(instance, start, launch.variables, ours)
+    if inferred:
+        warning += " " + _(
+            "Estas variables tomarán el valor de esta terminal o de su «.env»: {names}. Si lo arrancó con otro, "
+            "póngalo en «start».",
+            names=clean(", ".join(sorted(inferred)), 1_000),
         )
-    if "PATH" in known and "PATH" in borrowed:  # `start` may need either to find its program
-        known["PATH"] += os.pathsep + borrowed["PATH"]
-    return known
-
-
-def _list_assigned_variables(start: str, folder: Path) -> set[str]:
-    """Return the variables that a command sets or unsets, by itself or in a file that it names, as in `. ./app.env`."""
-    texts = [start]
-    for word in re.findall(r"[\w./-]+", start):
-        with suppress(OSError):
-            if (folder / word).is_file() and (folder / word).stat().st_size <= _MAX_SCRIPT:
-                texts.append((folder / word).read_text("utf-8", errors="replace"))
-    return {match[1] or match[2] for match in _ASSIGNMENT.finditer("\n".join(texts))}
+    return _complete_environment(environment, start), warning
 
 
 def _complete_environment(original: Mapping[str, str], start: str) -> dict[str, str]:

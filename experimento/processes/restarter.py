@@ -82,6 +82,7 @@ class Restarter:
         self._logs: dict[str, list[Path]] = {}  # of each `[[process]]`, when it was first ended
         self._tried_with_pauses: set[str] = set()  # the processes that got the pause variable, or were killed
         self._first_outputs: dict[str, StartOutput] = {}  # of each first start with the recorder, until it has worked
+        self._planned_environments: dict[str, Mapping[str, str]] = {}  # by the name of their table
         self._undo_steps: dict[str, list[rollback.Step]] = {}  # by the name of their record
         self._containers: list[Restart] = []  # that ran at first
         self.changed_settings: set[str] = set()  # those in which a restarted worker differed
@@ -95,7 +96,8 @@ class Restarter:
             if name in self._pausable_services or self._has_pausable_worker(instance):
                 environment.pop(PAUSES_VARIABLE, None)
             self._environments[name] = environment
-        restart = plan_restart(instance, environment)
+        restart = plan_restart(instance, environment, earlier=self._planned_environments.get(name))
+        self._planned_environments[name] = restart.environment
         # A container or a process title hides the user's own pause variable, but the worker's record shows it.
         can_pause = bool(instance.workers) and all(worker.can_pause for worker in instance.workers)
         self._has_own_pauses.setdefault(name, can_pause)

@@ -17,6 +17,7 @@ from celery_accounting.masking import MASK
 from experimento.journal.workers import Launch
 from experimento.processes.command_line import is_needed_variable
 from experimento.processes.machine import DENIED, LocalProcess
+from experimento.processes.setup_files import list_self_loaded_variables
 
 # celery.apps.worker.Worker.set_process_status: `[celeryd: NODE:MainProcess] -active- (ARGUMENTS)`
 _TITLE = re.compile(r"(\[celeryd: [^\]]*\])(?: \S+ \((.*)\)$)?")
@@ -44,6 +45,7 @@ class RecoveredProcess(NamedTuple):
     process: LocalProcess
     unknown_variables: Sequence[str] = ()  # it has them, but their values were found nowhere
     can_start: bool = True
+    is_guess: bool = True  # the agent has kept no copy of the environment
 
 
 def recover_process(
@@ -51,7 +53,7 @@ def recover_process(
 ) -> RecoveredProcess | None:
     """Undo a title with the agent's record, or else by guessing. Return None if the command stays unknown.
 
-    The values that the agent has masked come from the first of the `environments` that has them.
+    Without a kept copy, the values that the agent has masked come from the first of the `environments` that has them.
     """
     # Only an environment that enables the journal is known to be the application's.
     similar = next((environment for environment in environments if "CELERY_LOADER" in environment), None)
@@ -65,8 +67,15 @@ def recover_process(
     if launch is None:
         return RecoveredProcess(replace(process, words=words, environment=dict(similar))) if similar else None
 
+    recording_pid = int(launch.process.partition(".")[0])  # a server's master may not load the agent
+    if kept := read_kept_environment([process.pid, recording_pid]):
+        restored = replace(process, words=words, environment=kept)
+        return RecoveredProcess(restored, can_start=MASK not in words, is_guess=False)
+
+    self_loaded = list_self_loaded_variables(launch.variables, process.cwd)
+    recorded = {name: value for name, value in launch.variables.items() if value != MASK or name not in self_loaded}
     known = ChainMap(*map(dict, [process.environment or {}, *environments]))
-    variables = {name: known.get(name, MASK) if value == MASK else value for name, value in launch.variables.items()}
+    variables = {name: known.get(name, MASK) if value == MASK else value for name, value in recorded.items()}
     unknown = sorted(name for name, value in variables.items() if value == MASK and is_needed_variable(name))
     environment = {name: value for name, value in variables.items() if value != MASK}
     # What an environment of the application lacks, the process has probably read from its own `.env` file.

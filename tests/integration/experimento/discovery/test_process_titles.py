@@ -30,6 +30,7 @@ def setproctitle(title):
         start, _, _, end = map(int, file.read().rpartition(")")[2].split()[45:49])
     ctypes.memmove(start, title.encode().ljust(end - start, b"\\0"), end - start)
 """
+WITHOUT_COPY = "import os; vars(os).pop('memfd_create', None)"  # as on macOS
 SHOP = """
 import json, os, celery
 app = celery.Celery("shop", broker=os.environ["BROKER_URL"])
@@ -94,6 +95,8 @@ def shop(tmp_path):
 
 
 def test_the_written_commands_start_both_again_and_no_secret_is_recorded(shop):
+    (shop.folder / "sitecustomize.py").write_text(WITHOUT_COPY)
+    shop.terminal["PYTHONPATH"] += f":{shop.folder}"
     python = f"exec {shlex.quote(sys.executable)} -m"
     worker = f"{python} celery -A shop worker -c 1 --without-mingle --logfile 'the worker.log'"
     shop.start([worker, f"{python} granian --interface wsgi --port {shop.port} shop:web"], **shop.variables)
@@ -115,6 +118,12 @@ def test_the_written_commands_start_both_again_and_no_secret_is_recorded(shop):
         assert "canary" not in path.read_text()
 
     shop.stop()
+    (shop.folder / "sitecustomize.py").unlink()
     shop.start([table.start for table in tables])
     assert [find_pids(table, shop.folder)[0] for table in tables] == [process.pid for process in shop.processes]
     shop.run("check", "experiment.toml")
+
+    output, tables = shop.discover()  # now the agent keeps a copy
+    assert "setproctitle" not in output
+    assert ["canary" in table.start for table in tables] == [True, True]
+    assert "canary" not in (shop.folder / "experiment.toml").read_text()

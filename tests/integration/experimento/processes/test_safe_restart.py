@@ -23,6 +23,7 @@ SHOP = """
 import os, celery
 import prices
 app = celery.Celery("shop", broker=os.environ["BROKER"])
+os.environ.setdefault(*open(".env").read().split("="))
 with open("addresses.txt", "a") as file:
     print(os.environ.get("PAYMENTS_URL", "the default"), file=file)
 """
@@ -36,8 +37,10 @@ def app(tmp_path_factory):
     with crashed_app(tmp_path_factory.mktemp("restart")) as app:
         for name, source in {"shop": SHOP, "prices": "", "setproctitle": SETPROCTITLE}.items():
             (app.folder / f"{name}.py").write_text(source)
+        (app.folder / ".env").write_text("MAIL_URL=http://127.0.0.1:1/mail")
         app.start_redis()
         own = {"PAYMENTS_URL": ADDRESS, "KITTY_PUBLIC_KEY": "a b", "TERM_SESSION_ID": "w0t0", "RETRIES": "3"}
+        own["NVM_BIN"] = "/removed/node/bin"
         own["CELERY_LOADER"] = "celery_accounting.loader:Loader"
         command = start_command(START, app.folder, detached=True, env=app.environment | own)
         wait_until(app.list_workers, 60, step=0.1)
@@ -50,10 +53,11 @@ def find_worker(app, start=START):
     """Return a restarter, and the running worker."""
     path = app.folder / "experiment.toml"
     path.write_text(
-        f'name = "shop"\n[app]\nbroker = "{app.broker}"\njournals = "journal"\n[put]\ntask = "work"\n'
+        'name = "shop"\nenv_file = "stored"\n'
+        f'[app]\nbroker = "{app.broker}"\njournals = "journal"\n[put]\ntask = "work"\n'
         f'[[process]]\nname = "worker"\npid_file = "worker.pid"\nstart = {json.dumps(start)}\n'
     )
-    system = read_system(path, app.environment.get)
+    system = read_system(path, os.environ.get)
     return Restarter(system, app.folder / "var"), require_instance(system, "worker")
 
 
@@ -67,11 +71,27 @@ def test_a_restart_restores_a_variable_that_the_title_erased(app, monkeypatch):
     assert not any(b"canary" in path.read_bytes() for path in app.folder.glob("journal/*"))
 
 
-@pytest.mark.parametrize("remedy", ["export PAYMENTS_URL=x; ", "unset PAYMENTS_URL; ", ". ./app.env; "])
-def test_without_the_agents_copy_a_lost_variable_is_named_before_the_stop(app, monkeypatch, remedy):
-    monkeypatch.setattr(local, "read_kept_environment", lambda _pids: {})  # as on macOS, or with an older agent
+@pytest.fixture
+def without_copy(app, monkeypatch):
+    """Hide the agent's copy of the environment, as on macOS or with an older agent."""
+    monkeypatch.setattr(local, "read_kept_environment", lambda _pids: {})
+    profile = [f"export {name}={shlex.quote(value)}" for name, value in app.environment.items()]
+    (app.folder / ".envrc").write_text("\n".join(profile))
     for name, value in app.environment.items():
         monkeypatch.setenv(name, value)
+    yield
+    for name in ("app.env", "stored"):
+        (app.folder / name).unlink(missing_ok=True)
+
+
+@pytest.mark.usefixtures("without_copy")
+@pytest.mark.parametrize("is_in_terminal", [False, True])
+@pytest.mark.parametrize(
+    "remedy", ["export PAYMENTS_URL=x; ", "export TZ PAYMENTS_URL; ", "unset PAYMENTS_URL; ", ". ./app.env; "]
+)
+def test_an_unconfirmed_variable_is_named_before_the_stop(app, monkeypatch, remedy, is_in_terminal):
+    if is_in_terminal:
+        monkeypatch.setenv("PAYMENTS_URL", "http://127.0.0.1:2/")
     restarter, worker = find_worker(app)
     with pytest.raises(SuiteError, match=r"no se detiene: PAYMENTS_URL\."):
         restarter.stop([worker])
@@ -80,6 +100,28 @@ def test_without_the_agents_copy_a_lost_variable_is_named_before_the_stop(app, m
     (app.folder / "app.env").write_text("export PAYMENTS_URL=x\n")
     restarter, worker = find_worker(app, remedy + START)
     assert restarter.plan(worker).environment["RETRIES"] == "3"
+
+
+@pytest.mark.usefixtures("without_copy")
+def test_this_terminal_does_not_override_the_stored_value(app, monkeypatch):
+    (app.folder / "stored").write_text(f"PAYMENTS_URL={ADDRESS}")
+    monkeypatch.setenv("PAYMENTS_URL", "http://127.0.0.1:2/")
+    restarter, worker = find_worker(app, "export PAYMENTS_URL=${PAYMENTS_URL}; " + START)
+    with pytest.raises(SuiteError, match="«unset PAYMENTS_URL»"):
+        restarter.plan(worker)
+
+
+@pytest.mark.usefixtures("without_copy")
+def test_a_shared_setup_confirms_a_value_and_the_application_loads_its_own(app, monkeypatch):
+    (app.folder / "app.env").write_text(f"export PAYMENTS_URL='{ADDRESS}'")
+    monkeypatch.setenv("PAYMENTS_URL", ADDRESS)
+    monkeypatch.setenv("MAIL_URL", "this terminal's")
+    monkeypatch.setenv("SEARCH_URL", "the worker has none")
+    restarter, worker = find_worker(app)
+    restart = restarter.plan(worker)
+    assert restart.environment["PAYMENTS_URL"] == ADDRESS
+    assert {"MAIL_URL", "SEARCH_URL"}.isdisjoint(restart.environment)
+    assert "PAYMENTS_URL" in restart.warning
 
 
 @pytest.mark.parametrize("name", ["shop.py", "prices.py"])

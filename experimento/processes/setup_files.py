@@ -1,0 +1,71 @@
+"""Find the variables that scripts and `.env` files set. Nothing in them is run."""
+
+import re
+import shlex
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from itertools import islice, takewhile
+from pathlib import Path
+from string import Template
+
+from experimento.processes.paths import walk_project
+
+_ASSIGNMENT = re.compile(r"""(?<![^\s;&'"])(?:(\w+)=|-u +(\w+)|(?:export|unset)((?: +\w+\b(?!=))+))""")
+_DOTENV_NAME = re.compile(r"^[ \t]*(?:export +)?(\w+) *=", re.MULTILINE)
+_LOADS_DOTENV = re.compile(r"""\b(?:(?:load|read)_dotenv|read_env)\(|\.env['"]""")
+_INHERITED = ("PATH", "HOME", "PWD", "OLDPWD", "SHLVL", "_")  # no application adds these
+_PROFILES = (".profile", ".bash_profile", ".bashrc", ".zshenv", ".zprofile", ".zshrc")
+_PROJECT_SETUP = (".env*", "*.env", "*.sh", "*/bin/activate")
+_SAMPLES = (".example", ".sample", ".template", ".dist")
+_MAX_SCRIPT = 262_144  # bytes
+_MAX_ENTRIES = 20_000  # of a project's folders
+
+
+def list_assigned_variables(command: str, folder: Path) -> set[str]:
+    """Return the variables that a command sets, exports or unsets, also in a file that it names: `. ./app.env`."""
+    texts = [command, *(_read_script(folder / word) for word in re.findall(r"[\w./-]+", command))]
+    return {name for groups in _ASSIGNMENT.findall("\n".join(texts)) for name in "".join(groups).split()}
+
+
+def list_self_loaded_variables(recorded: Iterable[str], folder: Path | None) -> set[str]:
+    """Return those of a process's variables that it has loaded from a `.env` file in its folder.
+
+    They are `recorded` in the order in which they were set. One that precedes PATH, for example, came from the shell,
+    and may override the file.
+    """
+    if folder is None:
+        return set()
+    added = set(takewhile(lambda name: name not in _INHERITED, reversed(list(recorded))))
+    names = added.intersection(_DOTENV_NAME.findall(_read_matching(folder, [".env", ".env.*"])))
+    sources = (Path(path) for path in islice(walk_project([folder]), _MAX_ENTRIES) if path.endswith(".py"))
+    if names and any(_LOADS_DOTENV.search(_read_script(path)) for path in sources):
+        return names
+    return set()
+
+
+def read_setup_values(folder: Path, environment: Mapping[str, str]) -> Mapping[str, set[str]]:
+    """Return the values that the shell's profiles and a project's scripts give to each variable."""
+    lines = _read_matching(folder, _PROJECT_SETUP).splitlines()
+    if home := environment.get("HOME"):
+        lines += _read_matching(Path(home), _PROFILES).splitlines()
+    values = defaultdict(set)
+    for line in filter(_DOTENV_NAME.match, lines):
+        with suppress(ValueError):  # a quotation of several lines
+            for word in shlex.split(line, comments=True):
+                name, separator, value = word.partition("=")
+                if separator:
+                    values[name].add(Template(value).safe_substitute(environment))
+    return values
+
+
+def _read_matching(folder: Path, patterns: Iterable[str]) -> str:
+    paths = (path for pattern in patterns for path in folder.glob(pattern) if path.suffix not in _SAMPLES)
+    return "\n".join(map(_read_script, paths))
+
+
+def _read_script(path: Path) -> str:
+    with suppress(OSError):
+        if path.is_file() and path.stat().st_size <= _MAX_SCRIPT:
+            return path.read_text("utf-8", errors="replace")
+    return ""
