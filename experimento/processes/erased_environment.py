@@ -76,7 +76,8 @@ def _select_confirmed(
     """Return the variables for which there is evidence that the instance has this terminal's value.
 
     The first source that knows a variable decides: the application's other processes, the instance's ancestors, this
-    terminal if it started the instance, and the files that set up a shell.
+    terminal if it started the instance, and the files that set up a shell. If none does, only a job without a terminal
+    is trusted: the steps of a CI job share their variables, but no session.
     """
     if names.isdisjoint(ours):
         return set()
@@ -85,6 +86,8 @@ def _select_confirmed(
         witnesses.maps.append(dict(ours))
     values = dict(read_setup_values(instance.top_as_found.cwd or instance.system.folder, ours))
     values.update({name: {value} for name, value in witnesses.items()})
+    if not _has_terminal():
+        values = {name: {value} for name, value in ours.items()} | values
     return {name for name in names if name in ours and values.get(name) == {ours[name]}}
 
 
@@ -106,12 +109,20 @@ def _was_started_here(instance: LocalInstance, recorded: Mapping[str, str]) -> b
 
 
 def _identify_terminal() -> str:
-    """Return the session id of the user's command. The suite's own children may have other sessions."""
+    return str(os.getsid(_find_user_command().pid))
+
+
+def _has_terminal() -> bool:
+    return bool(_find_user_command().terminal())
+
+
+def _find_user_command() -> psutil.Process:
+    """Return the process that the user started. The suite's own children may have other sessions."""
     command = psutil.Process()
     with suppress(*DENIED):
         while (parent := command.parent()) and parent.exe() == command.exe():
             command = parent
-    return str(os.getsid(command.pid))
+    return command
 
 
 def _describe_unconfirmed(instance: LocalInstance, names: Collection[str], ours: Mapping[str, str]) -> str:

@@ -10,7 +10,7 @@ import pytest
 
 from comun.errors import SuiteError
 from comun.shell import start_command
-from experimento.processes import local
+from experimento.processes import erased_environment, local
 from experimento.processes.find import require_instance
 from experimento.processes.restarter import Restarter
 from experimento.system.reading import read_system
@@ -75,6 +75,7 @@ def test_a_restart_restores_a_variable_that_the_title_erased(app, monkeypatch):
 def without_copy(app, monkeypatch):
     """Hide the agent's copy of the environment, as on macOS or with an older agent."""
     monkeypatch.setattr(local, "read_kept_environment", lambda _pids: {})
+    monkeypatch.setattr(erased_environment, "_has_terminal", lambda: True)
     profile = [f"export {name}={shlex.quote(value)}" for name, value in app.environment.items()]
     (app.folder / ".envrc").write_text("\n".join(profile))
     for name, value in app.environment.items():
@@ -100,6 +101,20 @@ def test_an_unconfirmed_variable_is_named_before_the_stop(app, monkeypatch, reme
     (app.folder / "app.env").write_text("export PAYMENTS_URL=x\n")
     restarter, worker = find_worker(app, remedy + START)
     assert restarter.plan(worker).environment["RETRIES"] == "3"
+
+
+@pytest.mark.usefixtures("without_copy")
+def test_a_ci_job_keeps_using_its_own_value_unless_something_contradicts_it(app, monkeypatch):
+    monkeypatch.setattr(erased_environment, "_has_terminal", lambda: False)
+    monkeypatch.setenv("PAYMENTS_URL", ADDRESS)
+    restarter, worker = find_worker(app)
+    restart = restarter.plan(worker)
+    assert restart.environment["PAYMENTS_URL"] == ADDRESS
+    assert "PAYMENTS_URL" in restart.warning
+
+    (app.folder / "app.env").write_text("PAYMENTS_URL=http://127.0.0.1:2/")
+    with pytest.raises(SuiteError, match=r"no se detiene: PAYMENTS_URL\."):
+        restarter.plan(worker)
 
 
 @pytest.mark.usefixtures("without_copy")
