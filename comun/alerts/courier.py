@@ -8,7 +8,10 @@ import logging
 import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
+from operator import attrgetter
 from typing import Any, Protocol
 
 import redis
@@ -17,6 +20,7 @@ from comun.alerts import health
 from comun.alerts.channels import ATTEMPTS, FIRST_PAUSE, LONGEST_PAUSE, compute_pause
 from comun.alerts.delivery import Delivery
 from comun.alerts.failures import FAILURES, FailureKind, Miss, RecipientsFailed, describe, read_retry_after
+from comun.errors import SuiteError
 
 log = logging.getLogger(__name__)
 LONGEST_REFUSED_PAUSE = 1_800.0  # seconds between attempts at recipients who refuse for good
@@ -79,9 +83,14 @@ class Courier:
         # Deferred alerts that fail alike share a backoff, so a dead address is not tried once for each target.
         self._backoffs: defaultdict[object, _Backoff] = defaultdict(_Backoff)
         self._reading = _Backoff()  # of the deferred alerts, which may be thousands
+        self._has_resumed = False
 
     def deliver_next(self) -> bool:
         """Make the attempt that is due, if any. Return whether to call again at once. Raises the backlog's errors."""
+        if not self._has_resumed:  # before a later alert about the same target replaces it
+            for interrupted in filter(attrgetter("was_interrupted"), self._backlog.list_deferred()):
+                self._try_deferred(interrupted)
+            self._has_resumed = True
         now = self._clock()
         if alert := self._backlog.next_alert():
             is_due = not self._queue_backoff.measure_wait(now)
@@ -118,7 +127,7 @@ class Courier:
 
     def _attempt(self, delivery: Delivery, number: str, spared: Collection[str] = ()) -> Exception | None:
         try:
-            delivery.attempt(self._deliver, self._clock(), self._accepted_at, spared)
+            delivery.attempt(self._deliver, self._clock(), self._accepted_at, spared, partial(self._save, delivery))
         except FAILURES as exc:
             self._report(f"alert channel={self._name} attempt={number} failed={describe(exc)}")
             if isinstance(exc, RecipientsFailed) and exc.is_partial:
@@ -126,6 +135,11 @@ class Courier:
             return exc
         self._spared = {name: pause for name, pause in self._spared.items() if name not in delivery.missing}
         return None
+
+    def _save(self, delivery: Delivery) -> None:
+        """Store the receipts so far, so that a restart during a slow recipient's turn sends the others no copy."""
+        with suppress(SuiteError):  # the end of the attempt stores them again
+            self._backlog.settle(delivery, is_finished=False)
 
     def _spare_recipients(self, misses: Iterable[Miss], tried: float) -> None:
         """Defer the next alerts of those who hang or ask for a pause. Ten alerts would cost the others ten timeouts."""

@@ -22,8 +22,18 @@ class Resumable(Protocol):
 
     is_pager: bool
 
-    def resume(self, alert: Mapping[str, Any], receipts: set[str], resting: Collection[str]) -> None:
-        """Send what has no receipt, except to the `resting` recipients, and add receipts. Raises one of FAILURES."""
+    def resume(
+        self,
+        alert: Mapping[str, Any],
+        receipts: set[str],
+        resting: Collection[str],
+        *,
+        checkpoint: Callable[[], None] | None,
+    ) -> None:
+        """Send what has no receipt, except to the `resting` recipients, and add receipts. Raises one of FAILURES.
+
+        `checkpoint` is called after each new receipt, if there is more to send.
+        """
 
 
 @dataclass(slots=True)
@@ -41,8 +51,18 @@ class Delivery:
     def may_have_arrived(self) -> bool:
         return bool(self.receipts or self.unconfirmed)
 
+    @property
+    def was_interrupted(self) -> bool:
+        """Whether this deferred alert was stored in the middle of its first attempt."""
+        return bool(self.receipts) and not self.missing
+
     def attempt(
-        self, deliver: Callable[[Any], None], now: float, accepted_at: dict[str, float], spared: Collection[str] = ()
+        self,
+        deliver: Callable[[Any], None],
+        now: float,
+        accepted_at: dict[str, float],
+        spared: Collection[str] = (),
+        checkpoint: Callable[[], None] | None = None,
     ) -> None:
         """Send the alert to those who lack it, except the `spared` recipients. Raises one of FAILURES.
 
@@ -53,7 +73,7 @@ class Delivery:
         earlier_receipts = set(self.receipts)
         try:
             if isinstance(deliver, Resumable):
-                deliver.resume(self.alert, self.receipts, resting.union(spared))
+                deliver.resume(self.alert, self.receipts, resting.union(spared), checkpoint=checkpoint)
             else:
                 deliver(self.alert)
                 self.receipts.add(_hash_address(deliver))

@@ -8,13 +8,16 @@ import logging
 import re
 import smtplib
 import sys
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import partial
+from http import HTTPStatus
 from typing import Any
 
 from comun.alerts.delivery import hash_values
+from comun.alerts.failures import RATE_LIMIT_PAUSE, DeliveryFailed
 
 _current: ContextVar["RecipientTracker"] = ContextVar("tracker")  # Apprise copies it to the thread that sends
 _RESPONSE_LINE = re.compile(r'" ([1-5]\d\d) \S+$')  # of urllib3: `"POST /topic HTTP/1.1" 429 87`
@@ -35,9 +38,11 @@ class Recipient:
 class RecipientTracker:
     """Answers a plugin's questions during one call of `notify`."""
 
-    def __init__(self, url: str, step: str, receipts: Collection[str], excluded: Collection[str]) -> None:
+    def __init__(
+        self, url: str, step: str, receipts: set[str], excluded: Collection[str], checkpoint: Callable[[], None] | None
+    ) -> None:
         """`step` tells apart the messages of one alert. The recipients with `excluded` ids get nothing."""
-        self.receipts = set(receipts)
+        self.receipts = receipts
         self.whole = Recipient(hash_values(url), None)  # collects the evidence of all recipients too
         self.recipients: dict[str, Recipient] = {}
         self.skipped: dict[str, Recipient] = {}  # the excluded ones who lack the message
@@ -45,6 +50,8 @@ class RecipientTracker:
         self._url = url
         self._step = step
         self._excluded = excluded
+        self._checkpoint = checkpoint
+        self._saved_receipts = len(receipts)
         self._part = 0
         self._is_over = False
 
@@ -69,6 +76,9 @@ class RecipientTracker:
             self.skipped[recipient.id] = recipient
             return True
         recipient.pending.add(self._part)
+        if self._checkpoint and len(self.receipts) > self._saved_receipts:
+            self._saved_receipts = len(self.receipts)
+            self._checkpoint()
         return False
 
     def mark_delivered(self, key: object, per_message: bool = False) -> None:
@@ -103,6 +113,14 @@ def track_recipients(plugin: Any) -> None:
     plugin.retry = 0
     plugin.is_delivered = lambda key, per_message=False: _current.get().is_delivered(key, per_message)
     plugin.mark_delivered = lambda key, per_message=False: _current.get().mark_delivered(key, per_message)
+    plugin.throttle = partial(_throttle_briefly, plugin.throttle)
+
+
+def _throttle_briefly(throttle: Callable[..., None], last_io: object = None, wait: float | None = None) -> None:
+    """Leave a long rate limit to the courier. Discord's plugin would sleep beyond our timeout, and then send a copy."""
+    if wait and wait > RATE_LIMIT_PAUSE:
+        raise DeliveryFailed("HTTP 429", status=HTTPStatus.TOO_MANY_REQUESTS)
+    throttle(last_io=last_io, wait=wait)
 
 
 def read_smtp_code(error: OSError | None) -> int | None:

@@ -3,7 +3,7 @@
 import hashlib
 import re
 import smtplib
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import unquote
@@ -70,16 +70,22 @@ class Service:
         return None
 
     def resume(
-        self, alert: Mapping[str, Any], receipts: set[str], resting: Collection[str], timeout: float | None = None
+        self,
+        alert: Mapping[str, Any],
+        receipts: set[str],
+        resting: Collection[str],
+        timeout: float | None = None,
+        *,
+        checkpoint: Callable[[], None] | None = None,
     ) -> None:
         """Send what has no receipt, except to the `resting` recipients, and add the new receipts."""
         if self._pager is None:
-            self._send_message(alert, _choose_type(alert), receipts, resting, timeout)
+            self._send_message(alert, _choose_type(alert), receipts, resting, timeout, checkpoint=checkpoint)
             return
         self._pager.select_incident(alert)
         for step in list_steps(alert):
             if not self._pager.update_by_alias(step, build_message(alert), timeout or PAGER_TIMEOUT):
-                self._send_message(alert, step, receipts, resting, timeout)
+                self._send_message(alert, step, receipts, resting, timeout, checkpoint=checkpoint)
 
     def _send_message(
         self,
@@ -88,15 +94,16 @@ class Service:
         receipts: set[str],
         resting: Collection[str],
         timeout: float | None,
+        *,
+        checkpoint: Callable[[], None] | None,
     ) -> None:
         """Try each recipient once. If a failure keeps the plugin from the rest, call it again without that one."""
         title, body = describe_alert(alert)
         failed: dict[str, Recipient] = {}
         while True:
-            tracker = RecipientTracker(self._url, notify_type.value, receipts, {*resting, *failed})
+            tracker = RecipientTracker(self._url, notify_type.value, receipts, {*resting, *failed}, checkpoint)
             with tracker.following():
                 status = self._notify(title, body, notify_type, timeout or TIMEOUT * max(1, len(self._plugin)))
-            receipts |= tracker.receipts
             if status is apprise.AppriseResultStatus.SUCCESS:
                 break
             is_abandoned = status is apprise.AppriseResultStatus.TIMEOUT

@@ -4,6 +4,7 @@ import json
 import os
 import random
 from collections import Counter
+from copy import deepcopy
 
 import pytest
 from click.testing import CliRunner
@@ -15,7 +16,7 @@ from comun.alerts.stoppage import Stoppage, build_alert
 from comun.config.settings import Settings
 from experimento.cli import send_alert
 from experimento.exits import Exit
-from tests.support.inboxes import Sender, make_alert, serving_inboxes
+from tests.support.inboxes import ChatHandler, Sender, make_alert, serving_inboxes
 from tests.support.seeds import read_seeds
 
 HOUR = 3_600
@@ -142,6 +143,33 @@ def test_a_burst_of_alerts_waits_only_once_for_a_slow_or_limited_recipient(broke
     inboxes.find_fault = lambda _recipient, _text: None
     sender.wait(60, step=30)
     assert sorted(inboxes.list_numbers(failing)) == [0, 1, 2, 3, 4]
+
+
+def test_a_restart_during_one_recipients_turn_sends_the_others_no_copy(broker_url, inboxes, tmp_path):
+    file = tmp_path / "pending"
+    sender = Sender(broker_url, file, alert_urls=make_url("twilio", inboxes))
+    snapshots = []  # what a kill would leave, just before each message arrives
+    inboxes.find_fault = lambda _recipient, _text: snapshots.append((file.read_bytes(), deepcopy(inboxes.texts)))
+    sender.send(make_alert(1), make_alert(2, status="available"))
+    assert len(snapshots) == 6
+
+    for stored, inboxes.texts in list(snapshots):
+        file.write_bytes(stored)
+        sender.restart()
+        sender.wait(1)
+        assert list(map(inboxes.list_numbers, PHONES)) == [[1, 2]] * 3
+
+
+def test_a_long_rate_limit_is_reported_instead_of_slept_through(broker_url, inboxes, monkeypatch):
+    def refuse(handler, *_args, **_options):
+        handler.wfile.write(b"HTTP/1.1 429 Wait\r\nRetry-After: 3000\r\nContent-Length: 0\r\n\r\n")
+
+    monkeypatch.setattr(ChatHandler, "answer", refuse)
+    sender = Sender(broker_url, **HOOKS[1])
+    sender.send(make_alert(1))
+    sender.wait(60, step=30)
+    assert inboxes.attempts == {"hook": 1}
+    assert [line.rpartition("failed=")[2] for line in sender.log] == ["HTTP 429"] * 3
 
 
 def test_a_rate_limit_with_the_services_own_code_is_respected(broker_url, inboxes):
