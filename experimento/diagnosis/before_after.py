@@ -28,6 +28,7 @@ from experimento.output.document import (
     Table,
     Untrusted,
 )
+from experimento.proof.model.row import CrashRow
 from experimento.proof.wording import ABSENT
 
 
@@ -79,7 +80,9 @@ def _format_state(report: DiagnosisReport, other: DiagnosisReport, cause: Diagno
         return _(STATES[RiskState.UNTRIED])
     if cause in report.accepted_causes:
         return _("Aceptado")
-    if cause.cause.is_observed and any(fact.code == ENDED_UNCOMMITTED for fact in report.unexamined):
+    is_unconfirmed = cause.cause.is_observed and any(fact.code == ENDED_UNCOMMITTED for fact in report.unexamined)
+    rests_on_proof = report.is_proved and (cause.cause.is_observed or not was_predicted)
+    if is_unconfirmed or (rests_on_proof and _omits_tasks(report, other, cause)):
         return _(STATES[RiskState.UNTRIED])
     if was_predicted and (verdicts or all(note.code in UNCRASHED for note in report.notes)):
         return _("Solo un límite") if verdicts else _("Sin riesgo")
@@ -91,16 +94,27 @@ def _format_state(report: DiagnosisReport, other: DiagnosisReport, cause: Diagno
 
 def _repeats_faults(report: DiagnosisReport, other: DiagnosisReport, cause: Diagnosis) -> bool:
     """Return whether a report decided each kind of fault with which the other one showed a cause in some task."""
-    shown = [row for row in other.crashes if any(finding.diagnosis is cause for finding in row.findings)]
+    shown = _list_rows_with_cause(other.crashes, cause)
     faults = {(row.point.task, row.point.trial) for row in shown}
     rows = [row for row in report.crashes if (row.point.task, row.point.trial) in faults]
     is_complete = bool(faults) and faults == {(row.point.task, row.point.trial) for row in rows}
     return is_complete and not any(row.is_undecided for row in rows)
 
 
+def _omits_tasks(report: DiagnosisReport, other: DiagnosisReport, cause: Diagnosis) -> bool:
+    """Return whether a proof left out a task in which the other report found a cause."""
+    tasks = {row.point.task for row in _list_rows_with_cause(other.crashes, cause) if row.point.task}
+    tasks |= {task for risk in other.risks if risk.diagnosis is cause and not risk.is_tradeoff for task in risk.tasks}
+    return not tasks <= report.list_examined_tasks(other)
+
+
+def _list_rows_with_cause(rows: Iterable[CrashRow], cause: Diagnosis) -> list[CrashRow]:
+    return [row for row in rows if any(finding.diagnosis is cause for finding in row.findings)]
+
+
 def _omits_errors(report: DiagnosisReport, other: DiagnosisReport, cause: Diagnosis) -> bool:
     """Return whether a report left out an error with which the other one showed a cause."""
-    shown = [row for row in other.error_rows if any(finding.diagnosis is cause for finding in row.findings)]
+    shown = _list_rows_with_cause(other.error_rows, cause)
     untried_tasks = {row.point.task for row in shown} - {row.point.task for row in report.error_rows}
     has_ended_early = any(note.code in ENDED_EARLY for note in report.notes)
     return bool(untried_tasks or (shown and has_ended_early))

@@ -1,9 +1,12 @@
 """Read an application's worker records, journals and broker. Nothing is changed."""
 
+import hashlib
+import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from math import inf
+from urllib.parse import urlsplit
 
 from comun.causes import Code
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
@@ -41,6 +44,7 @@ from experimento.journal.workers import (
 from experimento.system.application import get_declared_longest
 from experimento.system.containers import describe_unreadable_journals, inspect_container, list_containers
 from experimento.system.reading import System
+from experimento.system.schema import Put
 
 _MAX_NAMES = 5
 
@@ -138,8 +142,19 @@ def inspect_deployment(
         ),
         names=collect_names(workers),
         registered_tasks=tuple(sorted({task for worker in workers for task in worker.own_tasks})),
+        entry_point=identify_entry_point(system.tables.put) if system.tables.put else "",
+        has_unsafe_agent=any(worker.injects_errors and not worker.checks_ownership for worker in workers),
     )
     return add_risks(report, system, deployment), deployment
+
+
+def identify_entry_point(put: Put) -> str:
+    """Return a checksum of the code that a request calls. `/orders/1` and `/orders/2?a=b` on any host have the same.
+
+    It is too short to give away a secret in the path or the command.
+    """
+    route = re.sub(r"/\d+(?=/|$)", "/0", urlsplit(put.url).path)
+    return hashlib.sha256(ascii((put.method, route, put.task, put.command)).encode()).hexdigest()[:4]
 
 
 def add_risks(report: DiagnosisReport, system: System, deployment: Deployment) -> DiagnosisReport:

@@ -114,6 +114,8 @@ class DiagnosisReport:
     bookkeeping: tuple[str, ...] = ()  # the entries of `ignore_effects` for the effects that look like it
     with_overlaps: bool = False
     registered_tasks: tuple[str, ...] = ()  # all that the workers have, apart from Celery's own
+    entry_point: str = ""  # a checksum of the route, task or command of `[put]`; empty in earlier releases
+    has_unsafe_agent: bool = False  # a worker's agent is too old to remove keys from Redis safely
 
     @property
     def with_crashes(self) -> bool:
@@ -131,6 +133,19 @@ class DiagnosisReport:
     @property
     def overlap_rows(self) -> list[CrashRow]:
         return [row for row in self.crashes if row.point.rival]
+
+    def has_other_request(self, other: "DiagnosisReport") -> bool:
+        """Return whether `[put]` is known to have changed between two reports."""
+        return bool(self.entry_point and other.entry_point) and self.entry_point != other.entry_point
+
+    def list_examined_tasks(self, other: "DiagnosisReport") -> set[str]:
+        """Return the tasks and web servers for which this proof can speak in a comparison with another."""
+        tasks = {row.point.task for row in self.crashes}
+        if self.omitted_trials:  # it ran these, and may have found all their faults rare
+            tasks |= {effect.task for effect in self.request_effects}
+        if self.has_other_request(other):  # a web server has one name for all its views
+            tasks -= {row.point.task for row in other.crashes if row.point.trial.hits_web}
+        return tasks
 
     def has_tried_all(self, table: Acceptance) -> bool:
         """Return whether the proof made every fault that a table could cover."""

@@ -3,13 +3,12 @@
 What either diagnosis did not try, did not decide, accepted or ignored is neither.
 """
 
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 
 from comun.i18n.language import _
-from experimento.causes.catalogue import Diagnosis
 from experimento.diagnosis.findings_text import name_finding, summarize_finding
 from experimento.diagnosis.harms import list_accepted_harms, list_harms
-from experimento.diagnosis.model import NO_WEB_ERRORS, UNCRASHED, DiagnosisReport
+from experimento.diagnosis.model import NO_WEB_ERRORS, UNCRASHED, DiagnosisReport, Risk
 from experimento.diagnosis.ranking import RankedFinding, rank_findings
 from experimento.diagnosis.risk_text import label_texts
 from experimento.output.document import Marked, Text, Tone
@@ -25,10 +24,11 @@ def list_changed_findings(
     before: DiagnosisReport, report: DiagnosisReport, findings: Sequence[RankedFinding]
 ) -> Iterator[Text]:
     """Yield a line for the effects that are gone, and one for each finding that is fixed or new, wholly or partly."""
-    present = _Search(report, before)
-    past = _Search(before, report)
+    has_other_request = report.has_other_request(before)
+    present = _Search(report, before, needs_task=True)
+    past = _Search(before, report, needs_task=has_other_request)  # if a request gains a task, its findings are new
     gone = _list_effect_names(before) - _list_effect_names(report)
-    if gone and report.request_effects and present.ignores_no_more:
+    if gone and report.request_effects and present.ignores_no_more and not has_other_request:
         yield Marked(Tone.UNSURE, label_texts([(_("Ya no ocurre en ninguna petición"), ", ".join(sorted(gone)))]))
     for finding in rank_findings(before):
         label = _name_progress(finding, present)
@@ -62,8 +62,10 @@ def _name_progress(finding: RankedFinding, present: "_Search") -> str:
 class _Search:
     """Looks in one report for the findings of another."""
 
-    def __init__(self, report: DiagnosisReport, other: DiagnosisReport) -> None:
+    def __init__(self, report: DiagnosisReport, other: DiagnosisReport, *, needs_task: bool) -> None:
+        """With `needs_task`, the report rules out nothing about a task that its proof did not examine."""
         self._report = report
+        self._examined_tasks = report.list_examined_tasks(other) if needs_task else None
         self._harms = [*list_harms(report), *list_accepted_harms(report)]
         ignored = [[fact for fact in side.unexamined if fact.code == "ignored_effects"] for side in (report, other)]
         self.ignores_no_more = ignored[0] in ([], ignored[1])
@@ -80,7 +82,10 @@ class _Search:
             causes = {harm.cause for harm in finding.worst_harms}
             risks = [risk for risk in risks if risk.rating.severity is lowest or risk.diagnosis in causes] or risks
         if risks:
-            return [self._lacks_risk(risk.diagnosis, lowest) for risk in risks]
+            # Without its tasks, only a change of the settings counts, and not a lower rating.
+            if not self._has_examined(harm.trigger.task for harm in finding.worst_harms):
+                lowest = Severity.LOW
+            return [self._lacks_risk(risk, lowest) for risk in risks]
         present = [harm for harm in self._harms if harm.severity in (Severity.HIGH, lowest)]
 
         def is_absent(harm: Harm) -> bool:
@@ -92,12 +97,18 @@ class _Search:
 
         return list(map(is_absent, finding.worst_harms))
 
-    def _lacks_risk(self, cause: Diagnosis, lowest: Severity) -> bool:
+    def _has_examined(self, tasks: Iterable[str]) -> bool:
+        return self._examined_tasks is None or self._examined_tasks.issuperset(filter(None, tasks))
+
+    def _lacks_risk(self, sought: Risk, lowest: Severity) -> bool:
         report = self._report
+        cause = sought.diagnosis
+        if cause.cause.is_observed and not (report.is_proved and self._has_examined(sought.tasks)):
+            return False
         risks = [risk for risk in report.risks if risk.rating.severity in (Severity.HIGH, lowest)]
         remaining = {risk.diagnosis for risk in risks if not risk.is_tradeoff} | report.accepted_causes
         remaining |= {harm.cause for harm in self._harms if harm.severity is Severity.HIGH}
-        return cause not in remaining and (report.is_proved or not cause.cause.is_observed)
+        return cause not in remaining
 
     def _has_tried(self, harm: Harm, lowest: Severity) -> bool:
         """Return whether the proof made and decided a harm's fault, or its code has no place for that fault.
@@ -106,7 +117,7 @@ class _Search:
         """
         report = self._report
         point = harm.trigger
-        if not (harm.row and self.ignores_no_more):
+        if not (harm.row and self.ignores_no_more and self._has_examined([point.task, harm.task])):
             return False
         if rows := [row for row in report.crashes if _identify_fault(row.point) == _identify_fault(point)]:
             return not any(row.is_undecided or row.is_unexamined for row in rows)
