@@ -272,7 +272,7 @@ def _describe_crash(row: CrashRow) -> Item:
     details: list[Text] = [Untrusted(text, LONGEST_CELL) for text in (*list_main_differences(row), *list_accepted(row))]
     details += [[_("Causa"), ": ", causes]] if (causes := link_causes(row)) else []
     outcome = replace(row, effects=(), is_compared=row.is_only_in_records)  # the effects have their own lines
-    title = Styled(Untrusted(format_outcome(outcome), LONGEST_CELL), bold=True)
+    title = Styled(quote_outcome(format_outcome(outcome)), bold=True)
     return Item([title, f" · {_name_step(row)}{victim}"], details, choose_tone(row))
 
 
@@ -280,11 +280,16 @@ def _name_step(row: CrashRow) -> str:
     return _("durante un despliegue") if row.point.step is CrashStep.RUNNING else _(row.point.step.spec.title)
 
 
+def quote_outcome(outcome: str) -> Text:
+    """Mark an outcome as untrusted. It may name a key or a lock between backticks."""
+    return Untrusted(outcome, LONGEST_CELL, has_code=True)
+
+
 def describe_outcome(row: CrashRow, separator: str = " ", *, is_whole: bool = True) -> Text:
     """Return a crash's outcome: with its first few effects, or whole with `separator` between them."""
     lines = format_outcome(row, is_whole=is_whole).replace("\n", " ", 1).split("\n")
     lines += [f"· {mark}" for mark in (*list_accepted(row), *list_sharing_notes(row))]
-    return join(separator, (Untrusted(line, LONGEST_CELL) for line in lines))
+    return join(separator, (quote_outcome(line) for line in lines))
 
 
 def link_causes(row: CrashRow) -> Text:
@@ -308,7 +313,7 @@ def tabulate_changed_crashes(before: Sequence[CrashRow], after: Sequence[CrashRo
     earlier = {list_point_cells(row.point): format_outcome(row) for row in before}
     later = {list_point_cells(row.point): format_outcome(row) for row in after}
     rows: list[list[Text]] = [
-        [*map(Untrusted, point), Untrusted(earlier[point], LONGEST_CELL), Untrusted(outcome, LONGEST_CELL)]
+        [*map(Untrusted, point), quote_outcome(earlier[point]), quote_outcome(outcome)]
         for point, outcome in later.items()
         if earlier.get(point, outcome) != outcome
     ]

@@ -26,19 +26,19 @@ def build_excuses(rows: Sequence[CrashRow]) -> OnPage:
     return OnPage([Section(title, [Bullets([*items.values()])])], [Section(title, [Bullets(guesses)])])
 
 
-def build_key_changes(rows: Sequence[CrashRow]) -> list[Section]:
+def build_key_changes(rows: Sequence[CrashRow], *, has_unsafe_agent: bool) -> list[Section]:
     """List the keys that the proof removed from Redis, and those that it had to leave although a result needed that."""
     removed = {key.name: key for row in rows for key in row.expired_keys}
     kept = {key.name: key for row in rows for key in row.kept_keys}
-    groups = {
-        _("Borradas antes de caducar. Las creó una petición de la prueba"): removed,
-        _(
-            "Sin borrar, así que hay resultados sin decidir. Pueden ser de otro cliente, o celery_accounting es "
-            "anterior a 1.9.2"
-        ): kept,
-    }
+    if has_unsafe_agent:
+        kept_title = _(
+            "Sin borrar, así que hay resultados sin decidir. Actualice celery_accounting a 1.9.2 o posterior"
+        )
+    else:
+        kept_title = _("Sin borrar, así que hay resultados sin decidir. Pueden ser de otro cliente")
+    groups = {_("Borradas antes de caducar. Las creó una petición de la prueba"): removed, kept_title: kept}
     items = [
-        Item(title, [Untrusted(describe_expired_key(key), LONGEST_CELL) for key in keys.values()])
+        Item(title, [quote(describe_expired_key(key)) for key in keys.values()])
         for title, keys in groups.items()
         if keys
     ]

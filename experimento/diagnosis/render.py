@@ -112,7 +112,7 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
         *([] if ends_with_findings else background),
         Section(_("No se examinó"), [unexamined, *build_other_tasks(report)]),
         build_excuses(report.crashes),
-        *build_key_changes(report.crashes),
+        *build_key_changes(report.crashes, has_unsafe_agent=report.has_unsafe_agent),
         _build_acceptances(report, findings),
         *(changes if ends_with_findings else []),
         OnPage([Details(_("Ajustes registrados"), [settings] if settings.rows else [])]),

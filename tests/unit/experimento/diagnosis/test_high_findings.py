@@ -668,3 +668,15 @@ def test_a_result_is_undecided_only_if_it_may_depend_on_a_kept_key(trial, usual,
     usual, seen = ([effects[name] for name in names.split()] for names in (usual, seen))
     row = judge_trial(*make_trial(usual, seen, trial, kept_keys=[ExpiredKey("mark:*", 60, 180)]))
     assert row.is_undecided == bool(row.kept_keys) == is_undecided
+
+
+@pytest.mark.parametrize("has_unsafe_agent", [False, True])
+def test_the_page_shows_keys_as_code_and_blames_only_an_old_agent(has_unsafe_agent):
+    keys = {"kept_keys": [ExpiredKey("mark:*", 60, 180)], "expired_keys": [ExpiredKey("<lock>", 60, 180)]}
+    trials = (Trial.CHILD_KILL, Trial.TASK_ERROR)
+    rows = [judge_trial(*make_trial([MAIL, MARK], [MAIL, MARK], trial, **keys)) for trial in trials]
+    page = render.render_page(judge_errors(rows, has_unsafe_agent=has_unsafe_agent), None)
+    assert "<code>mark:*</code>" in page
+    assert "<code>&lt;lock&gt;</code>" in page
+    assert not re.findall(".{0,80}`(?:mark|&lt;lock)", page)
+    assert ("1.9.2" in page.partition("Claves de Redis")[2].partition("</section>")[0]) == has_unsafe_agent
