@@ -47,6 +47,7 @@ class RecipientTracker:
         self.recipients: dict[str, Recipient] = {}
         self.skipped: dict[str, Recipient] = {}  # the excluded ones who lack the message
         self.active = self.whole
+        self.has_begun = False  # while Python exits, Apprise fails before it calls the plugin
         self._url = url
         self._step = step
         self._excluded = excluded
@@ -75,6 +76,7 @@ class RecipientTracker:
         if recipient.id in self._excluded:
             self.skipped[recipient.id] = recipient
             return True
+        self.has_begun = True
         recipient.pending.add(self._part)
         if self._checkpoint and len(self.receipts) > self._saved_receipts:
             self._saved_receipts = len(self.receipts)

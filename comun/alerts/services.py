@@ -140,7 +140,7 @@ class Service:
 
         # One result for several people does not say who failed. Signal, for one, answers 400 and delivers to the rest.
         is_shared = self._count_people() > max(1, len(tracker.recipients))
-        is_unexplained = not evidence.error and not evidence.statuses
+        is_unexplained = tracker.has_begun and not evidence.error and not evidence.statuses
         is_ambiguous = any(status < 300 or status == HTTPStatus.BAD_REQUEST for status in evidence.statuses)
         if is_shared and (is_unexplained or is_ambiguous) and not self.is_pager:
             kind = FailureKind.UNCONFIRMED

@@ -160,6 +160,17 @@ def test_a_restart_during_one_recipients_turn_sends_the_others_no_copy(broker_ur
         assert list(map(inboxes.list_numbers, PHONES)) == [[1, 2]] * 3
 
 
+def test_an_attempt_that_could_not_begin_is_not_counted_as_a_copy(broker_url, inboxes, monkeypatch):
+    sender = Sender(broker_url, alert_urls=make_url("to", inboxes))
+    with monkeypatch.context() as exiting:
+        exiting.setattr("concurrent.futures.thread._shutdown", True)
+        sender.send(make_alert(1))
+        sender.wait(300, step=30)
+    assert not inboxes.mails
+    sender.wait(30)
+    assert list(map(inboxes.list_numbers, MAILS)) == [[1]] * 3
+
+
 def test_a_long_rate_limit_is_reported_instead_of_slept_through(broker_url, inboxes, monkeypatch):
     def refuse(handler, *_args, **_options):
         handler.wfile.write(b"HTTP/1.1 429 Wait\r\nRetry-After: 3000\r\nContent-Length: 0\r\n\r\n")
