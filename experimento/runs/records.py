@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from contextlib import contextmanager
 from datetime import datetime
 from enum import StrEnum
+from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple, Self, TextIO, TypeVar
 
@@ -107,8 +108,25 @@ def read_records(run: Path) -> list[Record]:
     paths = sorted(run.glob("records*.jsonl"))
     if not paths:
         raise UnreadableRun(_("{path}: no hay ningún archivo records*.jsonl", path=run))
-    merged = [record for path in paths for record in _read_file(path)]
-    return sorted(merged, key=lambda record: record.intended)
+    records_by_file = {path: _read_file(path) for path in paths}
+    _refuse_copies(records_by_file)
+    return sorted(chain.from_iterable(records_by_file.values()), key=lambda record: record.intended)
+
+
+def _refuse_copies(records_by_file: Mapping[Path, list[Record]]) -> None:
+    """Raise UnreadableRun if a request would count twice, as after copying a file to `records copy.jsonl`.
+
+    Requests without an id can be equal by chance, so only a whole file of those is a copy.
+    """
+    seen: set[Record] = set()
+    earlier_files: list[list[Record]] = []
+    for path, file_records in records_by_file.items():
+        identified = [record for record in file_records if record.id]
+        expected_count = len(seen) + len(identified)
+        seen.update(identified)
+        if len(seen) < expected_count or (file_records and file_records in earlier_files):
+            raise UnreadableRun(_("{path}: repite peticiones que ya constan. Quite la copia de la carpeta", path=path))
+        earlier_files.append(file_records)
 
 
 def _read_file(path: Path) -> list[Record]:

@@ -23,7 +23,7 @@ from experimento.judgement.measures import measure_run
 from experimento.reports.formats import SUMMARY, ReportUnwritable
 from experimento.reports.run_report import render_text
 from experimento.runs import events, records, run_folder, trails
-from experimento.runs.records import RequestOutcome, UnreadableRun
+from experimento.runs.records import RequestOutcome, UnreadableRun, read_records
 from tests.support import forks
 from tests.support.made_run import START, make_run, write_run
 
@@ -480,3 +480,16 @@ def test_a_diagnosis_and_a_comparison_advise_only_formats_that_they_have(folder,
     other = write_run(make_run(500, name="other"), tmp_path / "other")
     comparison = CliRunner().invoke(cli_compare.command, [str(folder), str(other), "--out", str(tmp_path / "a.html")])
     assert "disponibles: text, markdown, json." in comparison.stderr
+
+
+@pytest.mark.parametrize(
+    ("name", "has_ids"), [("records.jsonl", True), ("records 2.jsonl", True), ("records 2.jsonl", False)]
+)
+def test_copied_records_are_no_further_evidence(tmp_path, name, has_ids):
+    folder = write_run(make_run(15), tmp_path / "copied")
+    lines = [record._replace(id=record.id if has_ids else None).to_line() for record in read_records(folder)]
+    (folder / "records.jsonl").write_text("".join(lines))
+    with (folder / name).open("a") as file:
+        file.writelines(lines)
+    with pytest.raises(UnreadableRun, match="repite peticiones"):
+        read_records(folder)
