@@ -6,7 +6,6 @@ by the verdict and the next command, since the percentage alone proves nothing.
 
 import itertools
 import sys
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -23,7 +22,7 @@ from experimento.__main__ import OPTIONS, lang
 from experimento.__main__ import run as run_command
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
-from experimento.cli.options.requirements import outage, parse_requirements
+from experimento.cli.options.requirements import choose_test_requirements, outage, require
 from experimento.exits import Exit
 from experimento.output.progress import ProgressBar
 from experimento.output.terminal import echo, make_painter
@@ -36,7 +35,7 @@ if TYPE_CHECKING:
 threads_count = 100
 thread_requests = 10
 
-EXPECTED = 99  # per cent
+EXPECTED = 99  # per cent; the limit of the seventh line and of the verdict
 WITHOUT_CODE = {
     RequestOutcome.ACCEPTED: "aceptada",
     RequestOutcome.REFUSED: "rechazada",
@@ -58,7 +57,8 @@ MEANINGS = {
     help=_("""Prueba de disponibilidad del monitor.
 
     Imprime una línea por petición, el resumen, el veredicto con su intervalo y la siguiente orden. Todos los detalles
-    están en el informe. Los valores por omisión se cambian arriba en este archivo: threads_count y thread_requests.
+    están en el informe. Los valores por omisión se cambian arriba en este archivo: threads_count, thread_requests
+    y EXPECTED.
 
     \b
     Ejemplos:
@@ -66,6 +66,7 @@ MEANINGS = {
       python test_monitor.py --threads 300
       python test_monitor.py --threads 1000 --requests 10 --pause 500ms
       python test_monitor.py --requests 100 --outage 20
+      python test_monitor.py --require 'service>=99.9%' --require 'p99<500ms'
       python test_monitor.py --url http://127.0.0.1:5001/status --timeout 30s
 
     Termina con 0 si el requisito se cumple, 1 si no, 2 si no es concluyente, 3 si hay peticiones perdidas o
@@ -80,6 +81,7 @@ MEANINGS = {
 @system_options.experiment
 @common_options.url
 @common_options.timeout
+@require
 @outage
 @common_options.out
 @lang
@@ -92,6 +94,7 @@ def command(
     described: "System | None",
     url: str | None,
     timeout: float,
+    texts: tuple[str, ...] = (),
     outage: DeclaredOutage | None,
     out: Path,
 ) -> Exit:
@@ -103,20 +106,19 @@ def command(
     from experimento.workload.run import RunSpec, run_and_report
 
     settings = Settings.load()
+    requirements, limit = choose_test_requirements(texts, EXPECTED, described)
     order = RunSpec(
         system=system_options.choose_system(described, url, settings),
         model=ClosedModel(threads, requests, pause, lockstep),
         timeout=timeout,
+        settle=described.defaults()["settle"] if described else None,
+        requirements=requirements,
         outage=outage,
     )
-    if described:
-        told = described.defaults()
-        wanted = parse_requirements(told.get("texts") or (), described.hops)
-        order = replace(order, settle=told["settle"], requirements=wanted)
     done = run_and_report(order, settings, out=out, name="monitor", show=Lines(), is_quiet=True)
     print()
     if made := done.attack.records:
-        print("\n".join(closing_lines(threads, requests, made)), end="\n\n")
+        print("\n".join(closing_lines(threads, requests, made, limit)), end="\n\n")
     echo("\n".join(list_brief_lines(done.summary, make_painter())))
     print(_("Informe: {path}", path=done.folder / "report.html"))
     code = int(done.exit)
@@ -152,11 +154,14 @@ def request_line(number: int, record: Record) -> str:
     return f"Petición {number}: {record.code or WITHOUT_CODE[record.outcome]}, {seconds:.3f}"
 
 
-def closing_lines(threads: int, requests: int, made: list[Record]) -> list[str]:
-    """Return the seven summary lines. A percentage below EXPECTED or 100 is never rounded up to that limit."""
+def closing_lines(threads: int, requests: int, made: list[Record], limit: float | None = None) -> list[str]:
+    """Return the seven summary lines. A percentage below the limit or 100 is never rounded up to it."""
+    limit = limit or EXPECTED
     good = sum(record.outcome is RequestOutcome.ACCEPTED for record in made)
     exact = 100 * good / len(made)
-    shown = next((limit - 0.01 for limit in (EXPECTED, 100) if exact < limit <= round(exact, 2)), round(exact, 2))
+    shown = round(exact, 2)
+    if any(exact < bound <= shown for bound in (limit, 100)):
+        shown = round(shown - 0.01, 2)
     return [
         f"El número de hilos fue: {threads}",
         f"El número de peticiones por hilo fue de: {requests}",
@@ -164,7 +169,7 @@ def closing_lines(threads: int, requests: int, made: list[Record]) -> list[str]:
         f"Número de peticiones con éxito: {good}",
         f"Número de peticiones fallidas: {len(made) - good}",
         f"Porcentaje de disponibilidad: {shown}%",
-        f"El sistema {'cumple' if exact >= EXPECTED else 'no cumple'} con la disponibilidad esperada",
+        f"El sistema {'cumple' if exact >= limit else 'no cumple'} con la disponibilidad esperada",
     ]
 
 

@@ -66,6 +66,8 @@ def _advise_after_failure(
         )
     if ends and not order.system.is_suite and 0 < ends["in_flight"] == ends["accepted"]:
         return _("Ninguna petición terminó. Pruebe una sola: python -m experimento check{options}", options=options)
+    if order.system.is_suite and not _keep_options(words, ("--require",)):  # EXPECTED in test_monitor.py
+        words = [*words, *(word for wanted in order.requirements for word in ("--require", wanted.text))]
     if summary["requests"]["accepted"]:
         return (
             _advise_capacity(options, words)

@@ -1,16 +1,21 @@
 """Requirement and output options shared by the commands that give a verdict."""
 
 from collections.abc import Collection, Sequence
+from typing import TYPE_CHECKING
 
 import click
 from click.core import ParameterSource
 
+from comun.errors import ConfigurationError
 from comun.i18n.language import N_, _
 from experimento.cli import localized
-from experimento.judgement.requirements import MetricKind, Requirement, parse_requirement
+from experimento.judgement.requirements import DEFAULT, MetricKind, Requirement, parse_requirement
 from experimento.output.terminal import echo
 from experimento.runs.latency import HOPS
 from experimento.stats.outage import parse_outage
+
+if TYPE_CHECKING:
+    from experimento.system.reading import System
 
 METRICS = N_("""\b
     Medidas de --require:
@@ -64,9 +69,42 @@ def parse_requirements(
     return tuple(requirement for requirement in parsed if not requirement.needs_fault)
 
 
+def choose_test_requirements(
+    texts: tuple[str, ...], expected: float, described: "System | None"
+) -> tuple[tuple[Requirement, ...], float]:
+    """Return the requirements of `test_monitor.py`, and the percentage that its seventh line asks for.
+
+    `--require` or the experiment file replaces its constant `expected`. Raises ConfigurationError or UsageError.
+    """
+    if not isinstance(expected, int | float) or not 1 < expected < 100:
+        raise ConfigurationError(
+            _(
+                "EXPECTED = {value} en test_monitor.py: debe ser un porcentaje mayor que 1 y menor que 100, como 99.9. "
+                "Ninguna cantidad de peticiones demuestra que nunca falla",
+                value=repr(expected),
+            )
+        )
+    own_text = f"service>={expected:.12g}%"
+    is_edited = own_text not in DEFAULT
+    requirements = parse_requirements(texts, described.hops if described else HOPS)
+    if not requirements:
+        return ((parse_requirement(own_text),) if is_edited else ()), expected
+    if is_edited:
+        warning = _("el veredicto no usa EXPECTED, sino {requirements}", requirements=", ".join(texts))
+        echo(_("Aviso: {warning}", warning=warning), err=True)
+    target = _find_service_target(requirements)
+    if target and click.get_current_context().get_parameter_source("texts") is ParameterSource.COMMANDLINE:
+        return requirements, round(100 * target, 10)
+    return requirements, expected
+
+
+def _find_service_target(wanted: Sequence[Requirement]) -> float | None:
+    return next((item.value for item in wanted if item.kind is MetricKind.SHARE and item.subject == "service"), None)
+
+
 def get_sequential_target(wanted: Sequence[Requirement]) -> float:
     """Return the target of the first `service` requirement, which `--until-decided` tests. Raises UsageError."""
-    target = next((r.value for r in wanted if r.kind is MetricKind.SHARE and r.subject == "service"), None)
+    target = _find_service_target(wanted)
     if target is None:
         raise click.UsageError(
             _("--until-decided necesita un requisito sobre el servicio, como --require 'service>=99%'.")
