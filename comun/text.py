@@ -16,7 +16,17 @@ _UNSEEN = (
 _CONTROLS = re.compile(f"[\0-\x1f{_UNSEEN}]")
 _CONTROLS_IN_LINES = re.compile(f"[\0-\x09\x0b-\x1f{_UNSEEN}]")
 _NAMED = {"\n": "\\n", "\r": "\\r", "\t": "\\t"}
-_MARKDOWN = re.compile(r"([\\`*_{}\[\]()<>#+!|~&:@]|(?<=\w)\.(?=\w))")  # a dot or colon inside would make a link
+_MARKDOWN = re.compile(
+    r"""[\\`*\[\]#|~@$]
+    | (?<![^\W_])_ | _(?![^\W_])           # inside a word it is no emphasis
+    | <(?![\d=\ ]) | >(?![\d=]) | (?<!\w)>  # `p99<1s` and `service>=99%` are no tags
+    | &(?=\w*(?:;|\#|$))                   # an entity
+    | :(?=//) | (?<=www)\.                 # a link
+    | ^\( | !$                             # with the text around it, a link or an image
+    """,
+    re.VERBOSE | re.IGNORECASE,
+)
+_LIST_MARKER = re.compile(r"^( *\d+(?=[.)](?: |$))| *(?=[-+](?!\w)))(.)")
 _FORMULA = re.compile(r"\s*[=+\-@\uff0b\uff0d\uff1d\uff20]")  # full-width forms count in some spreadsheets
 
 
@@ -51,7 +61,8 @@ def markdown(value: object, limit: int = SHOWN) -> str:
     CommonMark never treats a character entity as markup. Mentions and references are detected after rendering, so `@`
     and `#` are also followed by a zero-width space.
     """
-    return _MARKDOWN.sub(lambda match: f"&#{ord(match[0])};" + "&#8203;" * (match[0] in "@#"), clean(value, limit))
+    text = _MARKDOWN.sub(lambda match: f"&#{ord(match[0])};" + "&#8203;" * (match[0] in "@#"), clean(value, limit))
+    return _LIST_MARKER.sub(lambda match: f"{match[1]}&#{ord(match[2])};", text)
 
 
 def csv_cell(value: object) -> str:

@@ -1,6 +1,9 @@
 """Foreign text: whatever stands in it, it becomes one short, visible and harmless piece of what shows it."""
 
+import random
+
 import pytest
+from markdown_it import MarkdownIt
 
 from comun.text import SHOWN, clean, clean_lines, csv_cell, markdown
 
@@ -65,7 +68,7 @@ def test_other_cells_are_left_alone(cell: str) -> None:
         ("[mire](https://example.org)", ["[", "](", "://"]),
         ("![x](//example.org/x.png)", ["![", "]("]),
         ("<img src=x onerror=alert(1)>", ["<", ">"]),
-        ("https://example.org www.example.org a@example.org", ["://", "www.", "@", "example.org"]),
+        ("https://example.org www.example.org a@example.org", ["://", "www.", "@"]),
         ("@todos #12", ["@", "#12"]),
         ("a | b", ["|"]),
         ("```\n# título", ["`", "\n", "# "]),
@@ -78,3 +81,23 @@ def test_nothing_in_it_is_markdown(foreign: str, forbidden: list[str]) -> None:
 
 def test_a_sign_that_would_call_somebody_is_parted_from_the_name() -> None:
     assert markdown("@todos") == "&#64;&#8203;todos"  # GitHub looks for mentions after the entities are gone
+
+
+@pytest.mark.parametrize(
+    "text", ["python 3.11.7", "shop.send_mail (app.py:12)", "service>=99%", "p99<1s", "+3 ms: {a}"]
+)
+def test_markdown_leaves_ordinary_text_readable(text):
+    assert markdown(text) == text
+
+
+def test_a_markdown_parser_finds_only_the_text():
+    parser = MarkdownIt().enable(["table", "strikethrough"])
+    chance = random.Random(0)
+    parts = [*"\\`*_{}[]()<>#+-!|~&:@.;=/ a1ñ", "amp;", "www.", "http://", "1. ", "__"]
+    for _case in range(3_000):
+        text = "".join(chance.choices(parts, k=chance.randint(1, 7))).strip() or "a"
+        opening, inline, _closing = parser.parse(markdown(text))
+        assert opening.type == "paragraph_open", text
+        assert [(token.type, token.content.replace("\u200b", "")) for token in inline.children] == [
+            ("text", clean(text))
+        ]

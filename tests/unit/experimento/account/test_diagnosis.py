@@ -352,7 +352,7 @@ def test_every_format_shows_the_cause_the_remedy_the_price_and_the_versions():
     path = build_task_graph(result)
     reports = [
         terminal.render(account.build_report(result, build_task_graph(result))),
-        account.render_markdown(result, path).replace("&#46;", "."),
+        account.render_markdown(result, path),
         json.dumps(account.build_document(result, path), ensure_ascii=False),
         "".join(ET.fromstring(account.render_junit(result, datetime.fromtimestamp(T0, UTC))).itertext()),  # noqa: S314
         render_page(result, path),
