@@ -1,6 +1,8 @@
 """`python -m experimento compare`: compare two runs, two groups of runs, or a folder of runs over time."""
 
+import sys
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 import click
@@ -94,10 +96,20 @@ class _TwoSidedCommand(localized.Command):
 @localized.option(
     "--anyway", is_flag=True, help=N_("Compara aunque difiera cualquier aspecto; las diferencias se informan.")
 )
+@localized.option(
+    "--all", "shows_all", is_flag=True, help=N_("En una terminal, muestra también las cifras que no difieren.")
+)
 @file_option(comparison_report.FORMATS)
 @click.pass_context
 def command(
-    ctx: click.Context, *, runs: tuple[Path, ...], form: str, changed: tuple[str, ...], anyway: bool, out: Path | None
+    ctx: click.Context,
+    *,
+    runs: tuple[Path, ...],
+    form: str,
+    changed: tuple[str, ...],
+    anyway: bool,
+    out: Path | None,
+    shows_all: bool = False,
 ) -> Exit:
     allowed = set(Aspect) if anyway else {Aspect(item) for item in changed}
     if len(runs) == 1 and len(history := _expand_folders(runs)) > 1:
@@ -127,7 +139,9 @@ def command(
         compare_two_runs(samples_before[0], samples_after[0]) if single else compare_runs(samples_before, samples_after)
     )
     is_cut = _warn_abandoned(all_runs)
-    _write_report(comparison_report.FORMATS, form, out, name_a, name_b, figures)
+    folds = out is None and sys.stdout.isatty() and not shows_all
+    formats = comparison_report.FORMATS | {"text": partial(comparison_report.render_text, folds=folds)}
+    _write_report(formats, form, out, name_a, name_b, figures)
     if names := [run.name for run in all_runs if has_unknowns(run)]:
         message = _(
             "No concluyente: de algunas peticiones no se sabe cómo o cuándo terminaron en {names}.",

@@ -27,6 +27,7 @@ from experimento.output.terminal import Paint, plain
 from experimento.runs.latency import END_TO_END, GET
 from experimento.stats.formatting import format_duration
 
+_LONGEST_TABLE = 12  # rows that a terminal shows without folding
 _TITLES = {"service": N_("Disponibilidad del servicio"), "reported": N_("Disponible, según el receptor")}
 SIGNS = {Change.NONE: "=", Change.BETTER: "✓", Change.WORSE: "✕", Change.SHIFTED: "≠", Change.UNKNOWN: "?"}
 _WORDS = {
@@ -43,12 +44,27 @@ _CONCLUSIONS = {
 
 
 def render_text(
-    before: str, after: str, figures: Sequence[Figure], paint: Paint = plain, width: int = terminal.WIDE
+    before: str,
+    after: str,
+    figures: Sequence[Figure],
+    paint: Paint = plain,
+    width: int = terminal.WIDE,
+    *,
+    folds: bool = False,
 ) -> str:
-    """Return the table for a terminal, the conclusion last; `paint` colours that."""
+    """Return the table for a terminal, the conclusion last; `paint` colours that.
+
+    If it `folds`, a long table has only what differs, and then the availabilities.
+    """
+    shown = figures
+    if folds and len(figures) > _LONGEST_TABLE:
+        changed = _list_changed(figures)
+        shown = changed + [figure for figure in figures if figure.rank is None and figure not in changed]
+    folded = [figure for figure in figures if figure not in shown]
     document: Document = [
         Paragraph([["A: ", Untrusted(before)], ["B: ", Untrusted(after)]]),
-        _build_table(figures, _("intervalo"), "<<>>>><"),
+        _build_table(shown, _("intervalo"), "<<>>>><"),
+        *([Paragraph([_describe_folded(folded)])] if folded else []),
         Paragraph([_describe_scope(figures), Styled(_summarize_changes(figures), colour=_choose_colour(figures))]),
     ]
     return terminal.render(document, paint, width)
@@ -56,7 +72,7 @@ def render_text(
 
 def build_document(before: str, after: str, figures: Sequence[Figure]) -> Document:
     """Return the comparison as a pull request comment: changed figures first, then the full table collapsed."""
-    changed = [figure for figure in figures if figure.change.is_real or figure in find_undecided(figures)]
+    changed = _list_changed(figures)
     changes, everything = (_build_table(rows, _("Intervalo"), "<<>>>^<") for rows in (changed, figures))
     return [
         Heading(_summarize_changes(figures)),
@@ -94,6 +110,21 @@ render_markdown = FORMATS["markdown"]
 def finite_or_none(amount: float) -> float | None:
     """Return None for infinity and NaN, which JSON cannot represent."""
     return float(amount) if isfinite(amount) else None
+
+
+def _list_changed(figures: Sequence[Figure]) -> list[Figure]:
+    """Return the figures that differ, and the important ones that may."""
+    undecided = find_undecided(figures)
+    return [figure for figure in figures if figure.change.is_real or figure in undecided]
+
+
+def _describe_folded(folded: Sequence[Figure]) -> str:
+    unknown = sum(figure.change is Change.UNKNOWN for figure in folded)
+    return _(
+        "Otras cifras: {same} sin cambio y {unknown} sin datos suficientes. Para verlas, añada --all.",
+        same=count(len(folded) - unknown),
+        unknown=count(unknown),
+    )
 
 
 def _summarize_changes(figures: Sequence[Figure]) -> Text:

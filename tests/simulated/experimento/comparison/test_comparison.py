@@ -1,4 +1,5 @@
 import json
+import re
 from dataclasses import replace
 from fractions import Fraction
 from math import ceil, inf, isfinite, sqrt
@@ -196,6 +197,16 @@ def test_several_runs_a_side_say_what_is_worse_and_what_they_could_have_seen() -
     text = render_text("a", "b", list(figures.values()))
     assert "Cambio que se vería cuatro de cada cinco veces" in text
     assert text.splitlines()[-1].startswith("Empeora: ")
+
+
+@pytest.mark.parametrize("slower", [1.0, 1.5])
+def test_a_terminal_leads_with_what_differs_and_counts_the_rest(slower):
+    figures = compare_runs(*sides(slower=slower))
+    whole, folded = (render_text("a", "b", figures, folds=folds) for folds in (False, True))
+    all_signs, signs = (re.findall("^([=✓✕≠?])  ", text, re.MULTILINE) for text in (whole, folded))
+    assert signs == [sign for sign in all_signs if sign not in "=?"] + ["=", "="]
+    assert f"{all_signs.count('=') - 2} sin cambio y {all_signs.count('?')} sin datos" in folded
+    assert folded.splitlines()[-1] == whole.splitlines()[-1]
 
 
 def test_a_part_of_the_way_is_not_blamed_where_the_whole_is_as_fast() -> None:
