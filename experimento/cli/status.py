@@ -3,21 +3,24 @@
 import time
 from contextlib import suppress
 
+import psutil
 import redis
 
 from comun import store
 from comun.alerts.health import read_failures
+from comun.alerts.wording import PARTIAL, STOPPAGES
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from comun.messages import Role
-from comun.store import entries
+from comun.store import entries, monitoring
 from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen
 from experimento.supervision import external_workers, storage, target_status
-from experimento.supervision.running import Running, find, make_not_running_error
+from experimento.supervision.probes import Probes
+from experimento.supervision.running import Process, Running, find, make_not_running_error
 from experimento.supervision.table import build_process_table
 from experimento.system.suite_address import is_closed_local_port
 
@@ -29,14 +32,24 @@ from experimento.system.suite_address import is_closed_local_port
     si algún proceso figura como «abandonado», es decir, si falla una y otra vez.
     """)
 )
-def command() -> Exit:
+@localized.option(
+    "--check",
+    is_flag=True,
+    help=N_(
+        "Termina con 69 también si falla un proceso, el broker o un canal de alertas, o si la vigilancia se detuvo."
+    ),
+)
+def command(*, check: bool = False) -> Exit:
     settings = Settings.load()
     suite = find(settings)
     processes = suite.processes | external_workers.list_external_processes(suite)
     api_problems = _ask_unseen_api(suite, settings, is_expected=bool(processes))
     if suite.pid is None and not processes:
         raise SuiteError("\n".join(api_problems)) if api_problems else make_not_running_error(settings)
-    for line in _describe_targets(suite, has_file=bool(suite.receptor.get("TARGETS") or settings.targets)):
+    probes = Probes(suite.store, suite.url, suite.broker_url)
+    processes = {name: _confirm_ready(name, process, probes) for name, process in processes.items()}
+    has_targets_file = bool(suite.receptor.get("TARGETS") or settings.targets)
+    for line in _describe_targets(suite, has_file=has_targets_file):
         echo(line)
     make_screen().print(build_process_table(processes, now=time.time()))
     url = external_workers.find_monitor_url(suite)
@@ -46,18 +59,51 @@ def command() -> Exit:
     if targets := suite.receptor.get("TARGETS"):
         echo(_("Destinos: {file}", file=targets))
     echo(storage.describe_size(settings.var_dir, storage.measure_directory(settings.var_dir)))
-    for problem in api_problems or external_workers.list_problems(suite):
+    problems = api_problems or external_workers.list_problems(suite)
+    if trouble := probes.trouble():
+        problems.append(trouble)
+    else:
+        problems += _list_monitoring_problems(store.connect(suite.store), has_targets_file=has_targets_file)
+    for problem in problems:
         echo(problem)
     with suppress(StoreUnavailable):
-        _print_undelivered(store.connect(suite.store))
-    has_given_up = any(process.state == "given up" for process in processes.values())
-    return Exit.UNAVAILABLE if has_given_up else Exit.MET
+        _print_dead_letters(store.connect(suite.store))
+    states = {process.state for process in processes.values()}
+    is_failing = bool(problems or states - {"ready"})
+    return Exit.UNAVAILABLE if "given up" in states or (check and is_failing) else Exit.MET
 
 
-def _print_undelivered(client: redis.Redis) -> None:
-    """Print the failing alert channels, and the number of dead letters. Raises StoreUnavailable."""
-    for failure in read_failures(client).values():
-        echo(failure.describe())
+def _confirm_ready(name: str, process: Process, probes: Probes) -> Process:
+    """Mark a ready process as unresponsive if it is suspended, or is a broker that does not answer."""
+    if process.state != "ready":
+        return process
+    is_unresponsive = name == "broker" and not probes.broker_answers()
+    if process.created is not None:  # it is supervised, so its PID is this machine's
+        with suppress(psutil.Error):
+            is_unresponsive |= psutil.Process(process.pid).status() == psutil.STATUS_STOPPED
+    return process._replace(state="unresponsive") if is_unresponsive else process
+
+
+def _list_monitoring_problems(client: redis.Redis, *, has_targets_file: bool) -> list[str]:
+    """Return the failing alert channels, and what keeps targets from being watched."""
+    try:
+        problems = [failure.describe() for failure in read_failures(client).values()]
+        report = monitoring.read_report(client)
+    except StoreUnavailable as exc:
+        return [str(exc)]
+    if report is None:
+        cause = "worker" if has_targets_file else ""
+    elif report.is_stalled or report.is_call_center_silent:
+        cause = "no_answers"
+    else:
+        cause = PARTIAL if report.late > report.unchecked else ""
+    if cause:
+        problems.append(_("La vigilancia falla: {cause}.", cause=_(STOPPAGES[cause])))
+    return problems
+
+
+def _print_dead_letters(client: redis.Redis) -> None:
+    """Raises StoreUnavailable."""
     if letters := entries.fetch_reply(client, "LLEN", store.DEAD_LETTERS):
         echo(
             _(

@@ -11,9 +11,10 @@ from experimento.output.terminal import shorten_path
 
 LARGE = 30_000_000  # warning threshold in bytes; about 17,000 checks
 ADVICE = N_(
-    "Es casi todo el registro del broker, que se compacta solo a partir de 64 MB; lo que queda entonces lo acotan "
-    "MONITOR_RESULTS_KEPT y MONITOR_MAX_IN_FLIGHT. El libro de registro está en LOGS_DIR y lo acota LEDGER_KEPT. Con "
-    "la suite detenida, borrar {directory} empieza de cero."
+    "Suele ser casi todo el registro del broker, que se compacta solo a partir de 64 MB; lo que queda entonces lo "
+    "acotan MONITOR_RESULTS_KEPT y MONITOR_MAX_IN_FLIGHT. El libro de registro está en LOGS_DIR y lo acota "
+    "LEDGER_KEPT. Si borra {directory} con la suite detenida, pierde lo que guarda su broker: el historial de "
+    "incidentes, las cifras de disponibilidad y las consultas y alertas pendientes."
 )
 
 

@@ -19,6 +19,7 @@ STATES = {  # state: label and style
     "starting": (N_("arrancando"), "yellow"),
     "ready": (N_("listo"), "green"),
     "stopped": (N_("detenido"), "dim"),
+    "unresponsive": (N_("bloqueado"), "bold red"),  # only `status` finds this out
     "given up": (N_("abandonado"), "bold red"),
 }
 WIDE = 48  # minimum terminal width for the restarts column

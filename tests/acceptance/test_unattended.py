@@ -2,6 +2,7 @@
 
 import os
 import random
+import re
 import signal
 import sys
 import threading
@@ -174,7 +175,10 @@ def test_a_frozen_broker_gives_one_alert_and_one_recovery_and_stops_the_pings(op
     operator.start(world.describe("a") + world.describe("b"), ALERT_STOPPED_AFTER="12s", **ping)
     operator.wait_for_checks("ping")
     with operator.frozen("broker"):
+        status = operator.suite.run("status", "--check")
         operator.wait_for_alerts(None, ["unavailable"])
+    assert status.returncode == 69
+    assert re.search(r"broker\W+bloqueado", status.stdout)
     operator.wait_for_alerts(None, DOWN_AND_UP)
     operator.wait_for_checks("ping", 1)
     stopped, resumed = world.alerts

@@ -18,3 +18,4 @@ def test_what_can_be_done_is_said_only_where_it_is_much() -> None:
     assert told.startswith("/var/x ocupa 30,0 MB. ")
     assert "MONITOR_RESULTS_KEPT" in told
     assert "LEDGER_KEPT" in told
+    assert "historial de incidentes" in told
