@@ -32,6 +32,7 @@ class ErrorKind(StrEnum):
     DROPPED = "dropped"  # a relay has got many checks, and has passed on none
     NOT_REGISTERED = "not_registered"  # its launcher does not register its tasks
     REGISTERED_TWICE = "registered_twice"  # Celery keeps only one task of a name
+    SERIAL = "serial"  # checks wait for a slow function that answers one at a time
 
 
 _WRONG_TYPE = N_("{role} falla porque la función de {place} devuelve un tipo incorrecto: {detail}")
@@ -44,6 +45,10 @@ _TEXTS = {
     ErrorKind.DROPPED: N_("{role} no reenvía ninguna consulta, porque la función de {place} las descarta todas."),
     ErrorKind.NOT_REGISTERED: N_("{role} no tiene sus tareas, porque {place} no llama a register()."),
     ErrorKind.REGISTERED_TWICE: N_("{role} registra su tarea por segunda vez en {place}. Deje un solo register()."),
+    ErrorKind.SERIAL: N_(
+        "{role} no da abasto: la función de {place} tarda {detail} y atiende las consultas de una en una. "
+        "Si admite varios hilos, añada concurrency=64 a register()."
+    ),
     ErrorKind.START: N_("{role} no arranca por un error en {place}: {detail}"),
 }
 
@@ -67,13 +72,14 @@ class RoleError(NamedTuple):
     @property
     def is_lasting(self) -> bool:
         """Whether it is a state that holds until it is removed, and not an event at the time `at`."""
-        return self.kind not in (ErrorKind.RAISED, ErrorKind.WRONG_RESULT, ErrorKind.WRONG_ANSWER, ErrorKind.DROPPED)
+        events = (ErrorKind.RAISED, ErrorKind.WRONG_RESULT, ErrorKind.WRONG_ANSWER, ErrorKind.DROPPED, ErrorKind.SERIAL)
+        return self.kind not in events
 
     @property
     def blocks_checks(self) -> bool:
         """Whether accepted checks may not end because of it."""
-        still_answers = self.kind in (ErrorKind.WRONG_ANSWER, ErrorKind.NOT_RELOADED, ErrorKind.REGISTERED_TWICE)
-        return not still_answers and self.role != Role.API.id
+        answering = (ErrorKind.WRONG_ANSWER, ErrorKind.NOT_RELOADED, ErrorKind.REGISTERED_TWICE, ErrorKind.SERIAL)
+        return self.kind not in answering and self.role != Role.API.id
 
     @property
     def leaves_dead_letters(self) -> bool:
