@@ -62,7 +62,7 @@ def _list_stations() -> Iterator[Station]:
     yield Station("api", Role.API, Hop.REQUESTED, None)
     for route in Route:
         is_only = [other.role for other in Route].count(route.role) == 1
-        yield Station(route.role.id if is_only else route.task, route.role, route.hop, route.queue)
+        yield Station(route.role.id if is_only else route.name.lower(), route.role, route.hop, route.queue)
 
 
 STATIONS = tuple(_list_stations())  # in path order
