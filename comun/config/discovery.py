@@ -26,7 +26,7 @@ class Addresses(NamedTuple):
     def inherited(self, is_set: Callable[[str], bool]) -> dict[str, str]:
         """Return the receptor's variables that a joining process takes over: those that it does not set itself.
 
-        With the defaults instead, an extra receptor worker would replace the running experiment's model.
+        With the defaults instead, an extra receptor worker would not answer from the running experiment's model.
         """
         overridden = _MODEL if any(map(is_set, _MODEL)) else ()
         return {name: value for name, value in self.receptor.items() if name not in overridden and not is_set(name)}

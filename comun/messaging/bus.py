@@ -48,6 +48,7 @@ class Bus:
         self.clock = clock or Clock()
         self.code_watch = CodeWatch(self.store, role)
         self.takes_time: Callable[[], bool] = lambda: False  # whether the role's tasks wait for slow answers
+        self.beat_fields: dict[str, str] = {}  # what the role adds to each heartbeat
         self._role = role
         self._delayed_hops = DelayedHops(self.send, Outbox(self.store).in_flight)
         self._progress = 0
@@ -174,7 +175,12 @@ class Bus:
 
     def _start_heartbeat(self) -> None:
         self._heartbeat = heartbeat.start(
-            self.store, self._role.id, self._count_progress, self._list_unacknowledged_checks, self._list_queues
+            self.store,
+            self._role.id,
+            self._count_progress,
+            self._list_unacknowledged_checks,
+            self._list_queues,
+            fields=self.beat_fields,
         )
 
     def _list_queues(self) -> dict[str, bool]:

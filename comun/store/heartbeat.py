@@ -35,13 +35,14 @@ def make_loop(
     in_hand: Callable[[], Sequence[str]] = tuple,
     after: Callable[[], object] = bool,
     queues: Callable[[], Mapping[str, bool] | None] = lambda: None,
+    fields: Mapping[str, str] | None = None,
 ) -> Loop:
     """Return a heartbeat loop, not yet started.
 
     `done` returns the process's progress counter, `port` its listening port or None, and `in_hand` the ids of the slow
     checks that it has not acknowledged. Each beat also reports failing loops, counts of refused commands and
     the version of the process's targets. `after` runs after each beat. `queues` returns the suite's queues that the
-    process consumes, and whether it has the tasks of each.
+    process consumes, and whether it has the tasks of each. `fields` are added to each beat.
 
     A graceful exit removes the heartbeat, so that the next process does not count as a restart.
     """
@@ -64,6 +65,7 @@ def make_loop(
             "beat": now,
             "targets": targets_file.get_loaded_version(),
             "queues": queues(),
+            **(fields or {}),
         }
         beat.update(
             done=done(), port=port(), failing=list_failing_loops(), refused=dict(store.refusals), in_hand=in_hand()
@@ -89,9 +91,11 @@ def start(
     done: Callable[[], int],
     in_hand: Callable[[], Sequence[str]] = tuple,
     queues: Callable[[], Mapping[str, bool] | None] = lambda: None,
+    *,
+    fields: Mapping[str, str] | None = None,
 ) -> Loop:
     """Start a heartbeat loop and return it."""
-    return make_loop(client, role, done, in_hand=in_hand, queues=queues).start()
+    return make_loop(client, role, done, in_hand=in_hand, queues=queues, fields=fields).start()
 
 
 def make_server_callback(

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -247,6 +248,45 @@ def test_what_the_settings_say_anew_goes_before_what_was_chosen(settings: Settin
     ActiveReceptor(client, Settings(broker_url=settings.broker_url, receptor_model="tcp://h:1")).start()
     assert (choice := receptor_choice.read(client))
     assert (choice.model, choice.shown) == ("", "tcp://h:1")
+
+
+def test_each_receptor_keeps_its_own_model_until_one_is_selected_for_all(
+    settings: Settings, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(receptor_choice, "POLL_INTERVAL", 0)
+    client = store.connect(settings.broker_url)
+
+    def start(pid: int, model: str) -> Receptor:
+        chosen = ActiveReceptor(client, replace(settings, receptor_model=model))
+        beat = {"role": "callcenter", "host": socket.gethostname(), "pid": pid, "started": 1, "beat": time.time() + 60}
+        client.hset(store.WORKERS, str(pid), json.dumps(beat | {"done": 0, "receptor": chosen.describe_own().encode()}))
+        with monkeypatch.context() as patch:
+            patch.setattr(receptor_choice, "os", SimpleNamespace(getpid=lambda: pid))
+            chosen.start()
+        return Receptor(settings, chosen, bool)
+
+    def describe() -> tuple[str, float | None]:
+        choice = receptor_choice.read(client)
+        assert choice
+        return choice.shown, choice.expected
+
+    first, second = start(1, "bernoulli?p=1"), start(2, "bernoulli?p=0")
+    assert first.answer(["a"]) + second.answer(["a"]) == [UP, DOWN]
+    assert describe() == ("bernoulli?p=0 + bernoulli?p=1", None)
+    client.hdel(store.WORKERS, "2")
+    assert (first.answer(["a"]), describe()) == ([UP], ("bernoulli?p=1", 1))
+    receptor_choice.choose(client, parse("bernoulli?p=1"), configured="bernoulli?p=1")
+    assert second.answer(["a"]) + start(3, "bernoulli?p=0").answer(["a"]) == [UP, UP]
+
+
+@pytest.mark.parametrize(("configured", "answer"), [("bernoulli?p=1", DOWN), ("bernoulli?p=0", UP)])
+def test_an_earlier_releases_choice_applies_if_it_was_selected(
+    settings: Settings, configured: str, answer: asking.Answer
+) -> None:
+    client = store.connect(settings.broker_url)
+    entry = {"model": "bernoulli?p=0", "shown": "bernoulli?p=0", "expected": 0, "since": 1.0, "configured": configured}
+    client.set(store.RECEPTOR_MODEL, json.dumps(entry))
+    assert Receptor(settings, ActiveReceptor(client, settings), bool).answer(["a"]) == [answer]
 
 
 def test_a_restarted_receptor_gives_no_answer_under_its_old_settings(settings: Settings) -> None:
