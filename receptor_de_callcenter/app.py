@@ -23,10 +23,8 @@ from receptor_de_callcenter.tasks import register
 
 settings = Settings.load_or_exit()
 bus = Bus(settings, Role.CALLCENTER)
-chosen = ActiveReceptor(bus.store, settings)
-receptor = Receptor.make_or_exit(settings, chosen, bus.answered)
+receptor = Receptor.make_or_exit(settings, ActiveReceptor(bus.store, settings), bus.answered)
 named = NamedTargets.make_or_exit(targets_file.load_or_exit(settings), bus.store, settings)
+# To answer with a function of your own, replace this call: register(bus, function, concurrency=64)
 register(bus, receptor, named)
-bus.takes_time = chosen.takes_time
-bus.when_ready(chosen.start)
 celery = bus.celery

@@ -18,6 +18,7 @@ from comun.store.probe_leases import ProbeLeases
 from comun.store.retry import Loop, sleep_safely
 from receptor_de_callcenter.failures import Failure
 from receptor_de_callcenter.probe_queue import ProbeQueue
+from receptor_de_callcenter.registered import Unanswered
 
 RENEWAL = 1.0  # seconds between renewals of the leases
 PAUSE = 0.05  # seconds after each message, so that a busy receptor sends few, large ones
@@ -95,6 +96,10 @@ class Background:
             self._leases.renew(unanswered, 0)
 
     def _queue_answer(self, check: Check, failure: Failure | None, reading: Reading) -> None:
+        if isinstance(failure, Unanswered):  # its lease expires, and the outbox sends it again
+            self._release([check])
+            self._answered()
+            return
         cause = failure.cause if failure else None
         answer = with_answer(check, cause)
         if get_key(check.id):  # only named targets keep a reading
@@ -110,10 +115,13 @@ class Background:
         try:
             self._forward(answers)
         finally:
-            with self._changed:
-                self._held_ids.difference_update(check.id for check in answers)
-                self._changed.notify_all()
+            self._release(answers)
         sleep_safely(PAUSE)
+
+    def _release(self, checks: Sequence[Check]) -> None:
+        with self._changed:
+            self._held_ids.difference_update(check.id for check in checks)
+            self._changed.notify_all()
 
     def _renew_leases(self) -> None:
         with self._renewing:

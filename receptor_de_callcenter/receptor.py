@@ -1,12 +1,16 @@
 """The call center's answers, from a simulated model or from a probe of a real component."""
 
+import logging
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 from comun.causes import SIMULATED, Cause
 from comun.config.receptor_model import Component, Model
 from comun.config.settings import Settings
 from comun.errors import WrongResult, exit_if_misconfigured
+from comun.i18n.language import _, use_session_language
+from comun.messaging.bus import Bus
 from comun.store.receptor_choice import ActiveReceptor
 from receptor_de_callcenter.asking import Answer, answer_for
 from receptor_de_callcenter.availability import bernoulli, simulate_response
@@ -14,18 +18,28 @@ from receptor_de_callcenter.cause_log import CauseLog
 from receptor_de_callcenter.components import build_default_target
 from receptor_de_callcenter.probe_queue import ProbeQueue
 from receptor_de_callcenter.probes import SimulatedProbe, build_probe, simulated_cause
+from receptor_de_callcenter.registered import RegisteredFunction, Unanswered
+
+log = logging.getLogger(__name__)
 
 
 class Receptor:
     """Answers the call center's checks. `answered` is called after each probe, to report progress."""
 
-    def __init__(self, settings: Settings, chosen: ActiveReceptor, answered: Callable[[], object]) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        chosen: ActiveReceptor,
+        answered: Callable[[], object],
+        function: RegisteredFunction | None = None,
+    ) -> None:
         """Raises ConfigurationError if the configured component cannot be set up."""
         self.settings = settings
-        self._chosen = chosen
+        self.chosen = chosen
         self._answered = answered
         self._queues: dict[tuple[Model | Component, float], ProbeQueue] = {}  # only the latest slow model's
-        configured = settings.receptor
+        self._function = function
+        configured = function.component if function else settings.receptor
         self._component = self._build_queue(configured, 0.0) if isinstance(configured, Component) else None
 
     @classmethod
@@ -34,16 +48,28 @@ class Receptor:
         with exit_if_misconfigured():
             return cls(settings, chosen, answered)
 
+    @classmethod
+    def from_function(cls, bus: Bus, function: Callable[[str], object], concurrency: int) -> "Receptor":
+        """Create a receptor whose component is a function. Raises as `RegisteredFunction` does."""
+        registered = RegisteredFunction(function, concurrency, bus.code_watch)
+        settings = bus.celery.settings
+        if settings.receptor != Settings().receptor:
+            with use_session_language():
+                log.warning(_("Responde la función de register(), y no {model}", model=settings.receptor.shown))
+        if not registered.is_serial:
+            settings = replace(settings, receptor_concurrency=concurrency)
+        chosen = ActiveReceptor(bus.store, settings, registered.component, limits_batches=not registered.is_serial)
+        return cls(settings, chosen, bus.answered, registered)
+
     def answer(self, ids: Sequence[str]) -> list[Answer]:
         """Return each check's status, with the reason if the probe gave no valid answer."""
         return [answer_for(cause) for cause in self.causes(ids)]
 
     def causes(self, ids: Sequence[str]) -> list[Cause | None]:
         """Wait for the answers, and return the cause of each "unavailable" and None for each "available"."""
-        model, since = self._chosen.now()
+        model, since = self.chosen.now()
         if isinstance(model, Component) or model.takes_time:
-            failures = self._get_queue(model, since).run_all(ids, self._answered)
-            return [failure.cause if failure else None for failure in failures]
+            return self._probe_all(model, since, ids)
         if model.kind == "bernoulli" and not model.malformed:
             answers: list[object] = [bernoulli(model.p, model.seed, check_id) for check_id in ids]
             for answer in answers:
@@ -54,9 +80,28 @@ class Receptor:
         return [simulated_cause(simulate_response(model, check_id, now, since).status) for check_id in ids]
 
     def queue(self) -> ProbeQueue | None:
-        """Return the queue of the call center's probes, or None if it answers at once."""
-        model, since = self._chosen.now()
-        return self._get_queue(model, since) if model.takes_time else None
+        """Return the queue of the call center's probes, or None if it answers in the task's own thread."""
+        model, since = self.chosen.now()
+        is_queued = model.takes_time and not self._get_serial_function(model)
+        return self._get_queue(model, since) if is_queued else None
+
+    def _probe_all(self, model: Model | Component, since: float, ids: Sequence[str]) -> list[Cause | None]:
+        causes = []
+        if function := self._get_serial_function(model):
+            for check_id in ids:
+                causes.append(function.call_inline(check_id))
+                self._answered()
+            return causes
+        for failure in self._get_queue(model, since).run_all(ids, self._answered):
+            if isinstance(failure, Unanswered) and failure.error:
+                raise failure.error
+            causes.append(failure.cause if failure else None)
+        return causes
+
+    def _get_serial_function(self, model: Model | Component) -> RegisteredFunction | None:
+        """Return the active function if it must stay in the task's thread, as one with a SQLite connection must."""
+        function = self._function
+        return function if function and function.is_serial and model is function.component else None
 
     def _get_queue(self, model: Model | Component, since: float) -> ProbeQueue:
         if isinstance(model, Component) and self._component:
@@ -70,4 +115,5 @@ class Receptor:
         at_once = self.settings.receptor_concurrency
         if isinstance(model, Model):
             return ProbeQueue(target, SimulatedProbe(model, since), at_once=at_once)
-        return ProbeQueue(target, build_probe(target, model), at_once=at_once, observe=CauseLog(target).observe)
+        probe = self._function or build_probe(target, model)
+        return ProbeQueue(target, probe, at_once=at_once, observe=CauseLog(target).observe)

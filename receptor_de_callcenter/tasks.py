@@ -1,23 +1,22 @@
-"""The receptor's Celery task, which answers each check from its target's model, probe or last heartbeat."""
+"""The receptor's Celery task, which answers each check from its target's model, probe or last heartbeat.
+
+By default the call center is simulated. `AVAILABILITY` in `comun/messages.py` says how often it is available.
+"""
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Sequence
-from contextlib import suppress
-from functools import partial
-from inspect import signature
+from collections.abc import Sequence
 from typing import Any
 
 from celery import signals
 
-from comun.causes import SIMULATED, Cause, Code
-from comun.errors import WrongResult
+from comun.config import targets_file
 from comun.i18n.language import _, use_session_language
 from comun.ids import get_key
-from comun.messages import Check, Route, Status
+from comun.messages import Check, Route
 from comun.messaging.bus import Bus
 from comun.store.probe_leases import ProbeLeases
-from comun.store.role_errors import ErrorKind
+from comun.store.receptor_choice import BEAT_FIELD
 from receptor_de_callcenter.availability import AnswerModel
 from receptor_de_callcenter.background import Background, with_answer
 from receptor_de_callcenter.components import Ask
@@ -29,21 +28,24 @@ __all__ = ["Receptor", "register"]
 log = logging.getLogger(__name__)
 
 
-def register(bus: Bus, receptor: Receptor | AnswerModel | Ask, named: NamedTargets | None = None) -> None:
-    """Register the receptor's task. `receptor` may also be a function from a check's id to a bool or a Status.
+def register(
+    bus: Bus, receptor: Receptor | AnswerModel | Ask, named: NamedTargets | None = None, *, concurrency: int = 1
+) -> None:
+    """Register the receptor's task. `receptor` answers the call center's checks, and `named` those of named targets.
 
-    Without `named`, a `Receptor` answers a check of a named target as unknown.
+    `receptor` may be a function from a check's id to a bool or a Status, which takes the place of RECEPTOR_MODEL.
+    `concurrency` calls of it run at a time. Above 1 it must be thread-safe, and RECEPTOR_TIMEOUT limits each call.
+    `named` defaults to the targets file.
     """
-    if isinstance(receptor, Receptor):
-        answer_checks = _Dispatcher(bus, receptor, named).answer_checks
-    elif _takes_id(receptor):
-        answer_checks = partial(_answer_from_model, bus, receptor)
-    else:  # as after `register(bus, answer())`
+    if not isinstance(receptor, Receptor):
+        receptor = Receptor.from_function(bus, receptor, concurrency)
+    elif concurrency != 1:
         with use_session_language():
-            raise TypeError(_("register() necesita una función con un parámetro, el id de la consulta"))
+            raise TypeError(_("concurrency es para una función propia; para un modelo, use RECEPTOR_CONCURRENCY"))
+    answer_checks = _Dispatcher(bus, receptor, named).answer_checks
 
     # A probe takes time, so its answer gets the timestamp of its end.
-    @bus.task(Route.CALLCENTER_REQUEST, stamp_last=isinstance(receptor, Receptor))
+    @bus.task(Route.CALLCENTER_REQUEST, stamp_last=True)
     def callcenter_request(checks: list[Check]) -> tuple[list[Check], str]:
         """Return the answers to forward to the platform, and a message for the worker's log."""
         answers = answer_checks(checks)
@@ -55,12 +57,16 @@ class _Dispatcher:
 
     def __init__(self, bus: Bus, receptor: Receptor, named: NamedTargets | None) -> None:
         if named is None:
-            named = NamedTargets((), bus.store, receptor.settings)
+            named = NamedTargets.make_or_exit(
+                targets_file.load_or_exit(receptor.settings), bus.store, receptor.settings
+            )
         self._bus = bus
         self._receptor = receptor
         self._targets = named
         leases = ProbeLeases(bus.store)
         self._background = Background(leases, self._forward_answers, receptor.settings.resend_grace, bus.answered)
+        bus.beat_fields[BEAT_FIELD] = receptor.chosen.describe_own().encode()
+        bus.when_ready(self._start)
         signals.worker_shutdown.connect(self._shut_down, weak=False)
         signals.worker_process_shutdown.connect(self._shut_down, weak=False)  # a prefork child runs its own probes
 
@@ -89,35 +95,13 @@ class _Dispatcher:
         self._bus.forward(answers, Route.CALLCENTER_REQUEST)
         log.info(_summarize_answers(answers))
 
+    def _start(self) -> None:
+        self._bus.takes_time = self._receptor.chosen.takes_time
+        self._receptor.chosen.start()
+
     def _shut_down(self, **_signal: Any) -> None:
         self._background.shut_down()
         self._targets.close()
-
-
-def _takes_id(model: Callable[[str], object]) -> bool:
-    try:
-        with suppress(ValueError):  # a built-in function may have no signature
-            signature(model, follow_wrapped=False).bind("id")
-    except TypeError:
-        return False
-    return True
-
-
-def _answer_from_model(bus: Bus, model: Callable[[str], object], checks: list[Check]) -> list[Check]:
-    answers = []
-    for check in checks:
-        answer = model(check.id)
-        bus.answered()
-        if isinstance(answer, Status):
-            cause = None if answer is Status.AVAILABLE else SIMULATED
-        elif isinstance(answer, bool):
-            cause = None if answer else Cause(Code.REPORTED)
-        else:  # the check still gets an answer, as from a `python:` probe
-            error = WrongResult(model, answer, "bool | Status")
-            bus.code_watch.report(error, ErrorKind.WRONG_ANSWER)
-            cause = Cause(Code.PROTOCOL, str(error))
-        answers.append(with_answer(check, cause))
-    return answers
 
 
 def _summarize_answers(answers: Sequence[Check]) -> str:

@@ -51,7 +51,6 @@ _PLUMBING = (
 )
 # These functions of the suite wait on purpose, each up to a limit of its own.
 _WAITS = frozenset(("wait_for_result", "Intake._wait", "ProbeQueue.run_all", "Background.wait_for_room"))
-_BATCH_LOOP = "_answer_from_model"  # it advances for as long as each call of the user's function returns
 
 
 class CodeWatch:
@@ -132,9 +131,11 @@ class CodeWatch:
         self._error = build_error(self._role, exc, self._loaded, kind, function), role_errors.LIFETIME
         self.start().wake()
 
-    def report_at(self, kind: ErrorKind, places: Sequence[str]) -> None:
+    def report_at(
+        self, kind: ErrorKind, places: Sequence[str], detail: str = "", lifetime: int = role_errors.LIFETIME
+    ) -> None:
         """Store a mistake that raises nothing. It is written once the role has started."""
-        self._error = RoleError(self._role.id, kind, "", places, time.time(), self._loaded), role_errors.LIFETIME
+        self._error = RoleError(self._role.id, kind, detail, places, time.time(), self._loaded), lifetime
 
     def _poll(self) -> None:
         if not self._has_polled:
@@ -193,7 +194,7 @@ class CodeWatch:
         own = [frame for frame in lasting if not _is_library(frame)]
         if not own or _is_plumbing(own[-1]):  # it waits for the broker or the disk
             return []
-        if any(frame.f_code.co_qualname in _WAITS for frame in own) or own[-1].f_code.co_name == _BATCH_LOOP:
+        if any(frame.f_code.co_qualname in _WAITS for frame in own):
             return []
         latest = self._samples[-1][thread]
         if any("importlib" in frame.f_code.co_filename for frame in latest[latest.index(own[-1]) :]):  # a slow import

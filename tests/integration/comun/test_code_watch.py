@@ -5,22 +5,26 @@ import json
 import runpy
 import threading
 import time
+from itertools import accumulate
 
 import pytest
 
 from comun import store
 from comun.causes import Code
+from comun.config.receptor_model import parse
 from comun.config.settings import Settings
 from comun.errors import MalformedMessage, StoreUnavailable, WrongResult
-from comun.ids import new_id
+from comun.ids import add_target_key, new_id, target_key
 from comun.messages import Role, Route, Status
 from comun.messaging.bus import Bus
 from comun.messaging.code_watch import CodeWatch, build_error
+from comun.store import receptor_choice
 from comun.store.retry import retry_with_backoff
 from comun.store.role_errors import KEYS, ErrorKind, read_errors
 from experimento.supervision.reloader import Reloader
 from monitor.web import watch_routes
 from receptor_de_callcenter import tasks
+from receptor_de_callcenter.registered import RegisteredFunction
 from tests.support.monitor import Monitor
 from tests.support.waiting import wait_until
 
@@ -64,11 +68,12 @@ def test_a_registered_function_may_return_a_boolean_or_a_status(bus, answer, cod
 
 
 @pytest.mark.parametrize(("answer", "name"), [(None, "None"), ("Disponible :)", "str"), (1, "int"), (0.9, "float")])
-def test_any_other_answer_is_named_with_its_function(bus, answer, name):
+@pytest.mark.parametrize("concurrency", [1, 2])
+def test_any_other_answer_is_named_with_its_function(bus, answer, name, concurrency):
     def model(_check_id):
         return answer
 
-    tasks.register(bus, model)
+    tasks.register(bus, model, concurrency=concurrency)
     run_task(bus)
     error = wait_for_error(bus)
     assert (error.detail, error.places) == (f"{name} ≠ bool | Status", [locate(model)])
@@ -158,6 +163,54 @@ def test_a_slow_function_that_keeps_answering_is_not_stuck(bus):
     tasks.register(bus, model)
     run_task(bus, BATCH * 20)
     assert {check.status for check in bus.sent} == {Status.AVAILABLE}
+
+
+def test_a_serial_function_stays_in_the_tasks_thread(bus):
+    tasks.register(bus, lambda _check_id: threading.current_thread() is threading.main_thread())
+    run_task(bus)
+    assert [check.status for check in bus.sent] == [Status.AVAILABLE] * 2
+
+
+def test_concurrent_calls_overlap_and_their_exception_fails_the_task(bus):
+    both = threading.Barrier(2, timeout=30)
+
+    def model(_check_id):
+        raise KeyError(both.wait())
+
+    tasks.register(bus, model, concurrency=2)
+    with pytest.raises(KeyError):
+        run_task(bus)
+    assert (wait_for_error(bus).places[0], bus.sent) == (locate(model, 1), [])
+
+
+def test_a_function_does_not_answer_for_a_named_target(bus):
+    tasks.register(bus, bool)
+    run_task(bus, [[add_target_key(new_id(NOW, 0), target_key("shop")), None, NOW]])
+    assert [check.cause.code for check in bus.sent] == [Code.UNKNOWN_TARGET]
+
+
+def test_a_selected_model_replaces_the_function(bus):
+    tasks.register(bus, bool)
+    receptor_choice.choose(bus.store, parse("bernoulli?p=0"), configured="")
+    run_task(bus)
+    assert [check.status for check in bus.sent] == [Status.UNAVAILABLE] * 2
+
+
+@pytest.mark.parametrize(("idle", "advice"), [(0.0, ["60 ms"]), (0.06, [])])
+def test_concurrency_is_suggested_for_a_function_that_is_never_idle(bus, monkeypatch, idle, advice):
+    details = []
+    monkeypatch.setattr(bus.code_watch, "report_at", lambda _kind, _places, detail, _lifetime: details.append(detail))
+    times = accumulate([0.0, *[idle, 0.06] * 100])
+    function = RegisteredFunction(bool, 1, bus.code_watch, lambda: next(times))
+    for _call in range(90):
+        function.call_inline("id")
+    assert details == advice
+
+
+@pytest.mark.parametrize("concurrency", [0, 257, "16", True])
+def test_register_refuses_an_invalid_concurrency(bus, concurrency):
+    with pytest.raises(ValueError, match="entre 1 y 256"):
+        tasks.register(bus, bool, concurrency=concurrency)
 
 
 @pytest.mark.parametrize("model", [True, lambda: True])
