@@ -1,4 +1,8 @@
-"""The request path: the hops of a check, the routes between roles, and the wire format of a batch."""
+"""The request path: the hops of a check, the routes between roles, and the wire format of a batch.
+
+You can change the constants, the texts and the tasks' names. The statuses, hops and queues are fixed, and
+`comun/config/message_rules.py` refuses such an edit at startup.
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, IntEnum
@@ -10,6 +14,7 @@ from comun.errors import ConfigurationError, MalformedMessage
 from comun.i18n.language import N_, _, ngettext
 from comun.ids import requested_at
 
+AVAILABILITY = 0.9  # default share of checks that the simulated call center answers "available" (RECEPTOR_AVAILABILITY)
 MAX_BATCH = 5_000  # checks in one message; the publisher sends at most 1,000
 DEADLINE = 30.0  # default seconds within which a check must end (CHECK_DEADLINE)
 EARLIEST = 1_577_836_800_000_000  # microseconds; timestamps are valid from 2020
@@ -61,7 +66,7 @@ class Hop(IntEnum):
         "Plataforma de mensajes",
         "Mensaje recibido desde el receptor de call center, enviando respuesta al monitor.",
     )
-    RECEIVED = 5, "Monitor", "Respuesta recibida desde la plataforma de mensajes, Status - {status}"
+    RECEIVED = 5, "Monitor", N_("Respuesta recibida desde la plataforma de mensajes, Status - {status}")
     # Outside the request path: ends a check that was never answered.
     ABANDONED = 6, "Monitor", "Consulta sin respuesta del receptor de call center, se abandona."
 
@@ -79,6 +84,10 @@ class Hop(IntEnum):
         except (LookupError, ValueError) as exc:  # after an edit
             why = _("comun/messages.py: entre llaves, el texto de {hop} solo admite «status»", hop=self.name)
             raise ConfigurationError(why) from exc
+
+    def describe(self, status: Status) -> str:
+        """Return `message` for display, in the current language if it has a translation."""
+        return _(self._line, status=_(status.text))
 
 
 class Role(Enum):
@@ -100,7 +109,10 @@ QUEUES = tuple(role.id for role in Role if role is not Role.API)
 
 
 class Route(Enum):
-    """The routing table: each task's name, the role that runs it, the hop that it records and the next route."""
+    """The routing table: each task's name, the role that runs it, the hop that it records and the next route.
+
+    The ledger stores exactly five hops, in this order. For a further step, add a service (docs/extending.md).
+    """
 
     PLATFORM_REQUEST = ("platform_request", Role.PLATFORM, Hop.RELAYED, "CALLCENTER_REQUEST")
     CALLCENTER_REQUEST = ("callcenter_request", Role.CALLCENTER, Hop.ANSWERED, "PLATFORM_CALLBACK")

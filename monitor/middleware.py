@@ -30,6 +30,7 @@ Headers = list[tuple[str, str]]
 Start = Callable[..., Any]
 Wsgi = Callable[[Environ, Start], Iterable[bytes]]
 ACCEPTED = Hop.REQUESTED.message()
+_ACCEPTED_JSON = json.dumps(ACCEPTED, ensure_ascii=False)
 CHECKS = "/status"  # always answered in Spanish
 HEARTBEATS = "/heartbeat/"  # + a target's name
 _SHORTEST_TOKEN = 16  # characters
@@ -165,7 +166,7 @@ def add_own_headers(
 def build_accepted_response(check_id: str, target: str = "") -> tuple[bytes, list[tuple[str, str]]]:
     """Return the body and headers of a successful `GET /status` response. A target's name needs no escaping."""
     target_field = f',"target":"{target}"' if target else ""
-    body = f'{{"status":"{ACCEPTED}","id":"{check_id}"{target_field}}}\n'.encode()
+    body = f'{{"status":{_ACCEPTED_JSON},"id":"{check_id}"{target_field}}}\n'.encode()
     length = str(len(body))
     location = f"/status/{check_id}"
     return body, [("Content-Type", "application/json"), ("Content-Length", length), ("Location", location)]

@@ -17,6 +17,7 @@ from comun.config import addresses
 from comun.i18n.language import N_, _
 from comun.inputs import quantities
 from comun.inputs.quantities import or_none
+from comun.messages import AVAILABILITY
 from comun.secrets import mask_url
 
 WEB = ("http", "https")
@@ -137,7 +138,7 @@ def parse(text: str, *, strict: bool = True) -> Model | Component:
         text,
         kind,
         seed=_parse_integer(options, "seed", 2**63 - 1),
-        p=_parse_share(options, "p", 0.9),
+        p=_parse_share(options, "p", AVAILABILITY),
         mtbf=_parse_time(options, "mtbf", 60.0, strict=strict),
         mttr=_parse_time(options, "mttr", 6.0, strict=strict),
         down=_parse_spans(options.get("down", "10s-20s"), strict) if kind == "schedule" else (),

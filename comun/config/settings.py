@@ -10,15 +10,18 @@ from urllib.parse import urlsplit
 
 from comun import secrets
 from comun.config import addresses, discovery, parsers
+from comun.config.message_rules import check_messages
 from comun.config.receptor_model import TIMEOUTS, Component, Model, parse
 from comun.errors import ConfigurationError, exit_if_misconfigured
 from comun.i18n.language import _
 from comun.inputs import quantities, text_reader
 from comun.installation import ROOT as ROOT  # noqa: PLC0414 a public name of this module
 from comun.installation import WORK_DIR
-from comun.messages import DEADLINE
+from comun.messages import AVAILABILITY, DEADLINE
 
 LOOPBACK = ("localhost", "127.0.0.1", "127.0.0.0/8", "::1")
+# Prefixes of the variables that only the roles use, so that `up` can leave their defaults to the code that they load.
+RELOADED = ("RECEPTOR_", "CHECK_DEADLINE", "MONITOR_RESEND_", "MONITOR_MAX_IN_FLIGHT", "MONITOR_ACCEPT_TIMEOUT")
 T = TypeVar("T")
 _removed_variables: dict[str, str] = {}  # variables that `isolate_environment` removed from the environment
 
@@ -96,7 +99,7 @@ class Settings:
     alert_successes: int = setting("ALERT_SUCCESSES", 3, parsers.between(int, 1, 1_000))
     alert_reminder: float = setting("ALERT_REMINDER", 3_600.0, parsers.duration(1, 604_800))
     results_kept: int = setting("MONITOR_RESULTS_KEPT", 100_000, parsers.between(int, 100, 100_000_000))
-    receptor_availability: float = setting("RECEPTOR_AVAILABILITY", 0.9, parsers.share)
+    receptor_availability: float = setting("RECEPTOR_AVAILABILITY", AVAILABILITY, parsers.share)
     receptor_seed: int = setting("RECEPTOR_SEED", 0, parsers.between(int, 0, 2**63 - 1))
     receptor_model: str = setting("RECEPTOR_MODEL", "", parsers.receptor)
     receptor_timeout: float = setting("RECEPTOR_TIMEOUT", 2.0, parsers.seconds(*TIMEOUTS))
@@ -139,6 +142,7 @@ class Settings:
 
         Raises ConfigurationError with the variable, its value and the allowed values.
         """
+        check_messages()  # every role and command starts here
         values: dict[str, Any] = {}
         for item in fields(cls):
             variable = item.metadata["variable"]
@@ -211,6 +215,14 @@ class Settings:
             **other_variables,
             **{item.metadata["variable"]: _format_value(getattr(self, item.name)) for item in fields(self)},
         }
+
+    def build_role_environment(self, environ: Mapping[str, str] = os.environ) -> dict[str, str]:
+        """Return `environment` without the RELOADED defaults, which would hide an edit from a restarted role."""
+        variables = self.environment(environ)
+        for name, default in Settings().environment({}).items():
+            if name.startswith(RELOADED) and variables[name] == default and not is_configured(name, environ):
+                del variables[name]
+        return variables
 
 
 def _format_value(value: object) -> str:

@@ -1,7 +1,9 @@
 """`up --reload`: watch the source files, and ask for a restart when one is saved."""
 
 import asyncio
+import json
 import os
+import subprocess
 import time
 import traceback
 import warnings
@@ -15,14 +17,17 @@ from watchfiles import Change, awatch
 
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
-from comun.installation import ROOT
+from comun.installation import ROOT, python_command
 from comun.messages import Role
 from comun.messaging.code_watch import build_error
 from comun.store.role_errors import ErrorKind, write_error
-from comun.text import clean
+from comun.text import clean, clean_lines
 from experimento.output.terminal import shorten_path
+from experimento.supervision import pinned
 
 _SKIPPED = {"__pycache__", "node_modules", "site-packages"}
+_DEFINITIONS = {ROOT / "comun/messages.py", ROOT / "comun/config/settings.py"}  # the supervisor has loaded these too
+_IMPORT_TIMEOUT = 30  # seconds
 _NAMED = 3  # changed files that a message names
 
 
@@ -58,6 +63,7 @@ class Reloader:
                     pending |= changed
                     errors = await asyncio.to_thread(self._check_syntax, pending)
                     errors = errors or await asyncio.to_thread(self._check_files)
+                    errors = errors or await asyncio.to_thread(_check_definitions, pending)
                     if errors:
                         say(_("No se recarga: sigue en marcha el código anterior.\n{errors}", errors=errors))
                         continue
@@ -133,6 +139,26 @@ class Reloader:
             return path.is_dir() and not path.is_symlink() and not (path / "pyvenv.cfg").exists()
         except OSError:
             return False
+
+
+def _check_definitions(changed: set[Path]) -> str:
+    """Return why a reload cannot apply an edit of the messages or the settings; empty if it can."""
+    if not changed & _DEFINITIONS:
+        return ""
+    for path in changed:
+        _remove_bytecode(path)
+    argv = python_command(pinned.__name__)
+    try:
+        loaded = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=_IMPORT_TIMEOUT)
+        if loaded.returncode:
+            return clean_lines(loaded.stderr)
+        edited = json.loads(loaded.stdout.splitlines()[-1])  # edited code may print too
+    except (subprocess.TimeoutExpired, ValueError, IndexError):  # the roles will name the line
+        return ""
+    names = [name for name, value in pinned.list_pinned().items() if edited.get(name) != value]
+    if not names:
+        return ""
+    return _("Para cambiar {names}, detenga la suite y arránquela de nuevo.", names=", ".join(names))
 
 
 def _is_source(path: Path) -> bool:

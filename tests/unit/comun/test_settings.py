@@ -322,3 +322,9 @@ def test_what_lies_just_beyond_a_limit_is_not(variable: str, value: str) -> None
 def test_a_token_of_sixteen_characters_will_do() -> None:
     token = "!" * 8 + "~" * 8  # from the first to the last sign that ASCII shows
     assert Settings.load({"MONITOR_TOKEN": token}).monitor_token == token
+
+
+@pytest.mark.parametrize("environ", [{}, {"RECEPTOR_AVAILABILITY": "0.9"}, {"RECEPTOR_AVAILABILITY": "0.5"}])
+def test_a_role_gets_the_availability_only_if_it_was_set(environ: dict[str, str]) -> None:
+    variables = Settings.load(environ).build_role_environment(environ)
+    assert variables.get("RECEPTOR_AVAILABILITY") == environ.get("RECEPTOR_AVAILABILITY")
