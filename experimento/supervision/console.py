@@ -12,8 +12,10 @@ import rich.console
 
 from comun.i18n.language import _, ngettext
 from comun.log_lines import format_iso
+from comun.messages import Role
 from comun.text import clean, escape_lines
 from experimento.output.terminal import shorten_path
+from experimento.supervision.answer_echo import AnswerEcho
 from experimento.supervision.background_writer import BackgroundWriter
 from experimento.supervision.lines import (
     LONGEST_LINE,
@@ -53,10 +55,12 @@ class Console:
         as_json: bool = False,
         has_targets: bool = False,
         besides: Callable[[], Mapping[str, str]] = dict,
+        shows_answers: bool = True,
     ) -> None:
         """`as_json` writes every line as a JSON object. `besides` returns the rows below the table, by label.
 
-        With `has_targets`, the call center's rate is shown only once it has had checks.
+        With `has_targets`, the call center's rate is shown only once it has had checks. `shows_answers` prints
+        the answers of single checks, except as JSON.
         """
         detected = rich.console.Console(force_terminal=True)
         is_terminal = os.isatty(descriptor) and not as_json and not detected.is_dumb_terminal
@@ -64,6 +68,7 @@ class Console:
         self._bold = is_terminal and verbose
         self._coloured = is_terminal and not detected.no_color
         self._as_json = as_json
+        self._answers = AnswerEcho() if shows_answers and not (verbose or as_json) else None
         self._directory = directory
         self._picture = SuiteSnapshot(shows_flow=not has_targets)
         self._besides = besides
@@ -78,6 +83,12 @@ class Console:
     def say(self, text: str) -> None:
         self._outlet.put(self._format_screen_line(text))
         self._own_file.write(self._format_log_line(text))
+
+    def show_answers(self, lines: bytes) -> None:
+        """Print the answers among these lines of the monitor's worker, unless there is load."""
+        if self._answers:
+            for text in self._answers.select(lines, time.monotonic()):
+                self._outlet.put(self._format_screen_line(text))
 
     def voice(self, name: str, *, is_service: bool = False) -> "ProcessOutput":
         """Create the output handler of a process. On a terminal, process names cycle through COLOURS."""
@@ -220,3 +231,5 @@ class ProcessOutput:
         self.file.write(lines)
         if self._console.verbose:
             self._console.put(lines if self._as_json else prefix_lines(lines, self._prefix))
+        elif self._name == Role.MONITOR.id:
+            self._console.show_answers(lines)

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from experimento.supervision import console as module
+from experimento.supervision.answer_echo import AnswerEcho
 from experimento.supervision.background_writer import BUFFER_SIZE
 from experimento.supervision.console import Console
 from experimento.supervision.lines import LONGEST_LINE, LineSplitter, prefix_lines
@@ -437,3 +438,15 @@ def test_while_nobody_reads_lines_are_dropped_and_counted_and_nothing_waits(tmp_
     assert BUFFER_SIZE // len(line) <= written < lines
     assert written + sum(told) + shown.count("suite      │ Otra vez se lee.") == lines + 1
     assert shown[-1] == "suite      │ El final."
+
+
+def test_single_answers_of_the_call_center_are_shown_and_those_of_a_load_are_not() -> None:
+    start = b"[2026-12-26 08:40:58,000: INFO/MainProcess] 01a207d7-59fe-7041-9b87-b55698824f53 "
+    answer = start + b"Status - Disponible :)\n"
+    others = start + b"Status - Disponible :) - destino: shop\n" + start + b"destino: default - causa: x\n"
+    echo = AnswerEcho()
+    assert [echo.select(answer + others, second) for second in range(9)] == [["Status - Disponible :)"]] * 9
+    (notice,) = [text for second in range(9, 30) for text in echo.select(answer * 10, second)]
+    assert "carga" in notice
+    assert not any(echo.select(others, second) for second in range(30, 40))
+    assert echo.select(answer, 40) == ["Status - Disponible :)"]
