@@ -59,6 +59,7 @@ def supervise(
         verbose=verbose,
         as_json=settings.log_format == "json",
         has_targets=keeper is not None,
+        shows_answers=not settings.monitor_interval,
         besides=lambda: {
             **({_("Destinos"): keeper.summary} if keeper else {}),
             **_build_footer(settings, logs, has_panel=any(spec.stage == API for spec in specs)),
@@ -96,7 +97,7 @@ def supervise(
             receptor=_list_inherited_variables(settings),
         ),
         var_dir=settings.var_dir,
-        environment=settings.environment(),
+        environment=settings.build_role_environment(),
         lock=lock,
         welcome=welcome,
         watcher=watcher,
@@ -115,7 +116,8 @@ def supervise(
 
 def _list_inherited_variables(settings: Settings) -> dict[str, str]:
     """Return this suite's receptor and target variables, which a process started by hand needs too."""
-    variables = settings.environment({}).items()
+    passed_on = settings.build_role_environment()
+    variables = [(name, value) for name, value in settings.environment({}).items() if name in passed_on]
     return {name: value for name, value in variables if name.startswith("RECEPTOR_") or (name == "TARGETS" and value)}
 
 

@@ -61,6 +61,15 @@ def test_the_guide_works_as_written(tmp_path: Path) -> None:
 
         assert reader.follow("Add a route").strip() == '{"hello":"Ana"}'
 
+        messages = project.folder / "comun/messages.py"
+        never_available = messages.read_text().replace("AVAILABILITY = 0.9", "AVAILABILITY = 0")
+        messages.write_text(never_available.replace('"monitor.worker"', '"monitor.app"'))
+        project.wait_for("Para cambiar Role, detenga la suite")
+        messages.write_text(never_available)
+        wait_until(lambda: "el 0" in project.run("python -m experimento receptor").stdout, 60, step=1)
+        project.get("/status")
+        project.wait_for("Status - No disponible :(")
+
         reader.follow("Add a task with retry")
         wait_until(lambda: "Hello, Ana, on attempt 3" in project.read("var/logs/platform.log"), 20)
 
@@ -79,6 +88,11 @@ def test_the_guide_works_as_written(tmp_path: Path) -> None:
         wait_until(flower_shows_a_check, 30, step=0.5)
         assert "Flower" in project.get("/", reader.flower_port).text
         assert "En total hay" not in project.output()  # no dead letter
+
+        (recipe,) = re.findall(r"```python\n(.*?)```", reader.sections.pop("Answer with your own function"), re.S)
+        launcher = project.folder / "receptor_de_callcenter/app.py"
+        launcher.write_text(launcher.read_text().replace("register(bus, receptor, named)\n", recipe))
+        wait_until(lambda: "python:voting" in project.run("python -m experimento receptor").stdout, 60, step=1)
 
         assert reader.follow("Add authentication").strip() == '{"hello":"Ana"}'
         statuses = [project.get(path).status_code for path in ("/status", "/hello/Ana", "/health/live")]
