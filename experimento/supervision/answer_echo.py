@@ -7,8 +7,8 @@ from collections import deque
 from comun.i18n.language import _
 from comun.messages import Hop, Status
 
-BURST = 5  # more answers than this within WINDOW are load
-WINDOW = 3.0  # seconds; the load is over after this long without an answer
+BURST = 2  # more answers than this within a second are load
+QUIET = 3.0  # seconds; the load is over after this long without an answer
 # `monitor/tasks.py` logs an id and a text, which may be edited. A named target's line and a cause have "destino:".
 _ANSWER = re.compile(rb"^(?:\[[^]\n]*\] |    )[0-9a-f-]{36} (?!.*destino: )(.+)", re.MULTILINE)
 
@@ -24,14 +24,14 @@ class AnswerEcho:
     def select(self, lines: bytes, now: float) -> list[str]:
         """Return the texts to show for complete lines that arrive at `now` (monotonic seconds)."""
         if now < self._quiet_until:
-            is_due = self._quiet_until - now < WINDOW - 1  # under load, one search a second is enough
+            is_due = self._quiet_until - now < QUIET - 1  # under load, one search a second is enough
             if is_due and _ANSWER.search(lines):
-                self._quiet_until = now + WINDOW
+                self._quiet_until = now + QUIET
             return []
         answers = _ANSWER.findall(lines)
         self._times.extend([now] * len(answers))
-        if len(self._times) > BURST and now - self._times[0] < WINDOW:
-            self._quiet_until = now + WINDOW
+        if len(self._times) > BURST and now - self._times[0] < 1:
+            self._quiet_until = now + QUIET
             notices = (
                 [] if self._has_explained else [_("Llegan muchas respuestas: no se muestran mientras haya carga.")]
             )
