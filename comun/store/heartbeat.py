@@ -57,7 +57,7 @@ def make_loop(
         pid = os.getpid()  # read each time, in case of a fork
         if pid not in started_at:
             atexit.register(take_back, pid)
-        beat = {
+        beat: dict[str, Any] = {
             "role": role,
             "pid": pid,
             "host": host,
