@@ -207,12 +207,25 @@ def build_environment(settings: Settings) -> dict[str, str]:
 def _build_celery_variables(url: str) -> dict[str, str]:
     """Return the environment variables that point a plain Celery application at a broker.
 
-    The `celery` command copies BROKER_URL over CELERY_BROKER_URL and does not support `unix://`. The read and write
-    URLs take precedence over both.
+    Celery does not support `unix://`. The read and write URLs hold even if a script's `celery` command copies
+    BROKER_URL over CELERY_BROKER_URL.
     """
     if url.startswith("unix://"):
         url = "redis+socket" + url.removeprefix("unix").replace("?db=", "?virtual_host=")
     return dict.fromkeys(("CELERY_BROKER_URL", "CELERY_BROKER_READ_URL", "CELERY_BROKER_WRITE_URL"), url)
+
+
+def _keep_celery_url(command: tuple[str, ...]) -> tuple[str, ...]:
+    """Give a `celery` command an empty `--broker`, without which it copies BROKER_URL over CELERY_BROKER_URL.
+
+    The address itself would show its password in `ps`. The user's own `--broker` comes later, and so prevails.
+    """
+    for index, word in enumerate(command):
+        is_program = index == 0 and Path(word).name == "celery"
+        is_module = command[index - 1 : index + 1] == ("-m", "celery") and Path(command[0]).name.startswith("python")
+        if is_program or is_module:
+            return (*command[: index + 1], "--broker=", *command[index + 1 :])
+    return command
 
 
 def build_spec(service: Service, environment: Mapping[str, str]) -> ChildSpec:
@@ -222,7 +235,7 @@ def build_spec(service: Service, environment: Mapping[str, str]) -> ChildSpec:
         url = environment["BROKER_URL"]
     return ChildSpec(
         service.name,
-        service.command,
+        _keep_celery_url(service.command) if url else service.command,
         WORKERS,
         _Readiness(service.ready_port),
         is_service=True,

@@ -1,6 +1,7 @@
 import json
 import re
 import socket
+import subprocess
 import sys
 from pathlib import Path
 from pprint import pformat
@@ -190,6 +191,20 @@ def test_a_service_may_name_another_broker(variable: str) -> None:
     assert {value for name, value in environment.items() if name.startswith("CELERY_BROKER")} == {
         "redis://other.invalid"
     }
+
+
+@pytest.mark.parametrize("program", [("celery",), ("python", "-m", "celery")])
+def test_the_celery_command_gets_an_address_that_also_serves_for_results(program, tmp_path: Path) -> None:
+    (tmp_path / "mine.py").write_text(
+        "import os, celery\n"
+        "app = celery.Celery(backend=os.environ['CELERY_BROKER_URL'])\n"
+        "print(app.backend.connparams['path'], app.backend.connparams['password'])\n"
+    )
+    environment = services.build_environment(Settings(broker_url=f"unix://:secret@{tmp_path}/broker.sock"))
+    spec = services.build_spec(Service("mine", (*program, "-A", "mine", "report"), tmp_path), environment)
+    output = subprocess.check_output(spec.argv, cwd=tmp_path, env=spec.environment, text=True)
+    assert output.startswith(f"{tmp_path}/broker.sock secret\n")
+    assert "secret" not in " ".join(spec.argv)
 
 
 def test_a_service_with_a_port_is_ready_when_it_listens(monkeypatch: pytest.MonkeyPatch) -> None:
