@@ -8,6 +8,7 @@ from comun.installation import spell_script
 from comun.messages import QUEUES, Role
 from comun.store.heartbeat import filter_running
 from comun.store.role_errors import ErrorKind, RoleError, describe_errors
+from comun.store.service_states import ServiceReport
 
 # The README's names for `celery -A`, where they differ from the role's module.
 _APPLICATIONS = {Role.MONITOR: "monitor.app", Role.LOGS: "log_manager"}
@@ -45,14 +46,17 @@ def _get_queues(beat: Mapping[str, Any]) -> Mapping[str, bool]:
 
 
 def describe_problems(
-    all_consumers: Sequence[QueueConsumers], errors: Sequence[RoleError] = (), supervised: Collection[str] = ()
+    all_consumers: Sequence[QueueConsumers],
+    errors: Sequence[RoleError] = (),
+    supervised: Collection[str] = (),
+    services: Sequence[ServiceReport] = (),
 ) -> list[str]:
-    """Return the messages for each error in a role's code and each missing or wrong worker, with their cures.
+    """Return the messages and cures for missing services, errors in the roles' code, and missing or wrong workers.
 
     `supervised` names further processes that `up` runs, such as the API, which has no queue.
     """
     supervised_queues = [consumers.queue for consumers in all_consumers if consumers.is_supervised]
-    problems = describe_errors(errors, [*supervised, *supervised_queues])
+    problems = describe_errors(errors, [*supervised, *supervised_queues], services)
     explained_queues = {error.role for error in errors}.intersection(supervised_queues)
     explained_queues |= {error.role for error in errors if error.kind is ErrorKind.NOT_REGISTERED}
     all_consumers = [consumers for consumers in all_consumers if consumers.queue not in explained_queues]

@@ -27,6 +27,7 @@ KINDS = {
     store.CLOCK: "string",
     store.LATEST_ENDED: "string",
     store.GIVEN_UP: "string",
+    store.SERVICES: "hash",
     store.DEAD_LETTERS: "list",
     store.WORKERS: "hash",
     store.LEADER: "string",

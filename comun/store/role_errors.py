@@ -11,6 +11,7 @@ from comun import store
 from comun.i18n.language import N_, _
 from comun.messages import Role
 from comun.store import entries
+from comun.store.service_states import ServiceReport
 from comun.text import clean
 
 KEYS = {role: store.ROLE_ERRORS + role.id for role in Role}
@@ -51,6 +52,10 @@ _TEXTS = {
     ),
     ErrorKind.START: N_("{role} no arranca por un error en {place}: {detail}"),
 }
+_TEXTS_WITHOUT_SERVICE = {  # the errors that a call to a missing service can cause
+    ErrorKind.RAISED: N_("{role} falla en {place}, quizá solo porque le faltó un servicio: {detail}"),
+    ErrorKind.STUCK: N_("{role} espera en {place}, quizá solo porque le faltó un servicio."),
+}
 
 
 class RoleError(NamedTuple):
@@ -63,11 +68,17 @@ class RoleError(NamedTuple):
     at: float
     loaded: float  # when the process loaded its code
 
-    def describe(self) -> str:
+    def describe(self, services: Sequence[ServiceReport] = ()) -> str:
         place, *callers = self.places or ["?"]
         if callers:
             place = _("{place} (llamado desde {caller})", place=place, caller=callers[0])
-        return _(_TEXTS[self.kind], role=_(_ROLES[self.role].title), place=place, detail=self.detail)
+        texts = _TEXTS_WITHOUT_SERVICE if self.may_be_due_to(services) else _TEXTS
+        return _(texts[self.kind], role=_(_ROLES[self.role].title), place=place, detail=self.detail)
+
+    def may_be_due_to(self, services: Sequence[ServiceReport]) -> bool:
+        """Return whether one of these services may be the cause. The suite does not know which code calls them."""
+        was_missing = any(not service.is_ready or service.had_outage_near(self.at) for service in services)
+        return was_missing and self.kind in _TEXTS_WITHOUT_SERVICE
 
     @property
     def is_lasting(self) -> bool:
@@ -86,10 +97,24 @@ class RoleError(NamedTuple):
         return self.kind in (ErrorKind.RAISED, ErrorKind.WRONG_RESULT) and self.role != Role.API.id
 
 
-def describe_errors(errors: Sequence[RoleError], supervised: Collection[str]) -> list[str]:
-    """Return a message for each error and for its cure. `supervised` names the processes that `up` runs."""
-    messages = []
+def describe_services(services: Sequence[ServiceReport], errors: Sequence[RoleError]) -> list[str]:
+    """Return a message for each service that is not ready, or whose outage may have caused one of the errors."""
+    return [
+        service.describe()
+        for service in services
+        if not service.is_ready or any(error.may_be_due_to([service]) for error in errors)
+    ]
+
+
+def describe_errors(
+    errors: Sequence[RoleError], supervised: Collection[str], services: Sequence[ServiceReport] = ()
+) -> list[str]:
+    """Return a message for each missing service, each error and its cure. `supervised` are the processes of `up`."""
+    messages = describe_services(services, errors)
     for error in errors:
+        if error.may_be_due_to(services):
+            messages.append(error.describe(services))
+            continue
         cure = _("Corrija el código y reinicie ese proceso en su terminal.")
         if error.kind is ErrorKind.NOT_RELOADED:
             cure = _("Corrija el archivo y guárdelo de nuevo.")

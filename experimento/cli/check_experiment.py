@@ -48,7 +48,7 @@ from experimento.runs import trails
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.formatting import format_duration
 from experimento.supervision import running
-from experimento.supervision.external_workers import read_consumers, read_errors
+from experimento.supervision.external_workers import read_consumers, read_errors, read_services
 from experimento.system import sources, suite
 from experimento.system.answers import Answer
 from experimento.system.application import ApplicationEvidence, get_declared_longest
@@ -318,7 +318,9 @@ def _follow_in_ledger(system: System, settings: Settings, record: Record, wait: 
         yield True, _("terminada en {time}, en {n} saltos", time=elapsed, n=len(trail.times))
     else:
         yield False, _("no terminó en {time}", time=spoken(wait))
-        for problem in describe_errors(read_errors(running_suite), running_suite.processes):
+        for problem in describe_errors(
+            read_errors(running_suite), running_suite.processes, read_services(running_suite)
+        ):
             yield False, problem
 
 

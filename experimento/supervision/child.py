@@ -39,6 +39,7 @@ class Child:
         self.failure = ""  # the end of its output, if its last start ended before it was ready
         self.progress: Progress | None = None
         self._voice = console.voice(spec.name, is_service=spec.is_service)
+        self.log_path = self._voice.file.path
         self._lock = lock
         self._nursery = nursery
         self._process: Process | ForkedProcess | None = None

@@ -14,7 +14,7 @@ from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
 from comun.logs_claim import CLAIM
 from comun.messages import Role
-from comun.store import heartbeat, role_errors
+from comun.store import heartbeat, role_errors, service_states
 from comun.text import clean
 from experimento.supervision.running import Process, Running, is_alive
 
@@ -86,9 +86,17 @@ def read_errors(suite: Running) -> list[role_errors.RoleError]:
         return []
 
 
+def read_services(suite: Running) -> list[service_states.ServiceReport]:
+    """Return the state of the user's services; none if the store is unreachable."""
+    try:
+        return service_states.read_services(store.connect(suite.store))
+    except (ConfigurationError, StoreUnavailable):
+        return []
+
+
 def list_problems(suite: Running) -> list[str]:
     """Return what keeps the suite from answering checks, with the cures."""
-    return describe_problems(read_consumers(suite), read_errors(suite), suite.processes)
+    return describe_problems(read_consumers(suite), read_errors(suite), suite.processes, read_services(suite))
 
 
 def _is_local(beat: dict[str, Any]) -> bool:

@@ -19,6 +19,7 @@ from comun.messaging.dead_letters import DeadLetters
 from comun.secrets import mask_url
 from comun.store import entries, heartbeat, role_errors
 from comun.store.outbox import Outbox
+from comun.store.service_states import ServiceReport, write_services
 from experimento.supervision.dead_letter_notices import NewestLetter
 from experimento.supervision.running import is_alive
 
@@ -131,6 +132,11 @@ class Probes:
         """Store the names of crash-looping processes for `/health/ready`. The entry expires unless refreshed."""
         with suppress(StoreUnavailable):
             heartbeat.record_given_up(self._store, names)
+
+    def report_services(self, services: Sequence[ServiceReport]) -> None:
+        """Store the state of the user's services. It expires unless refreshed."""
+        with suppress(StoreUnavailable):
+            write_services(self._store, services)
 
     def tell_end(self, end: ProcessExit) -> bool:
         """Record a process exit in the store. Return False if the store is unreachable."""

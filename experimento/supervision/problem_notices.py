@@ -1,9 +1,10 @@
 """Notices about errors in the roles' code and about failing alert channels, for the console of `up`."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 
 from comun.i18n.language import _
 from comun.store.role_errors import ErrorKind, describe_errors
+from comun.store.service_states import ServiceReport
 from experimento.supervision.probes import WorkSnapshot
 
 
@@ -17,10 +18,10 @@ class ProblemNotices:
         self._errors: set[tuple[str, ErrorKind]] = set()
         self._channels: set[str] = set()
 
-    def poll(self, work: WorkSnapshot) -> Iterator[str]:
+    def poll(self, work: WorkSnapshot, services: Sequence[ServiceReport] = ()) -> Iterator[str]:
         errors = {(error.role, error.kind): error for error in work.errors if error.at >= self._started}
         if new_errors := [error for key, error in errors.items() if key not in self._errors]:
-            yield "\n".join(describe_errors(new_errors, self._supervised))
+            yield "\n".join(describe_errors(new_errors, self._supervised, services))
         self._errors = set(errors)
 
         # A restart may have mended a channel, so wait for an attempt of this run.

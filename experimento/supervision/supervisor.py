@@ -13,6 +13,7 @@ from typing import Any, Protocol, TypeVar
 from comun.i18n.figures import decimal
 from comun.i18n.language import _, ngettext
 from comun.reasons import reason
+from comun.store.service_states import ServiceReport
 from experimento.exits import Exit
 from experimento.runs.events import EventKind, describe_exit_code
 from experimento.supervision import policy
@@ -26,6 +27,7 @@ from experimento.supervision.plan import API, BROKER, LOGS, WORKERS, ChildSpec
 from experimento.supervision.probes import ProcessExit, WorkSnapshot
 from experimento.supervision.problem_notices import ProblemNotices
 from experimento.supervision.running import Process, Running, publish, take_supervisor_lock, withdraw
+from experimento.supervision.service_watch import ServiceWatch
 
 T = TypeVar("T")
 READY_POLL = 0.05  # seconds between readiness probes
@@ -46,6 +48,7 @@ class Observer(Protocol):
     def in_flight(self) -> int | None: ...
     def work(self) -> WorkSnapshot | None: ...
     def tell_missing(self, names: Sequence[str]) -> None: ...
+    def report_services(self, services: Sequence[ServiceReport]) -> None: ...
     def tell_end(self, end: ProcessExit) -> bool: ...
     def tell_broker_stops(self) -> None: ...
     def trouble(self) -> str: ...
@@ -84,6 +87,7 @@ class Supervisor:
         self._companions = companions
         self._nursery = ForkServer(environment)
         self._children = [Child(spec, console, self._nursery, lock) for spec in specs]
+        self._services = ServiceWatch(self._children)
         self._console = console
         self._observer = observer
         self._state = replace(board, pid=os.getpid(), started=time.time())
@@ -171,7 +175,9 @@ class Supervisor:
             self._console.count(work)
             if work and (notice := dead_letters.poll(work.dead_letter, time.monotonic())):
                 self._console.say(notice)
-            for notice in problems.poll(work) if work else ():
+            if services := self._services.poll(time.time()):
+                await self._probe(partial(self._observer.report_services, services), None)
+            for notice in problems.poll(work, services) if work else ():
                 self._console.say(notice)
             self._kill_hung_workers(work)
             serving = (child for child in self._children if child.spec.stage == API and not child.is_ending)
@@ -229,6 +235,7 @@ class Supervisor:
                 return
             if child.reloading:
                 continue
+            self._services.note_exit(child.spec.name, time.time())
             history = history.after(
                 ready=None if child.ready_at is None else time.monotonic() - child.ready_at, code=code
             )

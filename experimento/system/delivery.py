@@ -17,6 +17,7 @@ from comun.i18n.language import _
 from comun.ids import requested_at
 from comun.messages import Role, Status
 from comun.store.outbox import Outbox
+from comun.store.role_errors import describe_services
 from experimento.interrupt import Interrupt
 from experimento.output.progress import ProgressBar
 from experimento.runs.run_folder import FINDINGS
@@ -54,13 +55,14 @@ class WorkerWatch:
         self._has_broker = state.has_broker
         abandoned = [consumers for consumers in state.consumers if consumers.is_abandoned]
         if abandoned and abandoned != self._abandoned:
-            bar.print(Text("\n".join(describe_problems(abandoned, state.errors))))
+            bar.print(Text("\n".join(describe_problems(abandoned, state.errors, services=state.services))))
             self._failing_roles = {error.role for error in state.errors}  # just printed
         self._abandoned = abandoned
         errors = [error for error in state.errors if error.blocks_checks]
         for error in errors:
             if error.role not in self._failing_roles:
-                bar.print(Text(error.describe()))
+                messages = [*describe_services(state.services, [error]), error.describe(state.services)]
+                bar.print(Text("\n".join(messages)))
         self._failing_roles = {error.role for error in errors}
         self._next_poll = time.monotonic() + _WATCH_PERIOD
 

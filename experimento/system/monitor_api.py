@@ -19,6 +19,7 @@ from comun.ids import requested_at
 from comun.messages import PATH_HOPS, QUEUES, Role, Status
 from comun.store.entries import DECODE_ERRORS
 from comun.store.role_errors import RoleError, parse_error
+from comun.store.service_states import ServiceReport, parse_service
 from experimento.runs.detection import MonitorIncident
 from experimento.runs.trails import Trail
 from experimento.system.suite_address import (
@@ -46,6 +47,7 @@ class MonitorState(NamedTuple):
     consumers: list[QueueConsumers]  # empty without the broker
     deadline: float | None  # seconds
     errors: Sequence[RoleError] = ()  # their `at` is on this machine's clock
+    services: Sequence[ServiceReport] = ()  # likewise
 
     @property
     def is_stalled(self) -> bool:
@@ -73,7 +75,7 @@ class MonitorState(NamedTuple):
                     "Reiníciela con el mismo BROKER_URL que ellos."
                 )
             ]
-        return describe_problems(self.consumers, self.errors)
+        return describe_problems(self.consumers, self.errors, services=self.services)
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,9 +104,11 @@ class MonitorApi:
             deadline = float(document["deadline"]) if "deadline" in document else None
             errors = [parse_error(fields) for fields in document.get("errors", ())]
             errors = [error._replace(at=time.time() - (document["now"] - error.at)) for error in errors]
+            services = [parse_service(fields) for fields in document.get("services", ())]
+            services = [service.shift(time.time() - document["now"]) for service in services]
         except (HttpError, *DECODE_ERRORS):
             return None
-        return MonitorState(has_broker, consumers, deadline, errors)
+        return MonitorState(has_broker, consumers, deadline, errors, services)
 
     def explain_silence(self) -> str:
         """Return the cure for an API on this machine that is stopped or suspended; otherwise ""."""

@@ -102,8 +102,9 @@ class SuiteEvidence:
         local_consumers = external_workers.read_consumers(suite) if is_own else []
         local_errors = _select_errors(external_workers.read_errors(suite), start) if is_own else []
         if is_supervised:  # its processes restart by themselves, as in a fault run
-            if local_errors:
-                return {"problems": describe_problems(local_consumers, local_errors, suite.processes)}
+            services = external_workers.read_services(suite)
+            if local_errors or not all(service.is_ready for service in services):
+                return {"problems": describe_problems(local_consumers, local_errors, suite.processes, services)}
             reconciliation = records.read_model(folder / run_folder.RECONCILIATION, Reconciliation)
             if not (reconciliation and reconciliation.get("in_flight")):
                 return {}
@@ -179,7 +180,11 @@ class SuiteEvidence:
         suite = running.find(self.settings)
         if self._is_supervised(suite):  # a missing process comes back by itself
             return MonitorState(
-                has_broker=True, consumers=[], deadline=None, errors=external_workers.read_errors(suite)
+                has_broker=True,
+                consumers=[],
+                deadline=None,
+                errors=external_workers.read_errors(suite),
+                services=external_workers.read_services(suite),
             )
         return self.api.read_state()
 

@@ -74,7 +74,8 @@ def _describe_role_errors(url: str) -> list[str]:
     suite = running.find(settings)
     if Role.API.id not in suite.processes or not is_own_suite(url, settings):
         return []
-    return describe_errors(external_workers.read_errors(suite), suite.processes)
+    errors = external_workers.read_errors(suite)
+    return describe_errors(errors, suite.processes, external_workers.read_services(suite)) if errors else []
 
 
 def _lacks_only_api() -> bool:

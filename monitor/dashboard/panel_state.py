@@ -113,7 +113,7 @@ def build_state(
     samples = {name: sample_window(plan.windows[name], facts.chunks) for name in VERDICT_WINDOWS}
     verdict_window = choose_verdict_window(samples, target)
     consumers = list_consumers(facts.workers, now, supervised)
-    problems = describe_problems(consumers, facts.errors, supervised)
+    problems = describe_problems(consumers, facts.errors, supervised, facts.services)
     problems += [failure.describe() for failure in facts.failing_channels.values()]
     return {
         "now": now,
@@ -136,6 +136,7 @@ def build_state(
         "stations": [_describe_station(facts, now, station, consumers) for station in STATIONS],
         "problems": problems if broker["ok"] else [],
         "errors": [cast("responses.CodeError", error._asdict()) for error in facts.errors],
+        "services": [cast("responses.UserService", service._asdict()) for service in facts.services],
         "outbox": {"size": facts.outbox, "oldest_ms": _estimate_longest_wait(facts, plan.timeline, now)},
         "dead_letters": facts.dead_letters,
         "failing": [
@@ -241,7 +242,9 @@ def _describe_station(
         "workers": workers,
         "wrong_workers": list(consumers.wrong_workers) if consumers else [],
         "supervised": bool(consumers and consumers.is_supervised),
-        "has_error": any(error.role == role.id for error in snapshot.errors),
+        "has_error": any(
+            error.role == role.id and not error.may_be_due_to(snapshot.services) for error in snapshot.errors
+        ),
         "queue": queue,
         "depth": depth,
         "oldest_ms": None if isnan(age) else age * 1e3,

@@ -381,7 +381,7 @@ class Station(TypedDict):
     workers: Count
     wrong_workers: list[int]  # the PIDs of workers that consume the queue without having its tasks
     supervised: bool  # `up` restarts the queue's worker
-    has_error: bool  # its role is in `errors`
+    has_error: bool  # its role is in `errors`, and no missing service may be the cause
     queue: str | None
     depth: Count | None
     oldest_ms: Amount | None
@@ -425,6 +425,15 @@ class CodeError(TypedDict):
     loaded: float
 
 
+@_described(N_("Un servicio de `up --services`; `outage` da el principio y el fin de su última interrupción."))
+class UserService(TypedDict):
+    name: str
+    state: Literal["ready", "starting", "paused", "down"]
+    log: str
+    at: float
+    outage: list[float]
+
+
 @_described(N_("Todo lo que muestra el panel; horas en segundos desde 1970, duraciones en milisegundos."))
 class State(TargetSummary):
     now: float
@@ -439,6 +448,7 @@ class State(TargetSummary):
     stations: list[Station]
     problems: list[str]  # what needs mending, each with its cure
     errors: list[CodeError]
+    services: list[UserService]
     outbox: Outbox
     dead_letters: Count
     failing: list[FailingLoop]

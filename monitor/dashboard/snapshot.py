@@ -18,6 +18,7 @@ from comun.store import entries, heartbeat, role_errors
 from comun.store.receptor_choice import Choice
 from comun.store.receptor_choice import decode as decode_choice
 from comun.store.role_errors import RoleError
+from comun.store.service_states import ServiceReport, decode_services
 from monitor.counters.call_center import (
     decode_recent,
     decode_second,
@@ -55,6 +56,7 @@ class Snapshot(NamedTuple):
     unreadable: dict[str, int]  # key → number of invalid entries skipped
     errors: Sequence[RoleError] = ()
     failing_channels: Mapping[str, ChannelFailure] = {}
+    services: Sequence[ServiceReport] = ()
 
 
 class _Field(NamedTuple):
@@ -77,6 +79,7 @@ def _list_fields(minute: int, chunks: Sequence[Chunk]) -> dict[str, _Field]:
             list(role_errors.KEYS.values()), Pipeline.get, lambda *reply: role_errors.decode_errors(reply)
         ),
         "failing_channels": _Field([store.CHANNEL_FAILURES], Pipeline.hgetall, decode_failures),
+        "services": _Field([store.SERVICES], Pipeline.hgetall, decode_services),
         "totals": _Field([store.TOTALS], Pipeline.hgetall, decode_totals),
         "events": _Field([store.EVENTS], _queue_newest, decode_events),
         "recent": _Field([store.RECENT], _queue_newest, decode_recent),

@@ -1,15 +1,22 @@
-// The path of a check: each station's workers, queue and latency, and the state of the broker.
+// The path of a check: each station's workers, queue and latency, the user's services, and the state of the broker.
 
-import { $, WORDS, _, ago, at, count, lasting, make, mark, ngettext, serverNow, write } from './common.js';
+import { $, WORDS, _, ago, at, count, lasting, make, mark, ngettext, reconcile, serverNow, write } from './common.js';
 import { DEFAULT, isLive, offerTargets } from './target_labels.js';
 
 const STUCK_MS = 2000; // age at which a queued message counts as stuck
+const SERVICE_MARKS = { // the status and label of each state of a service
+  ready: ['up', WORDS.up],
+  starting: ['waiting', _('Aún no está listo')],
+  paused: ['down', _('En pausa')],
+  down: ['down', WORDS.down],
+};
 
 export function showPath(state) {
   state.stations.forEach((station) => showStation(isLive(state) || (station.id === 'api' && !state.isLost)
     ? station
     : { ...station, state: 'silent', has_error: false, depth: null, oldest_ms: null }));
   offerTargets($('ask-target'), state, $('ask-target').value || (state.targets.idle_default && state.targets.items[0]?.name) || DEFAULT);
+  showServices(state);
   showFlow(state);
   showProblems(isLive(state) ? state.problems : []);
   showPending(state);
@@ -47,11 +54,23 @@ function showStation(station) {
   for (const rank of ['p95', 'p99']) fill(rank, station[`${rank}_ms`] == null ? '' : `${rank} ${lasting(station[`${rank}_ms`])}`);
 }
 
+function showServices(state) {
+  const create = ({ name }) =>
+    make('li', { class: 'station' }, make('div', { class: 'node' }, make('h3', {}, name), make('p', { class: 'alive mark' })));
+  $('services-part').hidden = !state.services.length;
+  reconcile($('services'), state.services, ({ name }) => name, create, (element, service) => {
+    const [status, label] = isLive(state) ? SERVICE_MARKS[service.state] : ['silent', WORDS.silent];
+    element.dataset.state = status;
+    mark(element.querySelector('.alive'), status, label);
+  });
+}
+
 const isStuck = ({ depth, oldest_ms: age }) => depth > 0 && age >= STUCK_MS;
 
-function showFlow({ isLost, broker, stations }) {
+function showFlow({ isLost, broker, stations, services }) {
   $('flow').dataset.broker = broker.ok ? 'up' : 'down';
   const down = stations.filter(({ state }) => state === 'down').map(({ title }) => title);
+  down.push(...services.filter(({ state }) => state !== 'ready').map(({ name }) => name));
   const queues = new Map(stations.filter(isStuck).map((station) => [station.queue, station]));
   const waiting = [...queues.values()].map(({ queue, depth, oldest_ms: age }) =>
     _('{n} en «{queue}» (el más antiguo, {time})', { n: count(depth), queue, time: lasting(age) }));

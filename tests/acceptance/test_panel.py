@@ -544,6 +544,16 @@ def test_a_role_with_an_error_is_not_shown_as_running(stub: PanelStub, visit: Vi
     expect(page.locator("#flow-note")).to_contain_text("Hay un error en el código de: Receptor de call center.")
 
 
+def test_each_service_is_shown_with_its_state(stub: PanelStub, visit: Visit) -> None:
+    stub.change(services=[{"name": "auditor", "state": "ready"}, {"name": "standby", "state": "paused"}])
+    page = visit.open(stub.url)
+    expect(page.locator("#services h3")).to_have_text(["auditor", "standby"])
+    expect(page.locator("#services .alive")).to_have_text(["En marcha", "En pausa"])
+    expect(page.locator("#flow-note")).to_contain_text("Está detenido: standby.")
+    stub.change(services=[])
+    expect(page.get_by_text("Sus servicios", exact=True)).to_be_hidden()
+
+
 def test_a_broker_outage_is_shown_until_the_broker_recovers(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(stub.url)
     expect(page.locator("#broker-away")).to_be_hidden()

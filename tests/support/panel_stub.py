@@ -172,6 +172,7 @@ def scripted_state(now: float, seed: int = 7) -> dict[str, Any]:
             for station, median in zip(STATIONS, MEDIANS, strict=True)
         ],
         "problems": [],
+        "services": [],
         "outbox": {"size": 0, "oldest_ms": None},
         "dead_letters": 0,
         "failing": [],

@@ -6,10 +6,12 @@ import os
 import signal
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from comun.store.service_states import ServiceReport
 from experimento.exits import Exit
 from experimento.runs.events import EVENTS, EventKind
 from experimento.supervision import supervisor as module
@@ -31,6 +33,7 @@ class Quiet:
     """An observer with nothing to tell."""
 
     missing: Sequence[str] = ()
+    services: Sequence[ServiceReport] = ()
 
     def __init__(self) -> None:
         self.ends: list[tuple[str, str | None]] = []
@@ -43,6 +46,9 @@ class Quiet:
 
     def tell_missing(self, names: Sequence[str]) -> None:
         self.missing = names
+
+    def report_services(self, services: Sequence[ServiceReport]) -> None:
+        self.services = services
 
     def tell_end(self, end: ProcessExit) -> bool:
         self.ends.append((end.role, end.how))
@@ -550,3 +556,15 @@ def test_thousands_of_lines_come_through_whole(stage: Stage) -> None:
     for name in ("logs", "platform"):
         lines = [line.split(" │ ")[1] for line in stage.output().splitlines() if line.startswith(name)]
         assert lines[:5000] == [f"línea {number}" for number in range(1, 5001)]
+
+
+def test_a_service_that_keeps_exiting_is_reported_as_down(tmp_path: Path) -> None:
+    observer = Quiet()
+    service = replace(shell("standby", DIES), is_service=True, ready_text="ready")
+
+    async def meanwhile() -> None:
+        await asyncio.to_thread(wait_until, lambda: [report.state for report in observer.services] == ["down"], 20)
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    Stage(tmp_path).run([shell("logs", STAYS), service], meanwhile, observer)
+    assert "falta un módulo" in Path(observer.services[0].log).read_text()
