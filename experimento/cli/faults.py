@@ -34,13 +34,13 @@ from experimento.cli.options.requirements import METRICS
 from experimento.exits import Exit
 from experimento.faults import report
 from experimento.faults import sandbox as sandboxes
-from experimento.faults.catalogue import FAULTS, Fault, SandboxKind
+from experimento.faults.catalogue import Fault, SandboxKind
 from experimento.faults.detection import estimate_min_seconds
 from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, build_experiment
 from experimento.faults.rerun import choose_deciding_options
 from experimento.faults.runner import FaultRun, make_unsupported_error, run_fault
 from experimento.faults.sandbox import Sandbox, open_sandbox
-from experimento.faults.target import STOCK, FaultScope, describe_missing_fault, list_faults
+from experimento.faults.target import STOCK, FaultScope, describe_missing_fault, list_faults, list_running_processes
 from experimento.interrupt import interrupt_on_signals
 from experimento.output.document import Table
 from experimento.output.terminal import (
@@ -54,19 +54,28 @@ from experimento.output.terminal import (
 )
 from experimento.processes.restart_plan import list_restart_warnings
 from experimento.runs import records
-from experimento.supervision import fault_history, rollback
+from experimento.supervision import fault_history, rollback, services
 from experimento.supervision.fault_events import lock_faults
 from experimento.supervision.running import is_alive, read_supervised, require_running_suite
 from experimento.system.reading import System
 from experimento.workload.next_step import replace_options
 
 _LONG = 60  # a load longer than this many seconds has its duration announced
+_STOCK_PROGRAM = "experimento.faults.stock"
+_SERVICES_ALONE = N_("--services es para la suite temporal: no va con --here, --stock ni --experiment.")
 PLACES = {
     SandboxKind.PLAIN: N_("como la arranca «up»"),
     SandboxKind.LINKED: N_("un proxy entre la suite y su broker"),
     SandboxKind.PRELOADED: N_("fallos simulados de reloj y de disco"),
     SandboxKind.HOSTS: N_("dos máquinas"),
 }
+_services_option = localized.option(
+    "--services",
+    "services_file",
+    type=click.Path(path_type=Path),
+    metavar=N_("ARCHIVO"),
+    help=N_("Añadir a la suite temporal los servicios de este archivo TOML, cada uno con sus fallos."),
+)
 
 
 @localized.group(
@@ -123,7 +132,9 @@ def _add_stock_options(function: Callable[..., Any]) -> Callable[..., Any]:
 
 @command.command("list", help=N_("Lista los fallos disponibles y sus requisitos."))
 @system_options.experiment
-def list_command(described: System | None) -> Exit:
+@_services_option
+def list_command(described: System | None, services_file: Path | None = None) -> Exit:
+    processes = _list_processes(services_file, _unless_suite(described), here=services_file is None)
     titles = [_("Fallo"), _("Qué se hace")]
     if (described := _unless_suite(described)) is not None:
         rows = [[fault.name, fault.title] for fault in list_faults(described).values()]
@@ -136,7 +147,7 @@ def list_command(described: System | None) -> Exit:
                 _(PLACES[fault.place]),
                 sandboxes.find_missing_prerequisite(fault.place) or _("sí"),
             ]
-            for fault in FAULTS.values()
+            for fault in list_faults(None, processes).values()
         ]
     make_screen().print(to_rich_table(Table(titles, rows)))
     return Exit.MET
@@ -148,7 +159,8 @@ def list_command(described: System | None) -> Exit:
 @_add_load_options
 def show_command(ctx: click.Context, *, name: str, described: System | None, out: Path, **_load: Any) -> Exit:
     system = _unless_suite(described)
-    (fault,), load = plan_load(ctx, [_find_fault(name, system)], system)
+    processes = _list_processes(None, system, here=True)
+    (fault,), load = plan_load(ctx, [_find_fault(name, system, processes)], system)
     file = system.file.resolve() if system else None
     folder = out / (f"faults-{name}-{fault_history.key(file)}" if file else f"faults-{name}")
     document = build_experiment(
@@ -166,6 +178,7 @@ def show_command(ctx: click.Context, *, name: str, described: System | None, out
     """), epilog=METRICS)  # fmt: skip
 @localized.argument("names", metavar=N_("NOMBRE..."), nargs=-1, required=True)
 @localized.option("--here", is_flag=True, help=N_("Usar la suite en marcha; el fallo aparece en su panel."))
+@_services_option
 @_add_stock_options
 @_add_load_options
 def run_command(
@@ -177,11 +190,13 @@ def run_command(
     late: bool,
     described: System | None,
     out: Path,
+    services_file: Path | None = None,
     **_load: Any,
 ) -> Exit:
-    program = _choose_program(stock=stock, late=late)
+    program = _choose_program(services_file, stock=stock, late=late)
     system = _unless_suite(described)
-    faults = [_find_fault(name, system) for name in names]
+    processes = _list_processes(services_file, system, here=here)
+    faults = [_find_fault(name, system, processes) for name in names]
     if system is not None:
         if here or stock:
             raise click.UsageError(_("--experiment no va con --here ni con --stock."))
@@ -200,13 +215,23 @@ def run_command(
 
 @command.command("suite",
                  help=N_("Inyecta todos los fallos que admite esta máquina (unos 20 minutos)."))  # fmt: skip
+@_services_option
 @_add_stock_options
 @_add_load_options
 def suite_command(
-    ctx: click.Context, *, stock: bool, late: bool, described: System | None, out: Path, **_load: Any
+    ctx: click.Context,
+    *,
+    stock: bool,
+    late: bool,
+    described: System | None,
+    out: Path,
+    services_file: Path | None = None,
+    **_load: Any,
 ) -> Exit:
-    program = _choose_program(stock=stock, late=late)
-    if (system := _unless_suite(described)) is not None:
+    program = _choose_program(services_file, stock=stock, late=late)
+    system = _unless_suite(described)
+    processes = _list_processes(services_file, system, here=False)
+    if system is not None:
         if stock:
             raise click.UsageError(_("--experiment no va con --here ni con --stock."))
         faults = [
@@ -214,7 +239,7 @@ def suite_command(
         ]  # not of any process
         return _run_faults(*plan_load(ctx, faults, system), out, system=system)
     missing = {kind: sandboxes.find_missing_prerequisite(kind) for kind in SandboxKind}
-    applicable = [fault for fault in FAULTS.values() if fault.of_any or not stock]
+    applicable = [fault for fault in list_faults(None, processes).values() if fault.of_any or not stock]
     for fault in applicable:
         if missing[fault.place]:
             echo(_("Se omite «{name}»: {why}.", name=fault.name, why=missing[fault.place]))
@@ -227,24 +252,42 @@ def _unless_suite(described: System | None) -> System | None:
     return None if described is None or described.is_suite else described
 
 
-def _choose_program(*, stock: bool, late: bool) -> tuple[str, ...]:
+def _choose_program(services_file: Path | None, *, stock: bool, late: bool) -> tuple[str, ...]:
     if late and not stock:
         raise click.UsageError(_("--acks-late solo va con --stock."))
-    return ("experimento.faults.stock", *(["late"] if late else [])) if stock else sandboxes.UP
+    if services_file and stock:
+        raise click.UsageError(_(_SERVICES_ALONE))
+    if services_file:
+        return (*sandboxes.UP, "--services", str(services_file.absolute()))
+    return (_STOCK_PROGRAM, *(["late"] if late else [])) if stock else sandboxes.UP
 
 
-def _find_fault(name: str, described: System | None) -> Fault:
-    faults_by_name = list_faults(described)
-    if name not in faults_by_name and described is None and DEFAULT_FILE.is_file():
+def _list_processes(services_file: Path | None, system: System | None, *, here: bool) -> list[str]:
+    """Return the names of the file's services or, with `here`, of the running suite's processes."""
+    if services_file is None:
+        return list_running_processes(Settings.load()) if here and system is None else []
+    if here or system:
+        raise click.UsageError(_(_SERVICES_ALONE))
+    return [service.name for service in services.read(services_file, services.build_environment(Settings.load()))]
+
+
+def _find_fault(name: str, described: System | None, processes: Sequence[str]) -> Fault:
+    if fault := list_faults(described, processes).get(name):
+        return fault
+    if described is None and name in list_faults(None, list_running_processes(Settings.load())):
+        message = _(
+            "«{name}» es de un proceso que la suite temporal no tiene. Añada --here, o --services con su archivo.",
+            name=name,
+        )
+        raise click.UsageError(message)
+    if described is None and DEFAULT_FILE.is_file():
         message = _(
             "La suite no tiene ningún fallo «{name}». Si es de su aplicación, añada: --experiment {file}",
             name=name,
             file=DEFAULT_FILE,
         )
         raise click.UsageError(message)
-    if name not in faults_by_name:
-        raise click.UsageError(describe_missing_fault(described, name))
-    return faults_by_name[name]
+    raise click.UsageError(describe_missing_fault(described, name))
 
 
 def _run_faults(
@@ -317,7 +360,7 @@ def _open_target(
     _remove_stale_sandboxes(settings)
     try:
         with open_sandbox(kind, settings, folder, program) as box:
-            if program != sandboxes.UP:
+            if program[0] == _STOCK_PROGRAM:
                 box.variables["EXPERIMENT"] = str(STOCK)
             echo(_("Suite del experimento: {url}/", url=box.suite().url))
             yield box

@@ -71,7 +71,7 @@ class Fault:
         return self.place is SandboxKind.PLAIN and self.action != "delete_file"
 
 
-def _iter_process_faults(names: Iterable[str] = PROCESSES) -> Iterator[Fault]:
+def _iter_process_faults(names: Iterable[str]) -> Iterator[Fault]:
     for name in names:
         subject = _("un proceso de la API") if name == "api" else _("«{name}»", name=name)
         yield Fault(f"{name}-kill", _("kill -9 a {who}", who=subject), "kill", {"process": name}, 0)
@@ -155,9 +155,9 @@ def _iter_client_faults() -> Iterator[Fault]:
                 {"count": 500})  # fmt: skip
 
 
-def _iter_suite_faults() -> Iterator[Fault]:
+def _iter_suite_faults(added_processes: Iterable[str]) -> Iterator[Fault]:
     yield Fault(NOTHING, _("sin fallo: la referencia"), "nothing", lasts=0)
-    yield from _iter_process_faults()
+    yield from _iter_process_faults((*PROCESSES, *added_processes))
     yield from _iter_broker_faults()
     yield from _iter_receptor_faults()
     yield from _iter_client_faults()
@@ -167,7 +167,7 @@ def _iter_suite_faults() -> Iterator[Fault]:
 
 @cache
 def _index_faults(_language: str) -> dict[str, Fault]:
-    return {fault.name: fault for fault in _iter_suite_faults()}
+    return build_suite_faults(())
 
 
 class _Catalogue(Mapping[str, Fault]):
@@ -184,6 +184,16 @@ class _Catalogue(Mapping[str, Fault]):
 
 
 FAULTS: Mapping[str, Fault] = _Catalogue()
+
+
+def is_added_process(name: str) -> bool:
+    """Return whether a supervised process is one that the user added: a service, or a further receptor."""
+    return name not in (*PROCESSES, "broker")
+
+
+def build_suite_faults(processes: Iterable[str]) -> dict[str, Fault]:
+    """Return the faults for a suite that runs these processes. Those of added processes follow the roles'."""
+    return {fault.name: fault for fault in _iter_suite_faults(filter(is_added_process, processes))}
 
 
 def make_command_fault(name: str, component: str, lasts: float, recovers: float, confirm_key: str = "") -> Fault:

@@ -1,6 +1,6 @@
 """The target of a fault: the suite in VAR_DIR, or the system of an experiment file with its `[[fault]]` commands."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import cache, cached_property, partial
@@ -22,7 +22,13 @@ from experimento.faults.busy_worker import (
     let_worker_reserve,
     list_busy_faults,
 )
-from experimento.faults.catalogue import FAULTS, Fault, build_application_faults, make_command_fault
+from experimento.faults.catalogue import (
+    Fault,
+    build_application_faults,
+    build_suite_faults,
+    is_added_process,
+    make_command_fault,
+)
 from experimento.faults.confirmation import Confirmation
 from experimento.processes.find import find_instances, is_process_running, is_table_running, require_instance
 from experimento.processes.instance import Instance
@@ -82,7 +88,8 @@ class FaultScope:
 
     def fault(self, name: str) -> Fault:
         """Return one of its faults. Raises SuiteError."""
-        if (fault := list_faults(self.system).get(name)) is None:
+        processes = [] if self.system else list_running_processes(self.settings)
+        if (fault := list_faults(self.system, processes).get(name)) is None:
             raise SuiteError(describe_missing_fault(self.system, name))
         return fault
 
@@ -102,10 +109,16 @@ class FaultScope:
         return (CommandTarget if has_commands else ApplicationTarget)(fault, self.system, self.settings)
 
 
-def list_faults(system: System | None) -> dict[str, Fault]:
-    """Return the faults available for a system, by name. None stands for the suite."""
+def list_running_processes(settings: Settings) -> list[str]:
+    """Return the names of the running suite's processes; none if it is not running."""
+    suite = read_supervised(settings.var_dir)
+    return list(suite.processes) if suite else []
+
+
+def list_faults(system: System | None, processes: Iterable[str] = ()) -> dict[str, Fault]:
+    """Return the faults available for a system, by name. None stands for a suite that runs these `processes`."""
     if system is None:
-        return dict(FAULTS)
+        return build_suite_faults(processes)
     process_names = [process.name for process in system.tables.process]
     faults = build_application_faults(process_names, has_redis=system.tables.app is not None and system.broker.is_redis)
     command_faults = [
@@ -188,7 +201,11 @@ class FaultTarget:
 
     def pids(self, name: str) -> list[int]:
         """Return the PIDs that the fault applies to. Raises SuiteError."""
-        return [self.pid(name)]
+        pid = self.pid(name)
+        if not is_added_process(name):
+            return [pid]
+        with self.signalling(name):  # a service may work in a pool, or below a shell
+            return [pid, *(child.pid for child in psutil.Process(pid).children(recursive=True))]
 
     def started_again(self, name: str, ending: int | None = None) -> None:
         """Write the undo record that restarts a killed process. The suite needs none: its supervisor restarts it."""

@@ -4,10 +4,14 @@ import os
 import signal
 from collections.abc import Iterator
 
+import psutil
 import pytest
 
 from comun import store
+from comun.config.settings import Settings
 from experimento.exits import Exit
+from experimento.faults.injections import INJECTIONS
+from experimento.faults.target import FaultScope
 from experimento.supervision.running import read_supervised
 from tests.support.edited_project import Project, copied
 from tests.support.waiting import wait_until
@@ -20,7 +24,7 @@ env = { WORD = "palabra" }
 ready_text = "connected"
 
 [services.steady]
-command = ["sleep", "3600"]
+command = ["sh", "-c", "sleep 3600 & wait"]
 reload = false
 """
 MINE = """
@@ -65,6 +69,29 @@ def test_a_declared_service_is_supervised_shown_and_restarted(project: Project) 
     os.kill(second, signal.SIGKILL)
     wait_until(lambda: ready(project)["mine"] not in (first, second), 20)
     assert project.get("/health/ready").status_code == 200
+
+
+def test_a_fault_reaches_a_service_and_its_children_and_a_load_names_it(project: Project) -> None:
+    scope = FaultScope(Settings(var_dir=project.folder / "var"))
+
+    def inject(name: str) -> None:
+        fault = scope.fault(name)
+        INJECTIONS[fault.action](scope.target(name), **fault.arguments)
+
+    def read_states() -> dict[str, str]:
+        return {service["name"]: service["state"] for service in project.get("/api/state").json()["services"]}
+
+    shell = psutil.Process(ready(project)["steady"])
+    (child,) = shell.children()
+    inject("steady-pause")
+    wait_until(lambda: read_states() == {"mine": "ready", "steady": "paused"}, 20)
+    assert child.status() == psutil.STATUS_STOPPED
+    for command in ("status", "load --threads 1 --requests 1"):
+        assert "El servicio «steady» está en pausa" in project.run(f"python -m experimento {command}").stdout
+
+    inject("steady-kill")
+    wait_until(lambda: read_states()["steady"] == "ready", 20)
+    assert ready(project)["steady"] != shell.pid
 
 
 def test_a_save_restarts_the_processes_and_a_syntax_error_does_not(project: Project) -> None:

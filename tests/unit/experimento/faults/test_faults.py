@@ -10,6 +10,7 @@ from typing import Annotated, Any
 
 import pytest
 from chaoslib.experiment import ensure_experiment_is_valid
+from click.testing import CliRunner
 from pydantic import PlainSerializer, TypeAdapter
 
 from comun.config.settings import Settings
@@ -334,3 +335,17 @@ def test_a_signal_that_lands_in_a_finalizer_still_interrupts():
     with pytest.raises(KeyboardInterrupt), interrupt_on_signals():
         Finalized()
         wait_until(lambda: False, 5)
+
+
+def test_a_services_file_adds_its_processes_and_their_faults_to_the_temporary_suite(tmp_path, monkeypatch):
+    file = tmp_path / "services.toml"
+    file.write_text("[services.standby]\ncommand = 'sleep 60'")
+    runs = []
+    monkeypatch.setattr(faults, "_run_faults", lambda chosen, *_, program, **__: runs.append((chosen, program)))
+    words = ["run", "standby-pause", "--services", str(file)]
+    CliRunner().invoke(faults.command, words, catch_exceptions=False)
+    (((fault,), program),) = runs
+    assert (fault.action, fault.arguments) == ("pause", {"process": "standby"})
+    assert program == ("experimento", "up", "--services", str(file))
+    for option in ("--here", "--stock"):
+        assert "es para la suite temporal" in CliRunner().invoke(faults.command, [*words, option]).output
