@@ -1,9 +1,13 @@
 """Follow docs/extending.md on a copy of the project: every code block, in order, with other ports."""
 
+import os
 import re
+import shutil
+import signal
 from pathlib import Path
 
 from comun.installation import ROOT
+from examples.voting.replica import is_available
 from tests.support.edited_project import Project, copied
 from tests.support.waiting import free_port, wait_until
 
@@ -53,6 +57,22 @@ class Reader:
         return ""
 
 
+def check_votes(project: Project, replicas: str) -> None:
+    """Check that the answer is "available" only if two of these replicas say so, until both answers have been seen."""
+    confirmed = set()
+
+    def has_confirmed_both() -> bool:
+        check = project.get("/status?wait=20").json()
+        has_majority = sum(is_available(number, check["id"]) for number in replicas) >= 2
+        if (check["status"] == "available") == has_majority:
+            confirmed.add(check["status"])
+        else:
+            assert has_majority  # on a busy machine, a ballot may come too late
+        return confirmed == {"available", "unavailable"}
+
+    wait_until(has_confirmed_both, 60, step=0)
+
+
 def test_the_guide_works_as_written(tmp_path: Path) -> None:
     with copied(tmp_path) as project:
         project.env |= {"no_proxy": "127.0.0.1", "FLOWER_UNAUTHENTICATED_API": "true"}  # the API is the test's view
@@ -77,6 +97,14 @@ def test_the_guide_works_as_written(tmp_path: Path) -> None:
         wait_until(
             lambda: re.search(r"^\[.+\] - Auditor - Hello from the auditor$", project.read("logs.txt"), re.M), 20
         )
+
+        shutil.copytree(ROOT / "examples/voting", tmp_path / "examples/voting")
+        reader.follow("Vote among three replicas")
+        check_votes(project, "123")
+        replica = project.processes()["replica-1"].pid
+        os.kill(replica, signal.SIGSTOP)
+        check_votes(project, "23")
+        os.kill(replica, signal.SIGCONT)
 
         reader.follow("Open Flower")
 
