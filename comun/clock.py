@@ -4,6 +4,7 @@ import threading
 import time
 
 from comun.errors import WrongClock
+from comun.i18n.language import N_
 from comun.messages import EARLIEST, LATEST
 
 SET_BACK = 1_000_000  # microseconds; a larger backward jump counts as a clock reset and is followed
@@ -30,7 +31,7 @@ class Clock:
             wall = time.time_ns() // 1000
             if not EARLIEST <= wall < LATEST:
                 day = time.strftime("%Y-%m-%d", time.gmtime(wall // 1_000_000))
-                raise WrongClock(f"el reloj de esta máquina marca {day}: hay que corregirlo")
+                raise WrongClock(N_("el reloj de esta máquina marca {day}: hay que corregirlo").format(day=day))
             was_set_back = self._last - wall > SET_BACK
             first = wall if was_set_back else max(wall, self._last + 1)
             self._last = first + count - 1

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 
 from comun.config.settings import Settings
 from comun.errors import AcceptanceUncertain, Overloaded, StoreUnavailable, SuiteError
+from comun.i18n.language import N_
 from comun.ids import add_target_key, new_id
 from comun.messages import Check, Hop, Route, make_requested
 from comun.messaging.bus import Bus
@@ -67,7 +68,8 @@ class InFlight:
         elif time.monotonic() - self.heard_at > COUNT_MAX_AGE:
             return
         if self.count >= self.limit:
-            raise Overloaded(f"hay {self.count} consultas en curso, el máximo es {self.limit}")
+            detail = N_("hay {n} consultas en curso, el máximo es {limit}")  # sent in Spanish; reports translate it
+            raise Overloaded(detail.format(n=self.count, limit=self.limit))
 
     def wait_while_crowded(self) -> None:
         """Delay the next write briefly while too many checks are in flight, to limit queue growth."""
@@ -242,7 +244,7 @@ class Intake:
     def _get_outcome(self, group: _Group, check: Check, *others: Check) -> str:
         """Return the first check's id if the checks were accepted; otherwise raise the reason for the failure."""
         if not group.is_done:
-            timeout = AcceptanceUncertain("el broker no confirmó la escritura a tiempo", check.id)
+            timeout = AcceptanceUncertain(N_("el broker no confirmó la escritura a tiempo"), check.id)
             self._withdraw(group, [check, *others], timeout)
             raise timeout
         if isinstance(group.error, Overloaded):

@@ -16,7 +16,7 @@ from werkzeug.exceptions import BadRequest, Conflict, NotFound
 
 from comun.config.targets import DEFAULT, NO_TARGETS, Target, Targets
 from comun.errors import ConfigurationError, MalformedMessage, StoreUnavailable
-from comun.i18n.language import _, use_language
+from comun.i18n.language import N_, _, use_language
 from comun.ids import get_key, parse_id
 from comun.ledger_format import format_lines
 from comun.messages import Check, Status
@@ -79,7 +79,7 @@ def create_app(
             _refuse_pending(target, calls)
             (check_id,) = intake.accept_for([target.key])
         else:
-            raise NotFound(f"No hay ningún destino llamado «{clean(name, 64)}».")
+            raise NotFound(N_("No hay ningún destino llamado «{name}».").format(name=clean(name, 64)))
         if wait is None:
             return build_accepted_response(check_id, name or "")
         if not waiter_slots.acquire(blocking=False):
@@ -100,7 +100,7 @@ def create_app(
         if check is None and not outbox.holds(check_id):
             check = results.get(check_id)  # it may have ended between the two reads
             if check is None:
-                raise NotFound("No se conoce esa consulta, o su resultado ya no se conserva.")
+                raise NotFound(N_("No se conoce esa consulta, o su resultado ya no se conserva."))
         return _build_check_response(check_id, check, targets)
 
     @app.get("/health/live")
@@ -161,7 +161,8 @@ def wait_for_result(results: Results, check_id: str, seconds: float) -> Check | 
 def _refuse_pending(target: Target, calls: TargetCalls | None) -> None:
     with suppress(StoreUnavailable):  # the intake counts and reports that refusal
         if calls is not None and calls.is_pending(target):
-            raise Conflict(f"El destino «{target.name}» aún no ha enviado su latido, y todavía está a tiempo.")
+            detail = N_("El destino «{name}» aún no ha enviado su latido, y todavía está a tiempo.")
+            raise Conflict(detail.format(name=target.name))
 
 
 def _build_check_response(check_id: str, check: Check | None, targets: Targets) -> Response:
@@ -204,5 +205,5 @@ def _parse_wait(query: Query) -> float | None:
     except ValueError:
         wait = math.nan
     if not 0 <= wait <= LONGEST_WAIT:
-        raise BadRequest(f"wait debe ser un número de segundos entre 0 y {LONGEST_WAIT:g}.")
+        raise BadRequest(N_("wait debe ser un número de segundos entre 0 y {most}.").format(most=f"{LONGEST_WAIT:g}"))
     return wait
