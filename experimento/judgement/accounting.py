@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from http import HTTPStatus
 from math import inf
 from typing import Any
@@ -23,7 +23,7 @@ from experimento.judgement.models import (
 )
 from experimento.judgement.requirements import MetricKind, Requirement, decide_count, make_result
 from experimento.runs.latency import PERCENTILES
-from experimento.runs.legacy_messages import translate_stored
+from experimento.runs.legacy_messages import translate_stored, translate_stored_reason
 from experimento.runs.models import Sample, StoredFinding
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import ENDS, FINDINGS, Run
@@ -37,29 +37,48 @@ _NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
 def group_reasons(records: Iterable[Record], shown: int = SHOWN) -> Reasons:
     """Count unaccepted requests by reason: the `shown` most frequent reasons, and totals for the rest.
 
-    Reasons that differ only in their numbers are merged, with `…` for each number. The status code is kept.
+    Reasons that differ only in their numbers are merged, with ranges: `hay 10–300 consultas`.
     """
     no_reason = _("sin motivo anotado")
     counts = Counter(
         (record.code, record.reason or no_reason) for record in records if record.outcome is not RequestOutcome.ACCEPTED
     )
-    groups: dict[tuple[int | None, str], Counter[str]] = {}
+    groups: dict[tuple[object, ...], Counter[str]] = {}
     for (code, reason), times in counts.items():
-        groups.setdefault((code, _elide_numbers(code, reason)), Counter())[reason] += times
-    ranked = [
-        (next(iter(texts)) if len(texts) == 1 else pattern, texts.total()) for (_code, pattern), texts in groups.items()
-    ]
+        groups.setdefault((code, *_NUMBER.split(reason)), Counter())[reason] += times
+    ranked = [(list(texts), texts.total()) for texts in groups.values()]
     ranked.sort(key=lambda group: -group[1])
     rest = ranked[shown:]
     return {
-        "reasons": [{"reason": clean(translate_stored(reason)), "count": times} for reason, times in ranked[:shown]],
-        "more_reasons": {"reasons": len(rest), "count": sum(times for _reason, times in rest)},
+        "reasons": [
+            {"reason": clean(_translate_reason(_merge_numbers(texts))), "count": times}
+            for texts, times in ranked[:shown]
+        ],
+        "more_reasons": {"reasons": len(rest), "count": sum(times for _texts, times in rest)},
     }
 
 
-def _elide_numbers(code: int | None, reason: str) -> str:
-    head = f"{code}: " if reason.startswith(f"{code}: ") else ""
-    return head + _NUMBER.sub("…", reason.removeprefix(head))
+def _merge_numbers(reasons: Sequence[str]) -> str:
+    if len(reasons) == 1:
+        return reasons[0]
+    columns = zip(*map(_NUMBER.findall, reasons), strict=True)
+    return _NUMBER.sub(lambda _match: _format_range(set(next(columns))), reasons[0])
+
+
+def _format_range(numbers: set[str]) -> str:
+    if len(numbers) == 1:
+        return numbers.pop()
+    try:
+        ordered = sorted(numbers, key=lambda number: (float(number), number))
+    except ValueError:  # such as IP addresses
+        return "…"
+    return f"{ordered[0]}–{ordered[-1]}"
+
+
+def _translate_reason(reason: str) -> str:
+    """Translate a reason, or what follows its status code: the monitor refuses `GET /status` in Spanish."""
+    has_status = reason.partition(": ")[0].isdigit()
+    return translate_stored_reason(reason) if has_status else translate_stored(reason)
 
 
 _ENDS_UNSEEN = N_("un testigo de efectos no ve cómo terminó cada tarea; hacen falta diarios o un backend de resultados")

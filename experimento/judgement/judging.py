@@ -192,7 +192,7 @@ def _judge_requirement(run: Run, measures: Measures, requirement: Requirement, a
     if why := _explain_missing_evidence(run, requirement):
         return make_result(requirement, Verdict.INCONCLUSIVE, why)
     if requirement.kind is MetricKind.TIME:
-        within = _flag_within_limit(requirement, measures)
+        within = flag_within_limit(requirement, measures)
         possible = within | flag_untimed(measures, requirement.subject)
         item = _judge_latency(requirement, measures, assumption)
         item = _weigh_closed_load(item, run.plan, measures, possible, assumption)
@@ -351,7 +351,8 @@ def _compute_percentile(times: Floats, share: float) -> float | None:
     return value if np.isfinite(value) else None
 
 
-def _flag_within_limit(requirement: Requirement, measures: Measures) -> Flags:
+def flag_within_limit(requirement: Requirement, measures: Measures) -> Flags:
+    """Flag the requests that meet the limit of a latency requirement."""
     times = measures.stages[requirement.subject]  # NaN (no answer) is never within the limit
     return times < requirement.value if requirement.strict else times <= requirement.value
 
@@ -362,7 +363,7 @@ def _judge_time(requirement: Requirement, measures: Measures, assumption: Outage
     Every intended request counts; one without an answer took longer than any limit.
     """
     times = np.nan_to_num(measures.stages[requirement.subject], nan=np.inf)
-    within = _flag_within_limit(requirement, measures)
+    within = flag_within_limit(requirement, measures)
     judgement = judge_rate(within, requirement.share, outage=assumption.outage, progress=assumption.progress)
     reason = _(
         "{good} de {total} dentro de {time}", **_format_counts(judgement), time=format_duration(requirement.value)

@@ -114,6 +114,11 @@ def measure_run(run: Run) -> Measures:
     )
 
 
+def flag_late(measures: Measures) -> Flags:
+    """Flag the requests that were answered after their deadline."""
+    return measures.answered & ~measures.served
+
+
 def flag_untimed(measures: Measures, stage: str) -> Flags:
     """Flag the requests that finished but have no time for this stage. Their latency is unknown, not infinite."""
     return np.asarray(measures.answered & np.isnan(measures.stages[stage]))

@@ -104,6 +104,7 @@ class ServiceShare(Share):
 
     basis: Literal["answered", "accepted"]  # "accepted" if the run was not reconciled
     deadline: float  # seconds
+    late: NotRequired[int]  # answers that came after the deadline; an older summary lacks it
     by_time: float | None
 
 
@@ -381,6 +382,7 @@ class Summary(TypedDict):
     timeline: Timeline
     events: Events
     trails: list[TrailSample]
+    cause: NotRequired[str]  # why the run missed its requirements, in one sentence
     problems: NotRequired[list[str]]  # parts of the suite that were not running, each with its cure
     masked: NotRequired[MaskedShare]  # absent if no request coincided with a fault
     detection: NotRequired[Detection]  # absent unless a fault was repeated

@@ -22,6 +22,7 @@ from experimento.judgement.accounting import (
 )
 from experimento.judgement.detection import describe_detection, explain_early_end
 from experimento.judgement.downtime import Outages, find_outages, judge_time, list_outages
+from experimento.judgement.failure_cause import explain_failure
 from experimento.judgement.incidents import CALL_CENTER, find_incidents
 from experimento.judgement.judging import downgrade_unproven, is_closed_model, judge_requirements
 from experimento.judgement.masking import (
@@ -34,6 +35,7 @@ from experimento.judgement.measures import (
     Measures,
     compute_share_by_time,
     count_unknown_outcomes,
+    flag_late,
     flag_unjudged,
     flag_untimed,
     has_client_limited,
@@ -157,6 +159,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         "service": {
             "basis": "answered" if run.reconciled else "accepted",
             "deadline": run.deadline,
+            "late": int(flag_late(measures).sum()),
             **_serialise_share(service),
             "by_time": compute_share_by_time(measures.clock, measures.served),
         },
@@ -198,6 +201,8 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         was_down = any(entry["target"] == CALL_CENTER for entry in incidents["list"])
         if was_down and (reported := summary["reported"]) and reported["fits"] is False:
             reported["fits"] = None  # the outage explains the difference from the setting
+    if cause := explain_failure(run, measures, requirements, summary):
+        summary["cause"] = cause
     return summary
 
 

@@ -8,13 +8,14 @@ from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
 from comun.messages import Hop
 from experimento.exits import Exit
-from experimento.judgement.models import Downtime, MoreReasons, RequirementResult, Summary, TimeAvailability
+from experimento.judgement.models import Downtime, MoreReasons, RequirementResult, Share, Summary, TimeAvailability
 from experimento.judgement.requirements import MetricKind
 from experimento.reconciliation.findings import END_TITLES
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import ENDS
 from experimento.stats.formatting import format_duration as duration
+from experimento.stats.formatting import round_share
 from experimento.stats.intervals import MIN_EFFECTIVE_SIZE
 from experimento.stats.verdict import PLAIN_FAILURE, Verdict
 
@@ -144,6 +145,26 @@ def count_outcomes_by_title(requests: Mapping[str, Any]) -> dict[str, int]:
     return counts
 
 
+def omit_misleading_zeros(counts: Mapping[str, int], summary: Summary) -> dict[str, int]:
+    """Return counts by title. If answers came late, leave out a "no answer: 0", which would seem to deny it."""
+    denials = (_(OUTCOME_TITLES[RequestOutcome.UNKNOWN]), _(END_TITLES["unanswered"]))
+    omitted = denials if summary["service"].get("late") else ()
+    return {title: number for title, number in counts.items() if number or title not in omitted}
+
+
+def describe_late_answers(summary: Summary) -> list[str]:
+    """Return a line that counts the answers after the deadline, if there are any."""
+    service = summary["service"]
+    if not (late := service.get("late")):
+        return []
+    return [_("Respuestas fuera del plazo de {time}: {n}", time=duration(service["deadline"] * 1e6), n=count(late))]
+
+
+def describe_cause(summary: Summary) -> list[str]:
+    """Return the line that says why the run failed, if it did."""
+    return [_("Causa: {cause}.", cause=summary["cause"])] if "cause" in summary else []
+
+
 def describe_more_reasons(more: MoreReasons) -> str:
     """Describe how many requests have an unlisted reason."""
     return ngettext(
@@ -235,6 +256,28 @@ def explain_small_sample(worth: float) -> str:
     )
 
 
+def explain_missing_interval(share: Share, summary: Summary) -> str:
+    """Explain why a share has no interval. A run that failed in one block does not lack requests."""
+    has_failed = "cause" in summary and share["good"] < share["total"]
+    if has_failed and share["total"] >= MIN_EFFECTIVE_SIZE and not summary["run"]["plan"].get("outage"):
+        return _("sin intervalo, porque los fallos llegaron juntos")
+    return explain_small_sample(share["total"] / share["effect"])
+
+
+def format_share(ratio: float | None, share: Share, summary: Summary) -> str:
+    """Format the `ratio` to show for a share, with its interval or the reason why it has none."""
+    if not share["bounded"]:
+        return f"{percent(ratio)}; {explain_missing_interval(share, summary)}"
+    return f"{percent(ratio)} [{percent(share['low'])}; {percent(share['high'])}]"
+
+
+def round_service_ratio(summary: Summary) -> float | None:
+    """Return the served share as a report shows it; None without requests."""
+    service = summary["service"]
+    targets = [item["target"] for item in summary["requirements"] if item["subject"] == "service"]
+    return round_share(service["good"], service["total"], targets) if service["total"] else None
+
+
 def explain_plain_failure(spent: float) -> str:
     """Explain a "not met" that rests on the `spent` error budgets and not on an interval."""
     return _(
@@ -297,6 +340,20 @@ def describe_time_verdict(proven: TimeAvailability) -> str:
         return _("el {share} del tiempo: {verdict}", **values)
     longest = duration(proven["holds"])
     return _("el {share} del tiempo: {verdict}, si ningún corte dura más de {longest}", longest=longest, **values)
+
+
+def describe_time_availability(share: str, downtime: Downtime) -> Iterable[str]:
+    """Yield the lines on the availability by time, which is `share`."""
+    if (proven := downtime["proven"]) is None:
+        yield _("Disponibilidad del servicio por tiempo: {share} ({how})", share=share, how=_(BY_TIME))
+        return
+    share += f" [{percent(proven['low'])}; {percent(proven['high'])}]"
+    explanation = describe_outages(downtime)
+    if proven["verdict"] is not None:
+        explanation += f"; {describe_time_verdict(proven)}"
+    yield _("Disponibilidad del servicio por tiempo: {share} ({how})", share=share, how=explanation)
+    if downtime["outages"]:
+        yield capitalise_first(describe_mean_times(proven))
 
 
 def describe_mean_times(proven: TimeAvailability) -> str:

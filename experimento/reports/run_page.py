@@ -7,7 +7,7 @@ from typing import Any
 from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import _, ngettext
 from experimento.judgement import wording
-from experimento.judgement.models import EventEntry, ReportedShare, Share, Summary, TimeAvailability, TrailSample
+from experimento.judgement.models import EventEntry, Share, Summary, TimeAvailability, TrailSample
 from experimento.output.document import (
     Block,
     Bullets,
@@ -83,7 +83,7 @@ def build_availability(
     if summary["service"]["by_time"] is not None:
         cards.append(Section(_("Disponibilidad del servicio por tiempo"), _describe_uptime(summary, target)))
     if _is_suite(summary):
-        cards.append(Section(_("Disponibilidad que informa el receptor"), _describe_reported(summary["reported"])))
+        cards.append(Section(_("Disponibilidad que informa el receptor"), _describe_reported(summary)))
         kinds.append(
             (
                 _("La que informa el receptor"),
@@ -113,9 +113,9 @@ def _describe_service(summary: Summary, target: float | None, budget: str | None
             )
         )
     return [
-        _show_figure(service["ratio"]),
+        _show_figure(wording.round_service_ratio(summary)),
         _note(basis),
-        _draw_share(service, target, _("requisito: {share}", share=percent(target))),
+        _draw_share(summary, service, target, _("requisito: {share}", share=percent(target))),
         _note(*notes),
     ]
 
@@ -140,12 +140,13 @@ def _describe_uptime(summary: Summary, target: float | None) -> Document:
     ]
 
 
-def _describe_reported(reported: ReportedShare | None) -> Document:
-    if reported is None:
+def _describe_reported(summary: Summary) -> Document:
+    if (reported := summary["reported"]) is None:
         return [
             _show_figure(None),
             _note(_("La ejecución no se pudo conciliar: no se sabe qué respondió el receptor.")),
         ]
+    setting = reported["setting"]
     self_check: list[Text] = []
     if reported["fits"]:
         self_check = [Marked(Tone.GOOD, _("Encaja con lo configurado: el instrumento mide bien."))]
@@ -160,17 +161,17 @@ def _describe_reported(reported: ReportedShare | None) -> Document:
                 total=count(reported["total"]),
             )
         ),
-        _draw_share(reported, reported["setting"], _("configurado: {share}", share=percent(reported["setting"]))),
+        _draw_share(summary, reported, setting, _("configurado: {share}", share=percent(setting))),
         _note(*self_check),
     ]
 
 
-def _draw_share(share: Share, limit: float | None, label: str) -> Drawing:
+def _draw_share(summary: Summary, share: Share, limit: float | None, label: str) -> Drawing:
     """Draw a share and its confidence interval beside a `limit`, which `label` names."""
     if share["bounded"]:
         interval = wording.describe_interval(share["low"], share["high"])
     else:
-        interval = wording.explain_small_sample(share["total"] / share["effect"])
+        interval = wording.explain_missing_interval(share, summary)
     return draw(_CHARTS, "interval", share, _choose_axis_floor(share, limit), interval, limit, label)
 
 
@@ -196,7 +197,8 @@ def build_time_charts(summary: Summary, target: float | None) -> Document:
             "veredicto llega cuando deja el requisito a un lado.",
             sure=percent(0.95),
         )
-    charts: list[Block] = [_note(note), draw(_CHARTS, "availability", summary["service"], summary["timeline"], target)]
+    service = {**summary["service"], "ratio": wording.round_service_ratio(summary)}
+    charts: list[Block] = [_note(note), draw(_CHARTS, "availability", service, summary["timeline"], target)]
     if (lanes := build_incident_lanes(summary)) and (incidents := summary.get("incidents")):
         remarks = [
             (detection.get_target_title(entry["target"]), detection.explain_unobserved_time(entry))
@@ -247,7 +249,7 @@ def build_trails(summary: Summary) -> Section:
 def tabulate_accounting(summary: Summary, headline: str) -> Columns:
     """Return what became of the requests, by the client and by the other sources, and where those disagree."""
     requests = summary["requests"]
-    outcomes = list(wording.count_outcomes_by_title(requests).items())
+    outcomes = wording.omit_misleading_zeros(wording.count_outcomes_by_title(requests), summary)
     tables = [
         _tabulate_total(_("Peticiones previstas, según el cliente"), outcomes, _("Previstas"), requests["intended"])
     ]
@@ -260,7 +262,8 @@ def tabulate_accounting(summary: Summary, headline: str) -> Columns:
         title = _("Consultas aceptadas, según el libro de registro")
     else:
         title = _("Peticiones aceptadas, según los diarios y los testigos")
-    ends = [(name, accounting[end]) for end, name in wording.get_end_titles(summary).items()]
+    ends = {name: accounting[end] for end, name in wording.get_end_titles(summary).items()}
+    ends = wording.omit_misleading_zeros(ends, summary)
     tables.append(_tabulate_total(title, ends, _("Aceptadas"), accounting["accepted"]))
     if accounting.get("from_monitor") and accounting["clean"]:
         return Columns(tables)  # a single source has nothing to disagree with
@@ -282,8 +285,8 @@ def tabulate_accounting(summary: Summary, headline: str) -> Columns:
     return Columns([*tables, Section(_("Desacuerdos entre testigos"), disagreements)])
 
 
-def _tabulate_total(title: str, parts: Sequence[tuple[str, int]], total_title: str, total: int) -> Section:
-    rows: list[list[Text]] = [[name, count(number)] for name, number in parts]
+def _tabulate_total(title: str, parts: Mapping[str, int], total_title: str, total: int) -> Section:
+    rows: list[list[Text]] = [[name, count(number)] for name, number in parts.items()]
     return Section(
         title, [Table(("", ""), [*rows, [Styled(total_title, bold=True), Styled(count(total), bold=True)]], "<>")]
     )

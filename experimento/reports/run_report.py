@@ -1,6 +1,7 @@
 """Build the report of a run as one document, and render it for a terminal. `run_page` has what only the page shows."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -14,7 +15,7 @@ from experimento.exits import Exit
 from experimento.judgement import wording
 from experimento.judgement.accounting import explain_unchecked
 from experimento.judgement.judging import is_closed_model
-from experimento.judgement.models import Downtime, RequirementResult, Share, Summary
+from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.requirements import MASKED, OF_MONITOR, MetricKind
 from experimento.output import markup_renderers, terminal
 from experimento.output.document import (
@@ -54,15 +55,21 @@ _RANKS = ("p50", "p90", "p99", "max")  # the page has room for more
 _quote = partial(Untrusted, limit=MAX_MESSAGE_LENGTH)
 
 
-def build_document(summary: Summary, *, for_programs: bool = False) -> Document:
-    """Return the report. With `for_programs`, requirements and detection times are the lines that scripts parse."""
+def build_document(summary: Summary, *, for_programs: bool = False, for_terminal: bool = False) -> Document:
+    """Return the report. With `for_programs`, requirements and detection times are the lines that scripts parse.
+
+    A terminal shows the verdict last, so `for_terminal` puts the cause of a failure apart from it, on the first line.
+    """
+    cause = Paragraph([*map(_quote, wording.describe_cause(summary))], Emphasis.ALARM)
+    answer = _build_answer(summary, for_programs=for_programs)
+    opening: Document = [cause, answer] if for_terminal else [replace(answer, blocks=[cause, *answer.blocks])]
     findings = finding_texts.list_finding_items(finding_texts.get_run_findings(summary))
     provenance = list_provenance_rows(summary["run"])
     availability = run_page.build_availability(
         summary, get_service_target(summary), describe_error_budget(summary), is_answers_only=is_answers_only(summary)
     )
     return [
-        _build_answer(summary, for_programs=for_programs),
+        *opening,
         Section(_("Causas y remedios"), [Bullets(findings)]),
         _build_detection(summary, for_programs=for_programs),
         OnPage(availability, [Paragraph([*_describe_accounting(summary), *_describe_availability(summary)])]),
@@ -85,7 +92,8 @@ render_markdown = MARKUP_RENDERERS["markdown"]
 
 def render_text(summary: Summary, paint: Paint = plain, width: int = terminal.WIDE) -> str:
     """Render the report for a terminal of `width` columns, or by default for a pipe. The verdict comes last."""
-    return terminal.render(build_document(summary, for_programs=width >= terminal.WIDE), paint, width)
+    document = build_document(summary, for_programs=width >= terminal.WIDE, for_terminal=True)
+    return terminal.render(document, paint, width)
 
 
 def print_report(summary: Summary) -> None:
@@ -251,7 +259,7 @@ def _build_latencies(summary: Summary) -> OnPage:
 
 def _build_accounting(summary: Summary) -> OnPage:
     reasons = Section(_("Por qué no se aceptaron"), [Bullets([*map(_quote, _list_refusal_reasons(summary))])])
-    notes = [f"{line}." for line in list_unchecked_findings(summary)]
+    notes = [f"{line}." for line in (*wording.describe_late_answers(summary), *list_unchecked_findings(summary))]
     if is_answers_only(summary):
         notes.append(_("Sin diarios ni testigos, solo cuentan las respuestas que recibió el cliente."))
     elif summary["accounting"] is None:
@@ -267,8 +275,9 @@ def _build_accounting(summary: Summary) -> OnPage:
 
 
 def list_brief_lines(summary: Summary, paint: Paint = plain) -> list[str]:
-    """Return the short report: losses, the confidence interval, unmet requirements, warnings and the verdict."""
-    lines = [*_describe_accounting(summary)[1:], _describe_availability(summary)[0], *_list_refusal_reasons(summary)]
+    """Return the short report: the cause, losses, the interval, unmet requirements, warnings and the verdict."""
+    lines = wording.describe_cause(summary)
+    lines += [*_describe_accounting(summary)[1:], _describe_availability(summary)[0], *_list_refusal_reasons(summary)]
     unmet = [item for item in summary["requirements"] if item["verdict"] != Verdict.MET and not _is_evident(item)]
     lines += [f"{format_requirement(item, paint)} ({wording.format_inline_reason(item['reason'])})" for item in unmet]
     lines += [mark_with_verdict(Verdict.INCONCLUSIVE, gap, paint) for gap in _list_unmentioned_gaps(summary)]
@@ -365,23 +374,22 @@ def describe_error_budget(summary: Summary) -> str | None:
 def _describe_accounting(summary: Summary) -> list[str]:
     requests: Mapping[str, Any] = summary["requests"]  # both are indexed by the keys of the title tables
     accounting: Mapping[str, Any] | None = summary["accounting"]
-    parts = [f"{title.lower()} {count(number)}" for title, number in wording.count_outcomes_by_title(requests).items()]
+    outcomes = wording.omit_misleading_zeros(wording.count_outcomes_by_title(requests), summary)
+    parts = [f"{title.lower()} {count(number)}" for title, number in outcomes.items()]
     lines = [_("Peticiones: {total} = {parts}", total=count(requests["intended"]), parts=" + ".join(parts))]
     if is_answers_only(summary):
         return lines
     if accounting is None:
         return [*lines, _("Consultas: la ejecución no se pudo conciliar")]
-    final_states = (
-        (name, title) for name, title in wording.get_end_titles(summary).items() if accounting[name] or name != "cut"
-    )
-    values = {
-        "total": count(accounting["accepted"]),
-        "parts": " + ".join(f"{title} {count(accounting[name])}" for name, title in final_states),
-    }
+    titles = wording.get_end_titles(summary)
+    ends = {title: accounting[name] for name, title in titles.items() if accounting[name] or name != "cut"}
+    parts = [f"{title} {count(number)}" for title, number in wording.omit_misleading_zeros(ends, summary).items()]
+    values = {"total": count(accounting["accepted"]), "parts": " + ".join(parts)}
     if "experiment" in summary["run"]["plan"]:
         lines.append(_("Peticiones aceptadas: {total} = {parts}", **values))
     else:
         lines.append(_("Consultas aceptadas: {total} = {parts}", **values))
+    lines += wording.describe_late_answers(summary)
     if accounting.get("from_monitor") and accounting["clean"]:
         return lines  # a warning says that the files were not compared
     findings = [f"{_(FINDING_TITLES[name]).lower()} {count(accounting[name]['count'])}" for name in FINDINGS]
@@ -413,7 +421,7 @@ def _list_refusal_reasons(summary: Summary) -> list[str]:
 def _describe_availability(summary: Summary) -> list[str]:
     service = summary["service"]
     reported = summary["reported"]
-    share = _format_share(service)
+    share = wording.format_share(wording.round_service_ratio(summary), service, summary)
     if service["basis"] == "answered":
         lines = [_("Disponibilidad del servicio: {share} (atendidas a tiempo)", share=share)]
     elif is_answers_only(summary):
@@ -422,34 +430,16 @@ def _describe_availability(summary: Summary) -> list[str]:
         line = _("Disponibilidad del servicio: {share} (aceptadas; no se pudo conciliar su respuesta)", share=share)
         lines = [line]
     if service["by_time"] is not None:
-        lines += _describe_time_availability(percent(service["by_time"]), summary["downtime"])
+        lines += wording.describe_time_availability(percent(service["by_time"]), summary["downtime"])
     if budget := describe_error_budget(summary):
         lines.append(budget)
     if reported is not None:
-        line = _("Disponibilidad que informa el receptor: {share}", share=_format_share(reported))
+        share = wording.format_share(reported["ratio"], reported, summary)
+        line = _("Disponibilidad que informa el receptor: {share}", share=share)
         if reported["setting"] is not None:
             line += _(", configurado al {share}", share=percent(reported["setting"]))
         lines.append(line)
     return lines
-
-
-def _describe_time_availability(share: str, downtime: Downtime) -> Iterable[str]:
-    if (proven := downtime["proven"]) is None:
-        yield _("Disponibilidad del servicio por tiempo: {share} ({how})", share=share, how=_(wording.BY_TIME))
-        return
-    share += f" [{percent(proven['low'])}; {percent(proven['high'])}]"
-    explanation = wording.describe_outages(downtime)
-    if proven["verdict"] is not None:
-        explanation += f"; {wording.describe_time_verdict(proven)}"
-    yield _("Disponibilidad del servicio por tiempo: {share} ({how})", share=share, how=explanation)
-    if downtime["outages"]:
-        yield wording.capitalise_first(wording.describe_mean_times(proven))
-
-
-def _format_share(share: Share) -> str:
-    if not share["bounded"]:
-        return f"{percent(share['ratio'])}; {wording.explain_small_sample(share['total'] / share['effect'])}"
-    return f"{percent(share['ratio'])} [{percent(share['low'])}; {percent(share['high'])}]"
 
 
 def _list_warnings(summary: Summary) -> list[str]:

@@ -138,6 +138,6 @@ def _split_template(text: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
 
 
 def translate_stored_reason(reason: str) -> str:
-    """Translate a dead letter's reason, `ExceptionName: sentence`, which workers write in Spanish."""
+    """Translate the Spanish sentence of a dead letter's `ExceptionName: sentence` or of a refusal's `503: sentence`."""
     kind, separator, sentence = reason.partition(": ")
     return f"{kind}{separator}{translate_stored(sentence)}"

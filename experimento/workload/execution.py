@@ -103,10 +103,8 @@ def list_generator_warnings(fared: GeneratorStats, model: ClosedModel | OpenMode
     if isinstance(model, ClosedModel) and model.lockstep:
         messages.append(
             ngettext(
-                "--lockstep: los hilos piden a la vez, así que la muestra vale lo que {n} ráfaga y no lo que {all} "
-                "peticiones repartidas; lo que falla antes o después de ella no se ve",
-                "--lockstep: los hilos piden en ráfagas, así que la muestra vale lo que {n} ráfagas y no lo que {all} "
-                "peticiones repartidas; lo que falla entre dos ráfagas no se ve",
+                "--lockstep: las {all} peticiones salen en {n} ráfaga; lo que falla antes o después de ella no se ve",
+                "--lockstep: las {all} peticiones salen en {n} ráfagas; lo que falla entre dos ráfagas no se ve",
                 model.requests,
                 n=count(model.requests),
                 all=count(model.planned),

@@ -7,7 +7,7 @@ from comun.i18n.figures import count, percent
 from comun.i18n.language import _
 from experimento.runs.latency import pick_percentile
 from experimento.runs.records import Record, RequestOutcome
-from experimento.stats.formatting import format_duration
+from experimento.stats.formatting import format_duration, round_share
 
 _RECENT = 2_000  # latencies that the live p99 is taken from
 _WINDOW = 3_000_000  # microseconds that the live rate is taken over
@@ -53,7 +53,7 @@ class LiveStats:
             return _("esperando respuestas")
         return _(
             "{share} aceptadas · {rate}/s · p99 {p99}",
-            share=percent(self.availability),
+            share=percent(round_share(self.accepted, self.made)),
             rate=count(self.rate),
             p99=format_duration(self.p99),
         )

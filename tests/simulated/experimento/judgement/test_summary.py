@@ -310,7 +310,7 @@ def test_reasons_that_differ_only_in_numbers_are_grouped_and_identical_ones_keep
     ]
     told = group_reasons([Record(None, 0, 0, 0, RequestOutcome.REFUSED, *each) for each in refused], shown=3)
     assert [(each["reason"], each["count"]) for each in told["reasons"]] == [
-        ("503: hay … consultas en vuelo y caben …", 3),
+        ("503: hay 120–133 consultas en vuelo y caben 100", 3),
         ("500: falla la línea 7", 2),
         ("sin motivo anotado", 1),
     ]

@@ -370,7 +370,7 @@ def test_each_refusal_reason_has_a_line_with_its_count_and_the_rest_are_summed()
     ]
     told = render(summary(replace(run, records=[*rows, *run.records[412:]])), "text").splitlines()
     at = told.index("Por qué no se aceptaron:")
-    assert told[at + 1] == "  390 × 503: hay … consultas"
+    assert told[at + 1] == "  390 × 503: hay 0–389 consultas"
     assert told[at + 2].startswith("  2 × motivo")
     assert told[at + 11] == "  y 4 más de otros 3 motivos"
 

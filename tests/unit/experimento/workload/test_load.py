@@ -169,9 +169,9 @@ def test_the_same_seed_gives_the_same_pauses_and_each_user_has_its_own() -> None
     assert first(0, 1) != first(0, 2)
 
 
-def test_a_load_in_lock_step_says_what_its_sample_is_worth() -> None:
+def test_a_load_in_lock_step_counts_its_bursts() -> None:
     fared = DelayCounter().result(1, 0.1, 1)
-    assert "vale lo que 10 ráfagas" in list_generator_warnings(fared, ClosedModel(100, 10, 1, lockstep=True))[0]
+    assert "peticiones salen en 10 ráfagas" in list_generator_warnings(fared, ClosedModel(100, 10, 1, lockstep=True))[0]
     assert list_generator_warnings(fared, ClosedModel(100, 10, 1)) == []
 
 
@@ -187,8 +187,8 @@ def test_what_a_load_says_is_said_in_english_too() -> None:
         assert live.text() == "waiting for answers"
         live.add([record()] * 1_234, 1_000_000)
         assert live.text() == f"100% accepted · 1,234/s · p99 1{THIN}ms"
-        worth, busy, unsent = list_generator_warnings(fared, ClosedModel(100, 10, 1, lockstep=True))
-    assert "the sample is worth 10 volleys and not 1,000 requests spread out" in worth
+        bursts, busy, unsent = list_generator_warnings(fared, ClosedModel(100, 10, 1, lockstep=True))
+    assert "the 1,000 requests are sent in 10 bursts" in bursts
     assert busy.startswith("the generator used 99% of a core")
     assert unsent.startswith("1 request was still waiting for a connection")
 
