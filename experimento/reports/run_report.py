@@ -64,6 +64,7 @@ def build_document(summary: Summary, *, for_programs: bool = False, for_terminal
     answer = _build_answer(summary, for_programs=for_programs)
     opening: Document = [cause, answer] if for_terminal else [replace(answer, blocks=[cause, *answer.blocks])]
     findings = finding_texts.list_finding_items(finding_texts.get_run_findings(summary))
+    sums = _describe_accounting(summary, for_programs=for_programs)
     provenance = list_provenance_rows(summary["run"])
     availability = run_page.build_availability(
         summary, get_service_target(summary), describe_error_budget(summary), is_answers_only=is_answers_only(summary)
@@ -72,7 +73,7 @@ def build_document(summary: Summary, *, for_programs: bool = False, for_terminal
         *opening,
         Section(_("Causas y remedios"), [Bullets(findings)]),
         _build_detection(summary, for_programs=for_programs),
-        OnPage(availability, [Paragraph([*_describe_accounting(summary), *_describe_availability(summary)])]),
+        OnPage(availability, [Paragraph([*sums, *_describe_availability(summary)])]),
         _build_timeline(summary),
         _build_latencies(summary),
         OnPage([] if is_answers_only(summary) else [run_page.build_trails(summary)]),
@@ -371,10 +372,15 @@ def describe_error_budget(summary: Summary) -> str | None:
     return _("Presupuesto de errores: fallos {spent}, permitidos {allowed}", spent=failures, allowed=count(allowed))
 
 
-def _describe_accounting(summary: Summary) -> list[str]:
+def _describe_accounting(summary: Summary, *, for_programs: bool = False) -> list[str]:
+    """Return the lines that add up the requests. Those `for_programs` always have the same terms."""
+
+    def select_terms(counts: Mapping[str, int]) -> Mapping[str, int]:
+        return counts if for_programs else wording.omit_misleading_zeros(counts, summary)
+
     requests: Mapping[str, Any] = summary["requests"]  # both are indexed by the keys of the title tables
     accounting: Mapping[str, Any] | None = summary["accounting"]
-    outcomes = wording.omit_misleading_zeros(wording.count_outcomes_by_title(requests), summary)
+    outcomes = select_terms(wording.count_outcomes_by_title(requests))
     parts = [f"{title.lower()} {count(number)}" for title, number in outcomes.items()]
     lines = [_("Peticiones: {total} = {parts}", total=count(requests["intended"]), parts=" + ".join(parts))]
     if is_answers_only(summary):
@@ -383,7 +389,7 @@ def _describe_accounting(summary: Summary) -> list[str]:
         return [*lines, _("Consultas: la ejecución no se pudo conciliar")]
     titles = wording.get_end_titles(summary)
     ends = {title: accounting[name] for name, title in titles.items() if accounting[name] or name != "cut"}
-    parts = [f"{title} {count(number)}" for title, number in wording.omit_misleading_zeros(ends, summary).items()]
+    parts = [f"{title} {count(number)}" for title, number in select_terms(ends).items()]
     values = {"total": count(accounting["accepted"]), "parts": " + ".join(parts)}
     if "experiment" in summary["run"]["plan"]:
         lines.append(_("Peticiones aceptadas: {total} = {parts}", **values))
