@@ -133,7 +133,7 @@ class Bus:
             return
         self._sent_hops.add(hop)
         wire = encode(checks)
-        size = portion or MAX_BATCH
+        size = min(portion or MAX_BATCH, MAX_BATCH)
         batches = [wire[start : start + size] for start in range(0, len(wire), size)]
         if to is None:
             self._publish(Route.WRITE_LOG, [(int(hop), batch) for batch in batches])
