@@ -245,6 +245,8 @@ def _run_program(words):
     # The agent would take the frames of this file for the application's, and multiprocessing would run it again.
     globals().update(__name__="fork_server", __file__=None)
     main = sys.modules["__main__"] = type(sys)("__main__")
+    if "__mp_main__" in sys.modules:  # multiprocessing's alias; `inspect` fails on a module whose file is None
+        sys.modules["__mp_main__"] = main
     match words:
         case ["-m", module, *arguments]:
             sys.argv = [module, *arguments]
