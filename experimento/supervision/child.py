@@ -59,6 +59,13 @@ class Child:
         """Whether the supervisor has asked the process to exit."""
         return self.stopping.is_set() or self.reloading
 
+    @property
+    def published_state(self) -> str:
+        """The state for other commands. A process that a reload is replacing is no longer ready."""
+        if self.missing:
+            return "given up"
+        return "starting" if self.reloading else self.state
+
     def enter(self, state: str) -> None:
         self.state = state
         self.since = time.time()

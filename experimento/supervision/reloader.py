@@ -27,6 +27,7 @@ from experimento.supervision import pinned
 
 _SKIPPED = {"__pycache__", "node_modules", "site-packages"}
 _DEFINITIONS = {ROOT / "comun/messages.py", ROOT / "comun/config/settings.py"}  # the supervisor has loaded these too
+_LOAD_SCRIPTS = {ROOT / "test_monitor.py", ROOT / "locustfile.py"}  # no role imports these
 _IMPORT_TIMEOUT = 30  # seconds
 _NAMED = 3  # changed files that a message names
 
@@ -164,7 +165,8 @@ def _check_definitions(changed: set[Path]) -> str:
 def _is_source(path: Path) -> bool:
     """Return whether a process would keep this file in memory. Editors' lock and backup files are not."""
     is_template = path.suffix == ".html" and "templates" in path.parts
-    return not path.name.startswith(".") and (path.suffix == ".py" or is_template)
+    is_unused = path.name.startswith(".") or path in _LOAD_SCRIPTS
+    return not is_unused and (path.suffix == ".py" or is_template)
 
 
 def _list_sources(directories: Iterable[Path]) -> set[Path]:

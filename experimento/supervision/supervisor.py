@@ -305,6 +305,7 @@ class Supervisor:
         for child in self._children:
             if child.spec.reloads:
                 child.reload(GRACE)
+        self._publish()
 
     def _kill_hung_workers(self, work: WorkSnapshot | None) -> None:
         for child in self._children:
@@ -406,7 +407,7 @@ class Supervisor:
         processes = {
             child.spec.name: Process(
                 child.pid,
-                "given up" if child.missing else child.state,
+                child.published_state,
                 child.since,
                 max(child.restarts, 0),
                 child.created,

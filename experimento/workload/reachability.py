@@ -2,6 +2,7 @@
 
 import socket
 import ssl
+import time
 
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable, SuiteError
@@ -17,6 +18,8 @@ from experimento.supervision.last_run import advise_start
 from experimento.system.reading import System
 from experimento.system.suite_address import describe_stopped_api, is_local_url, is_own_suite
 
+_LONGEST_START = 20.0  # seconds
+
 
 class Unreachable(SuiteError):
     """Raised when the system under test cannot be connected to."""
@@ -24,11 +27,25 @@ class Unreachable(SuiteError):
 
 def check_reachable(system: System, timeout: float) -> None:
     """Open and close a connection, then run the set-up steps. Raises Unreachable or ConfigurationError."""
+    if system.is_suite:
+        _wait_for_starting_roles(system.tables.put.url)
     _check_connection(system, timeout)
     try:
         system.session.open()
     except StoreUnavailable as exc:
         raise Unreachable(str(exc)) from exc
+
+
+def _wait_for_starting_roles(url: str) -> None:
+    """Wait for a reload to end. A test that follows a save would find no API, or measure the old code."""
+    settings = Settings.load()
+    deadline = time.monotonic() + _LONGEST_START
+    while time.monotonic() < deadline and (suite := running.read_supervised(settings.var_dir)):
+        roles = [suite.processes[role.id] for role in Role if role.id in suite.processes]
+        is_starting = any(role.state == "starting" and not role.failure for role in roles)
+        if not (is_starting and is_own_suite(url, settings)):
+            return
+        time.sleep(0.1)
 
 
 def _check_connection(system: System, timeout: float) -> None:

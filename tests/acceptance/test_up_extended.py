@@ -96,11 +96,14 @@ def test_a_fault_reaches_a_service_and_its_children_and_a_load_names_it(project:
 
 def test_a_save_restarts_the_processes_and_a_syntax_error_does_not(project: Project) -> None:
     before, source = ready(project), project.read("monitor/app.py")
+    (project.folder / "test_monitor.py").write_text("EXPECTED = 99.9")  # this restarts nothing
     project.append("monitor/app.py", "def broken(:")
     project.wait_for("SyntaxError")
     assert ready(project) == before
 
     (project.folder / "monitor/app.py").write_text(f"{source}\napp.add_url_rule('/new', 'new', lambda: 'saved')\n")
+    project.wait_for("Cambios en monitor/app.py: se recarga.")
+    assert "aceptadas 1 +" in project.run("python -m experimento load --threads 1 --requests 1").stdout
     wait_for_reload(project, before)
     assert project.get("/new").text == "saved"
     assert project.get("/status?wait=20").status_code == 200
