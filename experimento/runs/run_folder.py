@@ -8,7 +8,7 @@ from typing import Any, get_args
 
 from comun.i18n.figures import count
 from comun.i18n.language import _
-from comun.messages import DEADLINE
+from comun.messages import DEADLINE, Status
 from experimento.runs import detection, events, records, trails
 from experimento.runs.detection import Injection, MonitorIncident, Observations
 from experimento.runs.events import Event
@@ -142,6 +142,20 @@ def _is_clean(reconciliation: Reconciliation) -> bool:
     ended = (reconciliation.get("available") or 0) + (reconciliation.get("unavailable") or 0)
     findings = any((reconciliation.get(kind) or {}).get("count") for kind in FINDINGS)
     return reconciliation.get("accepted") == ended and not findings and not reconciliation.get("partial")
+
+
+def add_later_ends(reconciliation: dict[str, Any], later_trails: Mapping[str, Trail]) -> None:
+    """Count the checks that ended during the reconciliation, in place, so that a report has one figure for each end."""
+    statuses = Counter(trail.status for trail in later_trails.values())
+    gains = {
+        status.name.lower(): statuses[status] - reconciliation[status.name.lower()]
+        for status in (Status.AVAILABLE, Status.UNAVAILABLE, Status.UNANSWERED)
+    }
+    if min(gains.values()) < 0 or sum(gains.values()) > reconciliation["in_flight"]:
+        return  # more has changed than checks ending, such as a trimmed ledger
+    for end, gain in gains.items():
+        reconciliation[end] += gain
+        reconciliation["in_flight"] -= gain
 
 
 def add_repeated_ids(found: dict[str, Any], ids: Sequence[str]) -> dict[str, Any]:

@@ -89,7 +89,9 @@ class SuiteEvidence:
                 return ask_monitor(doubt)
         self._check_known(suite, ids)
         reconciliation = run_folder.add_repeated_ids(verify.reconcile_run(suite, ids), ids)
-        trails.write_trails(folder, trails.read_ledger_trails(suite.logs_dir, ids))
+        ledger_trails = trails.read_ledger_trails(suite.logs_dir, ids)
+        run_folder.add_later_ends(reconciliation, ledger_trails)
+        trails.write_trails(folder, ledger_trails)
         records.write_document(folder / run_folder.RECONCILIATION, reconciliation)
         return {"interrupted": interrupted, "receptor_availability": self._fetch_receptor_setting()}
 

@@ -12,7 +12,7 @@ from comun.messages import Status
 from experimento.reports import formats
 from experimento.reports.run_report import list_brief_lines, render_text
 from experimento.runs.records import RequestOutcome
-from experimento.runs.run_folder import read_run
+from experimento.runs.run_folder import add_later_ends, read_run
 from experimento.runs.trails import Trail
 from experimento.workload.live import LiveStats
 from test_monitor import closing_lines
@@ -108,6 +108,14 @@ def test_a_backlog_counts_its_unfinished_and_its_late_requests():
         "the longest wait was in the queue “callcenter”",
         "50 of 300 requests took over 30\u202fs to be answered",
     ]
+
+
+def test_checks_that_end_during_the_reconciliation_count_as_their_trails_say():
+    earlier, later = (make_failing_run(["pending"] * number) for number in (70, 45))
+    add_later_ends(earlier.reconciliation, later.trails)
+    summary = judged(replace(later, reconciliation=earlier.reconciliation))
+    assert summary["cause"].startswith("45 of 300")
+    assert summary["accounting"] == judged(later)["accounting"]
 
 
 def test_another_system_has_its_own_hops_and_tasks():
