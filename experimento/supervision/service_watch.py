@@ -7,6 +7,7 @@ import psutil
 from comun.store.service_states import ServiceReport, ServiceState
 from experimento.output.terminal import shorten_path
 from experimento.supervision.child import Child
+from experimento.supervision.running import Process
 
 
 class ServiceWatch:
@@ -28,6 +29,11 @@ class ServiceWatch:
         for name, report in self._reports.items():
             self._reports[name] = report.enter(_read_state(self._children[name], report.state), now)
         return list(self._reports.values())
+
+    def mark_paused(self, processes: dict[str, Process]) -> dict[str, Process]:
+        """Return the rows of the process table, with the paused services as unresponsive."""
+        paused = [name for name, report in self._reports.items() if report.state is ServiceState.PAUSED]
+        return processes | {name: processes[name]._replace(state="unresponsive") for name in paused}
 
 
 def _read_state(child: Child, previous: ServiceState) -> ServiceState:

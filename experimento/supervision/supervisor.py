@@ -177,6 +177,7 @@ class Supervisor:
                 self._console.say(notice)
             if services := self._services.poll(time.time()):
                 await self._probe(partial(self._observer.report_services, services), None)
+                self._console.show(self._services.mark_paused(self._list_processes()))
             for notice in problems.poll(work, services) if work else ():
                 self._console.say(notice)
             self._kill_hung_workers(work)
@@ -403,8 +404,8 @@ class Supervisor:
                 self._console.say(_("Consultas en curso: {count}…", count=count))
             await asyncio.sleep(READY_POLL)
 
-    def _publish(self) -> None:
-        processes = {
+    def _list_processes(self) -> dict[str, Process]:
+        return {
             child.spec.name: Process(
                 child.pid,
                 child.published_state,
@@ -415,6 +416,9 @@ class Supervisor:
             )
             for child in self._children
         }
+
+    def _publish(self) -> None:
+        processes = self._list_processes()
         self._console.show(processes)
         try:
             publish(self._var_dir, replace(self._state, processes=processes))

@@ -19,7 +19,7 @@ STATES = {  # state: label and style
     "starting": (N_("arrancando"), "yellow"),
     "ready": (N_("listo"), "green"),
     "stopped": (N_("detenido"), "dim"),
-    "unresponsive": (N_("bloqueado"), "bold red"),  # only `status` finds this out
+    "unresponsive": (N_("bloqueado"), "bold red"),  # shown, but never stored
     "given up": (N_("abandonado"), "bold red"),
 }
 WIDE = 48  # minimum terminal width for the restarts column

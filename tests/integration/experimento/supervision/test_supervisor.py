@@ -568,3 +568,17 @@ def test_a_service_that_keeps_exiting_is_reported_as_down(tmp_path: Path) -> Non
 
     Stage(tmp_path).run([shell("logs", STAYS), service], meanwhile, observer)
     assert "falta un módulo" in Path(observer.services[0].log).read_text()
+
+
+def test_the_table_of_up_shows_a_paused_service_as_unresponsive(tmp_path: Path, monkeypatch) -> None:
+    rows = {}
+    monkeypatch.setattr(Console, "show", lambda _console, processes: rows.update(processes))
+
+    async def meanwhile() -> None:
+        await asyncio.to_thread(wait_until, lambda: rows and rows["standby"].state == "ready", 20)
+        os.kill(rows["standby"].pid, signal.SIGSTOP)
+        await asyncio.to_thread(wait_until, lambda: rows["standby"].state == "unresponsive", 20)
+        os.kill(rows["standby"].pid, signal.SIGCONT)
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    assert Stage(tmp_path).run([replace(shell("standby", STAYS), is_service=True)], meanwhile, Quiet()) == Exit.MET
