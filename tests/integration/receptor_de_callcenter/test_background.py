@@ -8,12 +8,15 @@ from comun import store
 from comun.config.receptor_model import Component
 from comun.config.targets import Target
 from comun.ids import new_id
-from comun.messages import Status, make_requested
+from comun.messages import Role, Status, make_requested
+from comun.messaging.code_watch import CodeWatch
 from comun.store.outbox import Outbox
 from comun.store.probe_leases import ProbeLeases
+from comun.store.role_errors import read_errors
 from receptor_de_callcenter.background import Background
 from receptor_de_callcenter.probe_queue import ProbeQueue
 from receptor_de_callcenter.probes import FunctionProbe
+from receptor_de_callcenter.registered import RegisteredFunction
 from tests.support.waiting import wait_until
 
 (CHECK,) = make_requested([new_id(1_700_000_000_000_000, 1)])
@@ -36,6 +39,19 @@ def test_a_held_check_is_leased_probed_once_and_forwarded_before_shutdown_ends(c
     threading.Timer(0.05, released.set).start()
     background.shut_down(timeout=60)
     assert (calls, forwarded) == ([CHECK.id], [CHECK._replace(status=Status.AVAILABLE)])
+
+
+def test_a_check_whose_registered_function_raises_gets_no_answer_and_the_line_is_named(client, request):
+    code_watch = CodeWatch(client, Role.CALLCENTER)
+    request.addfinalizer(code_watch.start().stop)
+    function = RegisteredFunction(lambda check_id: {}[check_id], 2, code_watch)
+    forwarded = []
+    background = Background(ProbeLeases(client), forwarded.extend, grace=3)
+    background.start([(CHECK, ProbeQueue(Target("default", function.component, timeout=60), function, at_once=2))])
+    (error,) = wait_until(lambda: read_errors(client), timeout=30)
+    background.shut_down(timeout=60)
+    assert (forwarded, error.detail.partition(":")[0]) == ([], "KeyError")
+    assert "test_background.py:" in error.places[0]
 
 
 def test_a_lease_ends_by_the_outbox_clock_and_is_then_removed(client):
