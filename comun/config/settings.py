@@ -137,12 +137,13 @@ class Settings:
         return {name: value.strip()} if name else {}
 
     @classmethod
-    def load(cls, environ: Mapping[str, str] = os.environ) -> "Settings":
-        """Read every setting from the environment.
+    def load(cls, environ: Mapping[str, str] = os.environ, *, checks_edits: bool = True) -> "Settings":
+        """Read every setting from the environment. With `checks_edits`, first check `comun/messages.py`.
 
         Raises ConfigurationError with the variable, its value and the allowed values.
         """
-        check_messages()  # every role and command starts here
+        if checks_edits:
+            check_messages()
         values: dict[str, Any] = {}
         for item in fields(cls):
             variable = item.metadata["variable"]

@@ -40,7 +40,7 @@ from experimento.system.suite_address import is_closed_local_port
     ),
 )
 def command(*, check: bool = False) -> Exit:
-    settings = Settings.load()
+    settings = Settings.load(checks_edits=False)  # the suite may still run the earlier code
     suite = find(settings)
     processes = suite.processes | external_workers.list_external_processes(suite)
     api_problems = _ask_unseen_api(suite, settings, is_expected=bool(processes))

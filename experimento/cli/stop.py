@@ -26,7 +26,7 @@ from experimento.supervision.running import is_alive, read_supervised
     "--wait", type=Seconds(0, 3_600), default="2min", show_default=True, help=N_("Espera máxima a que se detenga.")
 )
 def command(wait: float) -> Exit:
-    settings = Settings.load()
+    settings = Settings.load(checks_edits=False)  # the suite may still run the earlier code
     suite = read_supervised(settings.var_dir)
     if suite is None or suite.pid is None:
         echo(_("No hay ninguna suite en marcha con VAR_DIR={var_dir}.", var_dir=settings.var_dir))

@@ -191,7 +191,7 @@ def command(
         welcome=build_ready_message,
         verbose=verbose,
         made_with=made_with,
-        watcher=_make_watcher(settings, user_services) if reload else None,
+        watcher=_make_watcher(settings, user_services, services_file) if reload else None,
         draining=probes.pause_schedule if keeper and Role.MONITOR in roles else None,
         keeper=keeper,
         arguments=localized.list_arguments("up", without="--targets"),
@@ -225,11 +225,16 @@ def _make_watchdog(
     return Watchdog(settings, deliveries, own_queues.is_busy, state_dir / WATCHDOG_FILE, refusals=refusals)
 
 
-def _make_watcher(settings: Settings, user_services: Sequence[ChildSpec]) -> Watcher:
+def _make_watcher(settings: Settings, user_services: Sequence[ChildSpec], services_file: Path | None) -> Watcher:
     from experimento.supervision.reloader import Reloader  # noqa: PLC0415 import watchfiles only for --reload
 
     roots = [WORK_DIR, *(service.directory for service in user_services if service.reloads and service.directory)]
-    return Reloader(roots, ignored=(settings.var_dir, settings.runs_dir), client=store.connect(settings.store)).run
+    return Reloader(
+        roots,
+        ignored=(settings.var_dir, settings.runs_dir),
+        client=store.connect(settings.store),
+        fixed_files=[services_file] if services_file else [],
+    ).run
 
 
 def _describe_targets(number: int, settings: Settings) -> str:

@@ -1,9 +1,7 @@
 """`up --reload`: watch the source files, and ask for a restart when one is saved."""
 
 import asyncio
-import json
 import os
-import subprocess
 import time
 import traceback
 import warnings
@@ -17,18 +15,16 @@ from watchfiles import Change, awatch
 
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
-from comun.installation import ROOT, python_command
+from comun.installation import ROOT
 from comun.messages import Role
 from comun.messaging.code_watch import build_error
 from comun.store.role_errors import ErrorKind, write_error
-from comun.text import clean, clean_lines
+from comun.text import clean
 from experimento.output.terminal import shorten_path
-from experimento.supervision import pinned
+from experimento.supervision import edited_defaults
 
 _SKIPPED = {"__pycache__", "node_modules", "site-packages"}
-_DEFINITIONS = {ROOT / "comun/messages.py", ROOT / "comun/config/settings.py"}  # the supervisor has loaded these too
 _LOAD_SCRIPTS = {ROOT / "test_monitor.py", ROOT / "locustfile.py"}  # no role imports these
-_IMPORT_TIMEOUT = 30  # seconds
 _NAMED = 3  # changed files that a message names
 
 
@@ -45,12 +41,16 @@ class Reloader:
         ignored: Iterable[Path] = (),
         files: Mapping[Path, Callable[[], object]] | None = None,
         client: redis.Redis | None = None,
+        fixed_files: Iterable[Path] = (),
     ) -> None:
         """`files` are further files to watch, each with a function that raises ConfigurationError if it is invalid.
 
-        With the store's `client`, `status` and the panel show a syntax error too.
+        With the store's `client`, `status` and the panel show a syntax error too. An edit of one of the
+        `fixed_files` only gets a notice, since they are read once.
         """
         self._client = client
+        self._defaults = edited_defaults.EditedDefaults(client)
+        self._fixed_files = {path.resolve() for path in fixed_files}
         self._files = {path.resolve(): check for path, check in (files or {}).items()}
         self._roots = {root.resolve() for root in roots}
         self._ignored = {path.resolve() for path in ignored}
@@ -61,10 +61,14 @@ class Reloader:
         try:
             async with aclosing(self._watch_changes()) as changes:
                 async for changed in changes:
-                    pending |= changed
+                    if fixed := changed & self._fixed_files:
+                        say(edited_defaults.describe_needed_restart(_format_names(fixed)))
+                    if changed == fixed:
+                        continue
+                    pending |= changed - fixed
                     errors = await asyncio.to_thread(self._check_syntax, pending)
                     errors = errors or await asyncio.to_thread(self._check_files)
-                    errors = errors or await asyncio.to_thread(_check_definitions, pending)
+                    errors = errors or await self._check_defaults(pending, say)
                     if errors:
                         say(_("No se recarga: sigue en marcha el código anterior.\n{errors}", errors=errors))
                         continue
@@ -75,6 +79,17 @@ class Reloader:
                     restart()
         except (OSError, RuntimeError) as exc:  # the limit of inotify watches, or a file name that is not UTF-8
             say(_("No se pueden vigilar los archivos; se sigue sin --reload: {why}", why=clean(exc)))
+
+    async def _check_defaults(self, changed: set[Path], say: Callable[[str], None]) -> str:
+        """Return why a reload cannot apply an edit of the messages or the settings; empty if it can."""
+        if not changed & edited_defaults.FILES:
+            return ""
+        for path in changed:
+            _remove_bytecode(path)
+        refusal, notices = await asyncio.to_thread(self._defaults.check)
+        for notice in notices:
+            say(notice)
+        return refusal
 
     def _check_syntax(self, paths: Iterable[Path]) -> str:
         """Return the files' syntax errors as Python prints them."""
@@ -105,19 +120,20 @@ class Reloader:
     async def _watch_changes(self) -> AsyncGenerator[set[Path], None]:
         """Yield each group of changed source files. Raises OSError and RuntimeError as watchfiles does."""
         known: set[Path] | None = None
+        files = self._files.keys() | self._fixed_files
         while True:
             directories = await asyncio.to_thread(self._list_directories)
             if known is not None and (moved_in := _list_sources(directories - known)):
                 yield moved_in
             known = directories
             try:
-                watched = directories | {path.parent for path in self._files if path.parent.is_dir()}
+                watched = directories | {path.parent for path in files if path.parent.is_dir()}
                 watcher = awatch(*watched, watch_filter=None, recursive=False, ignore_permission_denied=True)
                 async with aclosing(watcher):
                     async for events in watcher:
                         paths = {Path(path) for _change, path in events}
                         sources = {path for path in paths if path.parent in known and _is_source(path)}
-                        if changed := sources | (paths & self._files.keys()):
+                        if changed := sources | (paths & files):
                             yield changed
                         if any(change is Change.added and self._is_watched(Path(path)) for change, path in events):
                             break
@@ -140,26 +156,6 @@ class Reloader:
             return path.is_dir() and not path.is_symlink() and not (path / "pyvenv.cfg").exists()
         except OSError:
             return False
-
-
-def _check_definitions(changed: set[Path]) -> str:
-    """Return why a reload cannot apply an edit of the messages or the settings; empty if it can."""
-    if not changed & _DEFINITIONS:
-        return ""
-    for path in changed:
-        _remove_bytecode(path)
-    argv = python_command(pinned.__name__)
-    try:
-        loaded = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=_IMPORT_TIMEOUT)
-        if loaded.returncode:
-            return clean_lines(loaded.stderr)
-        edited = json.loads(loaded.stdout.splitlines()[-1])  # edited code may print too
-    except (subprocess.TimeoutExpired, ValueError, IndexError):  # the roles will name the line
-        return ""
-    names = [name for name, value in pinned.list_pinned().items() if edited.get(name) != value]
-    if not names:
-        return ""
-    return _("Para cambiar {names}, detenga la suite y arránquela de nuevo.", names=", ".join(names))
 
 
 def _is_source(path: Path) -> bool:

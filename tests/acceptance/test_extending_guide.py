@@ -121,6 +121,12 @@ def test_the_guide_works_as_written(tmp_path: Path) -> None:
         launcher = project.folder / "receptor_de_callcenter/app.py"
         launcher.write_text(launcher.read_text().replace("register(bus, receptor, named)\n", recipe))
         wait_until(lambda: "python:voting" in project.run("python -m experimento receptor").stdout, 60, step=1)
+        messages.write_text(never_available.replace("AVAILABILITY = 0", "AVAILABILITY = 95"))
+        project.wait_for("AVAILABILITY debe ser un número entre 0 y 1")
+        assert "callcenter" in project.run("python -m experimento status").stdout
+        assert "no se usa" not in project.output()
+        messages.write_text(never_available.replace("AVAILABILITY = 0", "AVAILABILITY = 0.5"))
+        project.wait_for("AVAILABILITY no se usa mientras responda python:voting")
 
         assert reader.follow("Add authentication").strip() == '{"hello":"Ana"}'
         statuses = [project.get(path).status_code for path in ("/status", "/hello/Ana", "/health/live")]

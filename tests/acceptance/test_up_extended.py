@@ -97,6 +97,8 @@ def test_a_fault_reaches_a_service_and_its_children_and_a_load_names_it(project:
 def test_a_save_restarts_the_processes_and_a_syntax_error_does_not(project: Project) -> None:
     before, source = ready(project), project.read("monitor/app.py")
     (project.folder / "test_monitor.py").write_text("EXPECTED = 99.9")  # this restarts nothing
+    project.append("services.toml", "# edited")
+    project.wait_for("Para cambiar services.toml, detenga la suite")
     project.append("monitor/app.py", "def broken(:")
     project.wait_for("SyntaxError")
     assert ready(project) == before
