@@ -1,6 +1,7 @@
 """Whatever stands in a queue, or among what was taken: the same workers go on, and keep it byte for byte."""
 
 import base64
+import gc
 import json
 import random
 import time
@@ -51,6 +52,15 @@ def through_the_channel(entries: list[Broken]) -> list[dict[str, Any]]:
     return channel.connection.delivered
 
 
+@pytest.fixture
+def without_garbage_collection():
+    """Deeply nested entries reach the recursion limit, where the finalizer of any other object would fail."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
+@pytest.mark.usefixtures("without_garbage_collection")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_broken_entry_reaches_the_consumer_as_a_message_that_says_why_or_the_task_refuses(seed: int) -> None:
     entries = list(broken(seed, 2_500))
