@@ -34,12 +34,12 @@ class Reader:
 
     def _save(self, block: str) -> None:
         name = block.partition("\n")[0].removeprefix("# ")
-        before = self._ready_pids()
+        before = self.wait_for_pids()
         self.project.append(name, block)
         if name.endswith(".py"):
-            wait_until(lambda: len(self._ready_pids() - before) == len(before) - 1, 30)  # all but the broker
+            wait_until(lambda: len(self.wait_for_pids() - before) == len(before) - 1, 30)  # all but the broker
 
-    def _ready_pids(self) -> set[int]:
+    def wait_for_pids(self) -> set[int]:
         wait_until(lambda: all(process.state == "ready" for process in self.project.processes().values()), 30)
         return {process.pid for process in self.project.processes().values() if process.state == "ready"}
 
@@ -121,12 +121,14 @@ def test_the_guide_works_as_written(tmp_path: Path) -> None:
         launcher = project.folder / "receptor_de_callcenter/app.py"
         launcher.write_text(launcher.read_text().replace("register(bus, receptor, named)\n", recipe))
         wait_until(lambda: "python:voting" in project.run("python -m experimento receptor").stdout, 60, step=1)
+        earlier_pids = reader.wait_for_pids()
         messages.write_text(never_available.replace("AVAILABILITY = 0", "AVAILABILITY = 95"))
         project.wait_for("AVAILABILITY debe ser un número entre 0 y 1")
         assert "callcenter" in project.run("python -m experimento status").stdout
         assert "no se usa" not in project.output()
         messages.write_text(never_available.replace("AVAILABILITY = 0", "AVAILABILITY = 0.5"))
         project.wait_for("AVAILABILITY no se usa mientras responda python:voting")
+        wait_until(lambda: len(reader.wait_for_pids() & earlier_pids) == 1, 30)  # only the broker stays
 
         assert reader.follow("Add authentication").strip() == '{"hello":"Ana"}'
         statuses = [project.get(path).status_code for path in ("/status", "/hello/Ana", "/health/live")]
