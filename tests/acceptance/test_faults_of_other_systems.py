@@ -101,7 +101,6 @@ def test_an_exported_fault_names_its_system_and_runs_twice_from_another_folder(
     terminal: Terminal, service: Service
 ) -> None:
     load = LOAD.replace("4s", "12s")  # requests must follow the recovery, also when a busy machine delays the fault
-    load = load.replace("20/s", "5/s")  # a generator that falls behind would look like a backlog
     document = exported(terminal, "worker-kill", service.describe(load + MET))
     for _time in range(2):
         old = (service.folder / "worker.pid").read_text()

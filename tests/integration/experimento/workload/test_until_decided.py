@@ -36,11 +36,9 @@ def test_a_service_whose_failures_hang_is_never_said_to_comply(tmp_path: Path, m
             requirements=(parse_requirement("service>=99%"),),
             until_decided=0.99,
         )
-        for attempt in range(3):  # a timeout during which the generator itself was stalled refutes nothing
-            folder = records.make_folder(tmp_path / "runs", f"cuelga-{attempt}", NOW)
-            done = PreparedRun(order, settings, Console(quiet=True)).carry_out(folder)
-            if done.summary["verdict"] != "inconclusive" or not done.summary["requests"].get("unjudged"):
-                break
+        done = PreparedRun(order, settings, Console(quiet=True)).carry_out(
+            records.make_folder(tmp_path / "runs", "cuelga", NOW)
+        )
     assert done.summary["verdict"] == "not_met"
 
 
