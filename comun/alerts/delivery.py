@@ -10,9 +10,8 @@ from comun.alerts.wording import FAILING_CHANNEL, INVALID_FILE
 from comun.config.targets import DEFAULT
 from comun.store import entries
 
-# Seconds that a recipient is left alone after each attempt that may have reached them. They outlast a channel that
-# hangs for a long weekend. The last attempt is kept until the recipient accepts another alert.
-UNCONFIRMED_PAUSES = (0.0, 30.0, 300.0, 3_600.0, 4 * 3_600.0, 16 * 3_600.0, 64 * 3_600.0, float("inf"))
+# Seconds that a recipient is left alone after each attempt that may have reached them. Then the attempts end.
+UNCONFIRMED_PAUSES = (0.0, 30.0, 300.0, 3_600.0, float("inf"))
 PROGRESS = "progress"  # the key that a stored alert has besides its own
 
 
