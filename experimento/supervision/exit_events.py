@@ -32,7 +32,7 @@ class ExitReporter:
         if spec.stage != BROKER and not spec.is_service:
             self._pending.append(ProcessExit(spec.role, pid, since, None if asked else _describe_exit(code)))
 
-    def note_servers(self, main: int | None, seen: Collection[int]) -> None:
+    def note_servers(self, main: int | None, seen: Collection[int] | None) -> None:
         """Record the exits of API workers. `main` is granian's PID; `seen` has the worker PIDs with a heartbeat."""
         for pid in self._servers.ended(main, seen):
             self._events.note(EventKind.ENDED, NAME)
@@ -52,15 +52,27 @@ class ApiWorkers:
         self._is_alive = is_alive
         self._main: int | None = None
         self._pids: set[int] = set()
+        self._dead: set[int] | None = None  # None until the heartbeats have been read under this `main`
 
-    def ended(self, main: int | None, seen: Collection[int]) -> set[int]:
-        """Return the workers that exited since the last poll, except when granian itself (`main`) has changed."""
+    def ended(self, main: int | None, seen: Collection[int] | None) -> set[int]:
+        """Return the workers that exited since the last poll, except when granian itself (`main`) has changed.
+
+        `seen` is None if the heartbeats could not be read.
+        """
         if main != self._main:
             self._main = main
             self._pids = set()
-        alive = {pid for pid in (*self._pids, *seen) if self._is_alive(pid)}
-        ended = self._pids - alive
-        self._pids = alive
+            self._dead = None
+        known = self._pids.union(seen or ())
+        dead = {pid for pid in known if not self._is_alive(pid)}
+        # A worker may send its first heartbeat and die between two polls. But those that are dead at the first
+        # reading belonged to an earlier granian.
+        ended = dead & self._pids if self._dead is None else dead - self._dead
+        self._pids = known - dead
+        if main is not None and seen is not None:
+            self._dead = dead
+        elif self._dead is not None:
+            self._dead |= dead
         return ended
 
 

@@ -184,7 +184,7 @@ class Supervisor:
             serving = (child for child in self._children if child.spec.stage == API and not child.is_ending)
             # a stopped granian's workers are expected to exit
             main = next((child.pid for child in serving), None)
-            self._ends.note_servers(main, work.servers if work else ())
+            self._ends.note_servers(main, work.servers if work else None)
             await self._ends.tell()
             if work and not work.servers:
                 await self._wake_api()

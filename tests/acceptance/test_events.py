@@ -104,6 +104,6 @@ def test_a_killed_process_of_the_api_is_an_event_too(start_suite: Callable[..., 
             return restarts(suite)
         return []
 
-    wait_until(lambda: told() == ["La API del monitor se reinició (uno de sus procesos)"], 20)
+    assert wait_until(told, 20) == ["La API del monitor se reinició (uno de sus procesos)"]
     found = event_log.read_events(suite.var_dir, began, time.time_ns() // 1000)
     assert [(event.kind, event.name) for event in found] == [(EventKind.ENDED, NAME)]

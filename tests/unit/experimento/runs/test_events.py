@@ -76,3 +76,12 @@ def test_a_process_of_the_api_that_ended_is_told_once_and_not_with_granian_itsel
     assert servers.ended(None, {12}) == set()
     alive.add(21)
     assert servers.ended(2, {12, 21}) == set()
+
+
+def test_a_server_that_dies_before_any_poll_saw_it_alive_has_ended_once():
+    servers = ApiWorkers(lambda _pid: False)
+    assert servers.ended(1, None) == set()
+    assert servers.ended(1, {9}) == set()  # of an earlier granian
+    assert servers.ended(1, {9, 11}) == {11}
+    assert servers.ended(1, None) == set()
+    assert servers.ended(1, {9, 11}) == set()
