@@ -17,6 +17,7 @@ from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.load import select_typed_options
 from experimento.cli.options.quantities import Rate, Seconds
+from experimento.cli.restart_question import confirm_borrowed_variables
 from experimento.cli.vary_offer import offer_to_vary
 from experimento.diagnosis import history, stored_proof
 from experimento.diagnosis.acceptance import apply_acceptances
@@ -145,6 +146,7 @@ def command(
         _refuse_proof_options(ctx, has_trials=bool(errors or overlaps))
     if prove or errors or overlaps:
         recover(described)
+        confirm_borrowed_variables(described, [process.name for process in described.tables.process])
         described = offer_to_vary(described) or described
         warn_of_fixed_addresses(described, make_reporter())
     workers = read_current_workers(described)

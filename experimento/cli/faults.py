@@ -31,6 +31,7 @@ from experimento.cli.options.fault_load import LONGEST, OTHER_PAUSE, SHORTEST, p
 from experimento.cli.options.load import load_options
 from experimento.cli.options.quantities import Seconds
 from experimento.cli.options.requirements import METRICS
+from experimento.cli.restart_question import confirm_borrowed_variables
 from experimento.exits import Exit
 from experimento.faults import report
 from experimento.faults import sandbox as sandboxes
@@ -309,8 +310,10 @@ def _run_faults(
         for message in rollback.replay(history, experiments=False):
             echo(message)
     ended = {fault.arguments["process"] for fault in faults if fault.ends_process}
-    for warning in list_restart_warnings(system, ended) if system else ():
-        echo(warning)
+    if system:
+        confirm_borrowed_variables(system, ended)
+        for warning in list_restart_warnings(system, ended):
+            echo(warning)
     folder = records.make_folder(out.resolve(), _("fallos"), datetime.now().astimezone(), is_run=False)
     if load.repeat:
         echo(_("Repeticiones de cada fallo, en fases aleatorias: {n}.", n=count(load.repeat.times)))

@@ -10,6 +10,7 @@ import click
 from comun.config.settings import variable
 from comun.i18n.language import _
 
+_ANSWER_TIMEOUT = 30.0  # seconds; a script may run at a terminal that nobody watches
 _KEY_POLL_INTERVAL = 0.05  # seconds
 
 
@@ -31,6 +32,17 @@ def ask_yes_or_no(question: str, *, timeout: float | None = None) -> bool:
         return False
     answer: str = click.prompt("", default="n", show_default=False, prompt_suffix="")
     return answer.strip().lower() in _("s si sí").split()
+
+
+def ask_if_attended(question: str) -> bool:
+    """Ask a question that never blocks a script: the answer is no if nobody gives one. Raises click.Abort on Ctrl-C."""
+    try:
+        return is_attended() and ask_yes_or_no(question, timeout=_ANSWER_TIMEOUT)
+    except click.Abort as exc:
+        if not isinstance(exc.__context__, EOFError):
+            raise
+        click.echo()
+        return False
 
 
 def _wait_for_input(seconds: float) -> bool:

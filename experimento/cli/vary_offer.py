@@ -11,15 +11,13 @@ from comun.i18n.language import _
 from comun.installation import shell_join
 from comun.secrets import mask
 from experimento.cli.init_output import make_reporter, update_file, write_file
-from experimento.cli.questions import ask_yes_or_no, is_attended
+from experimento.cli.questions import ask_if_attended, is_attended
 from experimento.discovery.from_curl import DiscoveryRequest, MayBeDuplicate
 from experimento.discovery.repetition import AUTO, list_likely_fields
 from experimento.output.terminal import echo
 from experimento.system.reading import System, read_system
 from experimento.system.request_fields import RequestField, format_names
 from experimento.system.suite import make_variable_lookup
-
-_ANSWER_TIMEOUT = 30.0  # seconds; a script may run at a terminal that nobody watches
 
 
 def list_offered_fields(system: System) -> list[RequestField]:
@@ -71,13 +69,7 @@ def offer_after_refusal(order: DiscoveryRequest, error: MayBeDuplicate, curls: S
 def _ask_to_vary(fields: Sequence[RequestField]) -> bool:
     names = format_names(fields)
     make_reporter().missing(_("Puede que la aplicación acepte solo una vez cada valor de: {fields}.", fields=names))
-    try:
-        return is_attended() and ask_yes_or_no(_("¿Variarlos, y probarlo con dos peticiones?"), timeout=_ANSWER_TIMEOUT)
-    except click.Abort as exc:
-        if not isinstance(exc.__context__, EOFError):
-            raise
-        echo()
-        return False
+    return ask_if_attended(_("¿Variarlos, y probarlo con dos peticiones?"))
 
 
 def _print_command(order: DiscoveryRequest, words: Sequence[str]) -> None:

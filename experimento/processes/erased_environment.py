@@ -26,7 +26,8 @@ class RebuiltEnvironment(NamedTuple):
     """The variables for a restart, and the names of those whose values are only probably the process's."""
 
     variables: dict[str, str]
-    inferred: Collection[str]
+    borrowed: Collection[str] = ()  # from this terminal
+    self_loaded: Collection[str] = ()  # left to the application's `.env` file
 
 
 def rebuild_environment(
@@ -42,14 +43,14 @@ def rebuild_environment(
     borrowed = masked - assigned - self_loaded
 
     _refuse_overridden(instance, start, assigned, ours)
-    if unconfirmed := sorted(borrowed - _select_confirmed(instance, borrowed, recorded, ours)):
-        raise SuiteError(_describe_unconfirmed(instance, unconfirmed, ours))
+    if unknown := sorted(borrowed - _select_usable(instance, borrowed, recorded, ours)):
+        raise SuiteError(_describe_unknown(instance, unknown, ours))
 
     if "PATH" in known and "PATH" in ours:  # `start` may need either to find its program
         known["PATH"] += os.pathsep + ours["PATH"]
     # A variable of this terminal would take precedence over the application's `.env` file.
     variables = {name: value for name, value in ours.items() if name in recorded and name not in self_loaded}
-    return RebuiltEnvironment(variables | known | {TERMINAL_VARIABLE: _identify_terminal()}, borrowed | self_loaded)
+    return RebuiltEnvironment(variables | known | {TERMINAL_VARIABLE: _identify_terminal()}, borrowed, self_loaded)
 
 
 def _refuse_overridden(instance: LocalInstance, start: str, assigned: set[str], ours: Mapping[str, str]) -> None:
@@ -70,14 +71,13 @@ def _refuse_overridden(instance: LocalInstance, start: str, assigned: set[str], 
         )
 
 
-def _select_confirmed(
+def _select_usable(
     instance: LocalInstance, names: set[str], recorded: Mapping[str, str], ours: Mapping[str, str]
 ) -> set[str]:
-    """Return the variables for which there is evidence that the instance has this terminal's value.
+    """Return the variables that this terminal has, unless there is evidence that the instance has another value.
 
     The first source that knows a variable decides: the application's other processes, the instance's ancestors, this
-    terminal if it started the instance, and the files that set up a shell. If none does, only a job without a terminal
-    is trusted: the steps of a CI job share their variables, but no session.
+    terminal if it started the instance, and the files that set up a shell.
     """
     if names.isdisjoint(ours):
         return set()
@@ -86,9 +86,7 @@ def _select_confirmed(
         witnesses.maps.append(dict(ours))
     values = dict(read_setup_values(instance.top_as_found.cwd or instance.system.folder, ours))
     values.update({name: {value} for name, value in witnesses.items()})
-    if not _has_terminal():
-        values = {name: {value} for name, value in ours.items()} | values
-    return {name for name in names if name in ours and values.get(name) == {ours[name]}}
+    return {name for name in names if name in ours and values.get(name, set()) <= {ours[name]}}
 
 
 def _read_related_environments(instance: LocalInstance) -> Iterator[dict[str, str]]:
@@ -112,10 +110,6 @@ def _identify_terminal() -> str:
     return str(os.getsid(_find_user_command().pid))
 
 
-def _has_terminal() -> bool:
-    return bool(_find_user_command().terminal())
-
-
 def _find_user_command() -> psutil.Process:
     """Return the process that the user started. The suite's own children may have other sessions."""
     command = psutil.Process()
@@ -125,7 +119,7 @@ def _find_user_command() -> psutil.Process:
     return command
 
 
-def _describe_unconfirmed(instance: LocalInstance, names: Collection[str], ours: Mapping[str, str]) -> str:
+def _describe_unknown(instance: LocalInstance, names: Collection[str], ours: Mapping[str, str]) -> str:
     message = _(
         "«{name}» podría perder el valor de estas variables al reiniciarse, así que no se detiene: {names}. Escriba al "
         "principio de su «start» «export NOMBRE=valor;», o «unset NOMBRE;» si no la necesita.",

@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,7 +15,7 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.journal.worker_records import read_launches
 from experimento.processes.edited_code import find_syntax_error
-from experimento.processes.erased_environment import rebuild_environment
+from experimento.processes.erased_environment import RebuiltEnvironment, rebuild_environment
 from experimento.processes.find import find_instances
 from experimento.processes.instance import BROKER, Instance
 from experimento.processes.local import LocalInstance
@@ -42,6 +42,7 @@ class Restart:
     environment: Mapping[str, str] = field(repr=False)
     warning: str = ""
     redis: RedisState | None = None  # of a broker whose settings are put back
+    borrowed: Collection[str] = ()  # the variables whose values are unknown, and come from this terminal
 
     @property
     def stale_files(self) -> list[Path]:
@@ -74,11 +75,12 @@ def plan_restart(
     process = instance.process
     start = instance.choose_start()
     warnings = [instance.describe_spared_process()]
+    borrowed: Collection[str] = ()
     if original is not None:
         environment = _complete_environment(original, start)
     elif process.start and process.name != BROKER and not instance.is_managed:
-        environment, warning = _recover_environment(instance, start, earlier)
-        warnings.append(warning)
+        environment, borrowed, self_loaded = _recover_environment(instance, start, earlier)
+        warnings.append(_describe_recovery(process.name, [*borrowed, *self_loaded]))
     else:
         environment = _borrow_suite_environment(instance)
 
@@ -99,17 +101,20 @@ def plan_restart(
     if original is not None and not instance.is_managed:
         command = _keep_variables(command, original)
     warning = " ".join(filter(None, warnings))
-    return Restart(instance, command, environment, warning, redis_state)
+    return Restart(instance, command, environment, warning, redis_state, borrowed)
+
+
+def preview_restarts(system: System, names: Iterable[str]) -> Iterator[Restart]:
+    """Yield the plan of each of these `[[process]]` tables that can be restarted, apart from the broker's."""
+    for name in sorted(set(names) - {BROKER}):
+        with suppress(SuiteError):  # the fault reports it
+            for instance in find_instances(system, name)[:1]:
+                yield plan_restart(instance, instance.read_environment())
 
 
 def list_restart_warnings(system: System, names: Iterable[str]) -> Iterator[str]:
     """Yield a warning for each of these `[[process]]` tables that cannot be restarted just as it says."""
-    for name in sorted(set(names) - {BROKER}):
-        with suppress(SuiteError):  # the fault reports it
-            for instance in find_instances(system, name)[:1]:
-                restart = plan_restart(instance, instance.read_environment())
-                if restart.warning:
-                    yield restart.warning
+    return (restart.warning for restart in preview_restarts(system, names) if restart.warning)
 
 
 def _check_command(instance: Instance, key: str, command: str, environment: Mapping[str, str]) -> None:
@@ -132,24 +137,25 @@ def _borrow_suite_environment(instance: Instance) -> dict[str, str]:
     return environment
 
 
-def _recover_environment(
-    instance: Instance, start: str, earlier: Mapping[str, str] | None
-) -> tuple[dict[str, str], str]:
-    """Return a substitute for an environment that cannot be read, and a warning about it. Raises SuiteError."""
-    name = instance.process.name
+def _recover_environment(instance: Instance, start: str, earlier: Mapping[str, str] | None) -> RebuiltEnvironment:
+    """Return a substitute for an environment that cannot be read. Raises SuiteError."""
     ours = _borrow_suite_environment(instance)
-    warning = _("No se puede leer el entorno de «{name}»: se reinicia con el de esta orden.", name=name)
     launch = next((launch for launch in read_launches(instance.system.journals) if instance.has(launch.process)), None)
     if launch is None or not isinstance(instance, LocalInstance):
-        return dict(earlier or ours), warning
-    environment, inferred = rebuild_environment(instance, start, launch.variables, ours)
+        return RebuiltEnvironment(dict(earlier or ours))
+    rebuilt = rebuild_environment(instance, start, launch.variables, ours)
+    return rebuilt._replace(variables=_complete_environment(rebuilt.variables, start))
+
+
+def _describe_recovery(name: str, inferred: Collection[str]) -> str:
+    warning = _("No se puede leer el entorno de «{name}»: se reinicia con el de esta orden.", name=name)
     if inferred:
         warning += " " + _(
             "Estas variables tomarán el valor de esta terminal o de su «.env»: {names}. Si lo arrancó con otro, "
             "póngalo en «start».",
             names=clean(", ".join(sorted(inferred)), 1_000),
         )
-    return _complete_environment(environment, start), warning
+    return warning
 
 
 def _complete_environment(original: Mapping[str, str], start: str) -> dict[str, str]:

@@ -5,12 +5,14 @@ import os
 import shlex
 import signal
 import sys
+from contextlib import nullcontext
 
 import pytest
 
 from comun.errors import SuiteError
 from comun.shell import start_command
-from experimento.processes import erased_environment, local
+from experimento.cli.restart_question import confirm_borrowed_variables
+from experimento.processes import local
 from experimento.processes.find import require_instance
 from experimento.processes.restarter import Restarter
 from experimento.system.reading import read_system
@@ -75,13 +77,12 @@ def test_a_restart_restores_a_variable_that_the_title_erased(app, monkeypatch):
 def without_copy(app, monkeypatch):
     """Hide the agent's copy of the environment, as on macOS or with an older agent."""
     monkeypatch.setattr(local, "read_kept_environment", lambda _pids: {})
-    monkeypatch.setattr(erased_environment, "_has_terminal", lambda: True)
     profile = [f"export {name}={shlex.quote(value)}" for name, value in app.environment.items()]
     (app.folder / ".envrc").write_text("\n".join(profile))
     for name, value in app.environment.items():
         monkeypatch.setenv(name, value)
     yield
-    for name in ("app.env", "stored"):
+    for name in ("app.env", "worker.env", "stored"):
         (app.folder / name).unlink(missing_ok=True)
 
 
@@ -90,8 +91,9 @@ def without_copy(app, monkeypatch):
 @pytest.mark.parametrize(
     "remedy", ["export PAYMENTS_URL=x; ", "export TZ PAYMENTS_URL; ", "unset PAYMENTS_URL; ", ". ./app.env; "]
 )
-def test_an_unconfirmed_variable_is_named_before_the_stop(app, monkeypatch, remedy, is_in_terminal):
+def test_a_missing_or_contradicted_variable_is_named_before_the_stop(app, monkeypatch, remedy, is_in_terminal):
     if is_in_terminal:
+        (app.folder / "worker.env").write_text(f"PAYMENTS_URL={ADDRESS}")
         monkeypatch.setenv("PAYMENTS_URL", "http://127.0.0.1:2/")
     restarter, worker = find_worker(app)
     with pytest.raises(SuiteError, match=r"no se detiene: PAYMENTS_URL\."):
@@ -105,7 +107,6 @@ def test_an_unconfirmed_variable_is_named_before_the_stop(app, monkeypatch, reme
 
 @pytest.mark.usefixtures("without_copy")
 def test_a_ci_job_keeps_using_its_own_value_unless_something_contradicts_it(app, monkeypatch):
-    monkeypatch.setattr(erased_environment, "_has_terminal", lambda: False)
     monkeypatch.setenv("PAYMENTS_URL", ADDRESS)
     restarter, worker = find_worker(app)
     restart = restarter.plan(worker)
@@ -115,6 +116,29 @@ def test_a_ci_job_keeps_using_its_own_value_unless_something_contradicts_it(app,
     (app.folder / "app.env").write_text("PAYMENTS_URL=http://127.0.0.1:2/")
     with pytest.raises(SuiteError, match=r"no se detiene: PAYMENTS_URL\."):
         restarter.plan(worker)
+
+
+@pytest.mark.usefixtures("without_copy")
+@pytest.mark.parametrize(("typed", "stops"), [(b"s\n", True), (b"n\n", False), (b"\x04", False)])
+def test_the_user_is_asked_about_a_value_that_nothing_else_knows(app, monkeypatch, typed, stops):
+    monkeypatch.setenv("PAYMENTS_URL", "http://127.0.0.1:2/")
+    monkeypatch.delenv("CI", raising=False)
+    _restarter, worker = find_worker(app)
+    keyboard, device = os.openpty()
+    with (
+        os.fdopen(keyboard, "r+b", buffering=0) as user,
+        os.fdopen(os.dup(device)) as keys,
+        os.fdopen(device, "w") as screen,
+        monkeypatch.context() as terminal,
+    ):
+        terminal.setattr(sys, "stdin", keys)
+        terminal.setattr(sys, "stdout", screen)
+        user.write(typed)
+        with pytest.raises(SuiteError, match="no se detiene") if stops else nullcontext():
+            confirm_borrowed_variables(worker.system, ["worker"])
+        print("\nend", file=screen, flush=True)
+        assert b"PAYMENTS_URL" in b"".join(iter(user.readline, b"end\r\n"))
+    assert app.list_workers()
 
 
 @pytest.mark.usefixtures("without_copy")
