@@ -1,6 +1,5 @@
 """What a crash between two effects reveals: work that stays half done, or is done twice. The remedies are in code."""
 
-from celery_accounting.effects.record import EffectKind
 from comun.i18n.language import N_
 from experimento.causes.model import Advice, Cause
 from experimento.causes.trials import Trial
@@ -164,19 +163,3 @@ BREAKS_LATER_REQUESTS = Cause(
     evidence={"later_failed": N_("Después, dos peticiones más salieron mal por sí solas: {why}.")},
     error_title=N_("un error rompe las peticiones siguientes"),
 )
-
-_OUTSIDE = {EffectKind.MAIL: CHOOSE_MAIL, EffectKind.HTTP: SEND_IDEMPOTENCY_KEY}
-
-
-def advise_on_repeat(kind: EffectKind) -> Advice:
-    """Return the remedy for an effect that a second run repeats."""
-    if kind in (EffectKind.FILE, EffectKind.REDIS):
-        return FIXED_NAME
-    return _OUTSIDE.get(kind, UNIQUE_KEY)
-
-
-def advise_on_loss(kind: EffectKind, *, is_web: bool) -> Advice:
-    """Return the remedy for the first effect that is missing. Nothing runs a web request again."""
-    if kind is EffectKind.PUBLISH or (is_web and kind in _OUTSIDE):
-        return OUTBOX
-    return _OUTSIDE.get(kind, ONE_TRANSACTION)

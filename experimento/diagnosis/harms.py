@@ -9,6 +9,7 @@ from experimento.causes.findings import RETRIED
 from experimento.causes.model import CHECK_BY_HAND, GATHER_EVIDENCE, UNDECIDED, Fact
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
+from experimento.proof.model.mechanism import MECHANISMS
 from experimento.proof.model.points import (
     BASELINE,
     CrashPoint,
@@ -157,6 +158,7 @@ def _migrate_findings(row: CrashRow) -> list[Harm]:
         Harm.from_finding(finding, row.point, row.others) for finding in row.findings if finding.outcome != RETRIED
     ]
     harms = [replace(harm, effects=tuple(_guess_effects(harm, row.effects))) for harm in harms]
+    harms = [replace(harm, mechanism=MECHANISMS.get(harm.remedy.value)) for harm in harms]
     return share_missing_effects(harms, row.effects)
 
 

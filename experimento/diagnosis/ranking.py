@@ -8,22 +8,20 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from celery_accounting.effects.record import EffectKind
-from experimento.causes.catalogue import Diagnosis, Remedy
-from experimento.causes.effects import OUTBOX, OUTLAST_LOCK, RESUME_CLAIM, advise_on_repeat
-from experimento.causes.errors import DEFER_TO_OUTBOX, NAME_OWNER, RELEASE_ON_FAILURE
+from experimento.causes.catalogue import Diagnosis
 from experimento.causes.trials import Trial
-from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.diagnosis.acceptance import Coverage, Offer
 from experimento.diagnosis.harms import list_harms
 from experimento.diagnosis.model import DiagnosisReport, RiskState, RiskVerdict, choose_risk, select_reported_verdicts
 from experimento.proof.model.harm import Harm, HarmKind
+from experimento.proof.model.mechanism import Mechanism, classify_repeat
 from experimento.proof.model.points import EffectDifference, RequestEffect, is_payment, list_lines, name_effect
 from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating, Severity
 
 _COSTLIEST_FIRST = (EffectKind.HTTP, EffectKind.MAIL, EffectKind.PUBLISH, EffectKind.SQL, EffectKind.REDIS)
 _UNACKNOWLEDGED = (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD)  # one change of the settings removes both
 # The remedies for a task that stays in `processing`, unlike one that wrote `done` too early.
-_HELD_CLAIM = (RELEASE_ON_FAILURE.code, NAME_OWNER.code, RESUME_CLAIM.code)
+_HELD_CLAIM = (Mechanism.UNRELEASED_CLAIM, Mechanism.UNNOTICED_CLAIM, Mechanism.LONG_CLAIM)
 
 
 class Priority(IntEnum):
@@ -198,19 +196,18 @@ def _split_repeat(harm: Harm) -> Iterator[Harm]:
         yield harm
         return
     for effect in harm.effects:
-        finding = harm.finding
-        if finding.diagnosis is Diagnosis.NOT_IDEMPOTENT and not (harm.has_expired_mark or harm.restarts_batch):
-            finding = replace(finding, remedy=Remedy(advise_on_repeat(effect.kind).code))
-        yield replace(harm, finding=finding, effects=(effect,))
+        repeat = replace(harm, effects=(effect,))
+        is_plain = harm.cause is Diagnosis.NOT_IDEMPOTENT and not (harm.has_expired_mark or harm.restarts_batch)
+        yield repeat.with_mechanism(classify_repeat(effect.kind)) if is_plain else repeat
 
 
 def _blame_stale_locks(harms: Sequence[Harm]) -> list[Harm]:
     """If a task's lock alone stops its second run, give that remedy also to the crashes later in the task."""
-    locked_tasks = {harm.task for harm in harms if harm.remedy.value == OUTLAST_LOCK.code}
+    locked_tasks = {harm.task for harm in harms if harm.mechanism is Mechanism.DEAD_LOCK_HOLDER}
     blamed = []
     for harm in harms:
         is_locked_out = harm.task in locked_tasks and harm.cause is Diagnosis.HALF_DONE
-        blamed.append(harm.with_remedy(OUTLAST_LOCK) if is_locked_out else harm)
+        blamed.append(harm.with_mechanism(Mechanism.DEAD_LOCK_HOLDER) if is_locked_out else harm)
     return blamed
 
 
@@ -218,7 +215,7 @@ def _find_verdict(harm: Harm, verdicts: Sequence[RiskVerdict], report: Diagnosis
     """Return the verdict that counts a harm. A fault before a late commit goes with that early publication."""
     if risk := choose_risk(harm.finding, report.risks):
         return next(verdict for verdict in verdicts if verdict.risk is risk)
-    if harm.remedy.value == PUBLISH_ON_COMMIT.code:
+    if harm.mechanism is Mechanism.EARLY_PUBLICATION:
         for verdict in verdicts:
             if verdict.diagnosis is Diagnosis.PUBLISHED_BEFORE_COMMIT:
                 return verdict
@@ -263,17 +260,17 @@ def _list_repeat_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
 
 
 def _list_loss_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
-    """Losses go together if they have one remedy, or stop at one gap. Each block that swallows errors stands alone."""
+    """Losses go together if they share a mechanism or a gap. Each block that swallows errors stands alone."""
     if harm.failed_handler and harm.error:
         yield harm.failed_handler, harm.error.exception_name
     elif harm.kind is HarmKind.SWALLOWED:  # an error anywhere in one `try` skips that block's last effect
         own = [missing for missing in harm.effects if missing.task == harm.task]
         yield from ((harm.kind, *list_lines(missing)) for missing in own[-1:])
     else:
-        yield OUTBOX.code if harm.remedy.value == DEFER_TO_OUTBOX.code else harm.remedy.value
+        yield Mechanism.LOST_HANDOVER if harm.mechanism is Mechanism.UNFINISHED_VIEW else harm.mechanism or harm.cause
         yield from ((missing.target, *list_lines(missing)) for missing in harm.effects[:1])
         if harm.kind is HarmKind.STUCK:  # one claim turns the next run away, wherever the first one stopped
-            yield harm.kind, harm.remedy.value in _HELD_CLAIM
+            yield harm.kind, harm.mechanism in _HELD_CLAIM
     if not (harm.gap and all(peer.gap for peer in peers if peer.is_error == harm.is_error)):
         yield "at any step"
         return
@@ -323,7 +320,7 @@ def _merge_pieces(pieces: Sequence[_Piece], coverage: Coverage, report: Diagnosi
 
 def _find_lock(harm: Harm, report: DiagnosisReport) -> RequestEffect | None:
     """Return the lock that a harm is blamed on. A plain write to a cache is not among the request's effects."""
-    if harm.remedy.value != OUTLAST_LOCK.code or harm.cause is Diagnosis.STALE_LOCK:  # whose facts name it
+    if harm.mechanism is not Mechanism.DEAD_LOCK_HOLDER or harm.cause is Diagnosis.STALE_LOCK:  # whose facts name it
         return None
     first = next((effect for effect in report.request_effects if effect.task == harm.task), None)
     return first if first and first.kind is EffectKind.REDIS else None

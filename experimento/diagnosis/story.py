@@ -10,11 +10,10 @@ from comun.config.durations import spoken
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
-from experimento.causes.errors import RETRY_WRITE
-from experimento.causes.overlaps import UPDATE_IN_PLACE
 from experimento.causes.trials import Trial
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.proof.model.harm import Harm, HarmKind
+from experimento.proof.model.mechanism import Mechanism
 from experimento.proof.model.points import EffectDifference, NextEffect, RequestEffect, Rival, list_lines, name_effect
 from experimento.proof.model.row import ErrorResult, LostRetry, NextTick
 from experimento.proof.model.severity import Damage
@@ -119,7 +118,7 @@ def list_earlier_effects(harm: Harm, report: DiagnosisReport) -> list[RequestEff
 
 def _find_earlier_effect(harm: Harm, report: DiagnosisReport) -> RequestEffect | None:
     """Return the effect before the fault that matters most: the one that repeats, or else the last that stays."""
-    stands_alone = harm.kind is HarmKind.SWALLOWED and harm.remedy.value != RETRY_WRITE.code
+    stands_alone = harm.kind is HarmKind.SWALLOWED and harm.mechanism is not Mechanism.SWALLOWED_RECORD
     if not harm.trigger.step.has_begun or stands_alone or harm.is_published_twice:
         return None
     done = list_earlier_effects(harm, report)
@@ -253,7 +252,7 @@ def _tell_result(harm: Harm, report: DiagnosisReport, told_lines: Sequence[list[
         yield _("Así que {task} {action} de nuevo.", task=_name_task(task), action=conjunction.join(actions))
         if columns := [name for effect in told for name in effect.changed if name != effect.target]:
             yield _("Esa repetición dejó otros datos en `{changed}`.", changed=clean(", ".join(columns), 300))
-    elif harm.remedy.value == UPDATE_IN_PLACE.code:
+    elif harm.mechanism is Mechanism.LOST_UPDATE:
         yield _("Así que una ejecución sobrescribe el cambio de la otra.")
     elif told[0].is_partial_total:
         yield _(

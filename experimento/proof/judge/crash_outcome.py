@@ -11,11 +11,11 @@ from typing import NamedTuple
 from celery_accounting.event import BROADCAST, Event, Kind, Role
 from experimento.account.evidence import TaskState
 from experimento.account.outcomes import Outcome
-from experimento.causes.model import Advice
 from experimento.journal.deliveries import Deliveries
 from experimento.journal.tasks import Stage
 from experimento.proof.model.evidence import Crash, RequestState
 from experimento.proof.model.harm import HarmKind
+from experimento.proof.model.mechanism import Mechanism
 from experimento.proof.model.points import Deviation, EffectDifference
 from experimento.proof.model.steps import CrashStep
 
@@ -37,7 +37,7 @@ class ComparedState(RequestState):
     differences: Sequence[EffectDifference] | None = None  # None if the agent's recordings were not compared
     taken_over: Collection[str] = ()  # the names of the tasks whose work other tasks did, or may have done
     is_left_to_tick: bool = False  # a tick followed, so the effects decide, and not what Celery did with the task
-    plain_fixes: Mapping[EffectDifference, Advice | None] = field(default_factory=dict)  # of its repeats
+    repeat_mechanisms: Mapping[EffectDifference, Mechanism | None] = field(default_factory=dict)  # of its repeats
 
     def list_differences(self, *deviations: Deviation) -> list[EffectDifference]:
         return [difference for difference in self.differences or () if difference.deviation in deviations]

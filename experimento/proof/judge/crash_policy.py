@@ -13,8 +13,7 @@ from experimento.causes.duplicates import NOT_IDEMPOTENT
 from experimento.causes.endings import describe_ending
 from experimento.causes.findings import Finding
 from experimento.causes.held import explain_hold
-from experimento.causes.model import UNDECIDED, Advice, CrashFacts, Fact
-from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
+from experimento.causes.model import UNDECIDED, CrashFacts, Fact
 from experimento.journal.deliveries import Deliveries, is_final_failure
 from experimento.journal.tasks import SECOND
 from experimento.proof.compare.request import ObservedRequest
@@ -28,9 +27,10 @@ from experimento.proof.judge.crash_outcome import (
 )
 from experimento.proof.judge.excuses import has_left_work, list_changes
 from experimento.proof.judge.model import Analysis, Verdict
-from experimento.proof.judge.repeats import find_plain_fix
+from experimento.proof.judge.repeats import explain_avoidable_repeat
 from experimento.proof.model.evidence import Crash, RequestState
 from experimento.proof.model.harm import Harm, HarmKind, describe_differences, share_missing_effects
+from experimento.proof.model.mechanism import Mechanism, classify_loss, classify_repeat
 from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference
 from experimento.proof.model.recording import OwnedEffect
 
@@ -43,7 +43,7 @@ def compare_whole_request(analysis: Analysis, request: ObservedRequest) -> Analy
 
 
 def decide(analysis: Analysis) -> Verdict:
-    """Return the harms of a crash, each with its cause and its remedy."""
+    """Return the harms of a crash, each with its cause and its mechanism."""
     evidence = analysis.evidence
     crash = evidence.crash
     state = _combine_state(analysis)
@@ -82,7 +82,7 @@ def _combine_state(analysis: Analysis) -> ComparedState:
         differences=differences,
         taken_over=analysis.taken_over,
         is_left_to_tick=_is_left_to_tick(analysis, state),
-        plain_fixes={repeat: find_plain_fix(repeat, analysis) for repeat in repeats},
+        repeat_mechanisms={repeat: explain_avoidable_repeat(repeat, analysis) for repeat in repeats},
     )
 
 
@@ -177,26 +177,26 @@ def _explain_missing(point: CrashPoint, missing: Sequence[EffectDifference]) -> 
     is_web = point.trial.hits_web
     cause = effects.SPLIT_REQUEST if is_web else effects.HALF_DONE
     if is_web and point.effect and point.effect.follows_early_publication:
-        remedy = PUBLISH_ON_COMMIT
+        mechanism = Mechanism.EARLY_PUBLICATION
     elif missing[0].is_partial_total:
-        remedy = effects.ADD_EACH_AMOUNT
+        mechanism = Mechanism.TOTAL_IN_MEMORY
     elif not is_web and point.effect and point.effect.follows_lock:
-        remedy = effects.OUTLAST_LOCK
+        mechanism = Mechanism.DEAD_LOCK_HOLDER
     else:
-        remedy = effects.advise_on_loss(missing[0].kind, is_web=is_web)
-    case = cause.blame(*describe_differences(missing), remedy=remedy)
-    return Harm.blame(HarmKind.LOST, point, case, missing)
+        mechanism = classify_loss(missing[0].kind, is_web=is_web)
+    case = cause.blame(*describe_differences(missing))
+    return Harm.blame(HarmKind.LOST, point, case, missing, mechanism)
 
 
 def _explain_repeats(point: CrashPoint, state: ComparedState) -> Iterator[Harm]:
-    """Yield one harm for each task and remedy."""
-    groups: dict[tuple[str, Advice], list[EffectDifference]] = {}
+    """Yield one harm for each task and mechanism."""
+    groups: dict[tuple[str, Mechanism], list[EffectDifference]] = {}
     for repeat in state.list_differences(Deviation.REPEATED):
-        remedy = state.plain_fixes.get(repeat) or effects.advise_on_repeat(repeat.kind)
-        groups.setdefault((repeat.task, remedy), []).append(repeat)
-    for (_task, remedy), group in groups.items():
-        case = NOT_IDEMPOTENT.blame(*describe_differences(group), remedy=remedy)
-        yield Harm.blame(HarmKind.REPEATED, point, case, group)
+        mechanism = state.repeat_mechanisms.get(repeat) or classify_repeat(repeat.kind)
+        groups.setdefault((repeat.task, mechanism), []).append(repeat)
+    for (_task, mechanism), group in groups.items():
+        case = NOT_IDEMPOTENT.blame(*describe_differences(group))
+        yield Harm.blame(HarmKind.REPEATED, point, case, group, mechanism)
 
 
 def _explain_doubts(point: CrashPoint, doubts: Sequence[EffectDifference]) -> Iterator[Harm]:

@@ -10,30 +10,21 @@ from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.faults import Fault, FaultEventKind
 from comun.i18n.language import _
 from experimento.causes import errors
-from experimento.causes.effects import (
-    ADD_EACH_AMOUNT,
-    CHOOSE_MAIL,
-    ONE_TRANSACTION,
-    OUTBOX,
-    REPAIR_LEFTOVERS,
-    UNIQUE_KEY,
-    advise_on_repeat,
-)
-from experimento.causes.model import Advice, Fact
-from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
+from experimento.causes.model import Fact
 from experimento.proof.compare.ticks import is_deletion, list_lock_operations
 from experimento.proof.judge.excuses import has_left_work, list_column_writes
 from experimento.proof.judge.handling import is_stored, may_undo
 from experimento.proof.judge.model import Analysis, Verdict
-from experimento.proof.judge.repeats import find_plain_fix
+from experimento.proof.judge.repeats import explain_avoidable_repeat
 from experimento.proof.model.harm import LOSSES_AFTER_ERROR, Harm, HarmKind, describe_differences
+from experimento.proof.model.mechanism import Mechanism, classify_repeat
 from experimento.proof.model.points import DOUBTS, Deviation, Doubt, EffectDifference, NextEffect
 from experimento.proof.model.recording import RELAY, OwnedEffect, list_effects, removes_file
 from experimento.proof.model.row import LostRetry
 
-_RETRY_FIXES: dict[LostRetry | None, Advice] = {
-    LostRetry.UNSENT: errors.PUBLISH_RETRY,
-    LostRetry.EXPIRED: errors.OUTLAST_RETRIES,
+_LOST_RETRIES: dict[LostRetry | None, Mechanism] = {
+    LostRetry.UNSENT: Mechanism.UNSENT_RETRY,
+    LostRetry.EXPIRED: Mechanism.EXPIRED_RETRY,
 }
 
 
@@ -287,18 +278,18 @@ def _list_harms(analysis: Analysis, completion: HarmKind) -> Iterator[Harm]:
     failed = cast("NextEffect", point.effect)
     injected = Fact.of("error_injected", where=failed.where, kind=failed.kind.value, target=failed.target)
     for repeat in analysis.select(Deviation.REPEATED):
-        remedy = find_plain_fix(repeat, analysis) or _advise_on_repeat(repeat, analysis)
-        case = errors.RETRY_REPEATS.blame(injected, *describe_differences([repeat]), remedy=remedy)
-        yield Harm.blame(HarmKind.REPEATED, point, case, [repeat])
+        mechanism = explain_avoidable_repeat(repeat, analysis) or _explain_repeat(repeat, analysis)
+        case = errors.RETRY_REPEATS.blame(injected, *describe_differences([repeat]))
+        yield Harm.blame(HarmKind.REPEATED, point, case, [repeat], mechanism)
     if diagnosis := LOSSES_AFTER_ERROR.get(completion):
         if analysis.lacks_amounts:
-            remedy = ADD_EACH_AMOUNT
+            mechanism = Mechanism.TOTAL_IN_MEMORY
         elif analysis.is_skipped_by_sweeper:
-            remedy = errors.REDO_IN_SWEEPER
+            mechanism = Mechanism.CLOSED_BY_SWEEPER
         else:
-            remedy = _advise_on_loss(completion, analysis)
-        case = diagnosis.cause.blame(injected, *describe_differences(analysis.missing), remedy=remedy)
-        yield Harm.blame(completion, point, case, analysis.missing)
+            mechanism = _explain_loss(completion, analysis)
+        case = diagnosis.cause.blame(injected, *describe_differences(analysis.missing))
+        yield Harm.blame(completion, point, case, analysis.missing, mechanism)
 
 
 def _explain_doubt(analysis: Analysis) -> str:
@@ -311,83 +302,83 @@ def _explain_doubt(analysis: Analysis) -> str:
     return _("los efectos no muestran si el código resolvió el error")
 
 
-def _advise_on_repeat(repeat: EffectDifference, analysis: Analysis) -> Advice:
+def _explain_repeat(repeat: EffectDifference, analysis: Analysis) -> Mechanism:
     point = analysis.point
     tick = analysis.evidence.next_tick
     if tick and not tick.follows_repeat:  # there is no retry to narrow
-        return advise_on_repeat(repeat.kind)
+        return classify_repeat(repeat.kind)
     if repeat.kind is EffectKind.HTTP:
-        return errors.KEEP_ADDRESS if repeat.target.startswith("PUT ") else errors.KEEP_KEY
+        return Mechanism.MOVED_UPLOAD if repeat.target.startswith("PUT ") else Mechanism.RETRIED_CALL
     if repeat.task != point.task:
-        return errors.SKIP_SECOND_MESSAGE
+        return Mechanism.SECOND_MESSAGE
     if repeat.kind is EffectKind.SQL:
-        return UNIQUE_KEY
+        return Mechanism.REPEATED_ROW
     failed = cast("NextEffect", point.effect)
     if not (point.fault and point.fault.loses_answer and repeat.where == failed.where):
-        return errors.TASK_PER_EFFECT
-    return _advise_on_lost_answer(failed, analysis)
+        return Mechanism.RESTARTED_BODY
+    return _explain_lost_answer(failed, analysis)
 
 
-def _advise_on_lost_answer(failed: NextEffect, analysis: Analysis) -> Advice:
-    """Advise on an effect that may have happened. Giving up is safe only if it is the last one of its task."""
+def _explain_lost_answer(failed: NextEffect, analysis: Analysis) -> Mechanism:
+    """Explain an effect that may have happened. Giving up is safe only if it is the last one of its task."""
     usual = analysis.usual_own_effects
     later = takewhile(lambda effect: effect.site != failed.site, reversed(usual))
     locks = list_lock_operations(usual)
     work = [effect for effect in later if not (effect.is_read or effect.action is Action.CACHE or effect in locks)]
     if not work and failed.kind is EffectKind.MAIL and failed.is_in_loop:  # giving up would strand the other items
-        return CHOOSE_MAIL
+        return Mechanism.MAIL_IN_DOUBT
     if not work:
-        return errors.NARROW_RETRY
+        return Mechanism.RETRIED_IN_DOUBT
     only_marks = len({effect.site for effect in work}) == 1 and is_stored(work[0])
     if failed.kind is EffectKind.MAIL and not (only_marks or analysis.evidence.next_tick):
-        return errors.SEPARATE_MAIL
-    return advise_on_repeat(failed.kind)
+        return Mechanism.MAIL_BEFORE_WORK
+    return classify_repeat(failed.kind)
 
 
-def _advise_on_loss(outcome: HarmKind, analysis: Analysis) -> Advice:
+def _explain_loss(outcome: HarmKind, analysis: Analysis) -> Mechanism:
     failed = cast("NextEffect", analysis.point.effect)
     if outcome is HarmKind.SWALLOWED:
-        return _advise_on_swallowed_error(analysis)
+        return _explain_swallowed_error(analysis)
     if analysis.evidence.failure and analysis.evidence.count_in_log(FaultEventKind.LIMIT_REACHED):
-        return errors.END_BEFORE_LIMIT
+        return Mechanism.TIME_LIMIT
     if analysis.evidence.lost_retry or analysis.evidence.failed_handler:
-        return _RETRY_FIXES.get(analysis.evidence.lost_retry, errors.FIX_HANDLER)
+        return _LOST_RETRIES.get(analysis.evidence.lost_retry, Mechanism.FAILED_HANDLER)
     if _has_split_transaction(failed, analysis):
-        return ONE_TRANSACTION
+        return Mechanism.SPLIT_WRITES
     if outcome is HarmKind.HALF_DONE:
-        return _advise_on_half_done(failed, analysis)
-    return _advise_on_claim(outcome, failed, analysis)
+        return _explain_half_done(failed, analysis)
+    return _explain_claim(outcome, failed, analysis)
 
 
-def _advise_on_swallowed_error(analysis: Analysis) -> Advice:
+def _explain_swallowed_error(analysis: Analysis) -> Mechanism:
     """An error that is only let out would strand the work that the code has already claimed."""
     if _has_failed_in_receiver(analysis):
-        return errors.MOVE_OUT_OF_RECEIVER
+        return Mechanism.SWALLOWED_IN_RECEIVER
     failed = cast("NextEffect", analysis.point.effect)
     usual = analysis.usual_own_effects
     earlier_kinds = {effect.kind for effect in takewhile(lambda effect: effect.site != failed.site, usual)}
     if failed.kind is EffectKind.SQL and earlier_kinds & {EffectKind.HTTP, EffectKind.MAIL}:
-        return errors.RETRY_WRITE
+        return Mechanism.SWALLOWED_RECORD
     has_commit = any(effect.kind is EffectKind.SQL for _owner, effect in analysis.handling.left)
     if failed.kind is EffectKind.PUBLISH and has_commit:
-        return errors.DEFER_TO_OUTBOX if analysis.point.trial.hits_web else OUTBOX
-    return errors.RECORD_FAILURE if analysis.handling.has_claim else errors.SURFACE_ERROR
+        return Mechanism.UNFINISHED_VIEW if analysis.point.trial.hits_web else Mechanism.LOST_HANDOVER
+    return Mechanism.SWALLOWED_UNDER_CLAIM if analysis.handling.has_claim else Mechanism.SWALLOWED
 
 
-def _advise_on_claim(outcome: HarmKind, failed: NextEffect, analysis: Analysis) -> Advice:
+def _explain_claim(outcome: HarmKind, failed: NextEffect, analysis: Analysis) -> Mechanism:
     locks = analysis.handling.locks
     if any(lock.effect.site == failed.site for lock in locks):  # the next tick has another id than the owner
-        return errors.RELEASE_ON_FAILURE if analysis.evidence.was_retried_by_tick else errors.NAME_OWNER
+        return Mechanism.UNRELEASED_CLAIM if analysis.evidence.was_retried_by_tick else Mechanism.UNNOTICED_CLAIM
     earlier = list(takewhile(lambda owned: owned.effect.site != failed.site, analysis.handling.left))
     if outcome is HarmKind.STUCK and earlier and all(removes_file(effect) for _owner, effect in earlier):
-        return REPAIR_LEFTOVERS  # the next run misses the file
+        return Mechanism.REMOVED_INPUT  # the next run misses the file
     if failed.kind is EffectKind.MAIL and analysis.point.fault is not Fault.REFUSED and not locks:
-        return CHOOSE_MAIL  # the code cannot tell this error from one after which the mail has left
+        return Mechanism.MAIL_IN_DOUBT  # the code cannot tell this error from one after which the mail has left
     if _list_releasable_locks(analysis):
-        return errors.RELEASE_ON_FAILURE
+        return Mechanism.UNRELEASED_CLAIM
     lacks_publication = any(effect.kind is EffectKind.PUBLISH for effect in analysis.own_missing[:1])
     has_commit = any(effect.kind is EffectKind.SQL for _owner, effect in analysis.handling.left)
-    return OUTBOX if has_commit and lacks_publication else errors.MARK_LAST
+    return Mechanism.LOST_HANDOVER if has_commit and lacks_publication else Mechanism.EARLY_MARK
 
 
 def _list_releasable_locks(analysis: Analysis) -> list[OwnedEffect]:
@@ -417,24 +408,24 @@ def _has_split_transaction(failed: NextEffect, analysis: Analysis) -> bool:
     return lacks_write and left_kinds == {failed.kind} == {EffectKind.SQL} and not failed.follows_early_publication
 
 
-def _advise_on_half_done(failed: NextEffect, analysis: Analysis) -> Advice:
+def _explain_half_done(failed: NextEffect, analysis: Analysis) -> Mechanism:
     if failed.follows_early_publication or _has_announced_lost_write(analysis):
-        return PUBLISH_ON_COMMIT
+        return Mechanism.EARLY_PUBLICATION
     if not analysis.point.trial.hits_web:
-        return _advise_on_half_done_task(failed, analysis)
+        return _explain_half_done_task(failed, analysis)
     kinds = {analysis.own_missing[0].kind, analysis.handling.left[-1].effect.kind}
-    return ONE_TRANSACTION if kinds == {EffectKind.SQL} else errors.DEFER_TO_OUTBOX
+    return Mechanism.SPLIT_WRITES if kinds == {EffectKind.SQL} else Mechanism.UNFINISHED_VIEW
 
 
-def _advise_on_half_done_task(failed: NextEffect, analysis: Analysis) -> Advice:
+def _explain_half_done_task(failed: NextEffect, analysis: Analysis) -> Mechanism:
     has_sent_nothing = all(effect.kind.is_store for _owner, effect in analysis.handling.left)
     if _list_releasable_locks(analysis) and has_sent_nothing and not analysis.has_stranded_items:
-        return errors.RELEASE_ON_FAILURE
+        return Mechanism.UNRELEASED_CLAIM
     is_mail_in_doubt = failed.kind is EffectKind.MAIL and analysis.point.fault is not Fault.REFUSED
     can_tick_resume = analysis.evidence.next_tick and any(is_stored(owned.effect) for owned in analysis.handling.left)
     if analysis.has_stranded_items or (is_mail_in_doubt and failed.is_in_loop and not can_tick_resume):
-        return errors.CONTINUE_BATCH
+        return Mechanism.STRANDED_BATCH
     if is_mail_in_doubt:  # a retry could repeat it
-        remedy = _advise_on_lost_answer(failed, analysis)
-        return CHOOSE_MAIL if remedy is errors.NARROW_RETRY else remedy
-    return errors.RETRY_SAFELY if analysis.evidence.failure else errors.RETRY_IN_HANDLER
+        mechanism = _explain_lost_answer(failed, analysis)
+        return Mechanism.MAIL_IN_DOUBT if mechanism is Mechanism.RETRIED_IN_DOUBT else mechanism
+    return Mechanism.UNRETRIED_REST if analysis.evidence.failure else Mechanism.PARTIAL_FAILURE

@@ -8,8 +8,7 @@ from celery_accounting.effects.digests import Likeness, compare_values
 from celery_accounting.effects.record import OWN_VALUE, QUERIED, Action, Effect, EffectKind, Operation, RowChange
 from comun.i18n.language import _
 from experimento.causes import overlaps
-from experimento.causes.effects import SEND_IDEMPOTENCY_KEY, UNIQUE_KEY
-from experimento.causes.model import UNDECIDED, Advice
+from experimento.causes.model import UNDECIDED
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.row_history import Value
 from experimento.proof.compare.ticks import list_lock_operations, list_standing_keys
@@ -17,6 +16,7 @@ from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.totals import find_overwritten_total
 from experimento.proof.model.evidence import Evidence, Observation, Overlap
 from experimento.proof.model.harm import Harm, HarmKind, describe_differences
+from experimento.proof.model.mechanism import Mechanism
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference, is_payment
 from experimento.proof.model.recording import list_effects
 from experimento.proof.model.row import OverlapResult, SecondRun
@@ -103,8 +103,9 @@ def _list_harms(analysis: Analysis, effects: Sequence[EffectDifference]) -> Iter
     point = analysis.point
     for kind, deviation in ((HarmKind.LOST, Deviation.MISSING), (HarmKind.REPEATED, Deviation.REPEATED)):
         if group := [effect for effect in effects if effect.deviation is deviation]:
-            case = overlaps.RACE.blame(*describe_differences(group), remedy=_advise(analysis, group))
-            yield replace(Harm.blame(kind, point, case), effects=tuple(group))
+            case = overlaps.RACE.blame(*describe_differences(group))
+            harm = Harm.blame(kind, point, case, mechanism=_explain_race(analysis, group))
+            yield replace(harm, effects=tuple(group))
     if effects and not any(effect.deviation.is_harm for effect in effects):
         remedy = overlaps.JUDGE_NEW_EFFECT if all(effect.doubt is Doubt.OVERLAP for effect in effects) else None
         if not all(effect.kind.is_seen for effect in effects):
@@ -113,19 +114,19 @@ def _list_harms(analysis: Analysis, effects: Sequence[EffectDifference]) -> Iter
         yield Harm.blame(HarmKind.UNDECIDED, point, case, effects)
 
 
-def _advise(analysis: Analysis, effects: Sequence[EffectDifference]) -> Advice:
+def _explain_race(analysis: Analysis, effects: Sequence[EffectDifference]) -> Mechanism:
     overlap = cast("Overlap", analysis.evidence.overlap)
     if overlap.foreign_release:
-        return overlaps.RELEASE_OWN_LOCK
+        return Mechanism.FOREIGN_RELEASE
     if all(effect.deviation is Deviation.MISSING and effect.count and effect.kind.is_store for effect in effects):
-        return overlaps.UPDATE_IN_PLACE
+        return Mechanism.LOST_UPDATE
     if all(effect.deviation is Deviation.REPEATED and is_payment(effect.kind, effect.target) for effect in effects):
-        return SEND_IDEMPOTENCY_KEY  # a claim would lose the payment in a crash
+        return Mechanism.CALL_IN_DOUBT  # a claim would lose the payment in a crash
     if overlap.guard:
-        return overlaps.LOCK_ATOMICALLY
+        return Mechanism.RACY_LOCK
     only_adds_rows = all(effect.changed == (effect.target,) for effect in effects)
     has_one_effect = len({effect.target for owner, effect in analysis.effects if owner == analysis.victim}) == 1
-    return UNIQUE_KEY if only_adds_rows and has_one_effect else overlaps.LOCK_BEFORE_CHECK
+    return Mechanism.REPEATED_ROW if only_adds_rows and has_one_effect else Mechanism.UNLOCKED_CHECK
 
 
 def _needs_overlap(difference: EffectDifference, together: Analysis, sequence: Analysis) -> bool:

@@ -6,7 +6,6 @@ from dataclasses import replace
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.faults import FaultEventKind
 from experimento.causes.catalogue import Diagnosis
-from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.excuses import AttemptCounter, list_column_writes
@@ -21,6 +20,7 @@ from experimento.proof.judge.occasion import (
 )
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind
+from experimento.proof.model.mechanism import Mechanism
 from experimento.proof.model.points import Deviation, EffectDifference, is_payment
 from experimento.proof.model.recording import list_effects
 from experimento.proof.model.severity import Damage, Occasion, Rating
@@ -54,7 +54,7 @@ def _has_handler_lost_connection(evidence: Evidence) -> bool:
 
 
 def _find_damage(harm: Harm, analysis: Analysis, usual: UsualRequest | None) -> Damage:
-    if harm.remedy.value == PUBLISH_ON_COMMIT.code:
+    if harm.mechanism is Mechanism.EARLY_PUBLICATION:
         return Damage.EARLY_PUBLICATION
     if harm.kind is HarmKind.DELAYED:
         return _find_damage_of_delay(harm, analysis, usual)

@@ -1,19 +1,17 @@
 """Find the repeats that have a plain fix, unlike that of an effect which a fault left in doubt."""
 
 from celery_accounting.effects.record import Action, EffectKind
-from experimento.causes.effects import MARK_EACH_ITEM
-from experimento.causes.errors import OUTLAST_WAIT
-from experimento.causes.model import Advice
 from experimento.proof.compare.ticks import list_standing_keys
 from experimento.proof.judge.model import Analysis
+from experimento.proof.model.mechanism import Mechanism
 from experimento.proof.model.points import EffectDifference, is_payment
 
 
-def find_plain_fix(repeat: EffectDifference, analysis: Analysis) -> Advice | None:
-    """Return the remedy for a mark that expired, or for a batch that started over."""
+def explain_avoidable_repeat(repeat: EffectDifference, analysis: Analysis) -> Mechanism | None:
+    """Return whether a mark expired or a batch started over; None for any other repeat."""
     if _has_expired_mark(repeat, analysis):
-        return OUTLAST_WAIT
-    return MARK_EACH_ITEM if _has_restarted_batch(repeat, analysis) else None
+        return Mechanism.EXPIRED_MARK
+    return Mechanism.RESTARTED_BATCH if _has_restarted_batch(repeat, analysis) else None
 
 
 def _has_restarted_batch(repeat: EffectDifference, analysis: Analysis) -> bool:

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from celery_accounting.effects.record import Effect
 from experimento.causes.catalogue import Diagnosis
-from experimento.causes.effects import ONE_TRANSACTION, OUTLAST_LOCK, RESUME_CLAIM, STALE_LOCK
+from experimento.causes.effects import STALE_LOCK
 from experimento.causes.model import Fact
 from experimento.proof.compare.ticks import list_lock_operations, list_standing_keys
 from experimento.proof.compare.usual import UsualRequest
@@ -12,6 +12,7 @@ from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.occasion import find_task_occasion, list_written_places
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind
+from experimento.proof.model.mechanism import Mechanism
 from experimento.proof.model.recording import list_effects
 from experimento.proof.model.row import StaleLock
 from experimento.proof.model.severity import Occasion
@@ -53,12 +54,14 @@ def blame_held_locks(verdict: Verdict, analysis: Analysis, usual: UsualRequest |
     locks = [lock for lock in _list_held_locks(analysis) if not usual.is_bookkeeping(lock.kind, lock.target)]
     if not locks:
         return verdict
-    harms = [harm.with_remedy(OUTLAST_LOCK) if _is_failed_rerun(harm) else harm for harm in verdict.harms]
+    harms = [
+        harm.with_mechanism(Mechanism.DEAD_LOCK_HOLDER) if _is_failed_rerun(harm) else harm for harm in verdict.harms
+    ]
     endless = [lock for lock in locks if not lock.expiry]
     if endless and point.effect.follows_lock and any(harm.is_dropped for harm in harms):
         facts = [Fact.of("lock_left", key=lock.target.partition(" ")[2], where=lock.where or "?") for lock in endless]
-        case = STALE_LOCK.blame(*facts, remedy=OUTLAST_LOCK)
-        harms.append(Harm.blame(HarmKind.DELAYED, point, case, analysis.missing))
+        case = STALE_LOCK.blame(*facts)
+        harms.append(Harm.blame(HarmKind.DELAYED, point, case, analysis.missing, Mechanism.DEAD_LOCK_HOLDER))
     return replace(verdict, harms=harms)
 
 
@@ -77,9 +80,9 @@ def _is_failed_rerun(harm: Harm) -> bool:
     return harm.kind is HarmKind.FAILED and harm.cause is Diagnosis.NOT_IDEMPOTENT
 
 
-def advise_on_long_claim(verdict: Verdict, analysis: Analysis, usual: UsualRequest | None) -> Verdict:
+def blame_long_claim(verdict: Verdict, analysis: Analysis, usual: UsualRequest | None) -> Verdict:
     """One transaction around a long job would hide its `processing`, and hold its row locks all the while."""
-    split = [harm for harm in verdict.harms if harm.remedy.value == ONE_TRANSACTION.code]
+    split = [harm for harm in verdict.harms if harm.mechanism is Mechanism.SPLIT_WRITES]
     if not (split and usual and find_task_occasion(analysis.point.task, usual) is Occasion.LONG_CRASH):
         return verdict
     absent = [effect for missing in analysis.own_missing for effect in analysis.list_usual_effects_of(missing)]
@@ -87,7 +90,7 @@ def advise_on_long_claim(verdict: Verdict, analysis: Analysis, usual: UsualReque
     claimed = {place for effect in own if effect not in absent for place in list_written_places(effect)}
     if all(claimed.isdisjoint(list_written_places(effect)) for effect in absent):
         return verdict
-    harms = [harm.with_remedy(RESUME_CLAIM) if harm in split else harm for harm in verdict.harms]
+    harms = [harm.with_mechanism(Mechanism.LONG_CLAIM) if harm in split else harm for harm in verdict.harms]
     return replace(verdict, harms=harms)
 
 

@@ -17,7 +17,7 @@ from experimento.proof.judge.excuses import excuse_differences, list_excused
 from experimento.proof.judge.handling import separate_handlers
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.rating import rate_verdict
-from experimento.proof.judge.stale_locks import add_stale_locks, advise_on_long_claim, blame_held_locks
+from experimento.proof.judge.stale_locks import add_stale_locks, blame_held_locks, blame_long_claim
 from experimento.proof.judge.totals import add_partial_totals
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
@@ -59,7 +59,7 @@ def judge(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Ver
         may_hide_harm = len(doubted.differences) > len(analysis.differences) or verdict.kind is HarmKind.LOCKED
         if (verdict.harms or may_hide_harm) and doubted.differences != list(analysis.differences):
             verdict = replace(policy.decide(doubted), excused=verdict.excused, worst_case=verdict)
-    verdict = advise_on_long_claim(verdict, analysis, usual)
+    verdict = blame_long_claim(verdict, analysis, usual)
     verdict = add_stale_locks(verdict, evidence)
     verdict = blame_held_locks(verdict, analysis, usual)
     if evidence.is_blamed_for_later_failure:

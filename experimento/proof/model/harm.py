@@ -9,11 +9,10 @@ from celery_accounting.effects.record import EffectKind
 from celery_accounting.faults import Fault
 from experimento.account.outcomes import Outcome
 from experimento.causes.catalogue import DIAGNOSES, Diagnosis, Remedy
-from experimento.causes.effects import MARK_EACH_ITEM
-from experimento.causes.errors import OUTLAST_WAIT
 from experimento.causes.findings import Finding, from_documents, to_document
-from experimento.causes.model import Advice, Case, Fact
+from experimento.causes.model import Case, Fact
 from experimento.causes.trials import Trial
+from experimento.proof.model.mechanism import MECHANISMS, Mechanism
 from experimento.proof.model.points import (
     CrashPoint,
     Deviation,
@@ -106,31 +105,43 @@ class Harm:
     task: str  # for a repeat, the task that has the effect; for a loss, the crashed task or an independent one
     effects: tuple[EffectDifference, ...] = ()  # those that are missing, repeated or doubtful
     rating: Rating = UNRATED
+    mechanism: Mechanism | None = None  # None if the cause says it all, as a setting does
     # A report adds these two when it reads the harm. A fault under load has neither.
     row: CrashRow | None = None
     gap: NextEffect | RequestEffect | None = None  # the effect that a crash came just before, or the one that failed
 
     @classmethod
-    def blame(cls, kind: HarmKind, trigger: CrashPoint, case: Case, effects: Sequence[EffectDifference] = ()) -> Self:
-        """Return a harm with the cause, the remedy and the facts of a `case`."""
+    def blame(
+        cls,
+        kind: HarmKind,
+        trigger: CrashPoint,
+        case: Case,
+        effects: Sequence[EffectDifference] = (),
+        mechanism: Mechanism | None = None,
+    ) -> Self:
+        """Return a harm with the cause and the facts of a `case`. Without a `mechanism`, it has that case's remedy."""
         task = effects[0].task if kind is HarmKind.REPEATED and effects else trigger.task
         cause = DIAGNOSES[case.cause.code]
         finding = Finding(cause, kind.finding_outcome, 1, Remedy(case.remedy.code), task, evidence=case.evidence)
-        return cls(kind, trigger, finding, task, tuple(effects))
+        harm = cls(kind, trigger, finding, task, tuple(effects))
+        return harm.with_mechanism(mechanism) if mechanism else harm
 
     @classmethod
     def from_finding(cls, finding: Finding, trigger: CrashPoint, other_tasks: Collection[str] = ()) -> Self:
         """Return the harm that an account found. A loss is the crashed task's, unless it is one of `other_tasks`."""
         kind = HarmKind.of(finding)
         is_own_loss = kind is HarmKind.LOST and finding.task not in other_tasks
-        return cls(kind, trigger, finding, trigger.task if is_own_loss and trigger.task else finding.task)
+        task = trigger.task if is_own_loss and trigger.task else finding.task
+        is_early = finding.diagnosis is Diagnosis.PUBLISHED_BEFORE_COMMIT
+        return cls(kind, trigger, finding, task, mechanism=Mechanism.EARLY_PUBLICATION if is_early else None)
 
     @classmethod
     def from_document(cls, document: Mapping[str, Any], row: CrashRow) -> Self:
         (finding,) = from_documents([document])
         effects = tuple(row.effects[position] for position in document["effects"])
         rating = Rating(Occasion(document["takes"]), Damage(document["leaves"])) if "takes" in document else UNRATED
-        return cls(HarmKind.of(finding), row.point, finding, str(document["harmed_task"]), effects, rating)
+        mechanism = MECHANISMS.get(str(document.get("mechanism", finding.remedy.value)))
+        return cls(HarmKind.of(finding), row.point, finding, str(document["harmed_task"]), effects, rating, mechanism)
 
     def to_document(self, row_effects: Sequence[EffectDifference]) -> dict[str, Any]:
         """Return the harm as a row stores it. It names its effects by their positions among the row's."""
@@ -139,14 +150,16 @@ class Harm:
         return {
             **to_document(self.finding),
             "harmed_task": self.task,
+            "mechanism": self.mechanism.code if self.mechanism else None,
             "effects": positions,
             "severity": self.severity.value,
             "takes": self.rating.occasion.value,
             "leaves": self.rating.damage.value,
         }
 
-    def with_remedy(self, advice: Advice) -> Self:
-        return replace(self, finding=replace(self.finding, remedy=Remedy(advice.code)))
+    def with_mechanism(self, mechanism: Mechanism) -> Self:
+        finding = replace(self.finding, remedy=Remedy(mechanism.advice.code))
+        return replace(self, finding=finding, mechanism=mechanism)
 
     @property
     def severity(self) -> Severity:
@@ -203,12 +216,12 @@ class Harm:
     @property
     def has_expired_mark(self) -> bool:
         """Whether an effect was repeated because its mark had expired."""
-        return self.remedy is Remedy(OUTLAST_WAIT.code)
+        return self.mechanism is Mechanism.EXPIRED_MARK
 
     @property
     def restarts_batch(self) -> bool:
         """Whether a loop sent again the items that it had finished."""
-        return self.remedy is Remedy(MARK_EACH_ITEM.code)
+        return self.mechanism is Mechanism.RESTARTED_BATCH
 
     @property
     def is_published_twice(self) -> bool:
