@@ -1,13 +1,30 @@
-"""Read what the name of a column, a key or a field says about its number, in English or Spanish."""
+"""All that the agent guesses from the application's names and words, in English or Spanish.
+
+The suite makes its own guesses from the records. These need what no record holds, such as a value or an unmasked URL.
+"""
 
 from __future__ import annotations
 
 import re
 import unicodedata
+from collections.abc import Iterable
 from enum import Enum, auto
 from functools import lru_cache
 
 _WORD = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")  # in `last_seen`, `lastSeen` or `LAST SEEN`
+_LEASE_NAME = re.compile(r"(?i)(?<![a-z])(?:leas|lock|claim|until|expir|heartbeat|reserv|bloque|hasta|caduc|vence)")
+_KEY_NAME = re.compile(r"(?:.*_)?(?:id|pk|uid|uuid|key)")
+_FAILURE_WORD = re.compile(r"(?i)fail(?:ed|ure|\b)|error|exception|fall(?:[oó]|id[ao])")
+_STATE_NAME = re.compile(r"(?i)(?:state|status|code|estado)$")
+_FLAG = re.compile(r"(?i)|1|x|true|yes|ok|done|sent|[a-z]+(?:ed|[ai]d[ao])")
+_IDEMPOTENCY_HEADER = re.compile(r"idempoten|^paypal-request-id$|^repeatability-request-id$")
+_AWS_READ = re.compile(
+    r"(?:Batch|Transact|Admin)?(?:Get|List|Describe|Query|Scan|Search|Lookup|Decrypt|Encrypt|AssumeRole)"
+)
+_WRAPPED_NAMES = frozenset(("f", "fn", "fun", "func", "function", "view", "view_func", "wrapped"))
+_ADAPTER_NAME = re.compile(r"(?:^|_)(?:wrap|wrapper|wrapped|inner|decorated|decorator|middleware)(?:_|$)")
+_SETTINGS = re.compile(r"(?:^|[._])(?:settings|config|conf|constants)(?:$|[._])")
+_REFUSAL = re.compile("Already|Duplicate|Lock")
 
 # The patterns below search a name's words, in lower case and joined by spaces.
 _HEADED_BY_TIME = re.compile(
@@ -67,3 +84,58 @@ def read_meaning(name: str) -> Meaning:
     if _AMOUNT.fullmatch(words.rpartition(" ")[2]):
         return Meaning.AMOUNT
     return Meaning.PROCESS if _PROCESS.search(words) else Meaning.NONE
+
+
+def is_lease_name(column: str) -> bool:
+    """Return whether a column is named like a time that claims its row: `locked_until`."""
+    return bool(_LEASE_NAME.search(column))
+
+
+def is_key_name(column: str) -> bool:
+    """Return whether a column is named like a generated key: `order_id`."""
+    return bool(_KEY_NAME.fullmatch(column))
+
+
+def is_state_name(field: str) -> bool:
+    """Return whether a field's number is a state, as in `status_code`. Any other may be an id or a duration."""
+    return bool(_STATE_NAME.search(field))
+
+
+def is_done_mark(value: str) -> bool:
+    """Return whether a value in Redis only says that something happened: `1`, `sent` or `enviado`."""
+    return bool(_FLAG.fullmatch(value))
+
+
+def is_idempotency_header(name: str) -> bool:
+    """Return whether a header, in lower case, lets a service ignore a repeated call: `idempotency-key`."""
+    return bool(_IDEMPOTENCY_HEADER.search(name))
+
+
+def is_aws_read(operation: str) -> bool:
+    """Return whether an operation of AWS changes nothing: `BatchGetItem`."""
+    return bool(_AWS_READ.match(operation))
+
+
+def is_adapter_name(function: str) -> bool:
+    """Return whether a function is named like a decorator's inner one: `_wrapped_view`."""
+    return bool(_ADAPTER_NAME.search(function))
+
+
+def has_wrapped_function(variables: Iterable[str]) -> bool:
+    """Return whether one of a closure's variables is named like a decorated function: `func`."""
+    return bool(_WRAPPED_NAMES.intersection(variables))
+
+
+def is_settings_module(name: str) -> bool:
+    """Return whether a module is named like one of settings: `shop.config.production`."""
+    return bool(_SETTINGS.search(name))
+
+
+def is_duplicate_error(class_name: str) -> bool:
+    """Return whether an exception refuses a second copy of a task: `AlreadyQueued` or `DuplicateTaskError`."""
+    return bool(_REFUSAL.search(class_name))
+
+
+def list_failure_words(text: str) -> list[str]:
+    """Return the words of a text that report a failure: `failed` in `delivery_failed`."""
+    return _FAILURE_WORD.findall(text)

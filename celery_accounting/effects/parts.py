@@ -13,6 +13,7 @@ from contextlib import suppress
 from itertools import islice
 
 from celery_accounting.effects.digests import Digests, shorten_to_word
+from celery_accounting.effects.names import is_state_name, list_failure_words
 from celery_accounting.effects.stamps import MAX_PARSED
 
 FAILURE = "failure"  # the name of the part that stands for all the places with a word such as `error`
@@ -22,8 +23,6 @@ _MAX_NODES = 128  # of a document, those nearest its top first
 _MAX_TEXT = 512  # characters of one string
 _MAX_WORDS = 6  # of one string
 _SEPARATORS = re.compile(r"""[\s:;,|=&"'()\[\]{}]+""")
-_FAILURE_WORD = re.compile(r"(?i)fail(?:ed|ure|\b)|error|exception|fall(?:[oó]|id[ao])")
-_STATE_NAME = re.compile(r"(?i)(?:state|status|code|estado)$")  # any other number may be an id or a duration
 _MISSING = ("none", "null", "nan")
 
 
@@ -36,12 +35,12 @@ def describe_parts(digests: Digests, values: Mapping[str, object]) -> dict[str, 
     for path, leaf in _list_leaves(values):
         text = str(leaf)[:_MAX_TEXT]
         is_boolean = isinstance(leaf, bool) or (leaf in (0, 1) and path in values)  # SQLite stores a number
-        is_flag = is_boolean or (isinstance(leaf, int) and _STATE_NAME.search(path))
+        is_flag = is_boolean or (isinstance(leaf, int) and is_state_name(path))
         for position, word in enumerate(_SEPARATORS.split(text)[:_MAX_WORDS]):
             if is_flag or (word.replace("_", "").isalpha() and word.lower() not in _MISSING):
                 parts[shorten_to_word(digests.identify(path, position))] = shorten_to_word(digests.identify(word))
         if leaf:
-            failures.update(f"{path} {word}" for word in _FAILURE_WORD.findall(f"{path} {text}"))
+            failures.update(f"{path} {word}" for word in list_failure_words(f"{path} {text}"))
     if failures:
         parts[FAILURE] = digests.identify(failures)
     return parts

@@ -19,6 +19,7 @@ from pathlib import Path
 from types import ModuleType
 
 from celery_accounting.effects.modules import classify_module, get_package, is_application
+from celery_accounting.effects.names import is_settings_module
 from celery_accounting.masking import BEFORE_A_VALUE
 from celery_accounting.pause import NAMED_EFFECTS
 from celery_accounting.secret_patterns import find_anchor, find_secrets, find_tokens, replace_spans
@@ -54,7 +55,6 @@ _COMMON_URL_WORDS = frozenset(  # their plurals count too
     transaction transfer upload user webhook www beacon collect heartbeat ping stat statistic
     telemetry""".split()  # noqa: SIM905 - a long list
 )
-_SETTINGS = re.compile(r"(?:^|[._])(?:settings|config|conf|constants)(?:$|[._])")  # in a module's name
 _URL_PATH = re.compile(r"""(?:https?://[^/\s]+|[}"'])(/[\w./-]+)""")  # also as in `f"{HOST}/v1/debits"`
 _IP_ADDRESS = re.compile(r"[\d.]+(?::\d+)?|.*:.*:.*")
 
@@ -137,7 +137,7 @@ def _is_common_in_urls(name: str) -> bool:
 
 def _is_in_settings(route: str) -> bool:
     """Return whether a module of settings spells a route as part of a URL, which makes it code rather than a value."""
-    modules = [module for name, module in list(sys.modules.items()) if _SETTINGS.search(name)]
+    modules = [module for name, module in list(sys.modules.items()) if is_settings_module(name)]
     files = [str(vars(module).get("__file__")) for module in modules if type(module) is ModuleType]  # no lazy one loads
     return any(route in _read_routes(file) for file in files if "-packages" not in file)
 

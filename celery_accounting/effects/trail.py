@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from collections.abc import Callable, Sequence
 from inspect import CO_VARARGS, CO_VARKEYWORDS
@@ -21,14 +20,13 @@ from celery_accounting.effects.modules import (
     is_application,
     is_entry_point,
 )
+from celery_accounting.effects.names import has_wrapped_function, is_adapter_name
 from celery_accounting.effects.runs import Run, get_thread, get_thread_run
 
 OVERRIDDEN_METHODS = ("save", "apply_async")  # the line that calls them says more than their `super()` line
 _MAX_END_LINES = 64  # kept at each end of a trail, which a coroutine that starts itself again would grow for ever
 _THREAD_TRAIL = "_celery_accounting_trail"  # an attribute of a thread
 _ANY_ARGUMENTS = CO_VARARGS | CO_VARKEYWORDS
-_WRAPPED_NAMES = frozenset(("f", "fn", "fun", "func", "function", "view", "view_func", "wrapped"))
-_ADAPTER_NAME = re.compile(r"(?:^|_)(?:wrap|wrapper|wrapped|inner|decorated|decorator|middleware)(?:_|$)")
 _SIGNAL_SENDER = ("celery/utils/dispatch/signal.py", "send")
 
 # The functions that call a view, by their file and name.
@@ -78,7 +76,7 @@ class Line(NamedTuple):
         enclosed_names = set(self.code.co_freevars) - {"__class__"}
         if takes_anything:
             return bool(enclosed_names)
-        return not enclosed_names.isdisjoint(_WRAPPED_NAMES)
+        return has_wrapped_function(enclosed_names)
 
     @property
     def passes_request_on(self) -> bool:
@@ -92,7 +90,7 @@ class Line(NamedTuple):
         enclosed_names = self.code.co_freevars
         if "__class__" in enclosed_names and self.passes_request_on:
             return True
-        is_named_so = bool(enclosed_names and _ADAPTER_NAME.search(self.code.co_name))
+        is_named_so = bool(enclosed_names and is_adapter_name(self.code.co_name))
         return is_named_so or "cls" in enclosed_names or self.is_wrapper
 
     def routes_to(self, inner: Line) -> bool:

@@ -9,6 +9,7 @@ from typing import Any
 from urllib.parse import unquote_plus
 
 from celery_accounting.effects.digests import make_unknown
+from celery_accounting.effects.names import is_aws_read, is_idempotency_header
 from celery_accounting.effects.parts import describe_parts
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import (
@@ -24,17 +25,12 @@ from celery_accounting.effects.targets import name_request
 
 READ_METHODS = frozenset(("GET", "HEAD", "OPTIONS", "TRACE", "CONNECT", "PROPFIND", "REPORT", "SEARCH", "QUERY"))
 _ACTIONS = {"POST": Action.ADD, "PATCH": Action.ADD, "PUT": Action.SET, "DELETE": Action.REMOVE}
-_IDEMPOTENCY_HEADER = re.compile(r"idempoten|^paypal-request-id$|^repeatability-request-id$")
 # The query parameters of a signed URL (AWS, Google Cloud, Azure), which differ in every request.
 _SIGNATURE = re.compile(r"(?i)(?<=[?&])(?:x-amz-|x-goog-|signature=|expires=|sig=|se=|st=)[^&]*")
 _NO_RESPONSE = 0  # in place of a status
 _SUCCESSES = range(1, 400)
 _REFUSALS = frozenset((307, 308, *range(400, 500)))  # the first two ask to send the request elsewhere
 _MAX_BODY = 262_144  # bytes that are searched for times; the rest is compared as it is
-# AWS sends reads as a POST, and names the operation in `X-Amz-Target` or in the body.
-_AWS_READ = re.compile(
-    r"(?:Batch|Transact|Admin)?(?:Get|List|Describe|Query|Scan|Search|Lookup|Decrypt|Encrypt|AssumeRole)"
-)
 _UPLOAD = re.compile(r"[?&](?:uploads(?:=|&|$)|uploadId=)")  # S3's multipart upload
 _UPLOAD_ID = re.compile(r"(?<=[?&])uploadId=[^&]*")
 _CHUNK_FRAMING = re.compile(r"(?im)(?:\r\n)*^(?:[0-9a-f]+(?:;[^\r]*)?|x-amz-[\w-]+:[^\r]*)(?:\r\n)+")
@@ -64,7 +60,7 @@ class HttpCall:
     def add_header(self, name: Any, value: Any) -> None:
         name = decode_header(name).lower()
         self._headers[name] = decode_header(value)
-        if _IDEMPOTENCY_HEADER.search(name):
+        if is_idempotency_header(name):
             self._idempotency_key = decode_header(value)
 
     def add_body(self, data: Any) -> None:
@@ -101,11 +97,12 @@ class HttpCall:
 
     @property
     def _is_read(self) -> bool:
+        # AWS sends reads as a POST, and names the operation in `X-Amz-Target` or in the body.
         operation = self._headers.get("x-amz-target", "").rpartition(".")[2]
         if "x-amz-date" in self._headers and self._body.startswith(b"Action="):
             operation = self._body[:_SNIFFED].decode("latin-1").removeprefix("Action=")
         aborts_upload = self._method == "DELETE" and self._is_multipart_upload
-        return self._method in READ_METHODS or aborts_upload or bool(_AWS_READ.match(operation))
+        return self._method in READ_METHODS or aborts_upload or is_aws_read(operation)
 
     @property
     def _is_multipart_upload(self) -> bool:

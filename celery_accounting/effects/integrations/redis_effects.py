@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 import sys
 import time
 from collections.abc import Sequence
@@ -13,6 +12,7 @@ from typing import Any
 
 from celery_accounting.effects.faults.handlers import ignores_redis_errors
 from celery_accounting.effects.modules import get_module_name
+from celery_accounting.effects.names import is_done_mark
 from celery_accounting.effects.parts import describe_parts
 from celery_accounting.effects.record import CURRENT_VALUE, Action, Effect, EffectKind
 from celery_accounting.effects.recorder import (
@@ -51,7 +51,6 @@ _BLIND_WRITES = frozenset(
     "SET SETEX PSETEX MSET HSET HMSET ZADD LPUSH RPUSH LTRIM XADD PFADD EXPIRE PEXPIRE EXPIREAT PEXPIREAT".split()  # noqa: SIM905
 )
 LOOKUPS = ("GET", "MGET", "EXISTS", "TTL", "PTTL")
-_FLAG = re.compile(r"(?i)|1|x|true|yes|ok|done|sent|[a-z]+(?:ed|[ai]d[ao])")
 SCRIPTS = ("EVAL", "EVALSHA", "FCALL")
 _RENEWALS = ("do_reacquire", "do_extend")  # the methods of redis-py's `Lock` that give it a new expiry
 _ZADD_OPTIONS = ("NX", "XX", "GT", "LT", "CH", "INCR")
@@ -175,7 +174,7 @@ def _is_best_effort(effect: Effect, name: str, key: Any, operands: Sequence[Any]
     if run and decode_word(key) in run.key_lookups:
         value = operands[0] if name == "SET" else operands[-1]
         is_timestamp = not effect.values
-        if run.additions > run.key_lookups[decode_word(key)] or is_timestamp or _FLAG.fullmatch(decode_word(value)):
+        if run.additions > run.key_lookups[decode_word(key)] or is_timestamp or is_done_mark(decode_word(value)):
             return False
     return ignores_redis_errors(effect.stack)
 

@@ -9,6 +9,7 @@ from typing import Any
 from uuid import UUID
 
 from celery_accounting.effects.digests import Digests, normalise
+from celery_accounting.effects.names import is_key_name, is_lease_name
 from celery_accounting.effects.parts import BLANK, describe_parts
 from celery_accounting.effects.record import OWN_VALUE, QUERIED, RowChange
 from celery_accounting.effects.runs import current_run
@@ -20,8 +21,6 @@ _UUID = re.compile(r"[0-9a-f]{32}")  # as `normalise` writes it
 _TOKEN = re.compile(r"[0-9A-Za-z]{16}")  # the random part of a key such as a ULID
 _OWN_TASK = "task"  # a second digest of the running task's id, so that two ticks' `owner = request.id` are equal
 _MAX_DETAILED_ROWS = 8  # of one statement
-_LEASE_NAME = re.compile(r"(?i)(?<![a-z])(?:leas|lock|claim|until|expir|heartbeat|reserv|bloque|hasta|caduc|vence)")
-_KEY_NAME = re.compile(r"(?:.*_)?(?:id|pk|uid|uuid|key)")
 
 
 class RowDescriber:
@@ -104,7 +103,7 @@ def _may_be_lease(column: str, tokens: Tokens) -> bool:
     uses = {get_word(tokens, index + 1) for index, token in enumerate(tokens) if token.text == column}
     if any(use.startswith(("<", ">")) for use in uses):
         return True
-    return "is" not in uses and bool(_LEASE_NAME.search(column))
+    return "is" not in uses and is_lease_name(column)
 
 
 def _name_step(column: str, expression: Tokens) -> str:
@@ -130,7 +129,7 @@ def _list_generated_keys(table: Table, values: Mapping[str, object]) -> list[str
     columns.add(table.serial.lower())
     if len(table.key) == 1:
         primary = table.key[0].lower()
-        if _KEY_NAME.fullmatch(primary) or _TOKEN.search(normalise(values.get(primary))):
+        if is_key_name(primary) or _TOKEN.search(normalise(values.get(primary))):
             columns.add(primary)
     return [column for column in values if column in columns]
 
