@@ -60,6 +60,13 @@ _AMOUNT = re.compile(
 )
 _IDENTIFIER = re.compile(r"\b(?:id|by|number|por|numero)$")
 _PROCESS = re.compile(r"\b(?:pid|process|proceso|worker|lock|locked|bloqueo)\b")
+_PAYMENT = re.compile(
+    r"""
+    charge | billing | refund | transfer | debit | withdraw | capture | cobro | reembolso
+    | pay (?= ment | out | pal | roll | able | (?: ee | er | in )? s? \b ) | (?: \bcard | pago ) (?= s? \b )
+    """,
+    re.VERBOSE,
+)
 
 
 class Meaning(Enum):
@@ -139,3 +146,14 @@ def is_duplicate_error(class_name: str) -> bool:
 def list_failure_words(text: str) -> list[str]:
     """Return the words of a text that report a failure: `failed` in `delivery_failed`."""
     return _FAILURE_WORD.findall(text)
+
+
+def find_payment_word(text: str) -> str:
+    """Return the first of a few fixed words that names a payment, or "": `pay` for `createPayment`.
+
+    Letters beside a digit do not count, since a random id such as `x7Pay2` may spell anything.
+    """
+    names = [name for name in re.split(r"[\W_]", text) if name.isalpha()]
+    words = _WORD.findall(" ".join(names))
+    match = _PAYMENT.search(" ".join(words).lower())
+    return match[0] if match else ""

@@ -14,7 +14,7 @@ from celery_accounting.event import _StrEnum
 from celery_accounting.faults import ClockEvent, ClockEventKind, Fault
 
 VERSION = 3  # since celery_accounting 1.9
-_EFFECT_FIELDS = {1: 8, 2: 15, 3: 25}  # how many fields an effect has in each version
+_EFFECT_FIELDS = {1: 8, 2: 15, 3: 26}  # how many fields an effect has in each version
 _VERSION_2_ROW_FIELDS = 7
 SUFFIX = ".effects.jsonl"
 QUERY_PREFIX = "SELECT "  # precedes the table in the target of a query
@@ -173,6 +173,7 @@ class Effect(NamedTuple):
     follows_query: bool = False  # its task had already used this database or Redis server, if only to read
     # The rows that it added, less those that it removed, in each table that is unread only because of SERIALIZABLE.
     growth: Mapping[str, int] = {}
+    payment_word: str = ""  # one of a few fixed words, such as `refund`, that masking removed from an HTTP target
 
     @property
     def is_by_application(self) -> bool:
@@ -301,6 +302,7 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
     is_in_receiver: object = False,
     follows_query: object = False,
     growth: Mapping[str, int] | None = None,
+    payment_word: str = "",
 ) -> Effect:
     row_changes = None if changes is None else tuple(_parse_row_change(RowChange(*change)) for change in changes)
     return Effect(
@@ -329,6 +331,7 @@ def _parse_effect(  # noqa: PLR0917 - the fields of a stored effect
         is_in_receiver=bool(is_in_receiver),
         follows_query=bool(follows_query),
         growth={table: int(rows) for table, rows in (growth or {}).items()},
+        payment_word=str(payment_word),
     )
 
 

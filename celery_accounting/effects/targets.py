@@ -19,7 +19,7 @@ from pathlib import Path
 from types import ModuleType
 
 from celery_accounting.effects.modules import classify_module, get_package, is_application
-from celery_accounting.effects.names import is_settings_module
+from celery_accounting.effects.names import find_payment_word, is_settings_module
 from celery_accounting.masking import BEFORE_A_VALUE
 from celery_accounting.pause import NAMED_EFFECTS
 from celery_accounting.secret_patterns import find_anchor, find_secrets, find_tokens, replace_spans
@@ -64,13 +64,35 @@ def name_request(method: str, host: str, path: str, files: tuple[str, ...], fold
 
     `files` hold the calling code, and `folder` is the journal's.
     """
-    path = re.split(r"[?#;]", path, maxsplit=1)[0]
-    host = host.rpartition("@")[2]
+    host, path = _trim_url(host, path)
     target = f"{method} {_generalise_url(host, path, files)}"
     fuller_target = f"{method} {_generalise_url(host, path, files, is_named=True)}"
     if target != fuller_target and _is_named(f"http {fuller_target}", folder):
         return fuller_target
     return target
+
+
+def find_masked_payment(host: str, path: str, target: str) -> str:
+    """Return the word for a payment that a URL has and its target lacks, or "".
+
+    `/hooks/transaction-refund-requested` becomes `/hooks/*`, which hides `refund`. Mail addresses and the parts that
+    follow a name such as `token` are not read.
+    """
+    host, path = _trim_url(host, path)
+    names = [host]
+    previous_part = ""
+    for part in path[:_MAX_INPUT].split("/"):
+        is_address = "@" in part or "%40" in part
+        if not (is_address or BEFORE_A_VALUE.fullmatch(previous_part)):
+            names.append(part)
+        previous_part = part
+    word = find_payment_word(" ".join(names))
+    return "" if word == find_payment_word(target) else word
+
+
+def _trim_url(host: str, path: str) -> tuple[str, str]:
+    """Return a host without its login, and a path without its query."""
+    return host.rpartition("@")[2], re.split(r"[?#;]", path, maxsplit=1)[0]
 
 
 def name_file(path: str, files: tuple[str, ...], folder: Path) -> str:

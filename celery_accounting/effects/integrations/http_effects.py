@@ -21,7 +21,7 @@ from celery_accounting.effects.recorder import (
     was_never_sent,
 )
 from celery_accounting.effects.runtime.limits import describe_wait
-from celery_accounting.effects.targets import name_request
+from celery_accounting.effects.targets import find_masked_payment, name_request
 
 READ_METHODS = frozenset(("GET", "HEAD", "OPTIONS", "TRACE", "CONNECT", "PROPFIND", "REPORT", "SEARCH", "QUERY"))
 _ACTIONS = {"POST": Action.ADD, "PATCH": Action.ADD, "PUT": Action.SET, "DELETE": Action.REMOVE}
@@ -50,6 +50,7 @@ class HttpCall:
         self._path = path
         masked_method = method if method.isalpha() else "*"
         self._target = name_request(masked_method, host, path, caller.origin.files, RECORDER.folder)
+        self._payment_word = find_masked_payment(host, path, self._target)
         self._idempotency_key = ""
         self._headers: dict[str, str] = {}
         self._body = bytearray()
@@ -84,7 +85,7 @@ class HttpCall:
             return effects if status in _SUCCESSES else mark_unsure(effects)
 
         preview = self._caller.make_effect(EffectKind.HTTP, self._target, self._action)
-        preview = describe_wait(preview, self._timeout)
+        preview = describe_wait(preview._replace(payment_word=self._payment_word), self._timeout)
         if not self._is_read:
             return Intent(preview, conclude)
         version = RECORDER.read_version()
@@ -146,7 +147,8 @@ class HttpCall:
         completes_upload = self._method == "POST" and _UPLOAD_ID.search(self._path)
         is_draft = self._is_multipart_upload and not completes_upload
         parts = describe_parts(digests, {"": text, "url": url})
-        return describe_wait(effect._replace(content=content, parts=parts, is_new=is_draft), self._timeout)
+        effect = effect._replace(content=content, parts=parts, is_new=is_draft, payment_word=self._payment_word)
+        return describe_wait(effect, self._timeout)
 
     def _decode_body(self) -> str:
         """Return the body as text, without chunking, URL encoding and the random multipart boundary."""

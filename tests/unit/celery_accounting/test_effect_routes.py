@@ -5,7 +5,7 @@ from types import ModuleType
 
 import pytest
 
-from celery_accounting.effects.targets import _generalise_url, generalise_path, name_request
+from celery_accounting.effects.targets import _generalise_url, find_masked_payment, generalise_path, name_request
 
 
 @pytest.mark.parametrize("start", ['"https://bank.test', 'f"{BANK}', 'BANK + "'])
@@ -23,3 +23,23 @@ def test_a_route_is_kept_only_if_a_url_in_the_settings_has_it(tmp_path, monkeypa
 def test_every_temporary_folder_has_one_target():
     names = ["tmpk3x9a0bq", "tmp_3x9a0bq", "tmp__x9a0b_", "tmpk_x9a0bq"]
     assert {generalise_path(f"data/{name}/cache.txt", ()) for name in names} == {"data/*/cache.txt"}
+
+
+@pytest.mark.parametrize(
+    ("url", "target", "word"),
+    [
+        ("bank.test/hooks/transaction-refund-requested", "bank.test/hooks/*", "refund"),
+        ("bank.test/v1/debits", "bank.test/v1/*", "debit"),
+        ("bank.test/rpc/createPayment", "bank.test/rpc/*", "pay"),
+        ("bank.test/jobs/17:CAPTURE", "bank.test/jobs/*:*", "capture"),
+        ("cobros.bank.test/v1", "*.bank.test/v1", "cobro"),
+        ("bank.test/charges", "bank.test/charges", ""),  # nothing is hidden
+        ("bank.test/hooks/payload/ricardo/payne/x7Pay2", "bank.test/hooks/*/*/*/*", ""),
+        ("bank.test/users/billing", "bank.test/users/*", ""),  # the rest are values
+        ("pay:card@bank.test/mail/billing@shop.test?about=refund", "bank.test/mail/*", ""),
+    ],
+)
+def test_masking_hides_no_payment(tmp_path, url, target, word):
+    host, path = url.split("/", 1)
+    assert name_request("POST", host, f"/{path}", (), tmp_path) == f"POST {target}"
+    assert find_masked_payment(host, f"/{path}", target) == word
