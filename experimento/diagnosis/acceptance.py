@@ -20,17 +20,15 @@ from experimento.account.outcomes import Outcome
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import to_document
 from experimento.causes.model import Fact
-from experimento.diagnosis.harms import (
+from experimento.diagnosis.harms import list_accepted_harms, list_harms, list_load_harms
+from experimento.diagnosis.model import Acceptance, DiagnosisReport, Risk, RiskVerdict, choose_risk
+from experimento.proof.judge.row_harms import (
     add_doubt_beside_low_harm,
     add_error_doubt,
     has_unknown_task,
-    list_accepted_harms,
-    list_harms,
     list_hidden_doubts,
-    list_load_harms,
     list_row_harms,
 )
-from experimento.diagnosis.model import Acceptance, DiagnosisReport, Risk, RiskVerdict, choose_risk
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference, name_effect
 from experimento.proof.model.row import CrashRow

@@ -1,7 +1,7 @@
 """Group the risks and harms of a diagnosis into one finding for each thing to fix, and put the worst first."""
 
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum, auto
 from itertools import takewhile
@@ -13,15 +13,14 @@ from experimento.causes.trials import Trial
 from experimento.diagnosis.acceptance import Coverage, Offer
 from experimento.diagnosis.harms import list_harms
 from experimento.diagnosis.model import DiagnosisReport, RiskState, RiskVerdict, choose_risk, select_reported_verdicts
+from experimento.proof.judge.grouping import list_code_keys, list_lock_keys, separate_harms
 from experimento.proof.model.harm import Harm, HarmKind
-from experimento.proof.model.mechanism import Mechanism, classify_repeat
+from experimento.proof.model.mechanism import Mechanism
 from experimento.proof.model.points import EffectDifference, RequestEffect, is_payment, list_lines, name_effect
 from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating, Severity
 
 _COSTLIEST_FIRST = (EffectKind.HTTP, EffectKind.MAIL, EffectKind.PUBLISH, EffectKind.SQL, EffectKind.REDIS)
 _UNACKNOWLEDGED = (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD)  # one change of the settings removes both
-# The remedies for a task that stays in `processing`, unlike one that wrote `done` too early.
-_HELD_CLAIM = (Mechanism.UNRELEASED_CLAIM, Mechanism.UNNOTICED_CLAIM, Mechanism.LONG_CLAIM)
 
 
 class Priority(IntEnum):
@@ -147,12 +146,13 @@ def rank_findings(report: DiagnosisReport) -> list[RankedFinding]:
     """Return the things to fix, the worst first. Limits and accepted outcomes are left out."""
     verdicts = select_reported_verdicts(report)
     coverage = Coverage(report)
-    harms = [part for harm in list_harms(report) for part in _split_repeat(coverage.drop_accepted_repeats(harm))]
-    harms = _blame_stale_locks(harms)
+    harms = separate_harms(map(coverage.drop_accepted_repeats, list_harms(report)))
     pieces = []
     for harm in harms:
         verdict = _find_verdict(harm, verdicts, report)
-        pieces.append(_Piece(verdict, harm, _choose_keys(harm, verdict, harms, coverage) | _list_lock_keys(harm)))
+        outcome = "" if verdict.diagnosis.cause.is_observed else coverage.choose_offered_outcome(harm)
+        keys = list_code_keys(harm, harms, outcome) if outcome else {_identify_setting(verdict)}
+        pieces.append(_Piece(verdict, harm, keys | list_lock_keys(harm)))
 
     for verdict in verdicts:
         if not verdict.findings:
@@ -190,27 +190,6 @@ def _list_claims(harm: Harm) -> list[RequestEffect]:
     return [effect for effect in reversed(earlier or harm.left[:1]) if effect.kind.is_store]
 
 
-def _split_repeat(harm: Harm) -> Iterator[Harm]:
-    """Yield a harm for each effect that the code repeats, with that effect's remedy. Other harms stay whole."""
-    if not (harm.is_repeat and harm.effects):
-        yield harm
-        return
-    for effect in harm.effects:
-        repeat = replace(harm, effects=(effect,))
-        is_plain = harm.cause is Diagnosis.NOT_IDEMPOTENT and not (harm.has_expired_mark or harm.restarts_batch)
-        yield repeat.with_mechanism(classify_repeat(effect.kind)) if is_plain else repeat
-
-
-def _blame_stale_locks(harms: Sequence[Harm]) -> list[Harm]:
-    """If a task's lock alone stops its second run, give that remedy also to the crashes later in the task."""
-    locked_tasks = {harm.task for harm in harms if harm.mechanism is Mechanism.DEAD_LOCK_HOLDER}
-    blamed = []
-    for harm in harms:
-        is_locked_out = harm.task in locked_tasks and harm.cause is Diagnosis.HALF_DONE
-        blamed.append(harm.with_mechanism(Mechanism.DEAD_LOCK_HOLDER) if is_locked_out else harm)
-    return blamed
-
-
 def _find_verdict(harm: Harm, verdicts: Sequence[RiskVerdict], report: DiagnosisReport) -> RiskVerdict:
     """Return the verdict that counts a harm. A fault before a late commit goes with that early publication."""
     if risk := choose_risk(harm.finding, report.risks):
@@ -222,61 +201,8 @@ def _find_verdict(harm: Harm, verdicts: Sequence[RiskVerdict], report: Diagnosis
     return next(verdict for verdict in verdicts if not verdict.risk and verdict.diagnosis is harm.cause)
 
 
-def _choose_keys(harm: Harm, verdict: RiskVerdict, harms: Sequence[Harm], coverage: Coverage) -> set[Hashable]:
-    """Return what joins a harm to others. Harms that no table could tell apart always share a key."""
-    outcome = coverage.choose_offered_outcome(harm)
-    if not outcome or verdict.diagnosis.cause.is_observed:
-        return {_identify_setting(verdict)}
-    if harm.is_overlap:  # one lock ends all the races of a task, and those of the tick that publishes it
-        return {(harm.trial, task) for task in (harm.task, *(effect.task for effect in harm.effects))}
-    peers = [peer for peer in harms if peer.task == harm.task and peer.finding.outcome == harm.finding.outcome]
-    peers = [peer for peer in peers if not peer.is_overlap]
-    keys = _list_repeat_keys(harm, peers) if harm.is_repeat else _list_loss_keys(harm, peers)
-    return {(harm.task, outcome, harm.has_expired_mark, key) for key in keys}
-
-
-def _list_lock_keys(harm: Harm) -> set[Hashable]:
-    """A lock that never expires stops its own work, the next ticks and the later requests. One fix ends all three."""
-    locks = harm.row.stale_locks if harm.row else ()
-    is_stopped = harm.is_loss or harm.cause is Diagnosis.STALE_LOCK
-    return {lock for lock in locks if is_stopped and not lock.expiry}
-
-
 def _identify_setting(verdict: RiskVerdict) -> Hashable:
     return _UNACKNOWLEDGED if verdict.diagnosis in _UNACKNOWLEDGED else id(verdict)
-
-
-def _list_repeat_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
-    """Each mail or call is a thing to fix. Writes go together if one line of the task, or one commit, makes them."""
-    if not harm.effects:
-        yield "seen by a witness"
-        return
-    (effect,) = harm.effects
-    yield name_effect(effect.kind, effect.target)
-    if effect.kind.is_store:
-        yield from list_lines(effect)[:1]
-        # No crash separates the writes of one transaction.
-        yield effect.kind, frozenset(peer.trigger for peer in peers if peer.row and peer.effects == harm.effects)
-
-
-def _list_loss_keys(harm: Harm, peers: Sequence[Harm]) -> Iterator[Hashable]:
-    """Losses go together if they share a mechanism or a gap. Each block that swallows errors stands alone."""
-    if harm.failed_handler and harm.error:
-        yield harm.failed_handler, harm.error.exception_name
-    elif harm.kind is HarmKind.SWALLOWED:  # an error anywhere in one `try` skips that block's last effect
-        own = [missing for missing in harm.effects if missing.task == harm.task]
-        yield from ((harm.kind, *list_lines(missing)) for missing in own[-1:])
-    else:
-        yield Mechanism.LOST_HANDOVER if harm.mechanism is Mechanism.UNFINISHED_VIEW else harm.mechanism or harm.cause
-        yield from ((missing.target, *list_lines(missing)) for missing in harm.effects[:1])
-        if harm.kind is HarmKind.STUCK:  # one claim turns the next run away, wherever the first one stopped
-            yield harm.kind, harm.mechanism in _HELD_CLAIM
-    if not (harm.gap and all(peer.gap for peer in peers if peer.is_error == harm.is_error)):
-        yield "at any step"
-        return
-    # A refused commit stops the work at the gap before it, and a lost answer at the gap after it.
-    is_after_write = harm.trigger.lets_effect_happen and harm.gap.kind.is_store
-    yield harm.is_error, name_effect(harm.gap.kind, harm.gap.target), is_after_write
 
 
 def _connect(pieces: Sequence[_Piece]) -> Iterable[list[_Piece]]:
