@@ -20,7 +20,7 @@ from comun.text import clean
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
-from experimento.diagnosis import history
+from experimento.diagnosis import assumptions, history
 from experimento.diagnosis.adoption import Adoption, collect_parts, load_judge, plan_adoption
 from experimento.diagnosis.findings_text import summarize_finding
 from experimento.diagnosis.harms import has_unknown_task
@@ -28,7 +28,7 @@ from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
 from experimento.diagnosis.ranking import RankedFinding, rank_findings
 from experimento.diagnosis.render import format_headline
 from experimento.diagnosis.replay import NeedsNewTrials, find_diagnosis
-from experimento.diagnosis.risk_text import format_note, format_proof
+from experimento.diagnosis.risk_text import format_note, format_proof, format_setting
 from experimento.exits import Exit
 from experimento.output.terminal import echo, shorten_path
 from experimento.proof.model.severity import Severity
@@ -218,6 +218,9 @@ def _print_verdict(adoption: Adoption, file: Path, folder: Path) -> None:
         echo(_("Para deshacerlo, borre del final del archivo lo añadido."))
     else:
         echo(_("{file} queda como estaba.", file=file))
+    for fact in report.assumptions:
+        if fact.code == assumptions.MEASURED:
+            click.echo(format_setting(fact, assumptions.SENTENCES))
     code = int(choose_exit_code(report))
     echo(_("Ahora «diagnose» sale con {code}: {verdict}", code=code, verdict=clean(format_headline(report), 1_000)))
     if report.is_proved:

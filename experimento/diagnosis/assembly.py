@@ -6,6 +6,7 @@ from dataclasses import replace
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.model import Deployment, Fact
 from experimento.diagnosis.acceptance import apply_acceptances
+from experimento.diagnosis.assumptions import list_assumptions
 from experimento.diagnosis.error_text import list_unexamined_errors
 from experimento.diagnosis.harms import list_harms
 from experimento.diagnosis.model import DiagnosisReport
@@ -33,6 +34,7 @@ def add_usual_effects(
         risks=tuple(replace(risk, rating=rate_risk(risk, deployment, usual, report.crashes)) for risk in report.risks),
         effects=usual.effect_count,
         request_effects=tuple(usual.list_effects()),
+        assumptions=list_assumptions(usual),
         bookkeeping=tuple(usual.bookkeeping),
         hanging_calls=tuple(usual.list_hanging_calls()) if has_errors else (),
     )

@@ -14,7 +14,7 @@ from comun.installation import shell_join
 from comun.text import clean
 from experimento.causes.catalogue import respell_settings
 from experimento.causes.findings import Finding, format_count, format_evidence, format_versions
-from experimento.diagnosis import crash_table, error_text, history, unmatched
+from experimento.diagnosis import assumptions, crash_table, error_text, history, unmatched
 from experimento.diagnosis.acceptance_text import build_offers, describe_acceptances
 from experimento.diagnosis.before_after import build_comparison, format_time, make_table
 from experimento.diagnosis.excuse_text import build_excuses, build_key_changes
@@ -111,6 +111,10 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
         OnPage([faults], [] if before else [faults]),  # the comparison has the same figures
         *([] if ends_with_findings else background),
         Section(_("No se examinó"), [unexamined, *build_other_tasks(report)]),
+        Section(
+            _("Supuestos"),
+            [Bullets([quote(format_setting(fact, assumptions.SENTENCES)) for fact in report.assumptions])],
+        ),
         build_excuses(report.crashes),
         *build_key_changes(report.crashes, has_unsafe_agent=report.has_unsafe_agent),
         _build_acceptances(report, findings),

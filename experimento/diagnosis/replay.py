@@ -22,7 +22,9 @@ from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.gaps import GapFinder
 from experimento.proof.judge.error_policy import may_be_stuck
 from experimento.proof.judge.excuses import ALWAYS_IGNORED
+from experimento.proof.judge.occasion import is_long_task
 from experimento.proof.judge.verdict import ERROR_POLICY, add_baseline_harms, analyze, judge_trial
+from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.points import BASELINE, NextEffect, name_effect
 from experimento.proof.model.recording import is_ignored
@@ -83,8 +85,7 @@ def find_proof(path: Path) -> tuple[Path, DiagnosisReport]:
 
 def choose_severity(report: DiagnosisReport, lowest: Severity) -> DiagnosisReport:
     """Return a stored proof with another `--severity`. Raises NeedsNewTrials if it lacks the trials for that."""
-    lacks_trials = report.omitted_trials or any(row.shared_with for row in report.crashes)
-    if lowest is Severity.LOW and lacks_trials:
+    if lowest is Severity.LOW and _lacks_trials(report):
         raise NeedsNewTrials(_("La prueba se hizo con --severity high, y omitió los demás ensayos."))
     return replace(report, is_high_only=lowest is Severity.HIGH)
 
@@ -104,7 +105,12 @@ def replay_proof(report: DiagnosisReport, proof: StoredProof, system: System) ->
         ]
         idle = proof.usual.idle_tick
         idle = idle and replace(idle, observation=idle.observation.ignore(entries))
-        usual = replace(proof.usual, baselines=baselines, idle_tick=idle, ignored_effects=ignored)
+        declared = Declarations.from_table(system.tables.app)
+        if _lacks_trials(report) and _raises_severity(proof.usual, declared):
+            raise NeedsNewTrials(
+                _("Con estos long_tasks, brief_tasks y treat_as, faltan ensayos que la prueba omitió.")
+            )
+        usual = replace(proof.usual, baselines=baselines, idle_tick=idle, ignored_effects=ignored, declared=declared)
         trials = list(_select_trials(report, proof.trials, proof.usual, usual))
     rows = [_drop_ignored_effects(row, ignored) for row in report.crashes if row.point == BASELINE]
     rows += [judge_trial(evidence, usual) for evidence in trials]
@@ -124,6 +130,20 @@ def replay_proof(report: DiagnosisReport, proof: StoredProof, system: System) ->
         system,
         proof.seen_effects,
     )
+
+
+def _lacks_trials(report: DiagnosisReport) -> bool:
+    return bool(report.omitted_trials) or any(row.shared_with for row in report.crashes)
+
+
+def _raises_severity(then: UsualRequest, declared: Declarations) -> bool:
+    """Return whether other declarations may make a fault high that was low."""
+    now = replace(then, declared=declared)
+    entries_then = then.declared.is_long_by_task
+    changed_tasks = [task for task in now.runs if declared.is_long_by_task.get(task) != entries_then.get(task)]
+    has_longer_task = any(is_long_task(task, now) and not entries_then.get(task) for task in changed_tasks)
+    has_more_work = not set(then.bookkeeping).issubset(now.bookkeeping)
+    return has_longer_task or has_more_work or not now.payments.issubset(then.payments)
 
 
 def _check_file(report: DiagnosisReport, proof: StoredProof, system: System) -> None:

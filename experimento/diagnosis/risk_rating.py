@@ -44,7 +44,7 @@ def rate_risk(
         if not occasions:
             return Rating(damage=Damage.TAKEN_OVER)
         return Rating(min(occasions, key=list(Occasion).index), Damage.LOSS)
-    if usual and risk.fact.code == "long_wait" and _rests_on_time_limits(risk, deployment):
+    if usual and risk.fact.code == "long_wait" and _rests_on_time_limits(risk, deployment, usual):
         return Rating(Occasion.SLOW_RUNS, Damage.REPEAT)
     if risk.fact.code == "never_restored":
         return UNRATED
@@ -70,7 +70,8 @@ def _is_taken_over(task: str, risk: Risk, rows: Sequence[CrashRow]) -> bool:
     return any(row.point.step.is_in_pool for row in kills) and all(map(is_settled, kills))
 
 
-def _rests_on_time_limits(risk: Risk, deployment: Deployment) -> bool:
+def _rests_on_time_limits(risk: Risk, deployment: Deployment, usual: UsualRequest) -> bool:
     """Return whether neither the file nor any measured run comes near the wait that the time limits would allow."""
-    runs = [timing.run or 0.0 for timing in deployment.timings.values()]
+    declared = usual.declared.is_long_by_task
+    runs = [timing.run or 0.0 for task, timing in deployment.timings.items() if task not in declared]
     return max([deployment.expected.longest or 0.0, *runs]) < _NEGLIGIBLE * float(risk.fact.values["timeout"])

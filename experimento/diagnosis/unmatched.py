@@ -49,9 +49,9 @@ class SeenEffects:
 def check_task_names(system: System, tasks: Collection[str]) -> Iterator[Fact]:
     """Yield a fact for each ignored or accepted task that is not among the application's `tasks`."""
     app = system.tables.app
-    for name in app.ignore if app else ():
-        if name not in tasks:
-            yield _describe("`[app] ignore`", name, tasks)
+    lists = {"ignore": app.ignore, "long_tasks": app.long_tasks, "brief_tasks": app.brief_tasks} if app else {}
+    for key, names in lists.items():
+        yield from (_describe(f"`[app] {key}`", name, tasks) for name in names if name not in tasks)
     owners = {*tasks, *(process.name for process in system.tables.process)}
     for name in dict.fromkeys(name for table in system.tables.accept for name in (table.task, *table.tasks) if name):
         if name not in owners:
@@ -63,6 +63,7 @@ def check_effect_names(system: System, report: DiagnosisReport, seen: _Effects) 
     app = system.tables.app
     if app and report.request_effects:
         yield from _check_items("`[app] ignore_effects`", app.ignore_effects, seen)
+        yield from _check_items("`[app] treat_as`", app.treat_as, seen)
     ignored = app.ignore_effects if app else ()  # such an entry matches no harm, and is no typo
     coverage = Coverage(report)
     for table in report.acceptances:

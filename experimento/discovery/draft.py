@@ -18,12 +18,15 @@ from comun.secrets import mask_url
 from comun.text import clean
 from experimento.discovery import addresses, applications, broker_process, toml_text, web_process
 from experimento.discovery.vault import Vault
+from experimento.journal.deliveries import Deliveries
+from experimento.journal.tasks import SECOND
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats, read_launches
 from experimento.journal.workers import Launch, Worker
 from experimento.processes import describe, machine
 from experimento.processes.machine import LocalProcess, make_relative
 from experimento.processes.titles import recover_process
+from experimento.proof.model.declarations import LONG_RUN
 from experimento.runs.latency import END_TO_END, GET
 from experimento.system.schema import derive_hop_name
 
@@ -65,7 +68,7 @@ class Draft:
         workers = applications.find_serving_workers(whole, by_directory)
         workers.sort(key=lambda worker: (worker.host, worker.process) not in trace.receivers)
         local = _find_local(workers)
-        paths, kin = self._add_app_table(workers, folders, [*whole.folders, *given], broker, options)
+        paths, kin = self._add_app_table(workers, folders, [*whole.folders, *given], broker, options, trace=whole)
         self.add_hops(trace, whole)
         self._add_witness(trace, workers, local)
         launches = _find_launches(paths)
@@ -91,7 +94,7 @@ class Draft:
         keys = {worker.key for worker in workers}
         by_directory = applications.group_workers(folders)
         own = [directory for directory, group in by_directory.items() if any(worker.key in keys for worker in group)]
-        paths, kin = self._add_app_table(workers, folders, own, broker, options)
+        paths, kin = self._add_app_table(workers, folders, own, broker, options, trace=Trace(()))
         self._add_processes(workers, _find_local(workers), Trace(()), _find_launches(paths))
         self._add_broker_process(kin, Trace(()), paths, is_given=bool(broker))
 
@@ -102,6 +105,8 @@ class Draft:
         own: Sequence[Path],
         broker: str,
         options: Mapping[str, Any],
+        *,
+        trace: Trace,
     ) -> tuple[list[Path], list[Worker]]:
         """Add `[app]`. Return its journals, which cover the `own` folders, and all the workers of its application."""
         by_directory = applications.group_workers(folders)
@@ -118,11 +123,13 @@ class Draft:
         paths = applications.choose_journals([*own, *peers], foreign, folders)
         journals = self._report_journals(paths, foreign)
         app = self._find_broker(workers, [*_find_local(workers).values(), *self.server], broker, options)
-        self.lines += toml_text.format_table(
-            "[app]",
-            {**app, "journals": journals[0] if len(journals) == 1 else journals, "errors": True},
-            {"errors": _("«diagnose --prove» también hace fallar cada efecto, salvo con --no-errors.")},
-        )
+        app |= {"journals": journals[0] if len(journals) == 1 else journals, "errors": True, "lost_work": "high"}
+        comments = {
+            "errors": _("«diagnose --prove» también hace fallar cada efecto, salvo con --no-errors."),
+            "lost_work": _('Si sus alertas bastan para una tarea que falla sin reintentar, ponga "note".'),
+            "long_tasks": _("Medidas una vez. Ponga en long_tasks las que tarden 1 s o más en producción."),
+        }
+        self.lines += toml_text.format_table("[app]", app | _classify_tasks(trace), comments)
         return paths, [worker for group in kin.values() for worker in group]
 
     def _report_journals(self, paths: Sequence[Path], foreign: Sequence[Path]) -> list[str]:
@@ -360,6 +367,19 @@ class Draft:
         )
         deadline = {"deadline": f"{ceil(4 * work)}s"} if 4 * work > DEADLINE else {}
         self.lines += toml_text.format_table("[require]", {"that": ["service>=99%", "lost==0"], **deadline})
+
+
+def _classify_tasks(trace: Trace) -> dict[str, list[str]]:
+    """Return `long_tasks` and `brief_tasks` for the tasks that ran to their end; nothing if none did."""
+    events = sorted((entry.event for entry in trace.entries), key=lambda event: int(event.time))
+    timed_tasks = set()
+    long_tasks = set()
+    for run in Deliveries(events):
+        if run.start and run.end and run.end.kind == Kind.FINISHED and not run.name.startswith("celery."):
+            timed_tasks.add(run.name)
+            if int(run.end.time) - int(run.start.time) >= LONG_RUN * SECOND:
+                long_tasks.add(run.name)
+    return {"long_tasks": sorted(long_tasks), "brief_tasks": sorted(timed_tasks - long_tasks)} if timed_tasks else {}
 
 
 def _find_local(workers: Sequence[Worker]) -> dict[str, LocalProcess]:

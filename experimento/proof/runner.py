@@ -120,11 +120,11 @@ def _check_after_request(restarter: Restarter, request: ProofRequest) -> None:
 
 
 def list_named_effects(system: System) -> list[str]:
-    """Return the effects in `[app] ignore_effects` and in the `[[accept]]` tables."""
+    """Return the effects in `[app]` and in the `[[accept]]` tables."""
     app = system.tables.app
-    ignored = app.ignore_effects if app else ()
+    declared = [*app.ignore_effects, *app.treat_as] if app else []
     accepted = [effect for table in system.tables.accept for effect in table.effects]
-    return [*ignored, *accepted]
+    return [*declared, *accepted]
 
 
 def _announce_wait(restarter: Restarter, line: GrowingLine, tasks: Collection[str], seconds: float) -> None:

@@ -10,7 +10,7 @@ from experimento.causes.trials import Trial
 from experimento.journal.tasks import SECOND
 from experimento.journal.workers import Worker
 from experimento.proof.compare.usual import UsualRequest
-from experimento.proof.judge.occasion import find_task_occasion, measure_task
+from experimento.proof.judge.occasion import find_task_occasion, is_long_task, measure_task
 from experimento.proof.model.evidence import Crash, Evidence, Observation
 from experimento.proof.model.points import CrashPoint, NextEffect, Rival
 from experimento.proof.model.recording import list_effects
@@ -90,7 +90,8 @@ def _outlasts_subtask(task: str, observation: Observation) -> bool:
 def _measure_exposure(task: str, usual: UsualRequest) -> _Exposure:
     effects = list_effects(record for record in usual.last.observation.operations if record.name == task)
     publishes = any(effect.kind is EffectKind.PUBLISH for effect in effects)
-    return _Exposure(publishes, measure_task(task, usual))
+    is_declared = task in usual.declared.is_long_by_task
+    return _Exposure(publishes, 0.0 if is_declared else measure_task(task, usual))
 
 
 def has_let_task_finish(crash: Crash) -> bool:
@@ -121,6 +122,8 @@ def is_claim_standing(trial: Evidence, later: CrashPoint, usual: UsualRequest) -
     has_lease = any(row.leases for effect in list_effects(observation.operations) for row in effect.changes or ())
     max_aging = _JITTER if has_lease else _MAX_AGING
     is_soon_after = 0 <= reached_at - turned_away_at <= max_aging * SECOND
+    if later.task in usual.declared.is_long_by_task:
+        is_soon_after = reached_at >= turned_away_at and not (has_lease or is_long_task(later.task, usual))
     return is_soon_after and _are_claims_intact(observation, trial.overlap.operations_before_release, reached_at)
 
 

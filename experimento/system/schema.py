@@ -98,6 +98,11 @@ def _spell_gaps(effects: tuple[str, ...]) -> tuple[str, ...]:
 
 
 Effects = Annotated[tuple[str, ...], AfterValidator(_spell_effects)]
+Treatment = Literal["payment", "bookkeeping", "work"]
+
+
+def _spell_treatments(treatments: dict[str, Treatment]) -> dict[str, Treatment]:
+    return {_spell_effects((effect,))[0]: treatment for effect, treatment in treatments.items()}
 
 
 class Application(Table):
@@ -121,10 +126,24 @@ class Application(Table):
     """Whether `diagnose --prove` also makes each effect fail, as `--errors` does."""
     overlaps: bool = False
     """Whether `diagnose --prove` also runs each task twice at once, as `--overlaps` does."""
+    lost_work: Annotated[Literal["high", "note"], any_case("high", "note")] = "note"
+    """With `high`, it is a finding if one failed mail, call or child process loses a task's work. `init` sets it."""
+    long_tasks: tuple[str, ...] = ()
+    """Tasks that take a second or more in production. The proof rates them as long, whatever it measures."""
+    brief_tasks: tuple[str, ...] = ()
+    """Tasks that the proof rates as brief, whatever it measures."""
+    treat_as: Annotated[dict[str, Treatment], AfterValidator(_spell_treatments)] = {}
+    """Overrules a guess from an effect's name with `payment`, `bookkeeping` or `work`."""
     longest: Time = 600.0
     """Maximum duration of a task."""
     consumer_timeout: Time = 1800.0
     """RabbitMQ's `consumer_timeout`, which AMQP does not reveal."""
+
+    @model_validator(mode="after")
+    def _has_one_duration_per_task(self) -> "Application":
+        if both := set(self.long_tasks) & set(self.brief_tasks):
+            raise ValueError(_("«{task}» está en «long_tasks» y en «brief_tasks»", task=min(both)))
+        return self
 
     @model_validator(mode="after")
     def _has_one_prefix(self) -> "Application":

@@ -49,7 +49,9 @@ class ObservedRequest:
     def _routine(self) -> TickRoutine | None:
         if not (self.usual.idle_tick and self.observation.next_ticks):
             return None
-        return TickRoutine(self.usual.last.recording, self.usual.idle_tick.recording, self.observation.next_ticks)
+        return TickRoutine(
+            self.usual.last.recording, self.usual.idle_tick.recording, self.observation.next_ticks, self.usual.payments
+        )
 
     def list_taken_over(self) -> set[str]:
         """Return the names of its tasks whose work other tasks did, or may have done. A relay's copy is another."""

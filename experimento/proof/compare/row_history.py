@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from celery_accounting.effects.digests import Likeness, compare_values
 from celery_accounting.effects.record import Action, RowChange
+from experimento.proof.model.names import Guess
 from experimento.proof.model.recording import RELAY, OwnedEffect, Site
 
 Value = Sequence[str]  # the digests of a column's value; none for the present time
@@ -60,7 +61,7 @@ class RowHistory:
 
     def is_reference(self, column: str) -> bool:
         """Return whether a column is a foreign key, or is named like one."""
-        return column in self.references or column.endswith(("_id", "_uuid", "_pk")) or column.startswith("id_")
+        return column in self.references or Guess.REFERENCE.fits(column)
 
     def is_restored(self, column: str) -> bool:
         """Return whether a column was changed, and ended with its first value."""

@@ -5,7 +5,6 @@ reference: a cell should end with the value of its last write that was not a rep
 say how many writes are usual, and settle a cell that ends the same in every request.
 """
 
-import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -14,10 +13,10 @@ from typing import NamedTuple
 from celery_accounting.effects.digests import NULL, Likeness, compare_values, select_certain
 from celery_accounting.effects.record import OWN_VALUE, QUERIED
 from experimento.proof.compare.row_history import CellWrite, RequestRows, RowHistory, Value
+from experimento.proof.model.names import Guess
 from experimento.proof.model.points import Deviation, Doubt
 from experimento.proof.model.recording import Site
 
-_LAST_WRITE = re.compile(r"updat|modif|chang|touch|seen|last|actualiz|ultim")  # a column such as `updated_at`
 _PRESENT = "now"  # stands for the digests that the present time lacks
 
 
@@ -218,7 +217,7 @@ class ValueComparison:
         if not replay.repeat:
             return None
         if self._is_only_stamped(row, column, replay, replay.repeat):
-            may_be_state = NULL in replay.expected and not _LAST_WRITE.search(column)  # such as `cancelled_at`
+            may_be_state = NULL in replay.expected and not Guess.LAST_WRITE.fits(column)  # such as `cancelled_at`
             return Deviation.UNEXPECTED if may_be_state and not self._ends_as_usual(row, column) else None
         final = row.writes[column][-1].value
         is_key_renewed = row.is_reference(column) and self._rows.are_renewed_keys(replay.expected, final)

@@ -1,22 +1,22 @@
 """Tell a periodic task's work from what each of its ticks does anyway, such as taking a lock or logging its run."""
 
 from collections import Counter
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Collection, Hashable, Iterable, Sequence
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from experimento.proof.model.points import EffectDifference, is_payment
+from experimento.proof.model.points import EffectDifference, name_effect
 from experimento.proof.model.recording import OwnedEffect, Recording, Site
 
 
 class TickRoutine:
     """The effects that a tick has even without any work."""
 
-    def __init__(self, usual: Recording, idle: Recording, ticks: int) -> None:
+    def __init__(self, usual: Recording, idle: Recording, ticks: int, payments: Collection[str] = ()) -> None:
         """`ticks` is how many followed the one that had the fault."""
         self._usual = usual
         self._usual_counts = _count_sites(usual.effects)
         self._allowed = _count_sites(list(idle.effects) * ticks)
-        owed = _count_sites(owned for owned in idle.effects if _is_owed_by_each_tick(owned.effect))
+        owed = _count_sites(owned for owned in idle.effects if _is_owed_by_each_tick(owned.effect, payments))
         self._rounds = {site: size for site, size in owed.items() if size == self._usual_counts[site]}
         # One line may do both: `POST []` in an idle tick, and `POST [{"id": 7}]` for a due row.
         self._work = set(map(_describe_shape, usual.effects)) - set(map(_describe_shape, idle.effects))
@@ -53,9 +53,9 @@ class TickRoutine:
         )
 
 
-def _is_owed_by_each_tick(effect: Effect) -> bool:
+def _is_owed_by_each_tick(effect: Effect, payments: Collection[str]) -> bool:
     """Tomorrow's ping replaces today's, but tomorrow's mail or payment does not."""
-    return effect.kind is EffectKind.MAIL or is_payment(effect.kind, effect.target)
+    return effect.kind is EffectKind.MAIL or name_effect(effect.kind, effect.target) in payments
 
 
 def _count_sites(effects: Iterable[OwnedEffect]) -> Counter[Site]:

@@ -2,17 +2,18 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
 from experimento.proof.compare.actors import WebProfile
-from experimento.proof.compare.bookkeeping import find_bookkeeping
+from experimento.proof.compare.bookkeeping import find_bookkeeping, find_payments
 from experimento.proof.compare.comparison import Reference
 from experimento.proof.compare.patterns import Patterns
 from experimento.proof.compare.ticks import list_lock_operations
+from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Observation
-from experimento.proof.model.points import RequestEffect, is_payment, name_effect
+from experimento.proof.model.points import RequestEffect, name_effect
 from experimento.proof.model.recording import (
     WEB,
     OwnedEffect,
@@ -121,6 +122,7 @@ class UsualRequest:
     has_witness: bool = False
     needs_work: bool = False  # `[put]` has `in_worker`, `every` or `prepare`, so idle tasks end the proof
     idle_tick: Baseline | None = None  # of a periodic task, without new work
+    declared: Declarations = field(default_factory=Declarations)
 
     @property
     def first_task(self) -> str:
@@ -161,7 +163,11 @@ class UsualRequest:
     @cached_property
     def bookkeeping(self) -> list[str]:
         """The entries of `ignore_effects` for the effects that look like bookkeeping."""
-        return find_bookkeeping(self.last.recording.effects)
+        return find_bookkeeping(self.last.recording.effects, self.declared)
+
+    @cached_property
+    def payments(self) -> set[str]:
+        return find_payments(self.last.recording.effects, self.declared)
 
     def is_bookkeeping(self, kind: EffectKind, target: str) -> bool:
         return name_effect(kind, target) in self.bookkeeping
@@ -273,7 +279,7 @@ class UsualRequest:
             if not has_idempotency_key(effect) or effect.target.startswith("PUT ") or effect.target in uploads:
                 continue
             same_key = [other for other in first.select_site(owned.site) if other.item == effect.item]
-            is_other_payment = has_other_arguments and is_payment(effect.kind, effect.target)
+            is_other_payment = has_other_arguments and name_effect(effect.kind, effect.target) in self.payments
             is_fixed = any(is_other_payment or other.content != effect.content for other in same_key)
             if is_fixed or len(contents[owned.site, effect.item]) > 1:  # as when all recipients get the order's key
                 calls.append(owned)

@@ -1,7 +1,6 @@
 """The rules by which a missing or repeated effect is only undecided."""
 
 import math
-import re
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -10,9 +9,8 @@ from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.faults import FaultEventKind
 from experimento.proof.judge.model import Analysis
 from experimento.proof.judge.totals import is_split_total
+from experimento.proof.model.names import Guess
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference
-
-_RETRY_TIME = re.compile(r"(?i)schedul|retry_(?:at|on|time)|_after$|^next_|^due|programad|^proxim")
 
 
 def add_doubts(analysis: Analysis) -> Analysis:
@@ -82,7 +80,9 @@ def _is_rescheduled(analysis: Analysis) -> bool:
         return False
     rows = [row for record in analysis.handling.records for row in record.changes or ()]
     return any(
-        _RETRY_TIME.search(column) and NULL not in value for row in rows for column, value in (row.after or {}).items()
+        Guess.RETRY_TIME.fits(column) and NULL not in value
+        for row in rows
+        for column, value in (row.after or {}).items()
     )
 
 

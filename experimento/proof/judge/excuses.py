@@ -1,10 +1,9 @@
 """Every rule by which the judge sets an effect aside. The page of a diagnosis lists what each one did.
 
 To add a rule, write a subclass of `Excuse` with an example in its docstring, and put it in `EXCUSES`. A rule that
-rests on a name takes it in English and in Spanish, and also checks the data.
+rests on a name takes it from `Guess`, and also checks the data.
 """
 
-import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import pairwise
@@ -16,16 +15,10 @@ from comun.i18n.language import N_
 from experimento.proof.compare.changes import are_equal
 from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.judge.model import Analysis
+from experimento.proof.model.names import Guess
 from experimento.proof.model.points import Deviation, EffectDifference
 from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Site, is_ignored, list_effects
 from experimento.proof.model.row import ExcusedEffect
-
-_AMOUNT = re.compile(
-    r"""(?ix)
-    (?:score|points|balance|amount|credits?|fees?|price|cost|cents) [:*]*$  # `attempt_score`, not `score_attempts`
-    | (?<!intentos_) (?:puntos|puntuacion|saldo|importe|monto|precio)       # `puntos_intento`, not `intentos_saldo`
-    """
-)
 
 
 class Write(NamedTuple):
@@ -50,7 +43,7 @@ class Excuse:
 
     code: str  # stored in diagnoses
     title: str
-    is_guess = False  # it excuses a real repeat by its name, so the terminal lists it too
+    is_guess = False  # it rests on a name, so the terminal lists it too, and `[app] treat_as` overrules it
     ignored_effects: tuple[str, ...] = ()  # never compared and never made to fail, as with `[app] ignore_effects`
 
     def covers(self, difference: EffectDifference, analysis: Analysis) -> bool:
@@ -106,15 +99,13 @@ class DisposableKey(Excuse):
 
     code = "disposable_key"
     title = N_("una clave de caché o de un límite de peticiones")
-    _NAME = re.compile(
-        r"(?i)(?<![a-z])(?:rate[-_:]?limit|limiter|throttl|limitador|limite\w*(?:tasa|peticion)|(?:rl|cache)(?![a-z]))"
-    )
+    is_guess = True
 
     def is_bookkeeping(self, write: Write, analysis: Analysis) -> bool:
         effect = write.effect
-        if effect.kind is not EffectKind.REDIS or not self._NAME.search(effect.target):
+        if effect.kind is not EffectKind.REDIS or not Guess.DISPOSABLE_KEY.fits(effect.target):
             return False
-        is_counter = "INCR" in effect.target and _adds_one(effect) and not _AMOUNT.search(effect.target)
+        is_counter = "INCR" in effect.target and _adds_one(effect) and not Guess.AMOUNT.fits(effect.target)
         if is_counter or effect.action is not Action.ADD:
             return True
         # A crash may come before the `EXPIRE`, so look at a whole request.
@@ -127,7 +118,6 @@ class RecordedFailure(Excuse):
 
     code = "recorded_failure"
     title = N_("el registro de un fallo, y la fila que marca como fallida")
-    _NAME = re.compile(r"(?i)fail|error|fall[aio]")
 
     @classmethod
     def is_record(cls, effect: Effect, *, is_lasting: bool) -> bool:
@@ -137,7 +127,9 @@ class RecordedFailure(Excuse):
         if effect.action is Action.REMOVE:
             return False
         writes = [write for write in list_column_writes(effect) if NULL not in write.value]
-        return is_lasting or any(cls._NAME.search(write.column) or AttemptCounter.is_counter(write) for write in writes)
+        return is_lasting or any(
+            Guess.FAILURE.fits(write.column) or AttemptCounter.is_counter(write) for write in writes
+        )
 
     def may_remain(self, owned: OwnedEffect, analysis: Analysis) -> bool:
         failed_rows = {change.row for record in analysis.handling.records for change in record.changes or ()}
@@ -189,17 +181,6 @@ class AttemptCounter(Excuse):
     code = "attempt_counter"
     title = N_("tras un error, un contador o un registro de intentos")
     is_guess = True
-    _NAME = re.compile(r"(?i)retry|retries|(?<![a-z])tries(?![a-z])|attempt|intento(?!u)")
-    # Any list grows by one, so its entries must be the attempts themselves: `retry_log`, but not `retry_charges`.
-    _LOG_NAME = re.compile(
-        r"""(?ix)
-        (?:attempts?|retry|tries) [-_]? (?:logs?|history|events?|records?|audit|entry|entries)? (?![-_]?[a-z])
-        | intento  # Spanish puts the noun first, after a prefix such as that of a Django app
-        """
-    )
-    _COUNT = re.compile(r"(?i)n|num|number|count|counter|times|numero|contador|veces")  # in a table of attempts
-    _COUNTDOWN = re.compile(r"(?i)left|remaining|restantes")
-    _DETAIL = re.compile(r"(?i)last|ultim|error|reason|motivo|token|_(?:id|uuid|status|state|log)$")
 
     def covers(self, difference: EffectDifference, analysis: Analysis) -> bool:
         return bool(analysis.point.fault) and self.counts_attempts(difference, analysis)
@@ -208,7 +189,7 @@ class AttemptCounter(Excuse):
         """Return whether a repeat only counts or logs another attempt. After a crash, that is a low harm."""
         effects = analysis.list_effects_of(difference)
         is_repeat = difference.deviation is Deviation.REPEATED and difference.kind.is_store
-        if not (is_repeat and effects):
+        if not (is_repeat and effects) or _is_declared_work(difference, analysis):
             return False
         if difference.kind is EffectKind.REDIS:
             return all(map(self._is_named_key, effects)) and self._are_counting_keys(effects)
@@ -227,24 +208,24 @@ class AttemptCounter(Excuse):
         row = write.row
         if row is None:
             return False
-        is_count_in_table = cls._is_named(row.table) and cls._COUNT.fullmatch(write.column)
+        is_count_in_table = cls._is_named(row.table) and Guess.COUNT.fits(write.column)
         if not (cls._is_named(write.column) or is_count_in_table):
             return False
         if row.before is None or row.unit_steps is None:  # a first value, or an agent that records no steps
             return True
         is_time = len(write.value) != 1
-        is_detail = write.column not in row.steps and bool(cls._DETAIL.search(write.column))
-        step = -1 if cls._COUNTDOWN.search(write.column) else 1
+        is_detail = write.column not in row.steps and Guess.ATTEMPT_DETAIL.fits(write.column)
+        step = -1 if Guess.COUNTDOWN.fits(write.column) else 1
         return is_time or is_detail or row.unit_steps.get(write.column) == step
 
     @classmethod
     def _is_named(cls, name: str) -> bool:
         """`attempt_score` and `quiz_attempt:*:score` are named for a score."""
-        return bool(cls._NAME.search(name)) and not _AMOUNT.search(name)
+        return Guess.ATTEMPT.fits(name) and not Guess.AMOUNT.fits(name)
 
     @classmethod
     def _is_named_log(cls, name: str) -> bool:
-        return cls._is_named(name) and bool(cls._LOG_NAME.search(name))
+        return cls._is_named(name) and Guess.ATTEMPT_LOG.fits(name)
 
     @classmethod
     def _is_named_key(cls, effect: Effect) -> bool:
@@ -414,9 +395,15 @@ def _get_name(difference: EffectDifference) -> str:
     return difference.changed[0] if difference.changed else difference.target
 
 
+def _is_declared_work(effect: Effect | EffectDifference, analysis: Analysis) -> bool:
+    return analysis.declared.find_treatment(effect.kind, effect.target) in ("work", "payment")
+
+
 def find_bookkeeping_rule(write: Write, analysis: Analysis) -> Excuse | None:
     """Return the rule by which a write is no work. An update is none if that holds for each of its columns."""
-    rule = next((rule for rule in EXCUSES if rule.is_bookkeeping(write, analysis)), None)
+    may_guess = not _is_declared_work(write.effect, analysis)
+    allowed_rules = (rule for rule in EXCUSES if may_guess or not rule.is_guess)
+    rule = next((rule for rule in allowed_rules if rule.is_bookkeeping(write, analysis)), None)
     if rule or write.row or not _only_updates_rows(write.effect):
         return rule
     rules = [find_bookkeeping_rule(cell, analysis) for cell in list_column_writes(write.effect)]

@@ -5,9 +5,10 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from celery_accounting.effects.record import Effect, EffectKind
+from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind
-from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference
+from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference, name_effect
 from experimento.proof.model.recording import WEB, OwnedEffect, Owner, Recording, Site
 from experimento.proof.model.row import ExcusedEffect
 from experimento.proof.model.severity import UNRATED, Rating
@@ -50,6 +51,11 @@ class Analysis:
     repeats_in_sequence: bool = False  # a second run repeats some effect even without an overlap
     is_failed_by_sweeper: bool = False  # as in `Share`
     is_closed_by_sweeper: bool = False
+    declared: Declarations = field(default_factory=Declarations)
+    payments: Collection[str] = ()  # as in `UsualRequest`
+
+    def is_payment(self, effect: EffectDifference) -> bool:
+        return name_effect(effect.kind, effect.target) in self.payments
 
     @property
     def point(self) -> CrashPoint:

@@ -13,16 +13,19 @@ from experimento.proof.compare.usual import Baseline, UsualRequest
 from experimento.proof.gaps import measure_stretches
 from experimento.proof.judge.excuses import list_column_writes
 from experimento.proof.judge.handling import is_stored
-from experimento.proof.model.points import CrashPoint, NextEffect, Rival, is_payment
+from experimento.proof.model.declarations import LONG_RUN
+from experimento.proof.model.points import CrashPoint, NextEffect, Rival, name_effect
 from experimento.proof.model.recording import WEB, OwnedEffect, list_effects
 from experimento.proof.model.severity import Occasion, Severity
+from experimento.proof.model.steps import CrashStep
 
-_LONG_RUN = 1.0  # seconds; a shorter run has no long stretch
 _LONG_STRETCH = 0.5  # seconds
 _LONG_SHARE = 0.2  # of a long run. Unlike a duration, a share stays the same on a busy machine
 ORDINARY_DELAY = 900.0  # seconds that a backlog or a slow server can hold up any task
 _GROWTH = 1_000  # how much longer a tick may take with real data
+_LONG_TICK = 3_600.0  # seconds that a tick with one of `[app] long_tasks` may take
 _OWN_SERVICES = (EffectKind.SQL, EffectKind.REDIS, EffectKind.PUBLISH, EffectKind.FILE)
+_IN_BODY = (CrashStep.STARTED, CrashStep.EFFECT, CrashStep.FINISHED)
 _MESSAGES = (EffectKind.MAIL, EffectKind.HTTP, EffectKind.PUBLISH)
 
 
@@ -83,8 +86,13 @@ def find_occasion(point: CrashPoint, usual: UsualRequest | None) -> Occasion:
 def _find_overlap_occasion(point: CrashPoint, usual: UsualRequest) -> Occasion:
     if point.rival is not Rival.TICK:
         return Occasion.TWO_REQUESTS if point.rival is Rival.REQUEST else Occasion.REDELIVERY
-    work = min(sum(map(_measure_run, _list_runs(baseline))) for baseline in usual.baselines)
-    is_short = point.interval <= max(ORDINARY_DELAY, _GROWTH * work)
+    declared = usual.declared.is_long_by_task
+    measured_work = min(
+        sum(_measure_run(run) for run in _list_runs(baseline) if run.name not in declared)
+        for baseline in usual.baselines
+    )
+    delay = _LONG_TICK if any(map(declared.get, usual.runs)) else ORDINARY_DELAY
+    is_short = point.interval <= max(delay, _GROWTH * measured_work)
     return Occasion.SHORT_INTERVAL if is_short else Occasion.LONG_INTERVAL
 
 
@@ -94,7 +102,10 @@ def _find_kill_occasion(point: CrashPoint, usual: UsualRequest) -> Occasion:
     if point.trial.hits_web:  # work after the response has no worker, so any restart of the server loses it
         is_late = all(point.effect and point.effect.site in baseline.late_sites for baseline in usual.baselines)
         return Occasion.UNKNOWN if is_late else Occasion.BRIEF_CRASH
-    is_long = all(_is_in_long_stretch(point, baseline) for baseline in usual.baselines)
+    if point.task in usual.declared.is_long_by_task:
+        is_long = is_long_task(point.task, usual) and point.step in _IN_BODY
+    else:
+        is_long = all(_is_in_long_stretch(point, baseline) for baseline in usual.baselines)
     if is_long:
         return Occasion.LONG_CRASH
     return Occasion.BATCH_CRASH if _is_between_turns(point.effect) else Occasion.BRIEF_CRASH
@@ -113,10 +124,15 @@ def find_broker_occasion(usual: UsualRequest) -> Occasion:
 
 def find_task_occasion(task: str, usual: UsualRequest) -> Occasion:
     """Return what it takes for a worker to die anywhere in a task."""
-    if task not in usual.runs:
+    if task not in usual.runs and task not in usual.declared.is_long_by_task:
         return Occasion.UNTIMED_CRASH
-    is_long = measure_task(task, usual) >= _LONG_RUN
-    return Occasion.LONG_CRASH if is_long else Occasion.BRIEF_CRASH
+    return Occasion.LONG_CRASH if is_long_task(task, usual) else Occasion.BRIEF_CRASH
+
+
+def is_long_task(task: str, usual: UsualRequest) -> bool:
+    """Return what the experiment file says of a task. Without an entry, measure it."""
+    is_long = usual.declared.is_long_by_task.get(task)
+    return measure_task(task, usual) >= LONG_RUN if is_long is None else is_long
 
 
 def measure_task(task: str, usual: UsualRequest) -> float:
@@ -132,8 +148,8 @@ def list_payments(usual: UsualRequest) -> Iterator[Payment]:
     """Yield a request's payments. The paying code's own next write records one, or else that of a later task."""
     effects = [owned for owned in usual.reference.recordings[-1].effects if _is_work(owned.effect, usual)]
     for position, call in enumerate(effects):
-        if is_payment(call.effect.kind, call.effect.target):
-            writes = [later for later in effects[position:] if _may_store(later.effect)]
+        if name_effect(call.effect.kind, call.effect.target) in usual.payments:
+            writes = [later for later in effects[position + 1 :] if _may_store(later.effect)]
             writes = [write for write in writes if write.effect.action is not Action.REMOVE]  # such as a lock's release
             own_writes = [write for write in writes if write.owner == call.owner]
             yield Payment(call, next(iter(own_writes or writes), None))
@@ -168,13 +184,20 @@ def _find_error_occasion(point: CrashPoint, failed: NextEffect, usual: UsualRequ
         return Occasion.OUTSIDE_CALL
     if point.lets_effect_happen:
         return Occasion.OWN_ANSWER
-    if all(_measure_exposure(point.task, failed, baseline) >= _LONG_STRETCH for baseline in usual.baselines):
+    if _is_exposed_for_long(point.task, failed, usual):
         return Occasion.OUTAGE
     calls = list_effects(usual.last.list_calls(WEB if point.trial.hits_web else point.task))
     position = next((position for position, call in enumerate(calls) if call.site == failed.site), None)
     if position is None:
         return Occasion.UNKNOWN
     return Occasion.OUTAGE if _is_like_outage(calls[position], calls[:position], usual) else Occasion.MIDWAY
+
+
+def _is_exposed_for_long(task: str, failed: NextEffect, usual: UsualRequest) -> bool:
+    """Return whether a server has much time to go down just before a write. In a declared long task, it always has."""
+    if task in usual.declared.is_long_by_task:
+        return is_long_task(task, usual)
+    return all(_measure_exposure(task, failed, baseline) >= _LONG_STRETCH for baseline in usual.baselines)
 
 
 def _measure_exposure(task: str, failed: NextEffect, baseline: Baseline) -> float:
@@ -219,7 +242,7 @@ def _is_in_long_stretch(point: CrashPoint, baseline: Baseline) -> bool:
 
 
 def _list_long_runs(task: str, baseline: Baseline) -> list[Delivery]:
-    return [run for run in _list_runs(baseline) if run.name == task and _measure_run(run) >= _LONG_RUN]
+    return [run for run in _list_runs(baseline) if run.name == task and _measure_run(run) >= LONG_RUN]
 
 
 def _list_runs(baseline: Baseline) -> Deliveries:

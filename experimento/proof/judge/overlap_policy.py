@@ -17,7 +17,7 @@ from experimento.proof.judge.totals import find_overwritten_total
 from experimento.proof.model.evidence import Evidence, Observation, Overlap
 from experimento.proof.model.harm import Harm, HarmKind, describe_differences
 from experimento.proof.model.mechanism import Mechanism
-from experimento.proof.model.points import Deviation, Doubt, EffectDifference, is_payment
+from experimento.proof.model.points import Deviation, Doubt, EffectDifference
 from experimento.proof.model.recording import list_effects
 from experimento.proof.model.row import OverlapResult, SecondRun
 
@@ -120,7 +120,7 @@ def _explain_race(analysis: Analysis, effects: Sequence[EffectDifference]) -> Me
         return Mechanism.FOREIGN_RELEASE
     if all(effect.deviation is Deviation.MISSING and effect.count and effect.kind.is_store for effect in effects):
         return Mechanism.LOST_UPDATE
-    if all(effect.deviation is Deviation.REPEATED and is_payment(effect.kind, effect.target) for effect in effects):
+    if all(effect.deviation is Deviation.REPEATED and analysis.is_payment(effect) for effect in effects):
         return Mechanism.CALL_IN_DOUBT  # a claim would lose the payment in a crash
     if overlap.guard:
         return Mechanism.RACY_LOCK

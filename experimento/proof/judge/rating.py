@@ -21,7 +21,7 @@ from experimento.proof.judge.occasion import (
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.mechanism import Mechanism
-from experimento.proof.model.points import Deviation, EffectDifference, is_payment
+from experimento.proof.model.points import Deviation, EffectDifference
 from experimento.proof.model.recording import list_effects
 from experimento.proof.model.severity import Damage, Occasion, Rating
 
@@ -122,7 +122,7 @@ def _list_records(effect: Effect) -> list[str]:
 
 def _harms_payment(effects: Sequence[EffectDifference], analysis: Analysis, usual: UsualRequest) -> bool:
     """Return whether a payment may have been repeated, or was made without the write that records it."""
-    if any(is_payment(effect.kind, effect.target) and effect.deviation is not Deviation.MISSING for effect in effects):
+    if any(analysis.is_payment(effect) and effect.deviation is not Deviation.MISSING for effect in effects):
         return True
     made_calls = {effect.target for _owner, effect in analysis.effects}
     records = [record for call, record in list_payments(usual) if record and call.effect.target in made_calls]

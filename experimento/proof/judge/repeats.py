@@ -4,7 +4,7 @@ from celery_accounting.effects.record import Action, EffectKind
 from experimento.proof.compare.ticks import list_standing_keys
 from experimento.proof.judge.model import Analysis
 from experimento.proof.model.mechanism import Mechanism
-from experimento.proof.model.points import EffectDifference, is_payment
+from experimento.proof.model.points import EffectDifference
 
 
 def explain_avoidable_repeat(repeat: EffectDifference, analysis: Analysis) -> Mechanism | None:
@@ -20,7 +20,7 @@ def _has_restarted_batch(repeat: EffectDifference, analysis: Analysis) -> bool:
     A payment needs an idempotency key even so, and an upload a fixed address.
     """
     is_call = repeat.kind is EffectKind.HTTP and not repeat.target.startswith("PUT ")
-    is_message = repeat.kind is EffectKind.MAIL or (is_call and not is_payment(repeat.kind, repeat.target))
+    is_message = repeat.kind is EffectKind.MAIL or (is_call and not analysis.is_payment(repeat))
     loop_lines = _list_loop_lines(repeat, analysis)
     if not (is_message and loop_lines):
         return False

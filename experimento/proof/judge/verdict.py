@@ -9,6 +9,7 @@ from comun.i18n.language import _
 from experimento.causes.effects import BREAKS_LATER_REQUESTS
 from experimento.causes.findings import Finding
 from experimento.causes.model import Fact
+from experimento.proof.compare.bookkeeping import find_payments
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge import crash_policy, error_policy, overlap_policy
@@ -82,6 +83,8 @@ def analyze(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> A
         request.count_extra_runs(evidence.crash),
         is_failed_by_sweeper=request.share.is_failed_by_sweeper,
         is_closed_by_sweeper=request.share.is_closed_by_sweeper,
+        declared=usual.declared,
+        payments=usual.payments | find_payments(request.recording.effects, usual.declared),
     )
     if evidence.rerun:
         after_rerun = replace(evidence, observation=evidence.rerun, rerun=None)

@@ -1,6 +1,5 @@
 """The points at which a fault is injected, and the effects as a report names them."""
 
-import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
@@ -9,9 +8,8 @@ from celery_accounting.effects.record import EffectKind
 from celery_accounting.faults import EVERY_TIME, Fault
 from comun.i18n.language import N_
 from experimento.causes.trials import Trial
+from experimento.proof.model.names import Guess
 from experimento.proof.model.steps import CrashStep
-
-_PAYMENT = re.compile(r"charge|pay(?!load)|(?<![a-z])card|billing|refund|transfer|pago|cobro", re.IGNORECASE)
 
 
 class Deviation(StrEnum):
@@ -193,7 +191,7 @@ def name_effect(kind: str, target: str) -> str:
 
 def is_payment(kind: EffectKind, target: str) -> bool:
     """Return whether an effect is a call that is named like a payment."""
-    return kind is EffectKind.HTTP and bool(_PAYMENT.search(target))
+    return kind is EffectKind.HTTP and Guess.PAYMENT.fits(target)
 
 
 def list_lines(effect: EffectDifference | NextEffect | RequestEffect) -> list[str]:

@@ -20,6 +20,7 @@ from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.gaps import GapFinder
 from experimento.proof.model.evidence import NO_CRASH, Crash, Observation
+from experimento.proof.model.names import Guess
 from experimento.proof.model.points import Deviation, EffectDifference, has_missing
 from experimento.proof.model.recording import (
     list_effects,
@@ -284,7 +285,7 @@ def _list_calls(observation: Observation) -> list[Effect]:
 
 def suggests_relay(operations: Iterable[Operation]) -> bool:
     """Return whether a request wrote to something that is named like an outbox."""
-    return any("outbox" in effect.target.lower() for effect in list_effects(operations))
+    return any(Guess.OUTBOX.fits(effect.target) for effect in list_effects(operations))
 
 
 def _reuse_until_news(probe: Probe, compute: Callable[[], _T]) -> Callable[[], _T]:

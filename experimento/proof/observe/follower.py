@@ -20,6 +20,7 @@ from experimento.processes.waiting import READY
 from experimento.proof.compare.usual import Baseline, UsualRequest
 from experimento.proof.judge.model import Analysis
 from experimento.proof.judge.verdict import analyze, choose_policy, judge_trial
+from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import NO_CRASH, Evidence
 from experimento.proof.model.points import BASELINE, CrashPoint
 from experimento.proof.model.row import CrashOutcome, CrashRow
@@ -379,6 +380,7 @@ class Follower:
             ignored_effects=app.ignore_effects if app else (),
             postponed_tasks=frozenset(self.postponed.names),
             has_witness=bool(self.system.tables.witness),
+            declared=Declarations.from_table(app),
         )
         self.watcher = EffectWatcher(self.system, usual, requests[-1].probe)
         self._expects_late_effects = any(baseline.late_sites for baseline in usual.baselines)

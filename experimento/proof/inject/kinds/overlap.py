@@ -4,7 +4,6 @@ If the second run is turned away, try once more with both runs past the checks t
 """
 
 import math
-import re
 import time
 import uuid
 from collections import Counter, defaultdict
@@ -30,6 +29,7 @@ from experimento.proof.inject.task_crasher import TaskHolder, find_worker
 from experimento.proof.judge.occasion import list_written_places
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import Crash, Evidence, Observation, Overlap
+from experimento.proof.model.names import Guess
 from experimento.proof.model.points import CrashPoint, NextEffect, Rival, list_lines
 from experimento.proof.model.recording import list_effects
 from experimento.proof.model.row import CrashOutcome, SecondRun
@@ -45,7 +45,6 @@ _SLOWDOWN = 1.5
 _MARGIN = 1.5  # seconds; well within SQLite's default timeout of 5
 _MIN_MARGIN = 0.3  # seconds, if a limit allows no more
 _SLOT_WAIT = 15.0  # seconds; with `worker_max_tasks_per_child`, a slot is empty while its next process starts
-_TIMEOUT_ERROR = re.compile(r"(?i)is locked|timeout|timed out|TimeLimit")
 
 
 class _Limit(NamedTuple):
@@ -352,7 +351,7 @@ def _is_whole_work(turns: Counter[str], effect: NextEffect, sequence: Observatio
 def _name_timeout(probe: Probe, lead: float) -> str:
     """Name the timeout that ended a run which had been waiting, or return "". SQLite may also refuse at once."""
     for run in probe.deliveries:
-        if run.start and run.end and _TIMEOUT_ERROR.search(run.end.detail):
+        if run.start and run.end and Guess.TIMEOUT_ERROR.fits(run.end.detail):
             has_waited = _get_time(run.end) - _get_time(run.start) > lead + _MIN_MARGIN
             if has_waited:
                 return f"`timeout` ({run.end.detail.partition(':')[0]})"

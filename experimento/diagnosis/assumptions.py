@@ -1,0 +1,66 @@
+"""List what a proof measured or guessed, with the entries of `[app]` that would settle it."""
+
+import json
+from collections.abc import Iterable, Iterator
+
+from celery_accounting.effects.record import EffectKind
+from comun.i18n.language import N_
+from experimento.causes.model import Fact
+from experimento.diagnosis.risk_text import format_task_names
+from experimento.proof.compare.usual import UsualRequest
+from experimento.proof.judge.occasion import is_long_task, measure_task
+from experimento.proof.model.declarations import LONG_RUN
+from experimento.proof.model.points import name_effect
+from experimento.proof.model.recording import list_effects
+
+MEASURED = "measured_tasks"
+SENTENCES = {
+    MEASURED: N_("Para que la gravedad no dependa de la velocidad de esta máquina, ponga en `[app]`: `{entry}`"),
+    "ran_long": N_("En `brief_tasks`, pero tardó 1 s o más: {tasks}."),
+    "quick_mocks": N_(
+        "Cuenta como breve, pero llama a un servicio o a un programa: {tasks}. Si el real es más lento, va en "
+        "`long_tasks`."
+    ),
+    "guessed_payment": N_("Parece un pago. Si no lo es, ponga en `[app]`: `{entry}`"),
+    "guessed_bookkeeping": N_("Parece un registro auxiliar. Si no lo es, ponga en `[app]`: `{entry}`"),
+    "guessed_work": N_("No parece un pago. Si lo es, ponga en `[app]`: `{entry}`"),
+}
+
+
+def list_assumptions(usual: UsualRequest) -> tuple[Fact, ...]:
+    return (*_list_durations(usual), *_list_guesses(usual))
+
+
+def _list_durations(usual: UsualRequest) -> Iterator[Fact]:
+    declared = usual.declared.is_long_by_task
+    tasks = {task for task in usual.runs if not task.startswith("celery.")}
+    for key, is_long in (("long_tasks", True), ("brief_tasks", False)):
+        names = {task for task in (*tasks, *declared) if is_long_task(task, usual) is is_long}
+        if names.difference(declared):
+            yield Fact.of(MEASURED, entry=f"{key} = {_spell(sorted(names))}")
+    brief_tasks = sorted(task for task in tasks if not is_long_task(task, usual))
+    if slow_tasks := [task for task in brief_tasks if measure_task(task, usual) >= LONG_RUN]:
+        yield Fact.of("ran_long", tasks=format_task_names(slow_tasks))
+    if callers := [task for task in brief_tasks if task not in slow_tasks and _calls_outside(task, usual)]:
+        yield Fact.of("quick_mocks", tasks=format_task_names(callers))
+
+
+def _calls_outside(task: str, usual: UsualRequest) -> bool:
+    return any(call.kind in (EffectKind.HTTP, EffectKind.PROCESS) for call in list_effects(usual.last.list_calls(task)))
+
+
+def _list_guesses(usual: UsualRequest) -> Iterator[Fact]:
+    for name, effect in {name_effect(effect.kind, effect.target): effect for effect in usual.list_effects()}.items():
+        if usual.declared.find_treatment(effect.kind, effect.target):
+            continue
+        key = f"treat_as.{_spell(name)}"
+        if name in usual.payments:
+            yield Fact.of("guessed_payment", entry=f'{key} = "work"')
+        elif name in usual.bookkeeping:
+            yield Fact.of("guessed_bookkeeping", entry=f'{key} = "work"')
+        elif effect.kind is EffectKind.HTTP:
+            yield Fact.of("guessed_work", entry=f'{key} = "payment"')
+
+
+def _spell(value: Iterable[str]) -> str:
+    return json.dumps(value, ensure_ascii=False)

@@ -1,0 +1,29 @@
+"""What the experiment file says about an application, in place of a measured time or a guess from a name."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Self
+
+from celery_accounting.effects.record import EffectKind
+from experimento.system.schema import Application, Treatment
+
+LONG_RUN = 1.0  # seconds from which a measured task counts as long
+
+
+@dataclass(frozen=True, slots=True)
+class Declarations:
+    """The keys of `[app]` that the judge reads. They are stored with the evidence."""
+
+    is_long_by_task: Mapping[str, bool] = field(default_factory=dict)
+    treatments: Mapping[str, Treatment] = field(default_factory=dict)  # by the name of an effect, or by its kind
+    is_lost_work_high: bool = False
+
+    @classmethod
+    def from_table(cls, app: Application | None) -> Self:
+        if app is None:
+            return cls()
+        is_long_by_task = {task: task in app.long_tasks for task in (*app.long_tasks, *app.brief_tasks)}
+        return cls(is_long_by_task, app.treat_as, is_lost_work_high=app.lost_work == "high")
+
+    def find_treatment(self, kind: EffectKind, target: str) -> Treatment | None:
+        return self.treatments.get(f"{kind} {target}") or self.treatments.get(kind.value)
