@@ -10,6 +10,7 @@ from celery_accounting.effects.record import OWN_VALUE, QUERIED, QUERY_PREFIX, A
 from celery_accounting.event import Kind
 from experimento.journal.deliveries import Delivery
 from experimento.journal.tasks import SECOND
+from experimento.proof.compare.claims import Claims
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import NextEffect
@@ -306,7 +307,7 @@ def _follows_lock(earlier: Sequence[Operation], later: Sequence[Operation]) -> b
     if not (own and _sets_key(own[0])):
         return False
     key = own[0].effects[0]
-    is_released = any(effect.item == key.item and effect.target.startswith("DEL ") for effect in list_effects(later))
+    is_released = Claims([key, *list_effects(later)]).is_temporary(key)
     return all(map(_sets_key, own)) or (is_released and not key.expiry)
 
 

@@ -4,11 +4,12 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence
 from typing import NamedTuple
 
-from celery_accounting.effects.record import Effect, EffectKind, Operation
+from celery_accounting.effects.record import Effect, EffectKind
 from celery_accounting.event import Kind
 from experimento.causes.trials import Trial
 from experimento.journal.tasks import SECOND
 from experimento.journal.workers import Worker
+from experimento.proof.compare.claims import list_lifetimes
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.occasion import find_task_occasion, is_long_task, measure_task
 from experimento.proof.model.evidence import Crash, Evidence, Observation
@@ -130,8 +131,10 @@ def is_claim_standing(trial: Evidence, later: CrashPoint, usual: UsualRequest) -
 def _are_claims_intact(observation: Observation, released_at: int, reached_at: int) -> bool:
     """Return whether the writes before the position `released_at` still stand at the time `reached_at`."""
     claims = [record for record in observation.operations[:released_at] if record.has_ended]
-    if any(_expires_before(claim, reached_at + _EXPIRY_MARGIN * SECOND) for claim in claims):
-        return False
+    for claim in claims:
+        needed = (reached_at - claim.time) / SECOND + _EXPIRY_MARGIN
+        if any(seconds < needed for effect in claim.effects for _name, seconds in list_lifetimes(effect)):
+            return False
     if not all(effect.kind.is_seen for effect in list_effects(claims)):  # the claim may be anywhere
         return False
     stores = {effect.kind for effect in list_effects(claims)} - {EffectKind.MAIL, EffectKind.PUBLISH}
@@ -153,13 +156,6 @@ def _find_start(observation: Observation, task: str, effect: NextEffect) -> int 
     starts = [record for record in records if record.effects and not record.has_ended]
     times = [start.time for start in starts if start.effects[0].site == effect.site]
     return times[effect.occurrence - 1] if len(times) >= effect.occurrence else None
-
-
-def _expires_before(claim: Operation, deadline: float) -> bool:
-    lifetimes = [effect.expiry for effect in claim.effects]
-    for effect in claim.effects:
-        lifetimes += [seconds for row in effect.changes or () for seconds in row.leases.values()]
-    return any(claim.time + seconds * SECOND < deadline for seconds in lifetimes if seconds)
 
 
 def _may_release(effect: Effect, stores: set[EffectKind]) -> bool:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from celery_accounting.effects.digests import Likeness, compare_values, is_unreadable, list_readings, select_certain
 from celery_accounting.effects.record import Action, Effect, EffectKind
+from experimento.proof.compare.claims import Claims
 from experimento.proof.model.recording import OwnedEffect, Recording, Site, removes_file
 
 _SiteField = tuple[Site, str]  # a site, and the name of a field that it writes
@@ -294,14 +295,13 @@ def _find_final_writers(recording: Recording, written_back: Collection[_SiteFiel
 def _find_temporary_sites(recording: Recording) -> set[tuple[Site, Action]]:
     """Return the sites and actions that only touch what their owner both creates and removes, such as a lock."""
     writes = [write for write in recording.effects if write.effect.kind in (EffectKind.FILE, EffectKind.REDIS)]
-    actions_by_item = defaultdict(list)
-    for owner, effect in writes:
-        actions_by_item[owner, effect.item].append(effect.action)
+    writes = [write for write in writes if write.effect.action is not Action.CACHE]
+    owners = {write.owner for write in writes}
+    claims = {owner: Claims(write.effect for write in writes if write.owner == owner) for owner in owners}
     temporary = set()
     lasting = set()
     for write in writes:
-        actions = actions_by_item[write.owner, write.effect.item]
-        if write.effect.item and actions[0] is not Action.REMOVE and actions[-1] is Action.REMOVE:
+        if write.effect.item and claims[write.owner].is_temporary(write.effect):
             temporary.add((write.site, write.effect.action))
         else:
             lasting.add((write.site, write.effect.action))

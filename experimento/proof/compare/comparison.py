@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from experimento.proof.compare.changes import ChangeCounter, Tally, are_equal
+from experimento.proof.compare.claims import name_key
 from experimento.proof.compare.content import has_other_words, list_changed_fields
 from experimento.proof.compare.row_values import RowFinding
 from experimento.proof.compare.rows import RowComparison
@@ -419,7 +420,7 @@ def _is_same_target(effect: Effect, other: Effect) -> bool:
     if effect.kind is not other.kind:
         return False
     if effect.kind is EffectKind.REDIS:  # the target is a command and a key, and only the key counts
-        return effect.target.partition(" ")[2] == other.target.partition(" ")[2]
+        return name_key(effect) == name_key(other)
     return effect.target == other.target
 
 

@@ -3,7 +3,8 @@
 from collections import Counter
 from collections.abc import Collection, Hashable, Iterable, Sequence
 
-from celery_accounting.effects.record import Action, Effect, EffectKind
+from celery_accounting.effects.record import Effect, EffectKind
+from experimento.proof.compare.claims import list_column_writes
 from experimento.proof.model.points import EffectDifference, name_effect
 from experimento.proof.model.recording import OwnedEffect, Recording, Site
 
@@ -65,32 +66,5 @@ def _count_sites(effects: Iterable[OwnedEffect]) -> Counter[Site]:
 def _describe_shape(owned: OwnedEffect) -> Hashable:
     """Return an effect's site and size, and the columns that it changes apart from timestamps."""
     effect = owned.effect
-    columns = frozenset(name for row in effect.changes or () for name, value in (row.after or {}).items() if value)
+    columns = frozenset(write.column for write in list_column_writes(effect) if not write.is_stamp)
     return owned.site, effect.rows, len(effect.content), columns
-
-
-def list_standing_keys(effects: Iterable[Effect]) -> list[Effect]:
-    """Return the last write of each key in Redis that these effects did not delete afterwards."""
-    last_writes = {effect.key or effect.item: effect for effect in effects if effect.kind is EffectKind.REDIS}
-    return [effect for effect in last_writes.values() if not is_deletion(effect)]
-
-
-def list_lock_operations(effects: Sequence[Effect]) -> list[Effect]:
-    """Return the effects on the keys in Redis that were both written and deleted."""
-    on_keys = [effect for effect in effects if effect.kind is EffectKind.REDIS]
-    written = {effect.item for effect in on_keys if not is_deletion(effect)}
-    locks = written - {effect.key or effect.item for effect in list_standing_keys(on_keys)}
-    return [effect for effect in on_keys if (effect.key or effect.item) in locks]
-
-
-def is_deletion(effect: Effect) -> bool:
-    """Return whether an effect on Redis deletes its key."""
-    return effect.action is Action.REMOVE or effect.target.startswith(("DEL ", "UNLINK "))
-
-
-def count_earlier_rows(effects: Iterable[Effect]) -> Counter[str]:
-    """Count, by table, the rows that these effects changed and did not add."""
-    changes = [change for effect in effects for change in effect.changes or ()]
-    added = {change.row for change in changes if change.before is None}
-    tables = {change.row: change.table for change in changes if change.row not in added}
-    return Counter(tables.values())

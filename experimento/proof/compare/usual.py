@@ -8,9 +8,9 @@ from functools import cached_property
 from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
 from experimento.proof.compare.actors import WebProfile
 from experimento.proof.compare.bookkeeping import find_bookkeeping, find_payments
+from experimento.proof.compare.claims import Claims
 from experimento.proof.compare.comparison import Reference
 from experimento.proof.compare.patterns import Patterns
-from experimento.proof.compare.ticks import list_lock_operations
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import RequestEffect, name_effect
@@ -293,7 +293,7 @@ class UsualRequest:
         calls = [call for task in self.runs for call in self.last.list_calls(task) if call.has_ended or call.is_read]
         own_effects = [effect for effect in list_effects(calls) if not effect.is_in_receiver]
         if self.needs_work:  # a tick takes its lock even if nothing is due
-            locks = list_lock_operations(self.last.observation.list_tick_effects())
+            locks = Claims(self.last.observation.list_tick_effects()).lock_operations
             own_effects = [effect for effect in own_effects if effect not in locks]
             own_effects = [effect for effect in own_effects if not self.is_bookkeeping(effect.kind, effect.target)]
         return all(effect.kind is EffectKind.PUBLISH and effect.target in self.runs for effect in own_effects)

@@ -4,12 +4,13 @@ import uuid
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from celery_accounting.effects.record import Effect, EffectKind
+from celery_accounting.effects.record import Effect
 from celery_accounting.faults import ANY_TASK, ClockEvent, ClockEventKind
 from experimento.journal.tasks import SECOND
-from experimento.proof.compare.ticks import count_earlier_rows, list_lock_operations, list_standing_keys
+from experimento.proof.compare.claims import Claims, name_key
 from experimento.proof.compare.usual import Baseline
 from experimento.proof.inject.pauses import PauseControl
+from experimento.proof.judge.continuation import Remainder, find_remainder, has_extra_rows
 from experimento.proof.model.evidence import Crash
 from experimento.proof.model.points import Deviation
 from experimento.proof.model.row import NextTick, StaleLock
@@ -38,20 +39,24 @@ def send_next_tick(
 
     The second tick shows what becomes of the work in the end, and leaves neither lock nor backlog to the next trial.
     """
+
+    def observe_remainder() -> Remainder:
+        return find_remainder(probe.observe(), watcher.list_differences(probe, crash, Deviation.MISSING), watcher.usual)
+
     interval = probe.sources.system.tables.put.every
     follows_repeat = bool(watcher.list_differences(probe, crash, Deviation.REPEATED))
-    was_locked = any(not 0 < lock.expiry <= interval for lock in _list_stale_locks(watcher, probe, crash))
+    after_fault = observe_remainder()
     _skip_wait(control, probe, interval)
     has_ended = _follow_tick(probe, has_settled)
-    locks = _list_stale_locks(watcher, probe, crash) if has_ended else []
-    if longest := max((lock.expiry for lock in locks), default=0.0):
-        _skip_wait(control, probe, longest, locks)
+    after_tick = observe_remainder()
+    locks = after_tick.locks if has_ended else ()
+    if has_ended and after_tick.needs_further_tick(after_fault, interval):
+        if locks:
+            _skip_wait(control, probe, after_tick.longest_expiry, locks)
         has_ended = _follow_tick(probe, has_settled)
-    elif was_locked and has_ended and not locks and watcher.list_differences(probe, crash, Deviation.MISSING):
-        has_ended = _follow_tick(probe, has_settled)  # the tick that was turned away deleted the lock in its `finally`
-    if watcher.list_differences(probe, crash, Deviation.MISSING):
+    if observe_remainder().has_work:
         watcher.note_unfinished_request(probe)
-    stale = dict.fromkeys(StaleLock(lock.target.partition(" ")[2], lock.expiry, lock.where) for lock in locks)
+    stale = dict.fromkeys(StaleLock(name_key(lock), lock.expiry, lock.where) for lock in locks)
     return NextTick(watcher.usual.first_task, interval, tuple(stale), has_ended, follows_repeat)
 
 
@@ -67,10 +72,7 @@ def tick_after_sweep(
 
 
 def has_backlog(watcher: EffectWatcher, probe: Probe) -> bool:
-    """Return whether a request's ticks changed more earlier rows than usual, as when an old claim has run out."""
-    usual = count_earlier_rows(watcher.usual.last.observation.list_tick_effects())
-    counts = count_earlier_rows(probe.observe().list_tick_effects())
-    return any(counts[table] > usual[table] for table in usual)
+    return has_extra_rows(probe.observe(), watcher.usual)
 
 
 def _follow_tick(probe: Probe, has_settled: Callable[[], bool]) -> bool:
@@ -84,21 +86,9 @@ def _follow_tick(probe: Probe, has_settled: Callable[[], bool]) -> bool:
 
 def _skip_wait(control: PauseControl, probe: Probe, seconds: float, keys: Sequence[Effect] = ()) -> None:
     """Let some keys expire as they would in that time; by default, all that the request has left in Redis."""
-    keys = keys or list_standing_keys(probe.observe().list_tick_effects())
+    keys = keys or Claims(probe.observe().list_tick_effects()).standing_keys
     events = []
     for operation in probe.operations:
         written = [effect for effect in operation.effects if effect.key and effect in keys and operation.has_ended]
         events += [effect.describe_expiry(operation.time / SECOND, operation.task) for effect in written]
     control.clock.restart([*events, ClockEvent(ClockEventKind.SKIPPED, wait=seconds, tasks=[ANY_TASK])])
-
-
-def _list_stale_locks(watcher: EffectWatcher, probe: Probe, crash: Crash) -> list[Effect]:
-    """Return the locks that are still held, and keep work waiting. That of one finished row does not."""
-    usual_locks = list_lock_operations(watcher.usual.last.observation.list_tick_effects())
-    sites = {lock.site for lock in usual_locks}
-    held = [key for key in list_standing_keys(probe.observe().list_tick_effects()) if key.site in sites]
-    missing = watcher.list_differences(probe, crash, Deviation.MISSING)
-    if any(effect.kind is not EffectKind.REDIS for effect in missing):
-        return held
-    shared = {lock.item for lock in usual_locks}
-    return [lock for lock in held if lock.item in shared]

@@ -7,6 +7,7 @@ from dataclasses import replace
 from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.faults import FaultEventKind
+from experimento.proof.compare.claims import Claims
 from experimento.proof.judge.model import Analysis
 from experimento.proof.judge.totals import is_split_total
 from experimento.proof.model.names import Guess
@@ -107,22 +108,14 @@ def _has_outrun_lease(analysis: Analysis) -> bool:
     """A run sets `locked_until = now + 60 s`. Its retry is due in 180 s, runs at once, and finds the row taken."""
     evidence = analysis.evidence
     wait = evidence.crash.held + evidence.skipped_wait
-    has_passed = evidence.count_in_log(FaultEventKind.PASSED) and not _has_failed_at_lease(analysis)
+    claims = Claims(analysis.own_effects)
+    # A retry sends the write that takes a lease again, even if the row is taken.
+    failed = analysis.point.effect
+    has_failed_at_lease = any(failed and lease.effect.site == failed.site for lease in claims.leases)
+    has_passed = evidence.count_in_log(FaultEventKind.PASSED) and not has_failed_at_lease
     has_got_past = has_passed or (evidence.fault_log and not evidence.is_single_error)
     if evidence.next_tick:  # some later tick comes after any lease
         wait = math.inf
     elif not wait or has_got_past:
         return False
-    leases: dict[tuple[str, str], int | None] = {}  # by row and column; None once it is released
-    for owner, effect in analysis.effects:
-        for row in effect.changes or ():
-            if owner == analysis.victim:
-                leases |= {(row.row, column): row.leases.get(column) for column in row.after or row.before or ()}
-    return any(seconds is not None and seconds <= wait for seconds in leases.values())
-
-
-def _has_failed_at_lease(analysis: Analysis) -> bool:
-    """Return whether the error hit the write that takes a lease. A retry sends it again, even if the row is taken."""
-    failed = analysis.point.effect
-    writes = [effect for _owner, effect in analysis.effects if failed and effect.site == failed.site]
-    return any(row.leases for write in writes for row in write.changes or ())
+    return any(write.lease is not None and write.lease <= wait for write in claims.standing)

@@ -3,17 +3,15 @@
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import takewhile
-from typing import cast
 
-from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.faults import Fault, FaultEventKind
 from comun.i18n.language import _
 from experimento.causes import errors
 from experimento.causes.model import Fact
-from experimento.proof.compare.ticks import is_deletion, list_lock_operations
-from experimento.proof.judge.excuses import has_left_work, list_column_writes
-from experimento.proof.judge.handling import is_stored, may_undo
+from experimento.proof.compare.claims import Claims, is_deletion, is_stored
+from experimento.proof.judge.excuses import has_left_work
+from experimento.proof.judge.handling import may_undo
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.repeats import explain_avoidable_repeat
 from experimento.proof.model.harm import LOSSES_AFTER_ERROR, Harm, HarmKind, describe_differences
@@ -113,24 +111,17 @@ def _judge_seen_effects(analysis: Analysis) -> HarmKind:
 
 
 def _lacks_only_lease_release(analysis: Analysis) -> bool:
-    """Return whether all the work is done but for `SET locked_until = NULL`, perhaps with `locked_by = NULL`."""
-    rows = [row for _owner, effect in analysis.effects for row in effect.changes or ()]
-    leases = {f"{row.table}.{column}" for row in rows for column in row.leases}
-
-    def is_release(missing: EffectDifference) -> bool:
-        writes = [write for effect in analysis.list_usual_effects_of(missing) for write in list_column_writes(effect)]
-        values = {write.name: write.value for write in writes if write.value}  # without timestamps
-        return not leases.isdisjoint(values) and all(NULL in value for value in values.values())
-
-    return bool(analysis.missing) and all(map(is_release, analysis.missing))
+    """Return whether all the work is done but for `SET locked_until = NULL`."""
+    absent = map(analysis.list_usual_effects_of, analysis.missing)
+    return bool(analysis.missing) and all(map(analysis.claims.only_releases_lease, absent))
 
 
 def _has_failed_only_to_unlock(analysis: Analysis) -> bool:
     """Return whether all the work is done, and the error kept the task from deleting a lock that another one took."""
-    failed = cast("NextEffect", analysis.point.effect)
+    failed = analysis.failed_effect
     if {(missing.where, missing.target) for missing in analysis.missing} != {(failed.where, failed.target)}:
         return False
-    locks = list_lock_operations([effect for _owner, effect in analysis.baselines[-1].effects])
+    locks = Claims(analysis.usual_effects).lock_operations
     return any(lock.site == failed.site and is_deletion(lock) for lock in locks)
 
 
@@ -151,7 +142,7 @@ def _judge_failure(analysis: Analysis) -> HarmKind:
 
 def _judge_false_success(analysis: Analysis) -> HarmKind:
     handling = analysis.handling
-    has_cached_mark = any(owner == analysis.victim and effect.expiry for owner, effect in analysis.effects)
+    has_cached_mark = any(effect.expiry for effect in analysis.own_effects)
     has_mark = bool(handling.left) or (has_cached_mark and not (handling.records or handling.calls))
     is_skipped = _was_retried(analysis) and has_mark and analysis.evidence.is_single_error
     if is_skipped and not handling.is_marked_failed:
@@ -169,7 +160,7 @@ def _was_retried(analysis: Analysis) -> bool:
         return False
     if evidence.count_in_log(FaultEventKind.HURRIED):
         return True
-    if cast("NextEffect", analysis.point.effect).is_first_of_batch:
+    if analysis.failed_effect.is_first_of_batch:
         next_ticks = evidence.observation.next_ticks if evidence.observation and evidence.was_retried_by_tick else 0
         return analysis.extra_runs[analysis.point.task] > next_ticks
     return analysis.handling.has_started_over or evidence.count_in_log(FaultEventKind.PASSED) > 0
@@ -177,8 +168,8 @@ def _was_retried(analysis: Analysis) -> bool:
 
 def _has_failed_in_receiver(analysis: Analysis) -> bool:
     """Return whether the error hit a receiver of one of Celery's signals."""
-    site = cast("NextEffect", analysis.point.effect).site
-    return any(effect.site == site and effect.is_in_receiver for _owner, effect in analysis.baselines[-1].effects)
+    site = analysis.failed_effect.site
+    return any(effect.site == site and effect.is_in_receiver for effect in analysis.usual_effects)
 
 
 def _judge_recorded_failure(analysis: Analysis) -> HarmKind:
@@ -227,7 +218,7 @@ def _has_unrecorded_call(analysis: Analysis) -> bool:
 def _drop_later_turns(analysis: Analysis) -> list[OwnedEffect]:
     """Return what a loop had left when it recorded a failure. The next item's write does not record that call."""
     handling = analysis.handling
-    if not cast("NextEffect", analysis.point.effect).is_in_loop:
+    if not analysis.failed_effect.is_in_loop:
         return list(handling.left)
     earlier = takewhile(lambda owned: owned.effect not in handling.records, analysis.effects)
     return [owned for owned in earlier if owned in handling.left]
@@ -275,7 +266,7 @@ def _select_own_leftovers(analysis: Analysis) -> list[OwnedEffect]:
 
 def _list_harms(analysis: Analysis, completion: HarmKind) -> Iterator[Harm]:
     point = analysis.point
-    failed = cast("NextEffect", point.effect)
+    failed = analysis.failed_effect
     injected = Fact.of("error_injected", where=failed.where, kind=failed.kind.value, target=failed.target)
     for repeat in analysis.select(Deviation.REPEATED):
         mechanism = explain_avoidable_repeat(repeat, analysis) or _explain_repeat(repeat, analysis)
@@ -313,7 +304,7 @@ def _explain_repeat(repeat: EffectDifference, analysis: Analysis) -> Mechanism:
         return Mechanism.SECOND_MESSAGE
     if repeat.kind is EffectKind.SQL:
         return Mechanism.REPEATED_ROW
-    failed = cast("NextEffect", point.effect)
+    failed = analysis.failed_effect
     if not (point.fault and point.fault.loses_answer and repeat.where == failed.where):
         return Mechanism.RESTARTED_BODY
     return _explain_lost_answer(failed, analysis)
@@ -323,7 +314,7 @@ def _explain_lost_answer(failed: NextEffect, analysis: Analysis) -> Mechanism:
     """Explain an effect that may have happened. Giving up is safe only if it is the last one of its task."""
     usual = analysis.usual_own_effects
     later = takewhile(lambda effect: effect.site != failed.site, reversed(usual))
-    locks = list_lock_operations(usual)
+    locks = Claims(usual).lock_operations
     work = [effect for effect in later if not (effect.is_read or effect.action is Action.CACHE or effect in locks)]
     if not work and failed.kind is EffectKind.MAIL and failed.is_in_loop:  # giving up would strand the other items
         return Mechanism.MAIL_IN_DOUBT
@@ -336,7 +327,7 @@ def _explain_lost_answer(failed: NextEffect, analysis: Analysis) -> Mechanism:
 
 
 def _explain_loss(outcome: HarmKind, analysis: Analysis) -> Mechanism:
-    failed = cast("NextEffect", analysis.point.effect)
+    failed = analysis.failed_effect
     if outcome is HarmKind.SWALLOWED:
         return _explain_swallowed_error(analysis)
     if analysis.evidence.failure and analysis.evidence.count_in_log(FaultEventKind.LIMIT_REACHED):
@@ -354,7 +345,7 @@ def _explain_swallowed_error(analysis: Analysis) -> Mechanism:
     """An error that is only let out would strand the work that the code has already claimed."""
     if _has_failed_in_receiver(analysis):
         return Mechanism.SWALLOWED_IN_RECEIVER
-    failed = cast("NextEffect", analysis.point.effect)
+    failed = analysis.failed_effect
     usual = analysis.usual_own_effects
     earlier_kinds = {effect.kind for effect in takewhile(lambda effect: effect.site != failed.site, usual)}
     if failed.kind is EffectKind.SQL and earlier_kinds & {EffectKind.HTTP, EffectKind.MAIL}:
@@ -383,8 +374,7 @@ def _explain_claim(outcome: HarmKind, failed: NextEffect, analysis: Analysis) ->
 
 def _list_releasable_locks(analysis: Analysis) -> list[OwnedEffect]:
     """A row that is inserted with `sid = NULL` and completed later has no earlier state to restore."""
-    usual_rows = [row for _owner, effect in analysis.baselines[-1].effects for row in effect.changes or ()]
-    emptied_tables = {row.table for row in usual_rows if row.after is None}
+    emptied_tables = Claims(analysis.usual_effects).emptied_tables
 
     def adds_lasting_rows(effect: Effect) -> bool:
         rows = effect.changes or ()
@@ -401,8 +391,7 @@ def _has_split_transaction(failed: NextEffect, analysis: Analysis) -> bool:
     reads = analysis.evidence.observation.reads if analysis.evidence.observation else ()
     if any(read.name == analysis.victim for read in reads) or usual_kinds - {EffectKind.SQL, EffectKind.PUBLISH}:
         return False
-    removed_tables = {row.table for effect in usual for row in effect.changes or () if row.after is None}
-    if any(lock.target in removed_tables for _owner, lock in analysis.handling.locks):
+    if Claims(usual).emptied_tables & {lock.target for _owner, lock in analysis.handling.locks}:
         return False
     lacks_write = any(effect.kind is EffectKind.SQL for effect in analysis.own_missing[:1])
     return lacks_write and left_kinds == {failed.kind} == {EffectKind.SQL} and not failed.follows_early_publication

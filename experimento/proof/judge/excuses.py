@@ -7,35 +7,18 @@ rests on a name takes it from `Guess`, and also checks the data.
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import pairwise
-from typing import NamedTuple
 
 from celery_accounting.effects.digests import NULL
-from celery_accounting.effects.record import CURRENT_VALUE, Action, Effect, EffectKind, RowChange
+from celery_accounting.effects.record import CURRENT_VALUE, Action, Effect, EffectKind
 from comun.i18n.language import N_
 from experimento.proof.compare.changes import are_equal
+from experimento.proof.compare.claims import Write, list_column_writes, name_key
 from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.judge.model import Analysis
 from experimento.proof.model.names import Guess
 from experimento.proof.model.points import Deviation, EffectDifference
 from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Site, is_ignored, list_effects
 from experimento.proof.model.row import ExcusedEffect
-
-
-class Write(NamedTuple):
-    """A whole effect, or its new value in one column of one row."""
-
-    effect: Effect
-    row: RowChange | None = None
-    column: str = ""
-
-    @property
-    def name(self) -> str:
-        return f"{self.row.table}.{self.column}" if self.row else self.effect.target
-
-    @property
-    def value(self) -> Sequence[str]:
-        """The digests of the column's value. The present time has none, and any other time has several."""
-        return self.row.after[self.column] if self.row and self.row.after else ()
 
 
 class Excuse:
@@ -110,7 +93,7 @@ class DisposableKey(Excuse):
             return True
         # A crash may come before the `EXPIRE`, so look at a whole request.
         usual = [other for baseline in analysis.baselines for _owner, other in baseline.effects]
-        return any(other.expiry and _get_key(other) == _get_key(effect) for other in usual)
+        return any(other.expiry and name_key(other) == name_key(effect) for other in usual)
 
 
 class RecordedFailure(Excuse):
@@ -161,7 +144,7 @@ class Timestamp(Excuse):
 
     def is_bookkeeping(self, write: Write, analysis: Analysis) -> bool:
         if write.row:
-            return not write.value
+            return write.is_stamp
         effect = write.effect  # an agent that reads no rows leaves timestamps out of the values
         is_unread_update = effect.kind is EffectKind.SQL and effect.action is Action.SET and effect.changes is None
         return is_unread_update and not effect.values
@@ -375,7 +358,7 @@ def excuse_differences(analysis: Analysis) -> Analysis:
             if part.deviation is Deviation.REPEATED:
                 covered_repeats.add(_get_name(part))
     if covered_repeats:  # a new row may copy an excused counter, as into `receipts.attempt`
-        writes = [write for _owner, effect in analysis.effects for write in list_column_writes(effect) if write.value]
+        writes = [write for write in analysis.claims.writes if write.value]
         covered_repeats |= {write.name for write in writes if find_bookkeeping_rule(write, analysis)}
     return replace(
         analysis,
@@ -387,7 +370,7 @@ def excuse_differences(analysis: Analysis) -> Analysis:
 
 def list_repeated_writes(difference: EffectDifference, analysis: Analysis) -> list[Write]:
     """Return each write of a line to the column that it repeated; none if the difference is about no column."""
-    writes = [write for effect in analysis.list_effects_of(difference) for write in list_column_writes(effect)]
+    writes = list_column_writes(*analysis.list_effects_of(difference))
     return [write for write in writes if write.name in difference.changed]
 
 
@@ -465,11 +448,6 @@ def _find_leftover_rule(owned: OwnedEffect, analysis: Analysis) -> Excuse | None
     return next((rule for rule in EXCUSES if rule.may_remain(owned, analysis)), None)
 
 
-def list_column_writes(effect: Effect) -> list[Write]:
-    """Return a write for each column that an SQL statement changed or inserted, in each row."""
-    return [Write(effect, row, column) for row in effect.changes or () for column in row.after or ()]
-
-
 def _only_updates_rows(effect: Effect) -> bool:
     if effect.changes is None or effect.unread or effect.action is Action.UNSURE:
         return False
@@ -493,7 +471,3 @@ def _stores_next_number(earlier: Effect, later: Effect) -> bool:
     """Return whether each field that a write to Redis changes is one more than the earlier write left."""
     replaced = [value for name, value in earlier.values.items() if not are_equal(value, later.values.get(name, ()))]
     return later.action is Action.SET and all(are_equal(value, later.counts_from or ()) for value in replaced)
-
-
-def _get_key(effect: Effect) -> str:
-    return effect.target.partition(" ")[2]

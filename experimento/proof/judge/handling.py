@@ -9,18 +9,18 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
 from itertools import takewhile
-from typing import cast
 
 from celery_accounting.effects.digests import NULL, Likeness, compare_values
 from celery_accounting.effects.parts import BLANK
 from celery_accounting.effects.record import CALLBACK_RUN, Action, Effect, EffectKind, Operation, RowChange
 from celery_accounting.faults import FaultEvent, FaultEventKind
+from experimento.proof.compare.claims import Claims, is_stored, list_column_writes
 from experimento.proof.compare.content import has_other_parts, list_changed_fields, list_parts, mentions_new_failure
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.row_history import RequestRows, RowHistory, Value
-from experimento.proof.judge.excuses import RecordedFailure, find_bookkeeping_rule, list_changes, list_column_writes
+from experimento.proof.judge.excuses import RecordedFailure, find_bookkeeping_rule, list_changes
 from experimento.proof.judge.model import Analysis, Handling
-from experimento.proof.model.points import Deviation, EffectDifference, NextEffect
+from experimento.proof.model.points import Deviation, EffectDifference
 from experimento.proof.model.recording import HANDLER, RELAY, WEB, OwnedEffect, Owner, Recording, Site, list_effects
 
 _Change = tuple[Site, str | None]  # a site and a column; None for a whole row, or for an effect without rows
@@ -56,7 +56,7 @@ class _HandlerFinder:
     """Tells the handlers' effects from those that the owner of the failed line has in the baselines."""
 
     def __init__(self, analysis: Analysis, request: ObservedRequest) -> None:
-        failed = Site(analysis.victim, cast("NextEffect", analysis.point.effect).site)
+        failed = Site(analysis.victim, analysis.failed_effect.site)
         self._analysis = analysis
         self._request = request
         self._compare = partial(request.compare, analysis.evidence.crash, excused=analysis.excused_names)
@@ -137,7 +137,7 @@ class _HandlerFinder:
             return True
         if self._failed in self._effects:
             return any(self._is_equivalent(effect, self._failed) for effect in self._after_error if effect.item)
-        return any(effect.target == cast("NextEffect", evidence.point.effect).target for effect in self._after_error)
+        return any(effect.target == self._analysis.failed_effect.target for effect in self._after_error)
 
     def _attribute(self, owned: OwnedEffect, *, is_after_error: bool) -> OwnedEffect:
         """Move an effect to its usual line or to the handler, if an error led to it."""
@@ -283,7 +283,8 @@ def _set_aside_failed_attempts(effects: Sequence[OwnedEffect], owner: Owner) -> 
 
 def _find_lasting(effects: Sequence[OwnedEffect], analysis: Analysis) -> set[_Change]:
     """Return the site and the column of each change that nothing later undid, apart from bookkeeping."""
-    effects = drop_released_cache_locks(effects)
+    claims = Claims(effect for _owner, effect in effects)
+    effects = [owned for owned in effects if not claims.is_temporary(owned.effect)]
     work = {
         (owned.site, write.column)
         for owned in effects
@@ -300,31 +301,10 @@ def _find_lasting(effects: Sequence[OwnedEffect], analysis: Analysis) -> set[_Ch
             if writes and (writes[-1].site, column) in work and not row.is_restored(column):
                 lasting.add((writes[-1].site, column))
 
-    last_actions = {effect.item: effect.action for _owner, effect in effects}
-    written_items = {effect.item for _owner, effect in effects if effect.action is not Action.REMOVE}
     for owned in list_changes(effects, analysis):
-        effect = owned.effect
-        is_removed = effect.item in written_items and last_actions[effect.item] is Action.REMOVE
-        lacks_rows = effect.changes is None or effect.unread
-        if lacks_rows and not is_removed:
+        if owned.effect.changes is None or owned.effect.unread:
             lasting.add((owned.site, None))
     return lasting
-
-
-def drop_released_cache_locks(effects: Sequence[OwnedEffect]) -> list[OwnedEffect]:
-    """Leave out each `cache.add` that a later `cache.delete` undid. Only the first of the two is compared."""
-    deleted: set[str] = set()
-    kept = []
-    for owned in reversed(effects):
-        effect = owned.effect
-        if effect.action is Action.CACHE:
-            deleted.update(row.row for row in effect.changes or () if row.after is None)
-            if effect.kind is EffectKind.REDIS and effect.target.startswith(("DEL ", "UNLINK ")):
-                deleted.add(effect.item)
-        elif deleted.issuperset([row.row for row in effect.changes or ()] or [effect.item]):
-            continue
-        kept.append(owned)
-    return kept[::-1]
 
 
 def _replaces_constant(row: RowChange, usual_rows: Sequence[RowChange]) -> bool:
@@ -357,11 +337,6 @@ def _doubt_if_refunded(difference: EffectDifference, handling: Iterable[OwnedEff
     if is_repeat and any(may_undo(effect, difference) for _owner, effect in handling):
         return replace(difference, deviation=Deviation.UNSEEN)
     return difference
-
-
-def is_stored(effect: Effect) -> bool:
-    """Return whether an effect leaves data. A message on a channel of Redis does not."""
-    return effect.kind.is_store and not effect.target.startswith(("PUBLISH ", "SPUBLISH "))
 
 
 def may_undo(call: Effect, done: Effect | EffectDifference) -> bool:

@@ -3,12 +3,14 @@
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from typing import cast
 
 from celery_accounting.effects.record import Effect, EffectKind
+from experimento.proof.compare.claims import Claims
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind
-from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference, name_effect
+from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference, NextEffect, name_effect
 from experimento.proof.model.recording import WEB, OwnedEffect, Owner, Recording, Site
 from experimento.proof.model.row import ExcusedEffect
 from experimento.proof.model.severity import UNRATED, Rating
@@ -65,6 +67,25 @@ class Analysis:
     def victim(self) -> Owner:
         """The task or the web server that had the fault."""
         return WEB if self.point.trial.hits_web else self.point.task
+
+    @property
+    def failed_effect(self) -> NextEffect:
+        """The effect that was made to fail. Only an injected error has one."""
+        return cast("NextEffect", self.point.effect)
+
+    @property
+    def claims(self) -> Claims:
+        return Claims(effect for _owner, effect in self.effects)
+
+    @property
+    def own_effects(self) -> list[Effect]:
+        """The victim's effects, in all its runs."""
+        return [effect for owner, effect in self.effects if owner == self.victim]
+
+    @property
+    def usual_effects(self) -> list[Effect]:
+        """The effects of the last baseline."""
+        return [effect for _owner, effect in self.baselines[-1].effects]
 
     @property
     def usual_own_effects(self) -> list[Effect]:

@@ -9,10 +9,9 @@ from celery_accounting.faults import Fault
 from experimento.causes.trials import Trial
 from experimento.journal.deliveries import Deliveries, Delivery
 from experimento.journal.tasks import SECOND
+from experimento.proof.compare.claims import is_stored, list_places
 from experimento.proof.compare.usual import Baseline, UsualRequest
 from experimento.proof.gaps import measure_stretches
-from experimento.proof.judge.excuses import list_column_writes
-from experimento.proof.judge.handling import is_stored
 from experimento.proof.model.declarations import LONG_RUN
 from experimento.proof.model.points import CrashPoint, NextEffect, Rival, name_effect
 from experimento.proof.model.recording import WEB, OwnedEffect, list_effects
@@ -54,18 +53,9 @@ def is_under_claim(point: CrashPoint, usual: UsualRequest | None) -> bool:
     positions = [position for position, effect in enumerate(effects) if effect.site == point.effect.site]
     if not positions:
         return False
-    claimed = set().union(*map(list_written_places, effects[: positions[0]]))
-    released = set().union(*map(list_written_places, effects[positions[0] + 1 :]))
-    return bool(claimed & released - list_written_places(effects[positions[0]]))
-
-
-def list_written_places(effect: Effect) -> set[tuple[str, str]]:
-    """Return the rows and columns, the key or the file that a write sets or removes. Timestamps do not count."""
-    if effect.kind is not EffectKind.SQL:
-        is_append = effect.action is Action.ADD and not effect.is_new  # unlike `open(path, "x")`
-        return {(effect.key or effect.item, "")} if is_stored(effect) and not is_append else set()
-    rows = {(row.row, "") for row in effect.changes or () if row.before is None or row.after is None}
-    return rows | {(write.row.row, write.column) for write in list_column_writes(effect) if write.row and write.value}
+    first = positions[0]
+    claimed = list_places(*effects[:first]) & list_places(*effects[first + 1 :])
+    return bool(claimed - list_places(effects[first]))
 
 
 def find_occasion(point: CrashPoint, usual: UsualRequest | None) -> Occasion:

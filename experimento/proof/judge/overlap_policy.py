@@ -9,9 +9,9 @@ from celery_accounting.effects.record import OWN_VALUE, QUERIED, Action, Effect,
 from comun.i18n.language import _
 from experimento.causes import overlaps
 from experimento.causes.model import UNDECIDED
+from experimento.proof.compare.claims import Claims
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.row_history import Value
-from experimento.proof.compare.ticks import list_lock_operations, list_standing_keys
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.totals import find_overwritten_total
 from experimento.proof.model.evidence import Evidence, Observation, Overlap
@@ -77,9 +77,9 @@ def summarize_overlap(verdict: Verdict, evidence: Evidence) -> OverlapResult | N
     overlap = evidence.overlap
     if overlap is None:
         return None
-    effects = list_effects(overlap.sequence.operations)
-    marks = [key for key in list_standing_keys(effects) if key.action is not Action.CACHE]
-    expiry = max((key.expiry for key in (*list_lock_operations(effects), *marks)), default=0.0)
+    claims = Claims(list_effects(overlap.sequence.operations))
+    marks = [key for key in claims.standing_keys if key.action is not Action.CACHE]
+    expiry = max((key.expiry for key in (*claims.lock_operations, *marks)), default=0.0)
     brief_expiry = expiry if expiry <= evidence.point.interval else 0.0
     return OverlapResult(
         overlap.second_run,
@@ -125,7 +125,7 @@ def _explain_race(analysis: Analysis, effects: Sequence[EffectDifference]) -> Me
     if overlap.guard:
         return Mechanism.RACY_LOCK
     only_adds_rows = all(effect.changed == (effect.target,) for effect in effects)
-    has_one_effect = len({effect.target for owner, effect in analysis.effects if owner == analysis.victim}) == 1
+    has_one_effect = len({effect.target for effect in analysis.own_effects}) == 1
     return Mechanism.REPEATED_ROW if only_adds_rows and has_one_effect else Mechanism.UNLOCKED_CHECK
 
 

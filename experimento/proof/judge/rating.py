@@ -6,10 +6,10 @@ from dataclasses import replace
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.faults import FaultEventKind
 from experimento.causes.catalogue import Diagnosis
+from experimento.proof.compare.claims import Claims, Place, list_places, list_writes
 from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.compare.usual import UsualRequest
-from experimento.proof.judge.excuses import AttemptCounter, list_column_writes
-from experimento.proof.judge.handling import drop_released_cache_locks, is_stored
+from experimento.proof.judge.excuses import AttemptCounter
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.occasion import (
     ORDINARY_DELAY,
@@ -107,17 +107,9 @@ def _is_failed_by_handler(analysis: Analysis) -> bool:
     evidence = analysis.evidence
     operations = evidence.observation.after_worker_lost if evidence.observation else ()
     own = [operation for operation in operations if operation.has_ended and operation.task == evidence.crash.task]
-    usual_effects = [effect for _owner, effect in analysis.baselines[-1].effects]
-    marks = [
-        effect for effect in list_effects(own) if is_stored(effect) and mentions_new_failure(effect, usual_effects)
-    ]
-    written = {record for _owner, effect in analysis.effects for record in _list_records(effect)}
-    return any(written.intersection(_list_records(mark)) for mark in marks)
-
-
-def _list_records(effect: Effect) -> list[str]:
-    """Return the rows that an effect changes, or else its key or file."""
-    return [change.row for change in effect.changes or ()] or [effect.item]
+    marks = Claims(effect for effect in list_effects(own) if mentions_new_failure(effect, analysis.usual_effects))
+    written = {write.place.record for write in analysis.claims.writes}
+    return any(mark.place.record in written for mark in marks.writes)
 
 
 def _harms_payment(effects: Sequence[EffectDifference], analysis: Analysis, usual: UsualRequest) -> bool:
@@ -156,8 +148,9 @@ def _is_replaced(missing: EffectDifference, analysis: Analysis) -> bool:
     absent = analysis.list_usual_effects_of(missing)
     if not (absent and missing.kind.is_store):
         return False
-    usual = [effect for _owner, effect in drop_released_cache_locks(analysis.baselines[-1].effects)]
-    if absent[-1] not in usual:
+    usual = analysis.usual_effects
+    is_release = any(write.is_removal for write in list_writes(absent[-1]))
+    if not is_release and Claims(usual).is_temporary(absent[-1]):
         return True
     done_sites = {effect.site for _owner, effect in analysis.effects}
     later = [effect for effect in usual[usual.index(absent[-1]) + 1 :] if effect.site in done_sites]
@@ -165,10 +158,10 @@ def _is_replaced(missing: EffectDifference, analysis: Analysis) -> bool:
     return all(places and places <= overwritten for places in map(_list_assigned_places, absent))
 
 
-def _list_assigned_places(effect: Effect) -> set[tuple[str, str]]:
+def _list_assigned_places(effect: Effect) -> set[Place]:
     """Return each row and column, or each key and field, that a write overwrites. Timestamps do not count."""
     if effect.action is not Action.SET:
         return set()
     if effect.kind is not EffectKind.SQL:
-        return {(effect.item, field) for field in effect.values}
-    return {(write.row.row, write.column) for write in list_column_writes(effect) if write.row and write.value}
+        return {Place(effect.item, field) for field in effect.values}
+    return {place for place in list_places(effect) if place.column}

@@ -1,7 +1,7 @@
 """Find the repeats that have a plain fix, unlike that of an effect which a fault left in doubt."""
 
 from celery_accounting.effects.record import Action, EffectKind
-from experimento.proof.compare.ticks import list_standing_keys
+from experimento.proof.compare.claims import Claims, name_key
 from experimento.proof.judge.model import Analysis
 from experimento.proof.model.mechanism import Mechanism
 from experimento.proof.model.points import EffectDifference
@@ -58,10 +58,10 @@ def _has_expired_mark(repeat: EffectDifference, analysis: Analysis) -> bool:
     is_own_fault = faulty is not None and faulty.where == repeat.where and repeat.kind is not EffectKind.REDIS
     if is_own_fault or not (analysis.evidence.expired_keys and analysis.baselines):
         return False
-    usual = [effect for _owner, effect in analysis.baselines[-1].effects]
+    usual = analysis.usual_effects
     position = next((position for position, effect in enumerate(usual) if effect.where == repeat.where), 0)
-    keys = [key for key in list_standing_keys(usual) if key.expiry and not key.is_best_effort]
+    keys = [key for key in Claims(usual).standing_keys if key.expiry and not key.is_best_effort]
     later_keys = [key for key in keys if key in usual[position:]]
     marks = later_keys or [key for key in keys if key.action is not Action.CACHE]
-    names = {mark.target.partition(" ")[2] for mark in marks}
+    names = {name_key(mark) for mark in marks}
     return any(key.name in names for key in analysis.evidence.expired_keys)

@@ -13,12 +13,12 @@ from experimento.proof.compare.bookkeeping import find_payments
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge import crash_policy, error_policy, overlap_policy
+from experimento.proof.judge.continuation import add_stale_locks, blame_held_locks, blame_long_claim
 from experimento.proof.judge.doubts import add_doubts
 from experimento.proof.judge.excuses import excuse_differences, list_excused
 from experimento.proof.judge.handling import separate_handlers
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.rating import rate_verdict
-from experimento.proof.judge.stale_locks import add_stale_locks, blame_held_locks, blame_long_claim
 from experimento.proof.judge.totals import add_partial_totals
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects

@@ -22,11 +22,10 @@ from comun.i18n.language import _
 from comun.secrets import mask
 from experimento.journal.deliveries import is_final_failure
 from experimento.journal.tasks import SECOND
-from experimento.proof.compare.ticks import is_deletion
+from experimento.proof.compare.claims import Claims, is_deletion, list_lifetimes
 from experimento.proof.gaps import count_turns
 from experimento.proof.inject.crasher import CrashContext
 from experimento.proof.inject.task_crasher import TaskHolder, find_worker
-from experimento.proof.judge.occasion import list_written_places
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import Crash, Evidence, Observation, Overlap
 from experimento.proof.model.names import Guess
@@ -272,10 +271,7 @@ class Overlapper(TaskHolder):
         limits = []
         for operation in probe.operations:
             for effect in operation.effects:
-                expiries = {effect.target.partition(" ")[2]: effect.expiry}
-                for row in effect.changes or ():
-                    expiries |= {f"{row.table}.{column}": seconds for column, seconds in row.leases.items()}
-                limits += [(name, operation.time / SECOND, seconds) for name, seconds in expiries.items()]
+                limits += [(name, operation.time / SECOND, seconds) for name, seconds in list_lifetimes(effect)]
         if crash.worker and crash.point.effect:
             settings = crash.worker.task(crash.point.task)
             limits += [(name, started_at, getattr(settings, name)) for name in ("soft_time_limit", "time_limit")]
@@ -312,20 +308,12 @@ def _find_foreign_release(probe: Probe, held: NextEffect, sequence: Observation)
     if has_made_held_query or _is_whole_work(count_turns(operations[second_start:], held.site), held, sequence):
         return ""
 
-    def list_writes(records: Sequence[Operation]) -> list[Effect]:
+    def select_effects(records: Sequence[Operation]) -> list[Effect]:
         effects = list_effects(record for record in records if record.has_ended and record.task)
         return [effect for effect in effects if effect.action is not Action.CACHE or is_deletion(effect)]
 
-    earlier = list_writes(operations[:second_start])
-    earlier_sites = {effect.site for effect in earlier}
-    claims = {place: effect.site for effect in reversed(earlier) for place in list_written_places(effect)}
-    for effect in list_writes(operations[second_start:]):
-        for place in claims.keys() & list_written_places(effect):
-            if effect.site == claims[place]:  # the second run has taken it too
-                del claims[place]
-            elif effect.site not in earlier_sites:
-                return effect.where
-    return ""
+    claims = Claims(select_effects(operations[:second_start]))
+    return claims.find_foreign_release(select_effects(operations[second_start:]))
 
 
 def _count_turns_in_hold(evidence: Evidence, effect: NextEffect) -> Counter[str]:

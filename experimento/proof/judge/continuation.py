@@ -1,23 +1,72 @@
-"""Judge the locks and claims that outlast a fault, and turn later runs away."""
+"""Judge the claims that outlast a fault and turn away the work's continuation, such as a redelivery or a tick."""
 
+from collections import Counter
+from collections.abc import Sequence
 from dataclasses import replace
+from typing import NamedTuple
 
-from celery_accounting.effects.record import Effect
+from celery_accounting.effects.record import Effect, EffectKind
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.effects import STALE_LOCK
 from experimento.causes.model import Fact
-from experimento.proof.compare.ticks import list_lock_operations, list_standing_keys
+from experimento.proof.compare.claims import Claims, list_places, name_key
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.model import Analysis, Verdict
-from experimento.proof.judge.occasion import find_task_occasion, list_written_places
-from experimento.proof.model.evidence import Evidence
+from experimento.proof.judge.occasion import find_task_occasion
+from experimento.proof.model.evidence import Evidence, Observation
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.mechanism import Mechanism
+from experimento.proof.model.points import EffectDifference
 from experimento.proof.model.recording import list_effects
 from experimento.proof.model.row import StaleLock
 from experimento.proof.model.severity import Occasion
 
 _TOLERATED_INTERVALS = 3  # a lock has to outlast a slow run, so it may cost a few ticks
+
+
+class Remainder(NamedTuple):
+    """What a periodic task has left to its next tick."""
+
+    locks: Sequence[Effect]  # those that are still held, and keep work waiting
+    has_work: bool
+
+    @property
+    def longest_expiry(self) -> float:
+        return max((lock.expiry for lock in self.locks), default=0.0)
+
+    def needs_further_tick(self, earlier: "Remainder", interval: float) -> bool:
+        """Return whether a lock turned the last tick away, and will not stop a later one.
+
+        Either the lock expires, or the tick that it turned away has deleted it in a `finally`.
+        """
+        if self.locks:
+            return self.longest_expiry > 0
+        return self.has_work and any(not 0 < lock.expiry <= interval for lock in earlier.locks)
+
+
+def find_remainder(observation: Observation, missing: Sequence[EffectDifference], usual: UsualRequest) -> Remainder:
+    """Return what a request's ticks have left so far. The lock of one finished row keeps no work waiting."""
+    usual_claims = Claims(usual.last.observation.list_tick_effects())
+    locks = Claims(observation.list_tick_effects()).list_held_locks(usual_claims)
+    if all(effect.kind is EffectKind.REDIS for effect in missing):
+        shared = {lock.item for lock in usual_claims.lock_operations}
+        locks = [lock for lock in locks if lock.item in shared]
+    return Remainder(locks, has_work=bool(missing))
+
+
+def has_extra_rows(observation: Observation, usual: UsualRequest) -> bool:
+    """Return whether a request's ticks changed more earlier rows than usual, as when an old claim has run out."""
+    usual_counts = _count_earlier_rows(usual.last.observation)
+    counts = _count_earlier_rows(observation)
+    return any(counts[table] > usual_counts[table] for table in usual_counts)
+
+
+def _count_earlier_rows(observation: Observation) -> Counter[str]:
+    """Count, by table, the rows that the ticks changed and did not add."""
+    changes = [change for effect in observation.list_tick_effects() for change in effect.changes or ()]
+    added = {change.row for change in changes if change.before is None}
+    tables = {change.row: change.table for change in changes if change.row not in added}
+    return Counter(tables.values())
 
 
 def add_stale_locks(verdict: Verdict, evidence: Evidence) -> Verdict:
@@ -59,7 +108,7 @@ def blame_held_locks(verdict: Verdict, analysis: Analysis, usual: UsualRequest |
     ]
     endless = [lock for lock in locks if not lock.expiry]
     if endless and point.effect.follows_lock and any(harm.is_dropped for harm in harms):
-        facts = [Fact.of("lock_left", key=lock.target.partition(" ")[2], where=lock.where or "?") for lock in endless]
+        facts = [Fact.of("lock_left", key=name_key(lock), where=lock.where or "?") for lock in endless]
         case = STALE_LOCK.blame(*facts)
         harms.append(Harm.blame(HarmKind.DELAYED, point, case, analysis.missing, Mechanism.DEAD_LOCK_HOLDER))
     return replace(verdict, harms=harms)
@@ -70,10 +119,9 @@ def _list_held_locks(analysis: Analysis) -> list[Effect]:
     observation = analysis.evidence.observation
     if not (observation and analysis.baselines):
         return []
-    lock_sites = {lock.site for lock in list_lock_operations(analysis.usual_own_effects)}
-    own_effects = [effect for owner, effect in analysis.effects if owner == analysis.victim]
-    all_effects = list_effects(operation for operation in observation.operations if operation.has_ended)
-    return [key for key in list_standing_keys(all_effects) if key in own_effects and key.site in lock_sites]
+    claims = Claims(list_effects(operation for operation in observation.operations if operation.has_ended))
+    locks = claims.list_held_locks(Claims(analysis.usual_own_effects))
+    return [lock for lock in locks if lock in analysis.own_effects]
 
 
 def _is_failed_rerun(harm: Harm) -> bool:
@@ -86,9 +134,8 @@ def blame_long_claim(verdict: Verdict, analysis: Analysis, usual: UsualRequest |
     if not (split and usual and find_task_occasion(analysis.point.task, usual) is Occasion.LONG_CRASH):
         return verdict
     absent = [effect for missing in analysis.own_missing for effect in analysis.list_usual_effects_of(missing)]
-    own = analysis.usual_own_effects
-    claimed = {place for effect in own if effect not in absent for place in list_written_places(effect)}
-    if all(claimed.isdisjoint(list_written_places(effect)) for effect in absent):
+    done = [effect for effect in analysis.usual_own_effects if effect not in absent]
+    if list_places(*done).isdisjoint(list_places(*absent)):
         return verdict
     harms = [harm.with_mechanism(Mechanism.LONG_CLAIM) if harm in split else harm for harm in verdict.harms]
     return replace(verdict, harms=harms)
