@@ -196,6 +196,15 @@ RETRY_SAFELY = Advice(
     ),
     N_("Sin idempotencia, el reintento cambia el trabajo a medias por un efecto doble."),
 )
+RETRY_WITH_KEY = Advice(
+    "retry_with_key",
+    N_(
+        "Añada ese error a `autoretry_for`, con `retry_backoff=True`, o guarde el fallo en una fila. Un reintento "
+        "puede repetir una llamada HTTP, y eso es grave: envíe a la vez una cabecera `Idempotency-Key` derivada del id "
+        "del pedido. Repetir un correo cuya respuesta se perdió tiene gravedad baja (docs/es/remedies.md)."
+    ),
+    N_("El otro servicio debe respetar esa clave. Alguna vez, un correo llega dos veces."),
+)
 RETRY_IN_HANDLER = Advice(
     "retry_in_handler",
     N_(
@@ -280,5 +289,12 @@ ERROR_HALF_DONE = Cause(
         PUBLISH_ON_COMMIT,
         END_BEFORE_LIMIT,
     ],
+    Trial.TASK_ERROR,
+)
+ERROR_UNRETRIED = Cause(
+    "error_unretried",
+    N_("un solo error pierde trabajo aceptado"),
+    _RETRYING,
+    [RETRY_WITH_KEY, FIX_HANDLER, END_BEFORE_LIMIT],
     Trial.TASK_ERROR,
 )

@@ -28,9 +28,9 @@ from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
 from experimento.diagnosis.ranking import RankedFinding, rank_findings
 from experimento.diagnosis.render import format_headline
 from experimento.diagnosis.replay import NeedsNewTrials, find_diagnosis
-from experimento.diagnosis.risk_text import format_note, format_proof, format_setting
+from experimento.diagnosis.risk_text import format_note, format_proof
 from experimento.exits import Exit
-from experimento.output.terminal import echo, shorten_path
+from experimento.output.terminal import echo, print_document, shorten_path
 from experimento.proof.model.severity import Severity
 from experimento.proof.wording import format_point
 from experimento.system.reading import System
@@ -218,9 +218,8 @@ def _print_verdict(adoption: Adoption, file: Path, folder: Path) -> None:
         echo(_("Para deshacerlo, borre del final del archivo lo añadido."))
     else:
         echo(_("{file} queda como estaba.", file=file))
-    for fact in report.assumptions:
-        if fact.code == assumptions.MEASURED:
-            click.echo(format_setting(fact, assumptions.SENTENCES))
+    if measured := [fact for fact in report.assumptions if fact.code == assumptions.MEASURED]:
+        print_document([assumptions.build_assumptions(measured)])
     code = int(choose_exit_code(report))
     echo(_("Ahora «diagnose» sale con {code}: {verdict}", code=code, verdict=clean(format_headline(report), 1_000)))
     if report.is_proved:

@@ -1,12 +1,14 @@
 """List what a proof measured or guessed, with the entries of `[app]` that would settle it."""
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from celery_accounting.effects.record import EffectKind
-from comun.i18n.language import N_
+from comun.i18n.language import N_, _
+from comun.text import clean
 from experimento.causes.model import Fact
-from experimento.diagnosis.risk_text import format_task_names
+from experimento.diagnosis.risk_text import format_setting, format_task_names, quote
+from experimento.output.document import Code, Paragraph, Section
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.occasion import is_long_task, measure_task
 from experimento.proof.model.declarations import LONG_RUN
@@ -14,17 +16,27 @@ from experimento.proof.model.points import name_effect
 from experimento.proof.model.recording import list_effects
 
 MEASURED = "measured_tasks"
-SENTENCES = {
-    MEASURED: N_("Para que la gravedad no dependa de la velocidad de esta máquina, ponga en `[app]`: `{entry}`"),
+_SENTENCES = {
+    MEASURED: N_("Para que la gravedad no dependa de la velocidad de esta máquina, ponga en `[app]`:"),
     "ran_long": N_("En `brief_tasks`, pero tardó 1 s o más: {tasks}."),
     "quick_mocks": N_(
         "Cuenta como breve, pero llama a un servicio o a un programa: {tasks}. Si el real es más lento, va en "
         "`long_tasks`."
     ),
-    "guessed_payment": N_("Parece un pago. Si no lo es, ponga en `[app]`: `{entry}`"),
-    "guessed_bookkeeping": N_("Parece un registro auxiliar. Si no lo es, ponga en `[app]`: `{entry}`"),
-    "guessed_work": N_("No parece un pago. Si lo es, ponga en `[app]`: `{entry}`"),
+    "guessed_payment": N_("Parecen pagos. Si alguno no lo es, ponga su línea en `[app]`:"),
+    "guessed_bookkeeping": N_("Parecen registros auxiliares. Si alguno no lo es, ponga su línea en `[app]`:"),
+    "guessed_work": N_("No parecen pagos. Si alguno lo es, ponga su línea en `[app]`:"),
 }
+
+
+def build_assumptions(facts: Sequence[Fact]) -> Section:
+    blocks: list[Paragraph | Code] = []
+    for code in _SENTENCES:
+        if group := [fact for fact in facts if fact.code == code]:
+            blocks.append(Paragraph([quote(format_setting(group[0], _SENTENCES))]))
+        if entries := [clean(str(fact.values["entry"]), 10_000) for fact in group if "entry" in fact.values]:
+            blocks.append(Code("\n".join(entries), "toml"))
+    return Section(_("Supuestos"), blocks)
 
 
 def list_assumptions(usual: UsualRequest) -> tuple[Fact, ...]:

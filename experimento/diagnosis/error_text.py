@@ -29,7 +29,7 @@ from experimento.output.document import (
     Tone,
     Untrusted,
 )
-from experimento.proof.model.harm import Harm
+from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import CrashPoint, NextEffect, RequestEffect, list_lines
 from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorOutcome
 from experimento.proof.wording import (
@@ -48,6 +48,7 @@ _CONSEQUENCES = {
     Diagnosis.RETRY_SKIPS: N_("El reintento informa de un éxito sin hacer lo que faltaba."),
     Diagnosis.STUCK_AFTER_ERROR: N_("La tarea se rinde, y ejecutarla otra vez no termina el trabajo."),
     Diagnosis.ERROR_HALF_DONE: N_("Una parte del trabajo queda hecha, y nada reintenta el resto."),
+    Diagnosis.ERROR_UNRETRIED: N_("La tarea falla, y nada la reintenta ni registra su fallo."),
 }
 
 
@@ -144,8 +145,8 @@ def describe_error_consequences(harms: Sequence[Harm]) -> list[str]:
     sentences = [_(_CONSEQUENCES[cause]) for cause in causes if cause in _CONSEQUENCES]
     failures = {harm.failed_handler: harm.error for harm in harms if harm.error and harm.failed_handler}
     sentences += map(describe_failed_handler, failures.values())
-    half_done = [harm for harm in harms if harm.cause is Diagnosis.ERROR_HALF_DONE and not harm.failed_handler]
-    unretried = [harm.error.exception for harm in half_done if harm.error]
+    raised = [harm for harm in harms if harm.kind in (HarmKind.HALF_DONE, HarmKind.UNRETRIED)]
+    unretried = [harm.error.exception for harm in raised if harm.error and not harm.failed_handler]
     if names := [f"`{clean(name, 120)}`" for name in dict.fromkeys(unretried) if name]:
         sentences.append(_("La tarea termina con {errors}.", errors=", ".join(names)))
     if any(harm.is_published_twice for harm in harms):

@@ -112,7 +112,7 @@ class DiagnosisReport:
     is_high_only: bool = False  # made with `--severity high`
     omitted_trials: int = 0  # those that it left out, because they can give no high finding
     bookkeeping: tuple[str, ...] = ()  # the entries of `ignore_effects` for the effects that look like it
-    assumptions: tuple[Fact, ...] = ()  # `assumptions.SENTENCES` has the sentences
+    assumptions: tuple[Fact, ...] = ()  # what the proof measured or guessed
     with_overlaps: bool = False
     registered_tasks: tuple[str, ...] = ()  # all that the workers have, apart from Celery's own
     entry_point: str = ""  # a checksum of the route, task or command of `[put]`; empty in earlier releases

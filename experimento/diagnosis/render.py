@@ -111,10 +111,7 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
         OnPage([faults], [] if before else [faults]),  # the comparison has the same figures
         *([] if ends_with_findings else background),
         Section(_("No se examinó"), [unexamined, *build_other_tasks(report)]),
-        Section(
-            _("Supuestos"),
-            [Bullets([quote(format_setting(fact, assumptions.SENTENCES)) for fact in report.assumptions])],
-        ),
+        assumptions.build_assumptions(report.assumptions),
         build_excuses(report.crashes),
         *build_key_changes(report.crashes, has_unsafe_agent=report.has_unsafe_agent),
         _build_acceptances(report, findings),

@@ -64,6 +64,7 @@ _REACTIONS = {
     HarmKind.SKIPPED: N_("El reintento informa de un éxito sin hacer lo que faltaba."),
     HarmKind.STUCK: N_("La tarea se rinde, y ejecutarla otra vez no termina el trabajo."),
     HarmKind.HALF_DONE: N_("Nada reintenta el resto ni deshace lo hecho."),
+    HarmKind.UNRETRIED: N_("Nada la reintenta ni registra su fallo."),
 }
 
 

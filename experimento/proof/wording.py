@@ -89,6 +89,7 @@ _ERROR_TITLES = {
     Diagnosis.RETRY_SKIPS: N_("el reintento lo omite"),
     Diagnosis.STUCK_AFTER_ERROR: N_("atascada"),
     Diagnosis.ERROR_HALF_DONE: N_("a medias"),
+    Diagnosis.ERROR_UNRETRIED: N_("sin reintento"),
     Diagnosis.STALE_LOCK: N_("retenida"),
 }
 

@@ -73,6 +73,7 @@ _Kind = Literal[
     "skipped",
     "stuck",
     "half_done",
+    "unretried",
     "ran_twice",
     "undecided",
     "delayed",

@@ -16,7 +16,7 @@ def find_payments(effects: Sequence[OwnedEffect], declared: Declarations) -> set
     def is_payment(effect: Effect) -> bool:
         if treatment := declared.find_treatment(effect.kind, effect.target):
             return treatment == "payment"
-        return effect.kind is EffectKind.HTTP and Guess.PAYMENT.fits(effect.target)
+        return effect.kind is EffectKind.HTTP and Guess.PAYMENT.fits(f"{effect.target} {effect.payment_word}")
 
     return {name_effect(effect.kind, effect.target) for _owner, effect in effects if is_payment(effect)}
 

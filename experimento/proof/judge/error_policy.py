@@ -135,6 +135,10 @@ def _judge_failure(analysis: Analysis) -> HarmKind:
         outcome = HarmKind.HALF_DONE
     elif analysis.evidence.is_single_error and analysis.own_missing and has_left_work(own_left, analysis):
         outcome = _judge_half_done(analysis)
+    elif analysis.owes_retry:
+        # A handler's call, or its write through an unseen driver, may record the failure or do the work.
+        may_be_handled = any(call.kind is not EffectKind.PUBLISH for call in handling.calls)
+        outcome = HarmKind.UNDECIDED if may_be_handled else HarmKind.UNRETRIED
     else:
         outcome = HarmKind.FAILED_VISIBLY
     return HarmKind.GAVE_UP if analysis.point.is_permanent and outcome is not HarmKind.HALF_DONE else outcome
@@ -245,7 +249,7 @@ def _select_shown_leftovers(analysis: Analysis, completion: HarmKind) -> list[Ow
     """Return what stays of unfinished work."""
     if not analysis.own_missing:
         return []
-    has_failed = completion in (HarmKind.GAVE_UP, HarmKind.FAILED_VISIBLY)
+    has_failed = completion in (HarmKind.GAVE_UP, HarmKind.FAILED_VISIBLY, HarmKind.UNRETRIED)
     return _select_own_leftovers(analysis) if has_failed else list(analysis.handling.left)
 
 
@@ -338,7 +342,7 @@ def _explain_loss(outcome: HarmKind, analysis: Analysis) -> Mechanism:
         return Mechanism.SPLIT_WRITES
     if outcome is HarmKind.HALF_DONE:
         return _explain_half_done(failed, analysis)
-    return _explain_claim(outcome, failed, analysis)
+    return Mechanism.UNRETRIED if outcome is HarmKind.UNRETRIED else _explain_claim(outcome, failed, analysis)
 
 
 def _explain_swallowed_error(analysis: Analysis) -> Mechanism:

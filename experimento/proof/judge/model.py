@@ -111,6 +111,12 @@ class Analysis:
         return self.is_closed_by_sweeper and lacks_message
 
     @property
+    def owes_retry(self) -> bool:
+        """Whether one outside error lost a task's work, and `[app] lost_work` makes that a harm."""
+        has_lost_work = self.point.loses_accepted_work(lacks_effects=bool(self.missing))
+        return has_lost_work and self.evidence.is_single_error and self.declared.is_lost_work_high
+
+    @property
     def lacks_amounts(self) -> bool:
         return any(missing.is_partial_total for missing in self.missing)
 

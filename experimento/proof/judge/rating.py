@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_accounting.faults import FaultEventKind
+from celery_accounting.faults import Fault, FaultEventKind
 from experimento.causes.catalogue import Diagnosis
 from experimento.proof.compare.claims import Claims, Place, list_places, list_writes
 from experimento.proof.compare.content import mentions_new_failure
@@ -66,7 +66,25 @@ def _find_damage(harm: Harm, analysis: Analysis, usual: UsualRequest | None) -> 
             return possible
     if harm.is_loss:
         return _find_damage_of_loss(harm, analysis, usual) if usual else Damage.LOSS
-    return Damage.REPEAT if harm.is_repeat else Damage.UNKNOWN
+    return _find_damage_of_repeat(harm, analysis.evidence) if harm.is_repeat else Damage.UNKNOWN
+
+
+def _find_damage_of_repeat(harm: Harm, evidence: Evidence) -> Damage:
+    """A mail that a bounded retry sends again after its own lost answer is low, since giving up may lose it.
+
+    Ticks never end, so they are no bounded retry. An endless retry shows in the trial that fails every attempt.
+    """
+    point = evidence.point
+    failed = point.effect
+    if not (failed and failed.kind is EffectKind.MAIL and point.fault in (Fault.ANSWER_LOST, Fault.HANG_UP)):
+        return Damage.REPEAT
+    (repeat,) = harm.effects
+    is_failed_mail = (repeat.task, repeat.kind, repeat.where) == (point.task, failed.kind, failed.where)
+    is_same_call = is_failed_mail and repeat.caller in ("", failed.caller)
+    has_one_copy_per_error = repeat.count - repeat.expected <= evidence.failed_attempts
+    is_left_to_tick = evidence.next_tick is not None and not evidence.next_tick.follows_repeat
+    is_bounded = not (evidence.is_endless or is_left_to_tick)
+    return Damage.MAIL_IN_DOUBT if is_same_call and has_one_copy_per_error and is_bounded else Damage.REPEAT
 
 
 def _find_damage_of_delay(harm: Harm, analysis: Analysis, usual: UsualRequest | None) -> Damage:
@@ -129,7 +147,7 @@ def _find_damage_of_loss(harm: Harm, analysis: Analysis, usual: UsualRequest) ->
     if harm.trial.hits_web and (evidence.failure or evidence.is_unanswered):
         return Damage.SEEN
     if harm.kind is HarmKind.HALF_DONE:  # work that is stuck or skipped stays undone even if someone retries it
-        is_unintended = analysis.has_stranded_items or evidence.lost_retry
+        is_unintended = analysis.has_stranded_items or evidence.lost_retry or analysis.owes_retry
         if analysis.handling.records and not analysis.has_stranded_items:
             return Damage.RECORDED
         left = [effect for _owner, effect in analysis.handling.left]
@@ -138,7 +156,7 @@ def _find_damage_of_loss(harm: Harm, analysis: Analysis, usual: UsualRequest) ->
     work = [effect for effect in harm.effects if not usual.is_bookkeeping(effect.kind, effect.target)]
     if work and all(_is_replaced(effect, analysis) for effect in work):
         return Damage.REPLACED
-    is_complete = harm.trigger.step.has_begun and not analysis.differences
+    is_complete = harm.trigger.step.has_begun and not (analysis.differences or analysis.owes_retry)
     is_awaited = evidence.state is not None and (evidence.state.has_backend or evidence.state.effects == 0)
     return Damage.BOOKKEEPING if is_complete and not is_awaited else Damage.LOSS
 

@@ -46,6 +46,7 @@ _IN_CODE = (
     Diagnosis.RETRY_SKIPS,
     Diagnosis.STUCK_AFTER_ERROR,
     Diagnosis.ERROR_HALF_DONE,
+    Diagnosis.ERROR_UNRETRIED,
     Diagnosis.RACE,
 )
 
@@ -64,6 +65,7 @@ class HarmKind(Enum):
     SKIPPED = CrashOutcome.LOST, ErrorOutcome.SKIPPED, Outcome.LOST
     STUCK = CrashOutcome.LOST, ErrorOutcome.STUCK, Outcome.LOST
     HALF_DONE = CrashOutcome.LOST, ErrorOutcome.HALF_DONE, Outcome.LOST
+    UNRETRIED = CrashOutcome.LOST, ErrorOutcome.FAILED, Outcome.LOST
     RAN_TWICE = CrashOutcome.RAN_TWICE, None, Outcome.STARTED_TWICE
     UNDECIDED = CrashOutcome.UNKNOWN, ErrorOutcome.UNDECIDED, Outcome.INCOMPLETE
     DELAYED = CrashOutcome.HELD, ErrorOutcome.LOCKED, Outcome.UNDER_WAY
@@ -92,6 +94,7 @@ LOSSES_AFTER_ERROR = {
     HarmKind.SKIPPED: Diagnosis.RETRY_SKIPS,
     HarmKind.STUCK: Diagnosis.STUCK_AFTER_ERROR,
     HarmKind.HALF_DONE: Diagnosis.ERROR_HALF_DONE,
+    HarmKind.UNRETRIED: Diagnosis.ERROR_UNRETRIED,
 }
 
 

@@ -47,6 +47,7 @@ class Mechanism(Enum):
     SWALLOWED_UNDER_CLAIM = "record_failure", errors.RECORD_FAILURE
     SWALLOWED_RECORD = "retry_write", errors.RETRY_WRITE  # of a mail or a call that went out
     SWALLOWED_IN_RECEIVER = "move_out_of_receiver", errors.MOVE_OUT_OF_RECEIVER
+    UNRETRIED = "retry_with_key", errors.RETRY_WITH_KEY  # the task raised before any of its work
     UNRETRIED_REST = "retry_safely", errors.RETRY_SAFELY  # the task raised after part of its work
     PARTIAL_FAILURE = "retry_in_handler", errors.RETRY_IN_HANDLER  # it stored `failed` after part of its work
     FAILED_HANDLER = "fix_handler", errors.FIX_HANDLER

@@ -180,6 +180,16 @@ class CrashPoint:
         is_new_place = self.effect.is_read or self.effect.is_first_of_batch or bool(self.refused_connection)
         return is_new_place or self.fault in self.effect.extra_faults
 
+    def loses_accepted_work(self, *, lacks_effects: bool) -> bool:
+        """Return whether this is an error of a task's mail, call or child process, and some work is undone after it.
+
+        A child's work is unseen, so it is undone although no effect is missing.
+        """
+        if not (self.fault and self.effect) or self.trial.hits_web:
+            return False
+        is_message = self.effect.kind in (EffectKind.MAIL, EffectKind.HTTP)
+        return (is_message and lacks_effects) or self.effect.kind is EffectKind.PROCESS
+
 
 BASELINE = CrashPoint("", CrashStep.NONE, Trial.BASELINE)
 
