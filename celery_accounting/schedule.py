@@ -13,18 +13,30 @@ _CALENDAR = range(date(2024, 1, 1).toordinal(), date(2029, 1, 1).toordinal())  #
 def read_entries(app: Any) -> dict[str, Mapping[str, Any]]:
     """Return the first entry of each periodic task, by the task's name."""
     entries: dict[str, Mapping[str, Any]] = {}
-    for entry in (app.conf.beat_schedule or {}).values():
-        if isinstance(entry, Mapping) and "task" in entry:
-            entries.setdefault(str(entry["task"]), entry)
+    for entry in _list_entries(app):
+        entries.setdefault(str(entry["task"]), entry)
     return entries
 
 
 def read_intervals(app: Any) -> dict[str, float | None]:
-    """Return the seconds between two ticks of each periodic task; None for a schedule of another kind."""
+    """Return the shortest interval, in seconds, among each periodic task's entries; None if none has a known one.
+
+    A task with an entry for every night and another for every minute has 60.
+    """
+    intervals: dict[str, float | None] = {}
     try:
-        return {name: measure_interval(entry.get("schedule")) for name, entry in read_entries(app).items()}
+        for entry in _list_entries(app):
+            name = str(entry["task"])
+            candidates = (intervals.get(name), measure_interval(entry.get("schedule")))
+            intervals[name] = min((seconds for seconds in candidates if seconds is not None), default=None)
     except Exception:  # noqa: BLE001 - only beat validates this setting, so in a worker it may be anything
         return {}
+    return intervals
+
+
+def _list_entries(app: Any) -> list[Mapping[str, Any]]:
+    entries = (app.conf.beat_schedule or {}).values()
+    return [entry for entry in entries if isinstance(entry, Mapping) and "task" in entry]
 
 
 def measure_interval(schedule: Any) -> float | None:

@@ -3,9 +3,10 @@
 from datetime import timedelta
 
 import pytest
+from celery import Celery
 from celery.schedules import crontab, schedule
 
-from celery_accounting.schedule import measure_interval
+from celery_accounting.schedule import measure_interval, read_intervals
 
 HOUR = 3600
 
@@ -25,3 +26,10 @@ HOUR = 3600
 )
 def test_an_interval_is_the_shortest_gap_between_two_ticks(given, seconds):
     assert measure_interval(given) == seconds
+
+
+def test_a_task_with_several_entries_has_their_shortest_interval():
+    schedules = [("sync", object()), ("sync", HOUR), ("sync", 60), ("sync", 90), ("sunrise", object())]
+    app = Celery(set_as_current=False)
+    app.conf.beat_schedule = {f"{task} {given}": {"task": task, "schedule": given} for task, given in schedules}
+    assert read_intervals(app) == {"sync": 60, "sunrise": None}
