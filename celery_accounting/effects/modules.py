@@ -67,6 +67,7 @@ _MODULES = {
 _ROLES = {name: role for role, names in _MODULES.items() for name in names.split()}
 _ENTRY_ROLES = (Role.SERVER, Role.IMPORT, Role.WORKER)
 _FRAMEWORKS = frozenset(("celery", "celery_accounting", "django", "flask", "fastapi", "starlette", "sentry_sdk"))
+_DJANGO_WATCHER = "celery_accounting.effects.integrations.django"
 _STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
 
 
@@ -149,7 +150,20 @@ def _is_eager(tracer: FrameType) -> bool:
     return tracer.f_back is not None and tracer.f_back.f_code.co_name == "apply"
 
 
-def find_awaiting_frame(outermost: FrameType) -> FrameType | None:
+def find_outer_frame(frame: FrameType) -> FrameType | None:
+    """Return the frame that led to this one, past the functions of Django's `execute_wrapper`.
+
+    Those only pass on their caller's statement. What a wrapper does by itself keeps the wrapper's line.
+    """
+    if frame.f_code.co_name == "_execute" and get_module_name(frame) == _DJANGO_WATCHER:
+        outer = frame.f_back
+        while outer and outer.f_code.co_name != "_execute_with_wrappers":
+            outer = outer.f_back
+        return outer or frame.f_back
+    return frame.f_back or _find_awaiting_frame(frame)
+
+
+def _find_awaiting_frame(outermost: FrameType) -> FrameType | None:
     """Return the caller of SQLAlchemy's asyncio layer, which runs each call in a greenlet."""
     if "greenlet" not in sys.modules or not get_module_name(outermost).startswith("sqlalchemy."):
         return None

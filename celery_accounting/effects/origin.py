@@ -12,7 +12,7 @@ from celery_accounting.effects.modules import (
     Module,
     Role,
     classify_module,
-    find_awaiting_frame,
+    find_outer_frame,
     get_module_name,
     is_application,
     is_entry_point,
@@ -144,7 +144,7 @@ class _StackReader:
                     break
                 self._note_library(frame, role)
             callee = frame
-            frame = frame.f_back or find_awaiting_frame(frame)
+            frame = find_outer_frame(frame)
         origin = self._build_origin(innermost)
         if origin.is_background or origin.is_canvas:
             return origin

@@ -16,7 +16,7 @@ from celery_accounting.effects.modules import (
     Module,
     Role,
     classify_module,
-    find_awaiting_frame,
+    find_outer_frame,
     is_application,
     is_entry_point,
 )
@@ -214,7 +214,7 @@ def read_trail(innermost: FrameType, run: Run, scheduled: dict[FrameType, Trail]
         if frame in continuations:
             return _join(lines, continuations[frame], is_in_receiver=is_in_receiver)
         callee = code
-        frame = frame.f_back or find_awaiting_frame(frame)
+        frame = find_outer_frame(frame)
     if run.task and get_thread_run() is run and any(line.author is Author.APPLICATION for line in lines):
         return _join(lines, getattr(get_thread(), _THREAD_TRAIL, Trail()), is_in_receiver=is_in_receiver)
     return Trail(tuple(lines), is_in_receiver=is_in_receiver)

@@ -236,3 +236,20 @@ def test_a_rate_limiter_has_no_effects_and_flasks_cache_is_a_cache(bench, module
         f"{module}.{function}()", f"import sys; sys.path.append('site-packages'); import {module}"
     )
     assert [operation.effects[0].action for operation in operations] == actions
+
+
+def test_an_execute_wrapper_is_named_only_for_its_own_effects(bench):
+    body = """
+    with connection.execute_wrapper(forward), connection.execute_wrapper(announce):
+        Group.objects.create(name="a")  # caller
+    """
+    setup = """
+    from shop import Group, connection, follow
+    def forward(execute, sql, params, many, context):
+        return execute(sql, params, many, context)
+    def announce(execute, *arguments):
+        follow.delay()  # wrapper
+        return execute(*arguments)
+    """
+    effects = [effect for operation in bench.run_web(body, setup) for effect in operation.effects]
+    assert [read_label(bench, effect.where) for effect in effects] == ["wrapper", "caller"]
