@@ -62,7 +62,7 @@ _IDENTIFIER = re.compile(r"\b(?:id|by|number|por|numero)$")
 _PROCESS = re.compile(r"\b(?:pid|process|proceso|worker|lock|locked|bloqueo)\b")
 _PAYMENT = re.compile(
     r"""
-    charge | billing | refund | transfer | debit | withdraw | capture | cobro | reembolso
+    charge | billing | refund | transfer | debit | withdraw | cobro | reembolso
     | pay (?= ment | out | pal | roll | able | (?: ee | er | in )? s? \b ) | (?: \bcard | pago ) (?= s? \b )
     """,
     re.VERBOSE,

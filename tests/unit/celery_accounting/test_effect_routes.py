@@ -31,7 +31,7 @@ def test_every_temporary_folder_has_one_target():
         ("bank.test/hooks/transaction-refund-requested", "bank.test/hooks/*", "refund"),
         ("bank.test/v1/debits", "bank.test/v1/*", "debit"),
         ("bank.test/rpc/createPayment", "bank.test/rpc/*", "pay"),
-        ("bank.test/jobs/17:CAPTURE", "bank.test/jobs/*:*", "capture"),
+        ("bank.test/jobs/17:WITHDRAW", "bank.test/jobs/*:*", "withdraw"),
         ("cobros.bank.test/v1", "*.bank.test/v1", "cobro"),
         ("bank.test/charges", "bank.test/charges", ""),  # nothing is hidden
         ("bank.test/hooks/payload/ricardo/payne/x7Pay2", "bank.test/hooks/*/*/*/*", ""),
