@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import weakref
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
-from celery_accounting.effects.origin import NO_ORIGIN, Origin, find_calling_module
+from celery_accounting.effects.origin import NO_ORIGIN, Origin
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import (
@@ -35,11 +36,12 @@ _USES = {
     "grpc.aio._call": "Call.__init__",
     "zmq.sugar.socket": "Socket.send",
     "curl_cffi.curl": "Curl.setopt",
+    "pycurl": "Curl.perform Curl.perform_rb Curl.perform_rs CurlMulti.add_handle",
     "pylibmc.client": "Client.set Client.add Client.replace Client.append Client.prepend Client.cas Client.incr "
     "Client.decr Client.delete Client.set_multi Client.add_multi Client.incr_multi Client.delete_multi",
     "ldap.ldapobject": "SimpleLDAPObject._ldap_call",
 }
-# A module → the functions that open a connection, which counts in every run until it is closed.
+# A module → the functions and classes that open a connection, which counts in every run until it is closed.
 _CONNECTS = {
     "pyodbc": "connect",
     "cx_Oracle": "connect",
@@ -49,30 +51,59 @@ _CONNECTS = {
     "lmdb": "open",
     "dbm.gnu": "open",
     "dbm.ndbm": "open",
+    "confluent_kafka.cimpl": "Producer Consumer _AdminClientImpl",
+    "apsw": "Connection",
+    "aerospike": "client Client",
+    "couchbase.cluster": "Cluster",
+    "acouchbase.cluster": "AsyncCluster",
+    "txcouchbase.cluster": "TxCluster",
+    "ibm_db": "connect pconnect",
+    "plyvel": "DB",
+    "rocksdb": "DB",
 }
-# Modules whose classes cannot be patched. They count in every run once the application has imported them.
-_IMPORTS = ("confluent_kafka", "pycurl", "apsw", "aerospike", "couchbase", "ibm_db", "plyvel", "rocksdb")
-MODULES = (*_USES, *_CONNECTS, *_IMPORTS)
+MODULES = (*_USES, *_CONNECTS)
 
 
 def watch(module: Any) -> None:
-    """Watch one of `MODULES` according to its entry in `_USES`, `_CONNECTS` or `_IMPORTS`."""
-    name = module.__name__
-    driver = name.partition(".")[0]
-    for path in _USES.get(name, "").split():
+    """Watch one of `MODULES` according to its entry in `_USES` or `_CONNECTS`. Importing it is no use."""
+    driver = module.__name__.partition(".")[0]
+    for path in _USES.get(module.__name__, "").split():
         class_name, _dot, method = path.partition(".")
         describe = describe_copy if "copy" in method else describe_use
         if hasattr(module, class_name):
-            watch_before(getattr(module, class_name), method, partial(describe, driver))
-    if name in _CONNECTS:
-        wrap(module, _CONNECTS[name], partial(_connect, driver))
-    if name in _IMPORTS and not _is_imported_by_framework():
-        RECORDER.add_blind_spot(driver, make_unseen(EffectKind.DRIVER, driver))
+            watch_before(_make_patchable(module, class_name), method, partial(describe, driver))
+    for name in _CONNECTS.get(module.__name__, "").split():
+        if isinstance(getattr(module, name), type):
+            wrap(_make_patchable(module, name), "__init__", partial(_initialise, driver))
+        else:
+            wrap(module, name, partial(_connect, driver))
 
 
-def _is_imported_by_framework() -> bool:
-    importer = find_calling_module(skipping=("celery_accounting", "importlib", "_frozen"))
-    return importer.startswith(("kombu.", "tornado."))
+def _make_patchable(module: Any, name: str) -> type:
+    """Return a module's class, after replacing it with a subclass if it is immutable, as `pycurl.Curl` is.
+
+    Raises TypeError if the class is final, or already in use. The whole driver then counts as unseen.
+    """
+    cls = getattr(module, name)
+    try:
+        cls.__module__ = cls.__module__
+    except TypeError:
+        if _is_in_use(cls, module):
+            raise
+        setattr(module, name, type(name, (cls,), {"__module__": cls.__module__, "__doc__": cls.__doc__}))
+    return cast("type", getattr(module, name))
+
+
+def _is_in_use(cls: type, module: Any) -> bool:
+    """Return whether other code took a class before the agent was loaded, as with `from pycurl import Curl`."""
+    if getattr(module.__spec__, "_initializing", False):
+        return False
+    holders = gc.get_referrers(cls)
+    importers = [str(holder.get("__name__")) for holder in holders if type(holder) is dict and "__spec__" in holder]
+    importers += [subclass.__module__ for subclass in cls.__subclasses__()]
+    if any(name.partition(".")[0] not in (module.__name__, "kombu") for name in importers):
+        return True
+    return any(type(instance) is cls for instance in gc.get_referents(*gc.get_objects()))
 
 
 def describe_use(driver: str, /, *_args: Any, **_kwargs: Any) -> Intent | None:
@@ -94,6 +125,12 @@ def _connect(driver: str, connect: Callable[..., Any], /, *args: Any, **kwargs: 
     connection = connect(*args, **kwargs)
     RECORDER.record(guard(_on_connect, driver, connection))
     return connection
+
+
+def _initialise(driver: str, initialise: Callable[..., None], connection: Any, /, *args: Any, **kwargs: Any) -> None:
+    if initialise is not object.__init__:  # it takes no arguments, and `__new__` has done the work
+        initialise(connection, *args, **kwargs)
+    RECORDER.record(guard(_on_connect, driver, connection))
 
 
 def _on_connect(driver: str, connection: Any) -> Intent | None:
