@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, TypeVar
 from celery_accounting import faults, pause
 from celery_accounting.effects import loaded_files
 from celery_accounting.effects.digests import Digests
+from celery_accounting.effects.grace import GRACE
 from celery_accounting.effects.injection import (
     APPEND_FLAGS,
     ActiveFault,
@@ -430,6 +431,7 @@ def was_never_sent(error: BaseException | None) -> bool:
 
 def guard(function: Callable[..., _Result], /, *args: Any, **kwargs: Any) -> _Result | None:
     """Call the agent's own code. If it fails, record an unseen effect and return None."""
+    grace_left = GRACE.suspend()
     try:
         return function(*args, **kwargs)
     except Exception as exc:
@@ -440,6 +442,8 @@ def guard(function: Callable[..., _Result], /, *args: Any, **kwargs: Any) -> _Re
             for run in RUNS.find():
                 RECORDER.note(failure, run)
         return None
+    finally:
+        GRACE.resume(grace_left)
 
 
 def comes_from_signal(error: Exception) -> bool:

@@ -13,6 +13,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
+from celery_accounting.effects.grace import GRACE
 from celery_accounting.effects.injection import ActiveFault, Injection
 from celery_accounting.effects.modules import get_package
 from celery_accounting.effects.patching import watch_before, wrap
@@ -25,8 +26,9 @@ _SOFT = "soft"  # these two also name markers
 _HARD = "hard"
 _POOLS_WITHOUT_LIMITS = {"celery.concurrency.solo", "celery.concurrency.thread", "celery.concurrency.eventlet"}
 _GEVENT = "celery.concurrency.gevent"  # it has no soft limit
+_PREFORK = "celery.concurrency.prefork"
 _POLL = 0.02  # seconds
-_GRACE = 0.5  # seconds from SIGTERM to SIGKILL. The pool allows 0.1, but recording slows a `finally` block down
+_MAX_GRACE = 0.5  # seconds from SIGTERM to SIGKILL, with the time spent on recording. See the module `grace`
 _MAX_UNWINDING = 10.0  # seconds that a greenlet gets to end
 
 
@@ -79,6 +81,7 @@ def request_limit(injection: Injection, timeout: float | None) -> Iterator[float
     run.limits = {name: seconds - elapsed for name, seconds in run.limits.items()}
     injection.end_operation()
     active.log(FaultEventKind.LIMIT_REACHED, RECORDER.process, detail=limit)
+    GRACE.is_due = limit == _HARD
     active.add_marker(limit, run.task)
     while active.has_marker(limit, run.task) and active.is_in_force():
         yield _POLL
@@ -112,6 +115,9 @@ def _note_limits(task: Any) -> None:
             limits[_SOFT] = soft_limit or task.soft_time_limit or RUNS.pool.options.get("soft_timeout")
         limits[_HARD] = hard_limit or task.time_limit or RUNS.pool.options.get("timeout")
     run.limits = {name: float(seconds) for name, seconds in limits.items() if seconds}
+    active = RECORDER.read_fault()
+    if active and active.request.fault is Fault.TIME_LIMIT and _PREFORK in pool_modules:
+        GRACE.watch_sigterm()
 
 
 def _apply_task(apply: Callable[..., Any], pool: Any, /, *args: Any, **options: Any) -> Any:
@@ -170,4 +176,4 @@ def _enforce_limit(job: Any, limit: str, hard_limit: float | None) -> None:
 
 def _terminate(process: Any) -> None:
     process.terminate()
-    time.sleep(_GRACE)
+    time.sleep(_MAX_GRACE)

@@ -3,6 +3,7 @@
 import socket
 import uuid
 
+import psutil
 import pytest
 
 from tests.support.effects_bench import open_bench
@@ -20,8 +21,19 @@ with open(f"{{current_task.request.id}}.txt", "w", buffering=1) as file:
         print(type(error).__name__, file=file)
         raise
 """
+LOCKING_BODY = """
+store = redis.Redis.from_url(REDIS)
+store.hset(current_task.request.id, mapping=dict(pid=os.getpid(), lock=1))
+try:
+    requests.post(URL)
+    time.sleep(current_task.request.headers["wait"])
+finally:
+    {cleanup}
+    store.hdel(current_task.request.id, "lock")
+"""
 SETUP = """
-import asyncio, smtplib, subprocess, httpx, requests
+import asyncio, os, smtplib, subprocess, time, httpx, redis, requests
+from celery_accounting.effects.recorder import guard
 from celery import current_task
 """
 CALLS = {
@@ -74,3 +86,28 @@ def test_an_expired_limit_ends_a_call_as_a_real_one_does(bench, limit, call):
 
     assert "time_limit" in effect.extra_faults
     assert read_ending(bench, bench.send(module, task_id=task, **patient)) == real_ending
+
+
+@pytest.mark.parametrize("bench", ["prefork"], indirect=True, scope="module")
+@pytest.mark.parametrize(
+    ("cleanup", "is_real", "is_released"),
+    [
+        ("time.sleep(0.2)", False, False),
+        # On a busy machine, these two may miss their 0.1 s.
+        pytest.param("time.sleep(0.2)", True, False, marks=pytest.mark.slow),
+        pytest.param("guard(time.sleep, 0.2)", False, True, marks=pytest.mark.slow),  # the agent's own time
+    ],
+)
+def test_a_hard_limit_cuts_a_slow_cleanup_short(bench, cleanup, is_real, is_released):
+    module = bench.write(LOCKING_BODY.format(cleanup=cleanup), SETUP)
+    effects = bench.finish(bench.send(module, time_limit=600, headers={"wait": 0}))[1]
+    task = uuid.uuid4().hex
+    if is_real:
+        bench.send(module, task_id=task, time_limit=1, headers={"wait": 60}, ignore_result=True)
+    else:
+        bench.request_fault(task, effects[1].site, "time_limit")
+        bench.send(module, task_id=task, time_limit=600, headers={"wait": 0}, ignore_result=True)
+    wait_until(lambda: bench.redis.exists(task), 30)
+    wait_until(lambda: not psutil.pid_exists(int(bench.redis.hget(task, "pid"))), 30)
+
+    assert bench.redis.hexists(task, "lock") is not is_released
