@@ -1,7 +1,7 @@
 """Estimate how long the crashes will take, and announce it."""
 
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from math import ceil
 from statistics import fmean
 from typing import NamedTuple
@@ -21,6 +21,7 @@ _DRIFT = 0.25  # share by which the remaining time must differ from the announce
 _NOTICEABLE = 15.0  # seconds; a smaller difference is not announced
 _FOLLOW_UPS = 0.3  # share of the errors that are retried, and so injected again as permanent ones
 _MIN_TIMINGS = 3  # fewer trials say little about the rest: the first crash stops its task before any work
+_SLOW_COUNTDOWN = 5.0  # seconds
 _STOP = 3.0  # seconds that the processes take to stop, before they are restored
 
 
@@ -77,6 +78,17 @@ class Forecast:
         if self._has_background and any(point.fault for point in points):
             shared_waits += 1
         return seconds + shared_waits * self._follower.system.tables.require.deadline + _STOP + start
+
+
+def describe_countdowns(seconds_by_task: Mapping[str, float]) -> Iterator[str]:
+    """Yield a warning for each countdown that noticeably slows every trial down."""
+    for task, seconds in seconds_by_task.items():
+        if seconds >= _SLOW_COUNTDOWN:
+            yield _(
+                "«{task}» tiene un countdown de {time}, y cada caso lo esperará. Acórtelo durante la prueba.",
+                task=clean(task, 200),
+                time=spoken(round(seconds)),
+            )
 
 
 def describe_plan(points: Sequence[CrashPoint], seconds: float, shared: Collection[CrashPoint] = ()) -> str:

@@ -11,7 +11,7 @@ from experimento.processes.instance import Instance, list_workers
 from experimento.processes.restarter import Restarter
 from experimento.processes.services import find_services, has_pauses_enabled
 from experimento.proof.coverage import list_service_names, note_trailing_effects, record_plan, select_points
-from experimento.proof.estimate import Forecast
+from experimento.proof.estimate import Forecast, describe_countdowns
 from experimento.proof.inject.crasher import CrashContext
 from experimento.proof.inject.next_tick import record_idle_tick
 from experimento.proof.inject.pauses import PauseControl
@@ -79,6 +79,8 @@ class ProofSession:
             return True
         if plan.points:  # refuse a wrong `--task` before anything is restarted
             select_points(plan.points, [task for task in self._request.tasks if task not in services])
+        for warning in describe_countdowns(self._follower.countdowns):
+            echo(warning)
         self._results.planned = plan.task_names
         self._results.task_names = self._follower.task_names
         try:

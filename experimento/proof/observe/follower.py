@@ -87,6 +87,7 @@ class Follower:
         self.handler_tasks: set[str] = set()  # the names of the tasks that only injected errors ran, such as errbacks
         self.queues: set[str] = set()
         self.request_seconds = 0.0  # how long the baseline took
+        self.countdowns: dict[str, float] = {}  # the seconds for which every request waits, by task name
         self.watcher: EffectWatcher | None = None  # None unless the workers record effects
         self.web = ""  # the `[[process]]` that had the effects of the web request
 
@@ -226,6 +227,7 @@ class Follower:
         self._siblings.learn(siblings_by_request, has_journal=probe.has_journal, has_id=probe.has_id)
         self._siblings.late = probe.late_tasks
         self.request_seconds = row.seconds
+        self.countdowns = self.postponed.find_awaited_delays(probe.own_tasks)
         self._knows_tasks = True
         return CrashPlan(row, self._plan_task_crashes(probe))
 

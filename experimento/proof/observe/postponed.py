@@ -1,6 +1,6 @@
 """Recognise the tasks that are scheduled for so much later that a proof does not wait for them, such as a reminder."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from math import inf
 
 from celery_accounting import delays
@@ -42,6 +42,11 @@ class PostponedTasks:
         self._deadline = self._longest
         self.names.clear()
         return True
+
+    def find_awaited_delays(self, tasks: Mapping[str, str]) -> dict[str, float]:
+        """Return the longest countdown, by name, of a request's awaited tasks. `tasks` has their names by id."""
+        shortest_first = sorted(self._read_delays().items(), key=lambda delay: delay[1])
+        return {tasks[task]: seconds for task, seconds in shortest_first if task in tasks}
 
     def _read_delays(self) -> dict[str, float]:
         recorded: dict[str, float] = {}
