@@ -148,3 +148,8 @@ def is_final_failure(event: Event) -> bool:
 def is_final(event: Event) -> bool:
     """Return whether an event ends its task for good."""
     return event.kind == Kind.FINISHED or is_final_failure(event)
+
+
+def is_expiry(event: Event) -> bool:
+    """Return whether a worker discarded a message because of its `expires`."""
+    return event.kind == Kind.REVOKED and event.detail == "expired"

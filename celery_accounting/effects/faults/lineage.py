@@ -9,7 +9,7 @@ import math
 import sys
 import time
 from collections.abc import Callable
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from inspect import BoundArguments, signature
 from typing import Any
 
@@ -211,8 +211,9 @@ def _hurry_retry(
     active.log(FaultEventKind.HURRIED, RECORDER.process, seconds=delay)
     run.skipped_wait = delay
     call.arguments.update(countdown=None, eta=None)
-    if (expires := call.arguments.get("expires")) and _compute_lifetime(expires) < delay:
-        call.arguments["expires"] = datetime.now(timezone.utc)  # as it would be after its real wait
+    if expires := call.arguments.get("expires"):  # it keeps only the time that its real wait would leave it
+        lifetime = max(0.0, _compute_lifetime(expires) - delay)
+        call.arguments["expires"] = datetime.now(timezone.utc) + timedelta(seconds=lifetime)
     return call
 
 

@@ -1,5 +1,6 @@
 """What the faults that end a whole worker have in common: the messages that it held must be delivered again."""
 
+import json
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
@@ -13,12 +14,14 @@ from comun.brokers.address import BrokerAddress
 from comun.brokers.connection import connect, get_redis_channel, make_redis_client
 from comun.http.conditions import parse_json
 from experimento.account.brokers.snapshot import read_snapshot
-from experimento.journal.tasks import SECOND, Stage
+from experimento.journal.tasks import SECOND, Stage, parse_time
 from experimento.journal.worker_records import read_workers
 from experimento.proof.inject.task_crasher import TaskCrasher
 from experimento.proof.model.evidence import Crash
 from experimento.proof.observe.probe import DueDeliveries, Probe
 from experimento.system.containers import list_containers
+
+_LONG_AGO = "2000-01-01T00:00:00+00:00"  # in the past on any worker's clock
 
 
 class WorkerCrasher(TaskCrasher):
@@ -26,9 +29,10 @@ class WorkerCrasher(TaskCrasher):
 
     def _redeliver(self, crash: Crash, probe: Probe) -> tuple[Crash, DueDeliveries]:
         """Requeue an ended worker's messages. Return the crash with their hold, and the deliveries to expect."""
-        requeued = self._requeue_messages(crash, probe)
+        held_crash = self._add_hold(crash)
+        requeued = self._requeue_messages(held_crash, probe)
         if requeued:
-            crash = self._add_hold(replace(crash, returned=requeued))
+            crash = replace(held_crash, returned=requeued)
         elif self._will_rabbitmq_requeue(crash):
             requeued = [crash.task]
         return crash, self._count_due(probe, requeued)
@@ -36,7 +40,7 @@ class WorkerCrasher(TaskCrasher):
     def _requeue_messages(self, crash: Crash, probe: Probe) -> list[str]:
         """On Redis, requeue the request's messages that dead workers had, and return their task ids.
 
-        This saves waiting for the visibility timeout.
+        This saves waiting for `crash.held`. A message that would have expired by then is requeued as expired.
         """
         probe.read()
         if not self._system.broker.is_redis:
@@ -47,7 +51,8 @@ class WorkerCrasher(TaskCrasher):
         receivers = {event.task: event.process for event in probe.events if event.kind == Kind.RECEIVED}
         orphans = {task for task, process in receivers.items() if process in dead}
         crashed_at = crash.time / SECOND + probe.clock_lead
-        return _restore_unacknowledged(self._system.broker, orphans, crashed_at, partial(self._skip_hold, crash, probe))
+        announce = partial(self._skip_hold, crash, probe)
+        return _restore_unacknowledged(self._system.broker, orphans, crashed_at, crash.held, announce)
 
     def _skip_hold(self, crash: Crash, probe: Probe, tasks: Sequence[str]) -> None:
         """Let the request's keys expire for some tasks as they would during the visibility timeout."""
@@ -86,9 +91,9 @@ class WorkerCrasher(TaskCrasher):
 
 
 def _restore_unacknowledged(
-    broker: BrokerAddress, tasks: Collection[str], before: float, announce: Callable[[list[str]], None]
+    broker: BrokerAddress, tasks: Collection[str], before: float, hold: float, announce: Callable[[list[str]], None]
 ) -> list[str]:
-    """Requeue the unacknowledged Redis messages of these task ids, as the visibility timeout would.
+    """Requeue the unacknowledged Redis messages of these task ids, as a visibility timeout of `hold` s would.
 
     A message counts only if a worker took it `before` that epoch time. Returns the requeued task ids, which
     `announce` gets before any worker does. Errors from `connect` propagate.
@@ -99,12 +104,16 @@ def _restore_unacknowledged(
         client = make_redis_client(connection)
         index_key = channel.global_keyprefix + channel.unacked_index_key
         messages_key = channel.global_keyprefix + channel.unacked_key
-        for tag in client.zrangebyscore(index_key, 0, before):
+        for tag, taken_at in client.zrangebyscore(index_key, 0, before, withscores=True):
             task = ""
             with suppress(ValueError, LookupError, TypeError):  # acknowledged meanwhile, or not a Celery task
-                message = parse_json(client.hget(messages_key, tag))[0]
+                message, *route = parse_json(client.hget(messages_key, tag))
                 task = message["headers"].get("id") or message["properties"]["correlation_id"]
             if task in tasks:
+                expires = message["headers"].get("expires")
+                if expires and parse_time(expires) <= taken_at + hold:
+                    message["headers"]["expires"] = _LONG_AGO
+                    client.hset(messages_key, tag, json.dumps([message, *route]))
                 requeued.append(task)
                 announce(requeued)
                 channel.qos.restore_by_tag(tag)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from celery_accounting.event import BROADCAST, Event, Kind, Role
 from experimento.account.evidence import TaskState
 from experimento.account.outcomes import Outcome
-from experimento.journal.deliveries import Deliveries
+from experimento.journal.deliveries import Deliveries, is_expiry
 from experimento.journal.tasks import Stage
 from experimento.proof.model.evidence import Crash, RequestState
 from experimento.proof.model.harm import HarmKind
@@ -97,7 +97,7 @@ def judge_branch(crash: Crash, state: ComparedState) -> HarmKind:
     """Return what became of the crashed branch, according to the journals and the witnesses."""
     if not _was_replaced(crash, state):
         if _has_failed(crash, state):
-            return HarmKind.FAILED
+            return HarmKind.LOST if has_expired_in_hold(crash, state) else HarmKind.FAILED
         is_open = state.ending.fate in (Outcome.UNDER_WAY, Outcome.INCOMPLETE)
         if is_open and not _lacks_only_crashed_end(crash, state):
             return HarmKind.UNDECIDED
@@ -109,6 +109,12 @@ def judge_branch(crash: Crash, state: ComparedState) -> HarmKind:
     if repeats_without_crash or list_repeated_runs(crash, state.events):
         return HarmKind.RAN_TWICE
     return HarmKind.DELAYED if crash.held else HarmKind.NONE
+
+
+def has_expired_in_hold(crash: Crash, state: RequestState) -> bool:
+    """Return whether a branch ended with a message that came back too late: `expires=120`, and a hold of 300 s."""
+    task = state.ending.task
+    return task in crash.returned and any(event.task == task and is_expiry(event) for event in state.events)
 
 
 def _was_replaced(crash: Crash, state: ComparedState) -> bool:

@@ -9,6 +9,7 @@ from experimento.account.outcomes import Ending, Outcome
 from experimento.causes import effects
 from experimento.causes.catalogue import find_crash_cause
 from experimento.causes.crashed import OTHER_CONTENT, UNCOUNTED_REPEAT
+from experimento.causes.discarded import EXPIRED
 from experimento.causes.duplicates import NOT_IDEMPOTENT
 from experimento.causes.endings import describe_ending
 from experimento.causes.findings import Finding
@@ -20,6 +21,7 @@ from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.judge.crash_outcome import (
     ComparedState,
     has_ended_well,
+    has_expired_in_hold,
     judge_branch,
     judge_other_tasks,
     judge_request,
@@ -125,6 +127,8 @@ def _explain_crashed_branch(crash: Crash, state: ComparedState, kind: HarmKind) 
     """Return the cause of the crashed branch's outcome. A rule for crashes takes precedence over the account."""
     if kind is HarmKind.RAN_TWICE and not state.is_decided:
         return [Harm.blame(HarmKind.UNDECIDED, crash.point, UNCOUNTED_REPEAT.blame(Fact("uncounted")))]
+    if kind is HarmKind.LOST and has_expired_in_hold(crash, state):
+        return [Harm.blame(kind, crash.point, EXPIRED.blame(Fact("expired")))]
     if crash.task and kind in _CERTAIN:
         if case := find_crash_cause(_collect_facts(crash, state), Outcome(kind.finding_outcome)):
             return [Harm.blame(kind, crash.point, case)]

@@ -11,7 +11,7 @@ from celery_accounting import faults
 from celery_accounting.event import CHORD_UNLOCK, Event, Kind
 from comun.i18n.language import _
 from comun.secrets import mask
-from experimento.journal.deliveries import DeliveryState, has_queued_retry
+from experimento.journal.deliveries import DeliveryState, has_queued_retry, is_expiry
 from experimento.journal.reader import Journals
 from experimento.journal.trace import Trace
 from experimento.proof.model.evidence import NO_CRASH, Crash
@@ -247,5 +247,4 @@ class Probe(RequestLog):
 
 def _count_expiry_as_receipt(event: Event) -> Event:
     """A worker records no receipt of a message that has already expired, only that it discards it."""
-    is_expiry = event.kind == Kind.REVOKED and event.detail == "expired"
-    return event._replace(kind=Kind.RECEIVED) if is_expiry else event
+    return event._replace(kind=Kind.RECEIVED) if is_expiry(event) else event

@@ -90,6 +90,15 @@ def test_a_permanent_fault_ends_after_so_many_runs(bench, task, way):
     assert list_kinds(bench) == ["injected", "hurried"] * faults.MAX_ATTEMPTS + ["passed"]
 
 
+def test_a_retry_expires_once_its_skipped_waits_add_up(bench, task):
+    bench.request_fault(task, record_effect(bench, "charge").site, is_permanent=True)
+    start(bench, "charge", task_id=task, expires=4_000)  # each retry waits 3,000 s
+    wait_until(lambda: count_events(bench, task, "retried") == 2, 60)
+    if bench.client.conf.broker_url.startswith("redis"):  # RabbitMQ may drop the message itself
+        wait_until(lambda: count_events(bench, task, "revoked"), 60)
+    assert list_kinds(bench) == ["injected", "hurried"] * 2
+
+
 def test_only_one_early_run_is_hurried_of_a_task_that_usually_schedules_tomorrows(bench, task, request):
     bench.request_fault(task, record_effect(bench, "charge").site, is_permanent=True)
     successors = pause.get_path(bench.journal, faults.SUCCESSORS, "request")

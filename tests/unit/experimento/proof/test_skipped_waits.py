@@ -1,12 +1,16 @@
-"""A crash is not blamed for what a skipped wait for a relay might have repaired."""
+"""A skipped wait neither adds a harm nor hides one, and a wait that cannot be skipped is announced."""
 
 from dataclasses import replace
 from unittest.mock import MagicMock
 
 import pytest
 
+from celery_accounting.event import Event, Kind
+from experimento.account.outcomes import Ending, Outcome
+from experimento.proof.estimate import describe_countdowns
 from experimento.proof.inject.crasher import CrashContext, Crasher
 from experimento.proof.judge.verdict import judge_trial
+from experimento.proof.model.evidence import RequestState
 from experimento.proof.model.points import BASELINE
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.observe.relays import RelaySearch
@@ -68,3 +72,20 @@ def test_a_lock_gets_the_skipped_wait_to_expire(context, skipped_seconds, lock_s
 
     assert evidence.later_failure == later_failure
     context.follower.uncrashed.dismiss_similar.assert_called_with(locked_out)  # it is no finding of its own
+
+
+def test_a_message_that_expires_during_its_hold_is_lost():
+    expiry = Event(*[""] * len(Event._fields))._replace(time="1", kind=Kind.REVOKED, task="work", detail="expired")
+    crash = replace(LOST_MAIL.crash, task="work", held=300, returned=["work"])
+    state = RequestState([expiry], Ending(Outcome.FAILED, task="work"))
+
+    row = judge_trial(replace(LOST_MAIL, crash=crash, state=state, tolerated_hold=300), USUAL)
+
+    assert row.outcome is CrashOutcome.LOST
+    assert [finding.diagnosis for finding in row.findings] == ["expired"]
+
+
+def test_only_a_slow_countdown_is_announced():
+    (warning,) = describe_countdowns({"shop.remind": 59.9, "shop.mail": 1.0})
+    assert "shop.remind" in warning
+    assert "1 min" in warning
