@@ -94,7 +94,7 @@ def _make_patchable(module: Any, name: str) -> type:
     return cast("type", getattr(module, name))
 
 
-def _is_in_use(cls: type, module: Any) -> bool:
+def _is_in_use(cls: type[object], module: Any) -> bool:
     """Return whether other code took a class before the agent was loaded, as with `from pycurl import Curl`."""
     if getattr(module.__spec__, "_initializing", False):
         return False

@@ -9,12 +9,12 @@ from celery_accounting.event import Event, Kind
 from experimento.account.outcomes import Ending, Outcome
 from experimento.proof.estimate import describe_countdowns
 from experimento.proof.inject.crasher import CrashContext, Crasher
+from experimento.proof.judge.uncrashed import UncrashedRequest
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import RequestState
 from experimento.proof.model.points import BASELINE
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.observe.relays import RelaySearch
-from experimento.proof.observe.uncrashed import UncrashedRequest
 from experimento.proof.results import ProofResults
 from experimento.proof.trial_loop import TrialLoop
 from tests.support.trials import call, insert, make_trial
@@ -82,7 +82,7 @@ def test_a_message_that_expires_during_its_hold_is_lost():
     row = judge_trial(replace(LOST_MAIL, crash=crash, state=state, tolerated_hold=300), USUAL)
 
     assert row.outcome is CrashOutcome.LOST
-    assert [finding.diagnosis for finding in row.findings] == ["expired"]
+    assert [finding.diagnosis.value for finding in row.findings] == ["expired"]
 
 
 def test_only_a_slow_countdown_is_announced():
