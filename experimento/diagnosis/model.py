@@ -22,6 +22,8 @@ ENDED_EARLY = ("interrupted", "proof_aborted", "application_broken", "no_work") 
 UNCRASHED = ("not_crashed", "not_planned")  # the notes that list tasks
 NO_WEB_ERRORS = frozenset({"unmarked_web", "no_web_errors"})  # in `unexamined`
 ENDED_UNCOMMITTED = "ended_uncommitted"  # in `unexamined`: only ended processes published a task before its commit
+# The code of a finding's fact, and that of the setting behind it.
+_RISK_BY_EVIDENCE = {"no_sweep": "never_restored", "still_running": "long_run", "still_prefetched": "long_wait"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,10 +284,12 @@ def choose_command_exit_code(report: DiagnosisReport) -> Exit:
 def choose_risk(finding: Finding, risks: Sequence[Risk]) -> Risk | None:
     """Return the risk that a finding demonstrates, or None.
 
-    If several match, prefer one that is not a trade-off, and then one with the finding's remedy.
+    If several match, prefer one that is not a trade-off, and then one that the finding's evidence points to.
+    A message that no worker returns shows that the pool never restores any, rather than that the timeout is long.
     """
     candidates = (risk for risk in risks if _demonstrates(finding, risk))
-    return min(candidates, key=lambda risk: (risk.is_tradeoff, risk.remedy is not finding.remedy), default=None)
+    shown = {_RISK_BY_EVIDENCE.get(fact.code, fact.code) for fact in finding.evidence}
+    return min(candidates, key=lambda risk: (risk.is_tradeoff, risk.fact.code not in shown), default=None)
 
 
 def _demonstrates(finding: Finding, risk: Risk) -> bool:
