@@ -20,7 +20,7 @@ from experimento.diagnosis.error_text import (
     name_faults,
 )
 from experimento.diagnosis.model import ENDED_EARLY, DiagnosisReport, Risk, RiskState
-from experimento.diagnosis.ranking import Priority, RankedFinding, list_leftovers, rank_effect
+from experimento.diagnosis.ranking import RankedFinding, list_leftovers
 from experimento.diagnosis.risk_text import STATES, explain_risk, format_task_names, is_patched, label_texts, quote
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.diagnosis.story import describe_overlap_occasion, list_earlier_effects, tell_story
@@ -37,6 +37,7 @@ from experimento.output.document import (
     Text,
     Tone,
 )
+from experimento.proof.judge.order import rank_effects
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference, RequestEffect, list_lines, name_effect
 from experimento.proof.model.severity import Damage, Occasion, Rating, Severity
@@ -111,7 +112,7 @@ class _FindingWriter:
         children += self._list_main_source(finding)
         # If no crash showed the harm, the remedy may cost more than it saves, as accepting pickle does.
         with_price = is_brief and bool(self._report.crashes) and not finding.harms
-        children += self._advise(number, finding, with_price=with_price and finding.priority is Priority.PREDICTED)
+        children += self._advise(number, finding, with_price=with_price and not finding.is_shown)
         return Item(title, children, _choose_tone(finding, self._report))
 
     def _summarize(self, finding: RankedFinding) -> str:
@@ -177,9 +178,8 @@ class _FindingWriter:
         """Without a proof, the released title has no number. For an undecided finding, there may be nothing to fix."""
         if not finding.offers or any(note.code in ENDED_EARLY for note in self._report.notes):
             return False
-        return (
-            not self._report.is_proved or finding.state is RiskState.UNDECIDED or finding.priority is Priority.UNDECIDED
-        )
+        has_only_doubts = bool(finding.worst_harms) and not finding.is_shown
+        return not self._report.is_proved or finding.state is RiskState.UNDECIDED or has_only_doubts
 
     def _suggest_ignoring(self, finding: RankedFinding) -> str:
         """Offer to ignore the bookkeeping that is all that a finding lost or repeated, or all that it left behind."""
@@ -415,7 +415,7 @@ def _summarize_effects(finding: RankedFinding) -> list[str]:
     """Give a line to each of the worst targets of a task, and name the others without their source lines."""
     direct = [effect for effect in finding.effects if not _is_only_a_consequence(effect, finding.harms)]
     groups = _group_alike(direct or finding.effects)
-    worst = sorted(groups, key=lambda group: rank_effect(group[0]))[:_MAX_EFFECTS]
+    worst = sorted(groups, key=rank_effects)[:_MAX_EFFECTS]
     lines = [_format_alike(group) for group in groups if group in worst]
     others = [effect for effect in finding.effects if not any(effect in group for group in worst)]
     if names := dict.fromkeys(describe_effect(effect.kind, effect.target) for effect in others):

@@ -55,8 +55,8 @@ def find_last_seen(out: Path, file: Path) -> Path | None:
 
 
 def has_present_numbers(folder: Path) -> bool:
-    """Return whether a readable diagnosis numbered its findings as now. Releases without severities did not."""
-    return "is_high_only" in json.loads(read_text(folder / DOCUMENT, limit=_MAX_SIZE))
+    """Return whether a readable diagnosis numbered its findings as now. Those that name no suite had another order."""
+    return "suite_version" in json.loads(read_text(folder / DOCUMENT, limit=_MAX_SIZE))
 
 
 def read_report(folder: Path) -> DiagnosisReport:

@@ -12,7 +12,7 @@ from comun.causes import Code
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.files import describe_error
 from comun.i18n.language import _
-from comun.installation import shell_join
+from comun.installation import read_version, shell_join
 from experimento.account.brokers import snapshot
 from experimento.account.collect import AccountQuery, take_account
 from experimento.account.evidence import BrokerDetails, QueueWait
@@ -168,6 +168,7 @@ def add_risks(report: DiagnosisReport, system: System, deployment: Deployment) -
     registered_tasks = {task for worker in deployment.workers for task in worker.tasks}
     return replace(
         report,
+        suite_version=read_version(),
         risks=tuple(list_risks(deployment)),
         patch=plan_patch(deployment, tables),
         acceptances=tuple(_read_acceptances(system, deployment)),

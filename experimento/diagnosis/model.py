@@ -119,6 +119,7 @@ class DiagnosisReport:
     registered_tasks: tuple[str, ...] = ()  # all that the workers have, apart from Celery's own
     entry_point: str = ""  # a checksum of the route, task or command of `[put]`; empty in earlier releases
     has_unsafe_agent: bool = False  # a worker's agent is too old to remove keys from Redis safely
+    suite_version: str = ""  # of the suite whose rules judged it; empty in earlier releases
 
     @property
     def with_crashes(self) -> bool:

@@ -77,7 +77,7 @@ class _Search:
         """
         if any(note.code not in (*UNCRASHED, "restart_differs") for note in self._report.notes):
             return [False]
-        risks = [verdict.risk for verdict in finding.verdicts if verdict.risk and not verdict.risk.is_tradeoff]
+        risks = finding.risks
         if lowest is Severity.HIGH:  # a low risk that shares a finding with a high one is neither new nor fixed
             causes = {harm.cause for harm in finding.worst_harms}
             risks = [risk for risk in risks if risk.rating.severity is lowest or risk.diagnosis in causes] or risks

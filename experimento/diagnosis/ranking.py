@@ -3,44 +3,29 @@
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass, replace
-from enum import IntEnum, auto
 from itertools import takewhile
 from typing import NamedTuple
 
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.catalogue import Diagnosis
-from experimento.causes.trials import Trial
 from experimento.diagnosis.acceptance import Coverage, Offer
 from experimento.diagnosis.harms import list_harms
-from experimento.diagnosis.model import DiagnosisReport, RiskState, RiskVerdict, choose_risk, select_reported_verdicts
+from experimento.diagnosis.model import (
+    DiagnosisReport,
+    Risk,
+    RiskState,
+    RiskVerdict,
+    choose_risk,
+    select_reported_verdicts,
+)
 from experimento.proof.judge.grouping import list_code_keys, list_lock_keys, separate_harms
+from experimento.proof.judge.order import rank_effects, rank_harm, rank_rating
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.mechanism import Mechanism
-from experimento.proof.model.points import EffectDifference, RequestEffect, is_payment, list_lines, name_effect
-from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating, Severity
+from experimento.proof.model.points import EffectDifference, RequestEffect, list_lines, name_effect
+from experimento.proof.model.severity import UNRATED, Rating, Severity
 
-_COSTLIEST_FIRST = (EffectKind.HTTP, EffectKind.MAIL, EffectKind.PUBLISH, EffectKind.SQL, EffectKind.REDIS)
 _UNACKNOWLEDGED = (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD)  # one change of the settings removes both
-
-
-class Priority(IntEnum):
-    """The order of the findings of one severity, the worst first."""
-
-    FAILS_WITHOUT_CRASH = auto()  # requests of the proof went wrong by themselves
-    NEEDS_NO_CRASH = auto()  # such as a task that was seen to be published before its commit
-    ERROR_REPEATS_CHARGE = auto()  # these three take a single error, which is more common than a crash
-    ERROR_LOSES_WORK = auto()
-    ERROR_REPEATS_WORK = auto()
-    BREAKS_LATER_REQUESTS = auto()
-    REPEATS_BATCH = auto()  # the settings that end a loss would make this more common
-    LOSES_WORK = auto()
-    REPEATS_WORK = auto()
-    NEEDS_OUTAGE = auto()  # a database, the broker or the disk has to be down, which is rarer than a worker's death
-    NEEDS_LOST_ANSWER = auto()  # a call has to take effect and still fail, which is rarer than a plain failure
-    DELAYS_WORK = auto()
-    PREDICTED = auto()  # the settings allow harm, and no crash showed it
-    ONLY_IN_RECORDS = auto()  # every effect happened, but Celery did not record a success
-    UNDECIDED = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,12 +38,16 @@ class RankedFinding:
     lock: RequestEffect | None = None  # the key in Redis that stops a second run
 
     @property
+    def risks(self) -> list[Risk]:
+        """Its risks of the settings, apart from trade-offs."""
+        return [verdict.risk for verdict in self.verdicts if verdict.risk and not verdict.risk.is_tradeoff]
+
+    @property
     def rating(self) -> Rating:
         """The rating of its worst harm, unless a risk of the settings is worse or is its whole cause."""
-        risks = [verdict.risk for verdict in self.verdicts if verdict.risk and not verdict.risk.is_tradeoff]
-        ratings = [risk.rating for risk in risks if risk.diagnosis.cause.is_observed]
+        ratings = [risk.rating for risk in self.risks if risk.diagnosis.cause.is_observed]
         ratings += [self.main_harm.rating] if self.main_harm else []
-        ratings += [risk.rating for risk in risks]
+        ratings += [risk.rating for risk in self.risks]
         return min(ratings, key=lambda rating: rating.severity is Severity.LOW, default=UNRATED)
 
     @property
@@ -72,11 +61,10 @@ class RankedFinding:
         return [harm for harm in self.harms if harm.severity is severity]
 
     @property
-    def priority(self) -> Priority:
-        priorities = [_rate_harm(harm) for harm in self.worst_harms]
-        if any(verdict.diagnosis.cause.is_observed and verdict.counts for verdict in self.verdicts):
-            priorities.append(Priority.NEEDS_NO_CRASH)
-        return min(priorities, default=Priority.PREDICTED)
+    def is_shown(self) -> bool:
+        """Whether the proof saw it happen with its severity. Otherwise it is only predicted, or undecided."""
+        is_observed = any(risk.diagnosis.cause.is_observed for risk in self.risks)
+        return is_observed or any(harm.kind is not HarmKind.UNDECIDED for harm in self.worst_harms)
 
     @property
     def state(self) -> RiskState:
@@ -96,14 +84,14 @@ class RankedFinding:
     @property
     def main_harm(self) -> Harm | None:
         """The harm whose story and remedy are shown: the likeliest of the worst."""
-        return min(self.harms, key=_rank_harm, default=None)
+        return min(self.harms, key=rank_harm, default=None)
 
     @property
     def paths(self) -> list[list[str]]:
         """The calls to look at, the most telling first, each as its lines from the outside in. A setting has none."""
         paths = [list_lines(self.lock)] if self.lock else []
         paths += [[harm.failed_handler] for harm in self.harms if harm.failed_handler]
-        harms = sorted(self.harms, key=_rank_harm)
+        harms = sorted(self.harms, key=rank_harm)
         for harm in harms[:1]:
             paths += [harm.racy_lock.split(" → ")] if harm.racy_lock else []
             paths += [list_lines(effect) for effect in harm.effects if effect.is_partial_total]
@@ -158,8 +146,7 @@ def rank_findings(report: DiagnosisReport) -> list[RankedFinding]:
         if not verdict.findings:
             pieces.append(_Piece(verdict, None, {_identify_setting(verdict) if report.is_proved else id(verdict)}))
     findings = [_merge_pieces(group, coverage, report) for group in _connect(pieces)]
-    failing_tasks = {harm.finding.task for harm in harms if not harm.trial.is_fault}
-    return sorted(findings, key=lambda finding: (not _may_explain(finding, failing_tasks), _make_sort_key(finding)))
+    return sorted(findings, key=_rank_finding)
 
 
 def list_leftovers(report: DiagnosisReport) -> list[RequestEffect]:
@@ -175,13 +162,6 @@ def list_places(report: DiagnosisReport) -> list[str]:
         places += finding.places
         places += [line for effect in finding.effects for line in list_lines(effect)]
     return list(dict.fromkeys(places))
-
-
-def rank_effect(effect: EffectDifference) -> int:
-    """Return a sort key. What has reached other people is the hardest to undo, above all if it moves money."""
-    if is_payment(effect.kind, effect.target):
-        return -1
-    return _COSTLIEST_FIRST.index(effect.kind) if effect.kind in _COSTLIEST_FIRST else len(_COSTLIEST_FIRST)
 
 
 def _list_claims(harm: Harm) -> list[RequestEffect]:
@@ -240,7 +220,7 @@ def _merge_pieces(pieces: Sequence[_Piece], coverage: Coverage, report: Diagnosi
     harms = [piece.harm for piece in pieces if piece.harm]
     # Of harms that rank alike, tell one whose fault hit the work rather than a progress message.
     harms.sort(key=lambda harm: bool(harm.gap and name_effect(harm.gap.kind, harm.gap.target) in report.bookkeeping))
-    lock = _find_lock(min(harms, key=_rank_harm), report) if harms else None
+    lock = _find_lock(min(harms, key=rank_harm), report) if harms else None
     return RankedFinding(verdicts, harms, coverage.make_offers(harms, verdicts), lock)
 
 
@@ -252,84 +232,9 @@ def _find_lock(harm: Harm, report: DiagnosisReport) -> RequestEffect | None:
     return first if first and first.kind is EffectKind.REDIS else None
 
 
-def _rank_harm(harm: Harm) -> tuple[int, ...]:
-    """Return a sort key within a finding. A spare file comes before the column that stores its name."""
-    is_low = harm.severity is Severity.LOW
-    occasion = list(Occasion).index(harm.rating.occasion)
-    damage = list(Damage).index(harm.rating.damage)
-    repeats_file = harm.is_repeat and any(effect.kind is EffectKind.FILE for effect in harm.effects)
-    race_cost = min(map(rank_effect, harm.effects), default=0) if harm.is_overlap else 0
-    is_plain_bug = bool(harm.failed_handler) or harm.restarts_batch
-    is_narrow = bool(harm.racy_lock)  # an atomic lock would not end a race that needs only one hold
-    return is_low, not is_plain_bug, is_narrow, occasion, damage, _rate_harm(harm), race_cost, not repeats_file
-
-
-def _rate_harm(harm: Harm) -> Priority:
-    if harm.kind is HarmKind.UNDECIDED:
-        return Priority.UNDECIDED
-    if not harm.trial.is_fault:
-        return Priority.FAILS_WITHOUT_CRASH
-    if priority := _rate_rare_error(harm):
-        return priority
-    if harm.is_error and harm.row and (harm.kind is HarmKind.HALF_DONE or not harm.trigger.is_permanent):
-        return _rate_single_error(harm)
-    return _rate_damage(harm)
-
-
-def _rate_rare_error(harm: Harm) -> Priority | None:
-    """A retry sends a webhook again because its answer timed out. With a payment, that keeps its usual rank."""
-    if harm.rating.damage.is_always_high:
-        return None
-    if harm.rating.occasion is Occasion.OUTAGE:
-        return Priority.NEEDS_OUTAGE
-    is_lost_answer = harm.rating.occasion is Occasion.OUTSIDE_CALL and harm.trigger.lets_effect_happen
-    return Priority.NEEDS_LOST_ANSWER if is_lost_answer else None
-
-
-def _rate_single_error(harm: Harm) -> Priority:
-    if not harm.is_repeat:
-        return Priority.ERROR_LOSES_WORK
-    is_charge = any(is_payment(effect.kind, effect.target) for effect in harm.effects)
-    return Priority.ERROR_REPEATS_CHARGE if is_charge else Priority.ERROR_REPEATS_WORK
-
-
-def _rate_damage(harm: Harm) -> Priority:
-    if harm.cause is Diagnosis.BREAKS_LATER_REQUESTS or (harm.cause is Diagnosis.STALE_LOCK and harm.effects):
-        return Priority.BREAKS_LATER_REQUESTS
-    if harm.is_loss:
-        return Priority.ONLY_IN_RECORDS if harm.row and harm.row.is_only_in_records else Priority.LOSES_WORK
-    if harm.restarts_batch:
-        return Priority.REPEATS_BATCH
-    return Priority.REPEATS_WORK if harm.is_repeat else Priority.DELAYS_WORK
-
-
-def _may_explain(finding: RankedFinding, failing_tasks: set[str]) -> bool:
-    """Return whether a task that fails by itself is published before its commit. Its error may be of any class."""
-    risks = [verdict.risk for verdict in finding.verdicts if verdict.diagnosis is Diagnosis.PUBLISHED_BEFORE_COMMIT]
-    return any(risk and failing_tasks.intersection(risk.tasks) for risk in risks)
-
-
-def _make_sort_key(finding: RankedFinding) -> tuple[int, ...]:
-    """Within a priority, put first what an ordinary deploy causes, and last what the client gets an error for."""
-    needs_kill = all(harm.trial is not Trial.DEPLOY for harm in finding.harms)
-    is_client_told = all(map(_is_seen_by_client, finding.harms))
-    is_plain_bug = any(harm.failed_handler or harm.has_expired_mark or harm.restarts_batch for harm in finding.harms)
-    cost = min(map(rank_effect, finding.effects), default=0)
-    if is_client_told:  # the later the crash, the less is missing, and the more stays behind half done
-        cost = len(finding.effects)
-    is_low = finding.severity is Severity.LOW
-    rarity = list(Occasion).index(finding.rating.occasion)
-    is_easy_to_repair = all(map(_can_be_run_again, finding.worst_harms))
-    loses_nothing = not any(harm.is_loss for harm in finding.worst_harms)
-    urgency = (is_low, finding.priority, needs_kill, is_client_told, not is_plain_bug, is_easy_to_repair)
-    return *urgency, loses_nothing, rarity, cost, -len(finding.harms)
-
-
-def _is_seen_by_client(harm: Harm) -> bool:
-    return harm.trial.hits_web and not harm.is_published_twice and harm.kind is not HarmKind.SWALLOWED
-
-
-def _can_be_run_again(harm: Harm) -> bool:
-    """Return whether Celery shows a task's failure, and neither a mark nor a payment stands in a second run's way."""
-    has_failed_visibly = harm.kind is HarmKind.HALF_DONE and harm.error is not None and bool(harm.error.failure)
-    return has_failed_visibly and harm.rating.damage is Damage.LOSS
+def _rank_finding(finding: RankedFinding) -> tuple[int, ...]:
+    """Return a sort key. Of equal ratings, the code comes before a setting, and then the worst harm and effect."""
+    rank = rank_rating(finding.rating, is_shown=finding.is_shown)
+    worst_kind = min((list(HarmKind).index(harm.kind) for harm in finding.worst_harms), default=0)
+    effects = finding.effects  # the fewer are missing, the more has stayed behind half done
+    return *rank, bool(finding.risks), worst_kind, rank_effects(effects), len(effects)

@@ -1,4 +1,7 @@
-"""The table of severities. A harm is high if both what it takes and what it leaves are high."""
+"""The table of severities. A harm is high if both what it takes and what it leaves are high.
+
+The order of each column is also the order of the findings.
+"""
 
 from enum import StrEnum
 from typing import NamedTuple, Self
@@ -26,6 +29,10 @@ class _Column(StrEnum):
         member.phrase = phrase
         return member
 
+    @property
+    def position(self) -> int:
+        return list(type(self)).index(self)
+
 
 class Occasion(_Column):
     """What a harm takes, the commonest first."""
@@ -37,14 +44,14 @@ class Occasion(_Column):
     QUEUED_TICKS = "queued_ticks", Severity.HIGH, N_("basta con que la cola se retrase más que un intervalo corto")
     TWO_REQUESTS = "two_requests", Severity.HIGH, N_("bastan dos peticiones seguidas")
     DEPLOY = "deploy", Severity.HIGH, N_("basta un despliegue")
-    OUTAGE = "outage", Severity.HIGH, N_("basta con que no esté disponible una base de datos, el broker o el disco")
     UNDER_CLAIM = (
         "under_claim",
         Severity.HIGH,
         N_("basta cualquier excepción mientras la tarea tiene su marca o bloqueo"),
     )
-    LONG_CRASH = "long_crash", Severity.HIGH, N_("basta una caída en cualquier punto de un tramo largo")
     BATCH_CRASH = "batch_crash", Severity.HIGH, N_("basta una caída a mitad de un lote, que crece con los datos")
+    LONG_CRASH = "long_crash", Severity.HIGH, N_("basta una caída en cualquier punto de un tramo largo")
+    OUTAGE = "outage", Severity.HIGH, N_("basta con que no esté disponible una base de datos, el broker o el disco")
     UNTIMED_CRASH = "untimed_crash", Severity.HIGH, N_("basta una caída en una tarea sin medir, que puede ser larga")
     UNKNOWN = "unknown", Severity.HIGH, N_("nada indica que sea raro")
     MIDWAY = "midway", Severity.LOW, N_("una base de datos, el broker o el disco debe fallar entre dos operaciones")
@@ -57,7 +64,7 @@ class Occasion(_Column):
 
 
 class Damage(_Column):
-    """What a harm leaves."""
+    """What a harm leaves, the worst first."""
 
     PAYMENT = "payment", Severity.HIGH, N_("un pago se repite o queda sin registrar")
     EARLY_PUBLICATION = "early_publication", Severity.HIGH, N_("una tarea puede recibir datos que no existen")

@@ -187,7 +187,7 @@ def test_bad_input_leaves_the_file_untouched(file, words, reason, why):
 def test_numbers_that_may_mean_other_findings_are_refused(recording, file, tmp_path):
     path = replay(recording)[2] / history.DOCUMENT
     document = json.loads(path.read_text("utf-8"))
-    del document["is_high_only"]
+    del document["suite_version"]
     for text, why in ((json.dumps(document), "de otro modo"), ("{", "legible")):
         path.write_text(text)
         with pytest.raises(ConfigurationError, match=why):

@@ -216,7 +216,9 @@ def test_a_low_harm_does_not_join_two_high_findings():
     def get_stuck(gap, remedy):
         return change_harms(fail(gap, ErrorOutcome.STUCK, missing=BODY[gap:]), remedy=remedy)
 
-    crashes = [make_low(change_harms(crash(BODY, gap, missing=BODY[gap:]), remedy="one_transaction")) for gap in (1, 3)]
+    crashes = [
+        make_low(change_harms(crash(BODY, gap, missing=BODY[gap:]), mechanism="one_transaction")) for gap in (1, 3)
+    ]
     findings = rank_findings(judge_errors([get_stuck(1, "release_on_failure"), get_stuck(3, "mark_last"), *crashes]))
 
     assert len(rank_findings(judge_errors(crashes))) == 1
@@ -235,30 +237,36 @@ def test_a_task_that_is_stuck_between_its_commit_and_its_publication_needs_an_ou
 def test_a_swallowed_error_comes_before_a_task_that_fails_visibly_and_can_be_run_again():
     half_done = fail(1, ErrorOutcome.HALF_DONE, missing=BODY[1:], failure="OSError")
     visible = change_harms(half_done, harmed_task="work", effects=[0], takes="outside_call", leaves="loss")
-    findings = rank_findings(judge_errors([visible, SWALLOWED]))
+    silent = change_harms(SWALLOWED, harmed_task="work", effects=[0], takes="outside_call", leaves="loss")
+    findings = rank_findings(judge_errors([visible, silent]))
     assert [finding.main_harm.kind for finding in findings] == [HarmKind.SWALLOWED, HarmKind.HALF_DONE]
 
 
 @pytest.mark.parametrize(
-    ("fault", "takes", "leaves", "first"),
+    ("first", "second"),
     [
-        (Fault.REFUSED, "outside_call", "repeat", "repeat"),
-        (Fault.REFUSED, "outage", "repeat", "loss"),
-        (Fault.ANSWER_LOST, "outside_call", "repeat", "loss"),
-        (Fault.ANSWER_LOST, "outside_call", "payment", "payment"),
+        (("outside_call", "loss"), ("long_crash", "repeat")),  # the commoner fault
+        (("long_crash", "loss"), ("outage", "repeat")),
+        (("batch_crash", "repeat"), ("long_crash", "loss")),
+        (("outside_call", "payment"), ("outside_call", "repeat")),  # then the worse damage
+        (("batch_crash", "repeat"), ("batch_crash", "loss")),
+        (("brief_crash", "payment"), ("outside_call", "seen")),  # but high before low
     ],
 )
-def test_a_rare_error_follows_a_crash_unless_it_concerns_a_payment(fault, takes, leaves, first):
-    error = fail(0, ErrorOutcome.REPEATED, fault=fault, repeated=BODY[:1])
-    error = change_harms(error, harmed_task="work", effects=[0], takes=takes, leaves=leaves)
-    lost = change_harms(crash(BODY, 1, missing=BODY[1:]), takes="long_crash", leaves="loss")
-    assert rank_findings(judge_errors([error, lost]))[0].rating.damage == first
+def test_the_ratings_give_the_order_of_the_findings(first, second):
+    def rate(row, rating):
+        return change_harms(row, takes=rating[0], leaves=rating[1])
+
+    for ratings in ((first, second), (second, first)):
+        rows = list(map(rate, (CRASHED_CHARGE, REPEATED_MAIL), ratings))
+        assert [finding.rating for finding in rank_findings(judge_errors(rows))] == [first, second]
 
 
-def test_a_batch_that_starts_again_comes_before_a_loss():
-    batch = change_harms(REPEATED_MAIL, remedy="mark_each_item")
-    findings = rank_findings(judge_errors([crash(BODY, 1, missing=BODY[1:]), batch]))
-    assert [finding.main_harm.restarts_batch for finding in findings] == [True, False]
+def test_what_was_demonstrated_precedes_a_commoner_risk_or_doubt():
+    common = Rating(Occasion.NO_FAULT, Damage.LOSS)
+    rows = [replace(UNDECIDED, doubt_rating=common), change_harms(REPEATED_MAIL, takes="outage", leaves="repeat")]
+    findings = rank_findings(judge_errors(rows, risks=(replace(EARLY, rating=common),)))
+    assert [finding.state.value for finding in findings] == ["demonstrated", "undecided", "not_seen"]
 
 
 @pytest.mark.parametrize(("interval", "severity"), [(60, "low"), (3600, "high"), (None, "high")])
@@ -354,7 +362,7 @@ def test_an_expired_mark_and_a_lost_answer_are_two_findings_and_neither_table_co
     timeout = fail(0, ErrorOutcome.REPEATED, fault=Fault.ANSWER_LOST, repeated=BODY[:1])
     rows = [timeout, change_harms(RETRIED_CHARGE, remedy="outlast_wait")]
     findings = rank_findings(judge_errors(rows))
-    assert [finding.main_harm.has_expired_mark for finding in findings] == [True, False]
+    assert sorted(finding.main_harm.has_expired_mark for finding in findings) == [False, True]
 
     for accepted, other in (findings, reversed(findings)):
         tables = [replace(offer, errors=("*",), reason="rare") for offer in accepted.offers]

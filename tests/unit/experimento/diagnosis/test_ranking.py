@@ -11,10 +11,11 @@ from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis import history, render
 from experimento.diagnosis.model import choose_exit_code
-from experimento.diagnosis.ranking import Priority, list_places, rank_findings
+from experimento.diagnosis.ranking import list_places, rank_findings
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.diagnosis.unmatched import check_effect_names, check_task_names
 from experimento.exits import Exit
+from experimento.proof.judge.verdict import add_baseline_harms
 from experimento.proof.model.points import BASELINE, CrashPoint, Deviation, EffectDifference, NextEffect, RequestEffect
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.steps import CrashStep
@@ -81,7 +82,7 @@ def paste(tmp_path, text):
     return read_tables(tmp_path, text.replace('reason = ""', 'reason = "rare"'))
 
 
-def test_harm_without_a_crash_comes_first_then_losses_then_repeats_by_their_cost():
+def test_harm_without_a_crash_comes_first_and_equal_ratings_go_by_kind_and_cost():
     repeats = crash_and_rerun(write_body("work", SUMMARY, SQL, MAIL, PING, CHARGE))
     losses = crash_without_rerun(write_body("web", SQL, PUBLISH))
     diagnosis = judged([*repeats, *losses], risks=(OPEN,))
@@ -98,17 +99,17 @@ def test_requests_that_failed_by_themselves_are_counted_in_the_first_finding():
     failure = harm("failed", cause=Diagnosis.PUBLISHED_BEFORE_COMMIT) | {"count": 4}
     baseline = CrashRow(BASELINE, CrashOutcome.FAILED, diagnoses=(failure,), uncrashed_requests=9)
     diagnosis = judged([loss(MAIL), baseline], risks=(EARLY, OPEN))
-    severities = [finding.priority for finding in rank_findings(diagnosis)]
-    assert severities == [Priority.FAILS_WITHOUT_CRASH, Priority.LOSES_WORK]
+    causes = [finding.main_harm.cause for finding in rank_findings(diagnosis)]
+    assert causes == [Diagnosis.PUBLISHED_BEFORE_COMMIT, Diagnosis.EARLY_ACK]
     assert "Sin ninguna caída, de 9 peticiones: 4 fallidas." in text_of(diagnosis)
 
 
 def test_an_early_publication_comes_before_an_error_of_its_task_that_it_may_explain():
     failure = harm("failed", cause=Diagnosis.TASK_ERROR) | {"task": "work"}
     baseline = CrashRow(BASELINE, CrashOutcome.FAILED, diagnoses=(failure,), uncrashed_requests=9)
-    for task, first in (("work", Diagnosis.PUBLISHED_BEFORE_COMMIT), ("other", Diagnosis.TASK_ERROR)):
-        findings = rank_findings(judged([baseline], risks=(replace(OPEN, tasks=(task,)),)))
-        assert findings[0].verdicts[0].diagnosis is first
+    findings = rank_findings(judged([add_baseline_harms(baseline, baseline.findings, [])], risks=(OPEN,)))
+    causes = [finding.verdicts[0].diagnosis for finding in findings]
+    assert causes == [Diagnosis.PUBLISHED_BEFORE_COMMIT, Diagnosis.TASK_ERROR]
 
 
 def test_the_answer_says_why_a_request_was_refused():

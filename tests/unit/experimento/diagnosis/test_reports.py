@@ -20,6 +20,7 @@ from experimento.diagnosis.model import DiagnosisReport, Risk, RiskState, choose
 from experimento.diagnosis.patch import Patch, Snippet
 from experimento.exits import Exit
 from experimento.output.terminal import WIDE, make_literal_console
+from experimento.proof.model.severity import Damage, Occasion, Rating
 from experimento.proof.under_load import Proof
 
 EARLY = Risk(Diagnosis.EARLY_ACK, Diagnosis.EARLY_ACK.remedy, Fact("early_ack"), ("work",))
@@ -187,9 +188,9 @@ def test_an_interrupted_proof_does_not_hide_a_finished_one(tmp_path, late):
     assert history.find_earlier_report(tmp_path, report((), kill(), late=late, time=3.0)).time == 1.0
 
 
-def test_of_two_risks_with_one_cause_a_finding_demonstrates_the_one_with_its_remedy():
-    risks = [Risk(Diagnosis.HELD, remedy, Fact("held")) for remedy in (Remedy.SHORTER_VISIBILITY, Remedy.ADD_RESTORER)]
-    stranded = to_document(Finding(Diagnosis.HELD, "under_way", 1, Remedy.ADD_RESTORER))
+def test_of_two_risks_with_one_cause_a_finding_demonstrates_the_one_that_its_evidence_shows():
+    risks = [Risk(Diagnosis.HELD, Diagnosis.HELD.remedy, Fact(code)) for code in ("held", "never_restored")]
+    stranded = to_document(Finding(Diagnosis.HELD, "under_way", 1, Diagnosis.HELD.remedy, evidence=(Fact("no_sweep"),)))
     verdicts = judge_risks(report(tuple(risks), kill(stranded)))
     assert [verdict.risk for verdict in verdicts if verdict.state is RiskState.DEMONSTRATED] == risks[1:]
 
@@ -199,6 +200,7 @@ OPEN = Risk(
     Remedy.PUBLISH_ON_COMMIT,
     Fact.of("open_transaction", task="work", where="views.py:9", table="shop_order", written="views.py:8"),
     ("work",),
+    rating=Rating(Occasion.NO_FAULT, Damage.EARLY_PUBLICATION),
 )
 
 
