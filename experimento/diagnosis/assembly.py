@@ -11,7 +11,7 @@ from experimento.diagnosis.error_text import list_unexamined_errors
 from experimento.diagnosis.harms import list_harms
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.diagnosis.patch_text import WEAK_BASELINES
-from experimento.diagnosis.risk_rating import rate_risk
+from experimento.diagnosis.risk_rating import rate_after_proof
 from experimento.diagnosis.risk_text import format_task_names
 from experimento.diagnosis.unmatched import check_effect_names
 from experimento.proof.compare.usual import UsualRequest
@@ -31,7 +31,7 @@ def add_usual_effects(
         return report
     return replace(
         _note_possible_sweepers(_note_weak_baselines(report, usual), usual, deployment),
-        risks=tuple(replace(risk, rating=rate_risk(risk, deployment, usual, report.crashes)) for risk in report.risks),
+        risks=tuple(rate_after_proof(risk, deployment, usual, report.crashes) for risk in report.risks),
         effects=usual.effect_count,
         request_effects=tuple(usual.list_effects()),
         assumptions=list_assumptions(usual),

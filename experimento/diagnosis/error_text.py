@@ -177,7 +177,10 @@ def list_error_lines(harms: Sequence[Harm]) -> list[str]:
 
 
 def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Item]:
-    """Yield an item for each outcome that is worth knowing and fails nothing, with the lines that have it."""
+    """Yield an item for each outcome that is worth knowing and fails nothing, with the lines that have it.
+
+    With `is_brief`, correct behaviour gets none.
+    """
     lines_by_note: dict[str, list[str]] = defaultdict(list)
     exhausted: dict[str, str] = {}  # a line's first fault speaks for its others
     unretried = _find_unretried_errors(report.error_rows)
@@ -192,7 +195,8 @@ def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Ite
             lines_by_note[note].append(
                 _("un corte tras el efecto lanza lo mismo, así que la llamada debe ser idempotente")
             )
-    for row in report.error_rows:
+    listed_rows = [row for row in report.error_rows if not (is_brief and row.is_handled_well)]
+    for row in listed_rows:
         if row.outcome is not CrashOutcome.NOTED or row.point in unretried or not (row.point.effect and row.error):
             continue
         line = _format_line(row.point.effect)

@@ -61,16 +61,25 @@ def build_findings(report: DiagnosisReport, findings: Sequence[RankedFinding], *
     """Return the findings and the notes. With `is_brief`, the text formats end with the findings."""
     writer = _FindingWriter(report)
     numbered = list(enumerate(findings, start=1))
-    sections = [writer.build_section(number, finding) for number, finding in numbered]
-    items = [writer.build_item(number, finding, is_brief=is_brief) for number, finding in numbered]
-    notes = [*_list_harmless_items(report), *list_error_notes(report, is_brief=is_brief)]
-    sections += [Section(note.text, [Bullets(note.children)], note.tone) for note in notes]
+    own = [(number, finding) for number, finding in numbered if not finding.is_outside_request]
+    predictions = numbered[len(own) :]
+
+    def build_list(title: Text, listed: Sequence[tuple[int, RankedFinding]], notes: Sequence[Item]) -> Section:
+        sections = [writer.build_section(number, finding) for number, finding in listed]
+        sections += [Section(note.text, [Bullets(note.children)], note.tone) for note in notes]
+        items = [writer.build_item(number, finding, is_brief=is_brief) for number, finding in listed]
+        return Section(title, [OnPage(sections, [Bullets([*items, *notes])])])
+
+    notes = [*_list_harmless_items(report, is_brief=is_brief), *list_error_notes(report, is_brief=is_brief)]
+    leading_notes, trailing_notes = (notes, []) if is_brief and findings else ([], notes)
     title: list[Text] = [_("Qué puede salir mal")]
-    if report.is_proved and len(findings) > 1:  # the headline counts causes
-        title += [" · ", _("{n} hallazgos, el peor primero", n=count(len(findings)))]
-    if is_brief and items:
-        return [OnPage([], [Bullets(notes)]), Section(title, [OnPage(sections, [Bullets(items)])])]
-    return [Section(title, [OnPage(sections, [Bullets([*items, *notes])])])]
+    if report.is_proved and len(own) > 1:  # the headline counts causes
+        title += [" · ", _("{n} hallazgos, el peor primero", n=count(len(own)))]
+    return [
+        OnPage([], [Bullets(leading_notes)]),
+        build_list(title, own, trailing_notes),
+        build_list(_("Predicciones para tareas que esta petición no ejecuta"), predictions, []),
+    ]
 
 
 class _FindingWriter:
@@ -468,7 +477,7 @@ def _format_lines(effect: EffectDifference | RequestEffect) -> str:
     return clean(" → ".join(list_lines(effect)) or effect.task, 300)
 
 
-def _list_harmless_items(report: DiagnosisReport) -> Iterator[Item]:
+def _list_harmless_items(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Item]:
     """Yield what is worth knowing and fails nothing."""
     if waits := sum(row.needed_later_request for row in report.crashes):
         title: Text = [Styled(_("Espera"), bold=True), " · ", _("el trabajo espera a la petición siguiente")]
@@ -478,7 +487,8 @@ def _list_harmless_items(report: DiagnosisReport) -> Iterator[Item]:
             n=count(waits),
         )
         yield Item(title, [advice], Tone.NEUTRAL)
-    overlap_notes = [(row.point.task, note) for row in report.overlap_rows for note in list_overlap_notes(row)]
+    overlaps = [row for row in report.overlap_rows if not (is_brief and row.is_handled_well)]
+    overlap_notes = [(row.point.task, note) for row in overlaps for note in list_overlap_notes(row)]
     for task, note in dict.fromkeys(overlap_notes):
         yield Item([Styled(_("Nota"), bold=True), " · ", quote(note)], [quote(f"`{clean(task, 200)}`")], Tone.NEUTRAL)
     if leftovers := list_leftovers(report):

@@ -36,6 +36,7 @@ class Risk:
     tasks: tuple[str, ...] = ()  # empty if it concerns no task in particular
     is_tradeoff: bool = False  # every choice of this setting has a cost; it counts only if a fault demonstrates it
     rating: Rating = UNRATED  # apart from the harms that demonstrate it
+    is_outside_request: bool = False  # only tasks that the proof's request does not run give it that severity
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ from experimento.diagnosis.findings_text import name_finding, summarize_finding
 from experimento.diagnosis.harms import list_accepted_harms, list_harms
 from experimento.diagnosis.model import NO_WEB_ERRORS, UNCRASHED, DiagnosisReport, Risk
 from experimento.diagnosis.ranking import RankedFinding, rank_findings
-from experimento.diagnosis.risk_text import label_texts
+from experimento.diagnosis.risk_text import label_texts, quote
 from experimento.output.document import Marked, Text, Tone
 from experimento.proof.model.harm import Harm
 from experimento.proof.model.points import CrashPoint, name_effect
@@ -20,7 +20,22 @@ _OMISSIONS = (*NO_WEB_ERRORS, "no_web", "silent_web", "no_effects", "ignored_tas
 _ALWAYS_TRIED = (Occasion.OUTSIDE_CALL, Occasion.TIME_LIMIT)
 
 
-def list_changed_findings(
+def list_news(before: DiagnosisReport, report: DiagnosisReport, findings: Sequence[RankedFinding]) -> list[Text]:
+    """Return a line for each change. After an upgrade of the suite, add that its rules may explain them."""
+    lines = list(_list_changed_findings(before, report, findings))
+    if lines and before.suite_version != report.suite_version:
+        earlier, later = (side.suite_version or _("una versión anterior") for side in (before, report))
+        caveat = _(
+            "La suite cambió entre los dos diagnósticos ({earlier} → {later}). Lo nuevo o corregido puede deberse a "
+            "sus reglas, y no a la aplicación.",
+            earlier=earlier,
+            later=later,
+        )
+        lines.append(Marked(Tone.UNSURE, quote(caveat)))
+    return lines
+
+
+def _list_changed_findings(
     before: DiagnosisReport, report: DiagnosisReport, findings: Sequence[RankedFinding]
 ) -> Iterator[Text]:
     """Yield a line for the effects that are gone, and one for each finding that is fixed or new, wholly or partly."""

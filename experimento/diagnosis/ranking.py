@@ -67,6 +67,12 @@ class RankedFinding:
         return is_observed or any(harm.kind is not HarmKind.UNDECIDED for harm in self.worst_harms)
 
     @property
+    def is_outside_request(self) -> bool:
+        """Whether it is only a prediction about tasks that the request does not run."""
+        worst_risks = [risk for risk in self.risks if risk.rating.severity is self.severity]
+        return not self.harms and all(risk.is_outside_request for risk in worst_risks)
+
+    @property
     def state(self) -> RiskState:
         return min((verdict.state for verdict in self.verdicts), key=list(RiskState).index)
 
@@ -237,4 +243,4 @@ def _rank_finding(finding: RankedFinding) -> tuple[int, ...]:
     rank = rank_rating(finding.rating, is_shown=finding.is_shown)
     worst_kind = min((list(HarmKind).index(harm.kind) for harm in finding.worst_harms), default=0)
     effects = finding.effects  # the fewer are missing, the more has stayed behind half done
-    return *rank, bool(finding.risks), worst_kind, rank_effects(effects), len(effects)
+    return finding.is_outside_request, *rank, bool(finding.risks), worst_kind, rank_effects(effects), len(effects)

@@ -28,7 +28,7 @@ from experimento.diagnosis.model import (
     judge_risks,
     select_reported_verdicts,
 )
-from experimento.diagnosis.news import list_changed_findings
+from experimento.diagnosis.news import list_news
 from experimento.diagnosis.patch_text import describe_patch
 from experimento.diagnosis.ranking import RankedFinding, rank_findings
 from experimento.diagnosis.risk_text import (
@@ -102,7 +102,7 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
     changes = [Section(_("Qué cambiar"), list(_build_changes(report)))]
     ends_with_findings = is_brief and bool(report.crashes)
     advice = [*build_findings(report, findings, is_brief=is_brief), *([] if ends_with_findings else changes)]
-    news = list(list_changed_findings(before, report, findings)) if before and report.is_proved else []
+    news = list_news(before, report, findings) if before and report.is_proved else []
     details: Document = [
         *_build_crashes(report, is_brief=is_brief),
         *error_text.build_errors(report.error_rows, is_brief=is_brief),

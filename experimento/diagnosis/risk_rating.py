@@ -1,6 +1,7 @@
 """Give each risk of the settings its severity. A harm that demonstrates the risk may raise it."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Deployment
@@ -15,6 +16,13 @@ from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating
 _NEGLIGIBLE = 0.01  # share of a timeout
 _KILLS = {Diagnosis.EARLY_ACK: (Trial.CHILD_KILL, Trial.WORKER_KILL), Diagnosis.KILLED_CHILD: (Trial.CHILD_KILL,)}
 _FINISHED = (CrashOutcome.ONCE, CrashOutcome.RAN_TWICE, CrashOutcome.EFFECT_TWICE, CrashOutcome.HELD)
+# Celery's defaults for these lose and repeat nothing. If the value in effect does, that is a risk of its own.
+_TUNING_SETTINGS = (
+    "result_expires",
+    "result_chord_expires",
+    "worker_prefetch_multiplier",
+    "worker_enable_remote_control",
+)
 _RATINGS = {
     Diagnosis.PUBLISHED_BEFORE_COMMIT: Rating(Occasion.NO_FAULT, Damage.EARLY_PUBLICATION),
     Diagnosis.ETA_BEYOND_TIMEOUT: Rating(Occasion.NO_FAULT, Damage.REPEAT),
@@ -27,6 +35,22 @@ _RATINGS = {
     Diagnosis.HELD: Rating(Occasion.UNKNOWN, Damage.DELAY),
     Diagnosis.BACKLOG: Rating(Occasion.NO_FAULT, Damage.DELAY),
 }
+
+
+def rate_after_proof(risk: Risk, deployment: Deployment, usual: UsualRequest, rows: Sequence[CrashRow]) -> Risk:
+    """Return a risk with its rating, and with whether it owes that only to tasks outside the request.
+
+    Early acknowledgement is low for the request's brief task, and high for a nightly import that nobody timed.
+    """
+    rated = replace(risk, rating=rate_risk(risk, deployment, usual, rows))
+    if not risk.tasks or risk.diagnosis.cause.is_observed:
+        return rated
+    request_tasks = {*usual.runs, *usual.postponed_tasks, *deployment.expected.tasks}
+    own_tasks = tuple(task for task in risk.tasks if task in request_tasks)
+    if not own_tasks:
+        return replace(rated, is_outside_request=True)
+    own_rating = rate_risk(replace(risk, tasks=own_tasks), deployment, usual, rows)
+    return replace(rated, is_outside_request=own_rating.severity is not rated.rating.severity)
 
 
 def rate_risk(
@@ -46,9 +70,16 @@ def rate_risk(
         return Rating(min(occasions, key=list(Occasion).index), Damage.LOSS)
     if usual and risk.fact.code == "long_wait" and _rests_on_time_limits(risk, deployment, usual):
         return Rating(Occasion.SLOW_RUNS, Damage.REPEAT)
-    if risk.fact.code == "never_restored":
-        return UNRATED
-    return _RATINGS.get(risk.diagnosis, UNRATED)
+    if usual and risk.diagnosis is Diagnosis.IGNORED_SETTING and _is_only_tuning(risk, deployment):
+        return Rating(damage=Damage.NONE)
+    return UNRATED if risk.fact.code == "never_restored" else _RATINGS.get(risk.diagnosis, UNRATED)
+
+
+def _is_only_tuning(risk: Risk, deployment: Deployment) -> bool:
+    """Return whether an ignored name, such as `CELERY_RESULT_EXPIRES`, was not meant to protect any work."""
+    written = str(risk.fact.values["written"])
+    configurations = [worker.configuration for worker in deployment.workers if worker.configuration]
+    return any(configuration.ignored.get(written) in _TUNING_SETTINGS for configuration in configurations)
 
 
 def _list_frequent_tasks(deployment: Deployment) -> set[str]:

@@ -62,13 +62,14 @@ def list_hidden_doubts(
     explained = {(effect.kind, effect.target) for harm in explaining for effect in harm.effects}
 
     has_given_up = row.point.is_permanent or bool(row.error and row.error.failure)
+    has_content_finding = not row.error or any(harm.cause is Diagnosis.OTHER_CONTENT for harm in harms)
 
     def is_open(effect: EffectDifference) -> bool:
         if has_given_up and effect.deviation in (Deviation.MISSING, Deviation.UNEXPECTED):
             return False  # work that gives up omits effects, and its handler may add some
         if effect.deviation.is_harm:
             return (effect.kind, effect.target) not in explained
-        if effect.deviation is Deviation.ALTERED and not row.error:  # after a crash, it has its own finding
+        if effect.deviation is Deviation.ALTERED and has_content_finding:
             return False
         return not row.is_counted and not (effect.deviation is Deviation.UNSEEN and effect.task in lost_tasks)
 

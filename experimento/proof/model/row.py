@@ -202,6 +202,19 @@ class CrashRow:
         return self.outcome is CrashOutcome.ONCE and not has_remark
 
     @property
+    def is_handled_well(self) -> bool:
+        """Whether its note only describes correct behaviour.
+
+        A refused call is recorded as failed, or its client gets an error. A unique index stops one of two runs.
+        """
+        if self.outcome is not CrashOutcome.NOTED or self.point.lets_effect_happen:
+            return False
+        if not self.error:
+            return self.overlap is not None
+        is_client_told = self.point.trial.hits_web and self.error.outcome is ErrorOutcome.FAILED
+        return is_client_told or self.error.outcome is ErrorOutcome.RECORDED
+
+    @property
     def is_only_in_records(self) -> bool:
         """Whether Celery lost or failed the task although the request had exactly its usual effects."""
         is_gone = self.outcome in (CrashOutcome.LOST, CrashOutcome.FAILED)

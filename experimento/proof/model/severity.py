@@ -79,6 +79,7 @@ class Damage(_Column):
     BOOKKEEPING = "bookkeeping", Severity.LOW, N_("solo afecta a registros auxiliares")
     TAKEN_OVER = "taken_over", Severity.LOW, N_("otra tarea retoma el trabajo o registra su fallo")
     DELAY = "delay", Severity.LOW, N_("el trabajo solo se retrasa")
+    NONE = "none", Severity.LOW, N_("no se pierde ni se repite trabajo")
 
     @property
     def is_always_high(self) -> bool:

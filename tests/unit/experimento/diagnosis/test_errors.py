@@ -63,6 +63,12 @@ def fail(position, outcome, *, body=BODY, fault=Fault.REFUSED, is_permanent=Fals
     return replace(row, outcome=damage, diagnoses=(harm(damage.value, point.task, CAUSES[outcome]),))
 
 
+def rate(row, rating):
+    """Return a row of one harm and one effect, with what that harm takes and leaves."""
+    keys = {"harmed_task": row.point.task, "effects": [0], "takes": rating[0], "leaves": rating[1]}
+    return replace(row, diagnoses=(row.diagnoses[0] | keys,))
+
+
 def judge_errors(rows, *tables, **more):
     is_alone = all(row.point.fault or row.point == BASELINE for row in rows)
     return judged(rows, *tables, with_errors=True, is_errors_only=is_alone, request_effects=tuple(BODY), **more)
@@ -142,7 +148,8 @@ def test_each_swallowed_line_is_a_finding_and_a_stuck_task_is_one():
 
 def test_a_repeated_charge_comes_first_and_a_crash_last():
     rows = [crash(BODY, 4, missing=BODY[4:]), fail(3, ErrorOutcome.SWALLOWED, missing=[BODY[3]]), RETRIED_CHARGE]
-    diagnosis = judge_errors(rows)
+    ratings = [("long_crash", "loss"), ("outside_call", "loss"), ("outside_call", "payment")]
+    diagnosis = judge_errors(list(map(rate, rows, ratings)))
     assert list_targets(diagnosis) == [[CHARGE], [PING], [SUMMARY]]
     assert "1 caída en 1 tarea; 2 errores en 1 tarea" in flatten(diagnosis)
     assert "1 caída (perdida: 1)" in flatten(diagnosis)

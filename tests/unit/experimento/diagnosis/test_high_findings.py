@@ -18,9 +18,11 @@ from experimento.diagnosis.assembly import add_usual_effects, set_aside_unexamin
 from experimento.diagnosis.model import Acceptance, choose_exit_code
 from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.replay import NeedsNewTrials, choose_severity, replay_proof
-from experimento.diagnosis.risk_rating import rate_risk
+from experimento.diagnosis.risk_rating import rate_after_proof, rate_risk
+from experimento.diagnosis.risks import list_risks
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.exits import Exit
+from experimento.journal.workers import Configuration
 from experimento.proof.judge.verdict import ERROR_POLICY, analyze, judge_trial, make_row
 from experimento.proof.model.harm import HarmKind
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference, NextEffect
@@ -40,6 +42,7 @@ from tests.unit.experimento.diagnosis.test_errors import (
     fail,
     flatten,
     judge_errors,
+    rate,
 )
 from tests.unit.experimento.diagnosis.test_ranking import PUBLISH, crash, crash_without_rerun, write_body
 from tests.unit.experimento.diagnosis.test_reports import EARLY, OPEN
@@ -92,6 +95,62 @@ def test_an_early_acknowledgement_is_low_only_if_all_its_tasks_are_brief(seconds
     deployment = Deployment([], Expected(5.0, longest), append_only=True)
     assert rate_risk(replace(EARLY, tasks=tasks), deployment, make_usual(time_run(seconds))).severity == severity
     assert rate_risk(EARLY, deployment).severity == "high"
+
+
+@pytest.mark.parametrize(
+    ("setting", "severity"), [("result_expires", "low"), ("task_acks_late", "high"), ("visibility_timeout", "high")]
+)
+def test_after_a_proof_an_ignored_setting_is_low_if_it_protects_no_work(setting, severity):
+    configuration = Configuration(names={setting: setting}, ignored={f"CELERY_{setting.upper()}": setting})
+    deployment = Deployment([worker(configuration=configuration)], Expected(5.0), append_only=True)
+    (risk,) = [risk for risk in list_risks(deployment) if risk.diagnosis is Diagnosis.IGNORED_SETTING]
+    assert risk.rating.severity == "high"
+    assert rate_risk(risk, deployment, make_usual(time_run(0.01))).severity == severity
+
+
+@pytest.mark.parametrize(
+    ("tasks", "seconds", "longest", "is_apart"),
+    [
+        (("nightly",), 2.0, None, True),
+        (("work", "nightly"), 0.01, None, True),  # it is low for the request's own task
+        (("work", "nightly"), 2.0, None, False),
+        (("work", "nightly"), 0.01, 60.0, False),
+    ],
+)
+def test_a_risk_of_other_tasks_is_listed_apart_and_still_fails(tasks, seconds, longest, is_apart):
+    deployment = Deployment([], Expected(5.0, longest), append_only=True)
+    risk = rate_after_proof(replace(EARLY, tasks=tasks), deployment, make_usual(time_run(seconds)), ())
+    diagnosis = judge_errors([make_low(REPEATED_MAIL)], risks=(risk,), is_high_only=True)
+
+    assert choose_exit_code(diagnosis) is Exit.NOT_MET
+    assert rank_findings(diagnosis)[1 if is_apart else 0].offers[0].risk == "early_ack"
+    assert ("2. No visto" in flatten(diagnosis).partition("esta petición no ejecuta")[2]) is is_apart
+    assert ("esta petición no ejecuta" in render.render_page(diagnosis, None)) is is_apart
+
+
+@pytest.mark.parametrize(
+    ("task", "outcome", "fault", "is_in_terminal"),
+    [
+        ("work", ErrorOutcome.RECORDED, Fault.REFUSED, False),
+        ("web", ErrorOutcome.FAILED, Fault.REFUSED, False),
+        ("work", ErrorOutcome.RECORDED, Fault.ANSWER_LOST, True),  # the record is wrong
+        ("work", ErrorOutcome.FAILED, Fault.REFUSED, True),  # the work is lost
+        ("work", ErrorOutcome.GAVE_UP, Fault.REFUSED, True),
+    ],
+)
+def test_a_terminal_leaves_notes_on_correct_behaviour_to_the_page(task, outcome, fault, is_in_terminal):
+    body = write_body(task, SQL)
+    diagnosis = judge_errors([fail(0, outcome, body=body, fault=fault, missing=body)])
+    assert ("Nota · " in flatten(diagnosis)) is is_in_terminal
+    assert "Nota · " in re.sub("<.*?>", "", render.render_page(diagnosis, None))
+
+
+@pytest.mark.parametrize(("earlier", "named"), [("2.0", []), ("1.9", ["1.9"]), ("", ["una versión anterior"])])
+def test_the_news_say_when_the_suite_has_changed(earlier, named):
+    before = judge_errors([RECOVERED], suite_version=earlier)
+    text = flatten(judge_errors([RETRIED_CHARGE], suite_version="2.0"), before)
+    assert re.findall(r"Nuevo: .* La suite cambió .*\((.*) → 2.0\)", text) == named
+    assert "La suite cambió" not in flatten(replace(before, suite_version="2.0"), before)
 
 
 @pytest.mark.parametrize("is_error", [False, True])
@@ -237,7 +296,7 @@ def test_a_task_that_is_stuck_between_its_commit_and_its_publication_needs_an_ou
 def test_a_swallowed_error_comes_before_a_task_that_fails_visibly_and_can_be_run_again():
     half_done = fail(1, ErrorOutcome.HALF_DONE, missing=BODY[1:], failure="OSError")
     visible = change_harms(half_done, harmed_task="work", effects=[0], takes="outside_call", leaves="loss")
-    silent = change_harms(SWALLOWED, harmed_task="work", effects=[0], takes="outside_call", leaves="loss")
+    silent = rate(SWALLOWED, ("outside_call", "loss"))
     findings = rank_findings(judge_errors([visible, silent]))
     assert [finding.main_harm.kind for finding in findings] == [HarmKind.SWALLOWED, HarmKind.HALF_DONE]
 
@@ -254,9 +313,6 @@ def test_a_swallowed_error_comes_before_a_task_that_fails_visibly_and_can_be_run
     ],
 )
 def test_the_ratings_give_the_order_of_the_findings(first, second):
-    def rate(row, rating):
-        return change_harms(row, takes=rating[0], leaves=rating[1])
-
     for ratings in ((first, second), (second, first)):
         rows = list(map(rate, (CRASHED_CHARGE, REPEATED_MAIL), ratings))
         assert [finding.rating for finding in rank_findings(judge_errors(rows))] == [first, second]
