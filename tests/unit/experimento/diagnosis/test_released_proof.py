@@ -124,7 +124,8 @@ def test_a_replay_fails_without_any_one_of_the_released_high_tables(proof):
 def test_accept_writes_the_released_tables_for_the_stored_proof(proof, exit_codes):
     file = proof / "experiment.toml"
     assert run(accept.command, file, "--all", "--reason", REASON, "--from", proof) == exit_codes["accept"] == Exit.MET
-    assert_keeps(read_tables(file), read_tables(proof / "accepted.toml"))
+    # They are written in the order of the findings, which does not change what they cover.
+    assert_keeps(sorted(read_tables(file), key=repr), sorted(read_tables(proof / "accepted.toml"), key=repr))
     assert replay(file)[0] is Exit.MET
 
 
