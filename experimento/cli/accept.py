@@ -23,7 +23,6 @@ from experimento.cli.options import system as system_options
 from experimento.diagnosis import assumptions, history
 from experimento.diagnosis.adoption import Adoption, collect_parts, load_judge, plan_adoption
 from experimento.diagnosis.findings_text import summarize_finding
-from experimento.diagnosis.harms import has_unknown_task
 from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
 from experimento.diagnosis.ranking import RankedFinding, rank_findings
 from experimento.diagnosis.render import format_headline
@@ -31,6 +30,7 @@ from experimento.diagnosis.replay import NeedsNewTrials, find_diagnosis
 from experimento.diagnosis.risk_text import format_note, format_proof
 from experimento.exits import Exit
 from experimento.output.terminal import echo, print_document, shorten_path
+from experimento.proof.judge.row_harms import has_unknown_task
 from experimento.proof.model.severity import Severity
 from experimento.proof.wording import format_point
 from experimento.system.reading import System

@@ -5,7 +5,6 @@ from dataclasses import replace
 
 from experimento.causes.findings import RETRIED
 from experimento.diagnosis.model import DiagnosisReport
-from experimento.proof.judge.row_harms import has_unknown_task as has_unknown_task  # noqa: PLC0414
 from experimento.proof.judge.row_harms import list_row_harms
 from experimento.proof.model.harm import Harm
 from experimento.proof.model.points import (

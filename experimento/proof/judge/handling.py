@@ -9,10 +9,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
 from itertools import takewhile
+from math import inf
 
 from celery_accounting.effects.digests import NULL, Likeness, compare_values
 from celery_accounting.effects.parts import BLANK
 from celery_accounting.effects.record import CALLBACK_RUN, Action, Effect, EffectKind, Operation, RowChange
+from celery_accounting.event import Kind
 from celery_accounting.faults import FaultEvent, FaultEventKind
 from experimento.proof.compare.claims import Claims, is_stored, list_column_writes
 from experimento.proof.compare.content import has_other_parts, list_changed_fields, list_parts, mentions_new_failure
@@ -20,6 +22,7 @@ from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.row_history import RequestRows, RowHistory, Value
 from experimento.proof.judge.excuses import RecordedFailure, find_bookkeeping_rule, list_changes
 from experimento.proof.judge.model import Analysis, Handling
+from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import Deviation, EffectDifference
 from experimento.proof.model.recording import HANDLER, RELAY, WEB, OwnedEffect, Owner, Recording, Site, list_effects
 
@@ -52,6 +55,15 @@ def _list_effects_after_error(calls: Iterable[Operation], log: Iterable[FaultEve
     yield from by_other_tasks
 
 
+def _list_later_chord_sites(observation: Observation) -> set[str]:
+    """Return the sites of a chord's members after one has failed. Celery calls the errback in the last to end."""
+    members = {event.task for event in observation.events if event.kind == Kind.EXPECTS}
+    failures = [int(event.time) for event in observation.events if event.kind == Kind.FAILED and event.task in members]
+    failed_at = min(failures, default=inf)
+    later = (call for call in observation.operations if call.task in members and call.time > failed_at)
+    return {effect.site for effect in list_effects(later) if effect.kind is not EffectKind.PUBLISH}
+
+
 class _HandlerFinder:
     """Tells the handlers' effects from those that the owner of the failed line has in the baselines."""
 
@@ -78,6 +90,8 @@ class _HandlerFinder:
         after_failed_line = takewhile(lambda effect: effect.site != failed.call, reversed(usual))
         self._earlier_calls = set(calls[:position]) - {effect.site for effect in after_failed_line}
         self._after_error = list(_list_effects_after_error(request.observation.calls, analysis.evidence.fault_log))
+        usual_sites = {effect.site for baseline in analysis.baselines for _owner, effect in baseline.effects}
+        self._errback_sites = _list_later_chord_sites(request.observation) - usual_sites
 
     def analyze(self) -> Analysis:
         recording = self._request.recording
@@ -142,7 +156,7 @@ class _HandlerFinder:
     def _attribute(self, owned: OwnedEffect, *, is_after_error: bool) -> OwnedEffect:
         """Move an effect to its usual line or to the handler, if an error led to it."""
         effect = owned.effect
-        is_errback = owned.owner not in self._owners
+        is_errback = owned.owner not in self._owners or effect.site in self._errback_sites
         is_second_copy = owned.owner != self._failed.owner and owned.owner in self._analysis.extra_runs
         if not is_errback and (is_second_copy or not is_after_error or owned.owner is RELAY):
             is_new_message = is_second_copy and effect.kind is EffectKind.REDIS and not self._list_usual(owned.site)

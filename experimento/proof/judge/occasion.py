@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_accounting.event import ETA
+from celery_accounting.event import ETA, Kind
 from celery_accounting.faults import Fault
 from experimento.causes.trials import Trial
 from experimento.journal.deliveries import Deliveries, Delivery
@@ -92,6 +92,8 @@ def _find_kill_occasion(point: CrashPoint, usual: UsualRequest) -> Occasion:
     if point.trial.hits_web:  # work after the response has no worker, so any restart of the server loses it
         is_late = all(point.effect and point.effect.site in baseline.late_sites for baseline in usual.baselines)
         return Occasion.UNKNOWN if is_late else Occasion.BRIEF_CRASH
+    if point.step is CrashStep.RESERVED and _has_expiry(point.task, usual):
+        return Occasion.UNKNOWN
     if point.task in usual.declared.is_long_by_task:
         is_long = is_long_task(point.task, usual) and point.step in _IN_BODY
     else:
@@ -99,6 +101,11 @@ def _find_kill_occasion(point: CrashPoint, usual: UsualRequest) -> Occasion:
     if is_long:
         return Occasion.LONG_CRASH
     return Occasion.BATCH_CRASH if _is_between_turns(point.effect) else Occasion.BRIEF_CRASH
+
+
+def _has_expiry(task: str, usual: UsualRequest) -> bool:
+    """Return whether a task has `expires`. A worker's death may then lose it all the while that it is prefetched."""
+    return any(event.kind == Kind.EXPIRES and event.name == task for event in usual.last.observation.events)
 
 
 def _is_between_turns(gap: NextEffect | None) -> bool:

@@ -218,7 +218,7 @@ class CrashRow:
     def is_only_in_records(self) -> bool:
         """Whether Celery lost or failed the task although the request had exactly its usual effects."""
         is_gone = self.outcome in (CrashOutcome.LOST, CrashOutcome.FAILED)
-        has_other_harm = bool(self.effects or self.others or self.breaks_later_requests)
+        has_other_harm = bool(self.effects or self.others or self.breaks_later_requests or self.error)
         return is_gone and self.is_compared and self.point.step.has_begun and not has_other_harm
 
     @property

@@ -42,6 +42,7 @@ name = "races"
 [app]
 broker = "{broker}"
 journals = "journal"
+{app_keys}
 [put]
 task = "{task}"
 in_worker = true
@@ -94,11 +95,12 @@ class Races(CrashedApp):
     def overlap(self, case, *options, every="60s"):
         return self.diagnose_case(case, "--overlaps", *options, every=every)
 
-    def diagnose_case(self, case, *options, every="60s", script=None):
+    def diagnose_case(self, case, *options, every="60s", script=None, app_keys=""):
         """Write a case's experiment file, and return the exit code of its proof. `script` prepares each request."""
         script = script or f"UPDATE jobs SET task = ''; INSERT INTO jobs (id, task) VALUES ('{{id}}', '{case.name}')"  # noqa: S608
         text = _EXPERIMENT.format(
             broker=self.broker,
+            app_keys=app_keys,
             task=case.name,
             prepare=json.dumps(shlex.join([*self._clients[case.database], script])),
             trigger='args = ["{id}"]' if case.trigger == "once" else f'every = "{every}"',

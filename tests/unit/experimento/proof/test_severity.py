@@ -290,3 +290,11 @@ def test_no_fault_that_is_left_out_has_a_high_result(tmp_path, name):
             # A publication before its commit is observed without any fault.
             assert all(harm["severity"] == "low" or harm["leaves"] == "early_publication" for harm in row.diagnoses)
             assert not row.is_undecided or row.doubt_rating.severity == "low"
+
+
+def test_a_reserved_message_that_can_expire_is_crashed_however_brief_its_task():
+    baseline = time_run(MAIL)
+    point = make_point(CrashStep.RESERVED)
+    assert not can_be_high(point, make_usual(baseline))
+    baseline.observation.events.append(baseline.observation.events[0]._replace(kind="expires"))
+    assert can_be_high(point, make_usual(baseline))
