@@ -289,6 +289,8 @@ def _list_outcome_phrases(row: CrashRow) -> Iterator[str]:
         yield _("el tic siguiente no la espera")
     if row.breaks_later_requests:
         yield _("y fallan las peticiones siguientes")
+        if row.next_tick and any(effect.doubt is Doubt.LEASE for effect in row.effects):
+            yield _("salvo que `prepare` libere la reserva")
 
 
 def list_main_differences(row: CrashRow) -> list[str]:

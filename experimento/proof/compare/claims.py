@@ -106,6 +106,19 @@ class Claims:
         lock_sites = {lock.site for lock in usual.lock_operations}
         return [key for key in self.standing_keys if key.site in lock_sites]
 
+    def list_claim_stamps(self, usual: "Claims") -> list[Write]:
+        """Return the times that date the claims which still stand: `since` in `SET state = 'running', since = now`."""
+        released = {(write.effect.site, write.name) for write in usual.writes if usual.is_released(write)}
+        claims = [write for write in self.standing if (write.effect.site, write.name) in released]
+        # A time that the release clears is a claim by itself.
+        cleared = {write.name for write in usual.standing if NULL in write.value}
+        rows = {claim.place.record for claim in claims if not claim.is_stamp or claim.name in cleared}
+        return [write for write in self.standing if write.is_stamp and write.place.record in rows]
+
+    def is_released(self, write: Write) -> bool:
+        """Return whether one of these writes was later replaced or removed."""
+        return self._histories[write.place][-1] is not write or self._is_removed(write.place)
+
     def only_releases_lease(self, effects: Iterable[Effect]) -> bool:
         """Return whether some effects do no more than `SET locked_until = NULL`, perhaps with `locked_by = NULL`."""
         values = {write.name: write.value for write in list_column_writes(*effects) if not write.is_stamp}

@@ -107,12 +107,14 @@ class _Comparison:
             differences += self._describe_rows(filter(self._is_after_usual_statement, rows.list_missing()))
         differences += [repeat for repeat in self._list_repeated() if repeat.target not in self._excused]
         differences += self._list_unexpected()
-        # After a loss, other effects naturally have another content. After a repeat, so do the stored values.
-        has_loss = any(difference.deviation is Deviation.MISSING for difference in differences)
-        if self._disrupted and not has_loss:
+        if self._disrupted:
+            # After a loss or a repeat, the stored values naturally differ. What a message says is always compared.
             compares_fields = not differences and not self._interrupted
+            has_loss = any(difference.deviation is Deviation.MISSING for difference in differences)
+            # A loop that misses some of its messages naturally lacks their words.
+            sites = [site for site in self._usual_sites if not (has_loss and self._count_shortfall(site))]
             # Saving a whole row writes an excused counter back, so only the rows' real changes are compared then.
-            differences += self._list_altered(compares_fields=compares_fields and not self._excused)
+            differences += self._list_altered(sites, compares_fields=compares_fields and not self._excused)
             if compares_fields and len(self._reference.recordings) > 1:
                 differences += self._describe_rows(filter(self._is_after_usual_statement, rows.list_altered()))
         differences += self._list_unseen(rows)
@@ -335,12 +337,12 @@ class _Comparison:
         elif not self._recording.tasks.get(effect.target) and not self._publishes_ignored_task(effect):
             yield self._describe(Deviation.UNSEEN, site, effect, count, expected)
 
-    def _list_altered(self, *, compares_fields: bool) -> Iterator[EffectDifference]:
+    def _list_altered(self, sites: Iterable[Site], *, compares_fields: bool) -> Iterator[EffectDifference]:
         """Yield the effects whose text or stored values differ from what two or more baselines agree on."""
         baselines = self._reference.recordings
         if len(baselines) < 2:
             return
-        for site in self._usual_sites:
+        for site in sites:
             crashed = self._recording.list_applied_effects(site)
             if not crashed or self._reference.get_lowest_count(site) == 0:
                 continue

@@ -69,6 +69,34 @@ def _count_earlier_rows(observation: Observation) -> Counter[str]:
     return Counter(tables.values())
 
 
+def may_claim_lapse(analysis: Analysis, usual: UsualRequest) -> bool:
+    """Return whether the next tick met a claim that the real one, an interval later, may find too old.
+
+    A tick stores `running` and the time, and the next one compares that time in Python, where the agent cannot see it.
+    Many rows have an `updated_at` that every write renews. That counts only if the claim is on the whole task.
+    """
+    tick = analysis.evidence.next_tick
+    observation = analysis.evidence.observation
+    if not (tick and observation):
+        return False
+    leases = [write.lease for write in Claims(analysis.own_effects).standing if write.lease is not None]
+    if leases:
+        return max(leases) <= tick.interval
+    # A tick that adds its own `running` to a log of runs was not turned away.
+    sites = Counter(effect.site for effect in observation.list_tick_effects())
+    retaken_sites = set(sites - Counter(effect.site for effect in analysis.usual_effects))
+    idle_sites = {owned.effect.site for owned in usual.idle_tick.recording.effects} if usual.idle_tick else set()
+    usual_claims = Claims(analysis.usual_effects)
+    stamp_sites = {(write.name, write.effect.site) for write in usual_claims.writes if write.is_stamp}
+    stamp_counts = Counter(name for name, _site in stamp_sites)
+    for stamp in analysis.claims.list_claim_stamps(usual_claims):
+        is_on_task = stamp.effect.site in idle_sites - retaken_sites or analysis.evidence.later_failure
+        is_own_column = stamp.row and stamp.row.before and stamp_counts[stamp.name] == 1
+        if is_on_task or is_own_column:
+            return True
+    return False
+
+
 def add_stale_locks(verdict: Verdict, evidence: Evidence) -> Verdict:
     """Add a harm for the locks that stop the task for too long."""
     tick = evidence.next_tick
@@ -100,7 +128,7 @@ def blame_held_locks(verdict: Verdict, analysis: Analysis, usual: UsualRequest |
     point = analysis.point
     if not (usual and point.effect and point.trial.is_crash) or analysis.evidence.next_tick:
         return verdict
-    locks = [lock for lock in _list_held_locks(analysis) if not usual.is_bookkeeping(lock.kind, lock.target)]
+    locks = list_held_locks(analysis)
     if not locks:
         return verdict
     harms = [
@@ -114,7 +142,7 @@ def blame_held_locks(verdict: Verdict, analysis: Analysis, usual: UsualRequest |
     return replace(verdict, harms=harms)
 
 
-def _list_held_locks(analysis: Analysis) -> list[Effect]:
+def list_held_locks(analysis: Analysis) -> list[Effect]:
     """Return the victim's keys that it usually deletes, and that no task has deleted, not even a sweeper."""
     observation = analysis.evidence.observation
     if not (observation and analysis.baselines):

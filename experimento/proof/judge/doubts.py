@@ -17,7 +17,7 @@ from experimento.proof.model.points import Deviation, Doubt, EffectDifference
 def add_doubts(analysis: Analysis) -> Analysis:
     """Turn into doubts the differences that the trial does not prove."""
     is_settled = analysis.is_failed_by_sweeper or analysis.is_closed_by_sweeper  # no later run takes such a row
-    has_outrun_lease = _has_outrun_lease(analysis) and not is_settled
+    has_outrun_lease = (analysis.may_claim_lapse or _has_outrun_lease(analysis)) and not is_settled
     has_met_kept_key = _has_met_kept_key(analysis) and not is_settled
 
     def add_doubt(difference: EffectDifference) -> EffectDifference:

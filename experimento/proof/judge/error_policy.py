@@ -8,6 +8,7 @@ from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.faults import Fault, FaultEventKind
 from comun.i18n.language import _
 from experimento.causes import errors
+from experimento.causes.crashed import OTHER_CONTENT
 from experimento.causes.model import Fact
 from experimento.proof.compare.claims import Claims, is_deletion, is_stored
 from experimento.proof.judge.excuses import has_left_work
@@ -83,7 +84,16 @@ def _judge_completion(analysis: Analysis) -> HarmKind:
     if outcome in LOSSES_AFTER_ERROR:
         return outcome
     is_altered = outcome is HarmKind.NONE and analysis.select(Deviation.ALTERED, Deviation.UNEXPECTED)
-    return HarmKind.UNDECIDED if is_altered or analysis.select(Deviation.UNSEEN) else outcome
+    is_doubtful = is_altered or _has_altered_retry(analysis) or analysis.select(Deviation.UNSEEN)
+    return HarmKind.UNDECIDED if is_doubtful else outcome
+
+
+def _has_altered_retry(analysis: Analysis) -> bool:
+    """Return whether the failed call was made again with other content. No later failure explains an empty body."""
+    if not (analysis.missing and analysis.evidence.is_single_error and _was_retried(analysis)):
+        return False
+    failed = analysis.failed_effect
+    return any((sent.where, sent.caller) == (failed.where, failed.caller) for sent in analysis.altered_messages)
 
 
 def _list_redone_differently(analysis: Analysis) -> list[EffectDifference]:
@@ -128,12 +138,12 @@ def _has_failed_only_to_unlock(analysis: Analysis) -> bool:
 def _judge_failure(analysis: Analysis) -> HarmKind:
     """Judge a visible failure. One that the code also records is judged as if it had not raised."""
     handling = analysis.handling
-    own_left = _select_own_leftovers(analysis)
+    has_worked = analysis.unsaved_children or has_left_work(_select_own_leftovers(analysis), analysis)
     if handling.records:
         outcome = _judge_recorded_failure(analysis)
     elif analysis.evidence.lost_retry and analysis.missing:  # unlike a task without retries, it did not mean to give up
         outcome = HarmKind.HALF_DONE
-    elif analysis.evidence.is_single_error and analysis.own_missing and has_left_work(own_left, analysis):
+    elif analysis.evidence.is_single_error and analysis.own_missing and has_worked:
         outcome = _judge_half_done(analysis)
     elif analysis.owes_retry:
         # A handler's call, or its write through an unseen driver, may record the failure or do the work.
@@ -242,13 +252,16 @@ def _select_shown_effects(analysis: Analysis, completion: HarmKind) -> list[Effe
     repeats = analysis.select(Deviation.REPEATED)
     if repeats and completion not in LOSSES_AFTER_ERROR:
         return repeats
-    return [*repeats, *analysis.missing]
+    altered = analysis.altered_messages if completion in LOSSES_AFTER_ERROR else []
+    return [*repeats, *analysis.missing, *altered]
 
 
 def _select_shown_leftovers(analysis: Analysis, completion: HarmKind) -> list[OwnedEffect]:
     """Return what stays of unfinished work."""
     if not analysis.own_missing:
         return []
+    if completion is HarmKind.HALF_DONE:
+        return list(analysis.handling.left or analysis.unsaved_children)
     has_failed = completion in (HarmKind.GAVE_UP, HarmKind.FAILED_VISIBLY, HarmKind.UNRETRIED)
     return _select_own_leftovers(analysis) if has_failed else list(analysis.handling.left)
 
@@ -285,6 +298,9 @@ def _list_harms(analysis: Analysis, completion: HarmKind) -> Iterator[Harm]:
             mechanism = _explain_loss(completion, analysis)
         case = diagnosis.cause.blame(injected, *describe_differences(analysis.missing))
         yield Harm.blame(completion, point, case, analysis.missing, mechanism)
+        if analysis.altered_messages and not point.is_supplementary:
+            case = OTHER_CONTENT.blame(*describe_differences(analysis.altered_messages))
+            yield Harm.blame(HarmKind.UNDECIDED, point, case, analysis.altered_messages)
 
 
 def _explain_doubt(analysis: Analysis) -> str:

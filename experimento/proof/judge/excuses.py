@@ -263,7 +263,7 @@ class StrayFile(Excuse):
 
 
 class ChildProcess(Excuse):
-    """A task runs `ffmpeg` once, and a later call fails and is retried. What the child did is then not in question."""
+    """A task runs `ffmpeg` once, and a later call fails. What the child did is then not in question."""
 
     code = "child_process"
     title = N_("tras un error, un proceso hijo que no se repitió")
@@ -277,9 +277,11 @@ class ChildProcess(Excuse):
         if is_long_lived or len(started) > len(usual):
             return False
         is_complete = len(started) == len(usual) and not analysis.own_missing
-        has_failed_before = not started and bool(analysis.evidence.failure)
-        has_given_up = bool(analysis.evidence.failure) and not analysis.evidence.is_single_error
-        return is_complete or has_failed_before or has_given_up or bool(analysis.handling.records)
+        # A child that timed out may have done its work all the same.
+        is_cut_short = any(effect.site == analysis.failed_effect.site for effect in started)
+        is_open = is_cut_short and analysis.evidence.is_single_error
+        has_failed = bool(analysis.evidence.failure) and not is_open
+        return is_complete or has_failed or bool(analysis.handling.records)
 
 
 class UnansweredRequest(Excuse):

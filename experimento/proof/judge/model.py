@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import cast
 
-from celery_accounting.effects.record import Effect, EffectKind
+from celery_accounting.effects.record import Action, Effect, EffectKind
 from experimento.proof.compare.claims import Claims
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Evidence
@@ -53,6 +53,7 @@ class Analysis:
     repeats_in_sequence: bool = False  # a second run repeats some effect even without an overlap
     is_failed_by_sweeper: bool = False  # as in `Share`
     is_closed_by_sweeper: bool = False
+    may_claim_lapse: bool = False  # the next tick met a claim that may be gone after a real interval
     declared: Declarations = field(default_factory=Declarations)
     payments: Collection[str] = ()  # as in `UsualRequest`
 
@@ -103,6 +104,21 @@ class Analysis:
     def own_missing(self) -> list[EffectDifference]:
         """The missing effects of the victim's own code, without the next steps of a canvas."""
         return [effect for effect in self.missing if effect.task == self.point.task and effect.where]
+
+    @property
+    def altered_messages(self) -> list[EffectDifference]:
+        """The mails and calls that said something else than usual."""
+        return [difference for difference in self.differences if difference.is_uncountable]
+
+    @property
+    def unsaved_children(self) -> list[OwnedEffect]:
+        """The child processes that a task ran before its write or publication failed, and whose work is now lost."""
+        failed = self.failed_effect
+        if self.victim is WEB or not (failed.kind.is_store or failed.kind is EffectKind.PUBLISH):
+            return []
+        children = [effect for effect in self.own_effects if effect.kind is EffectKind.PROCESS]
+        work = [child for child in children if child.action is not Action.CACHE and child not in self.handling.effects]
+        return [OwnedEffect(self.victim, child) for child in work]
 
     @property
     def is_skipped_by_sweeper(self) -> bool:

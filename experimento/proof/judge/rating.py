@@ -9,6 +9,7 @@ from experimento.causes.catalogue import Diagnosis
 from experimento.proof.compare.claims import Claims, Place, list_places, list_writes
 from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.compare.usual import UsualRequest
+from experimento.proof.judge.continuation import list_held_locks
 from experimento.proof.judge.excuses import AttemptCounter
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.occasion import (
@@ -93,7 +94,9 @@ def _find_damage_of_delay(harm: Harm, analysis: Analysis, usual: UsualRequest | 
     if harm.cause is not Diagnosis.STALE_LOCK:
         return Damage.LOSS if analysis.evidence.crash.is_stranded else Damage.DELAY
     if not tick:  # only a lock without an expiry is reported then
-        return Damage.LOSS
+        locks = list_held_locks(analysis)
+        is_bookkeeping = usual and all(usual.is_bookkeeping(lock.kind, lock.target) for lock in locks)
+        return Damage.BOOKKEEPING if is_bookkeeping else Damage.LOSS
     if usual and _harms_payment(harm.effects, analysis, usual):
         return Damage.PAYMENT
     return Damage.DELAY if all(0 < lock.expiry <= ORDINARY_DELAY for lock in tick.locks) else Damage.LOSS
@@ -150,7 +153,7 @@ def _find_damage_of_loss(harm: Harm, analysis: Analysis, usual: UsualRequest) ->
         is_unintended = analysis.has_stranded_items or evidence.lost_retry or analysis.owes_retry
         if analysis.handling.records and not analysis.has_stranded_items:
             return Damage.RECORDED
-        left = [effect for _owner, effect in analysis.handling.left]
+        left = [effect for _owner, effect in (*analysis.handling.left, *analysis.unsaved_children)]
         if not is_unintended and all(usual.is_bookkeeping(effect.kind, effect.target) for effect in left):
             return Damage.BOOKKEEPING
     work = [effect for effect in harm.effects if not usual.is_bookkeeping(effect.kind, effect.target)]

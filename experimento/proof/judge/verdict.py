@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from celery_accounting.faults import MAX_ATTEMPTS, FaultEventKind
 from comun.i18n.language import _
+from experimento.causes.catalogue import Diagnosis
 from experimento.causes.effects import BREAKS_LATER_REQUESTS
 from experimento.causes.findings import Finding
 from experimento.causes.model import Fact
@@ -13,7 +14,7 @@ from experimento.proof.compare.bookkeeping import find_payments
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge import crash_policy, error_policy, overlap_policy
-from experimento.proof.judge.continuation import add_stale_locks, blame_held_locks, blame_long_claim
+from experimento.proof.judge.continuation import add_stale_locks, blame_held_locks, blame_long_claim, may_claim_lapse
 from experimento.proof.judge.doubts import add_doubts
 from experimento.proof.judge.excuses import excuse_differences, list_excused
 from experimento.proof.judge.handling import separate_handlers
@@ -63,7 +64,9 @@ def judge(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Ver
     verdict = blame_long_claim(verdict, analysis, usual)
     verdict = add_stale_locks(verdict, evidence)
     verdict = blame_held_locks(verdict, analysis, usual)
-    if evidence.is_blamed_for_later_failure:
+    # The later requests did not wait for the claim either.
+    is_wait_to_blame = analysis.may_claim_lapse and verdict.worst_case is not None
+    if evidence.is_blamed_for_later_failure and not is_wait_to_blame:
         case = BREAKS_LATER_REQUESTS.blame(Fact.of("later_failed", why=evidence.later_failure))
         harms = [*verdict.harms, Harm.blame(HarmKind.FAILED, evidence.point, case)]
         verdict = replace(verdict, harms=harms, worst_case=None)
@@ -86,6 +89,7 @@ def analyze(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> A
         declared=usual.declared,
         payments=usual.payments | find_payments(request.recording.effects, usual.declared),
     )
+    analysis = replace(analysis, may_claim_lapse=may_claim_lapse(analysis, usual))
     if evidence.rerun:
         after_rerun = replace(evidence, observation=evidence.rerun, rerun=None)
         analysis = replace(analysis, rerun=analyze(after_rerun, policy, usual))
@@ -106,7 +110,7 @@ def judge_trial(evidence: Evidence, usual: UsualRequest | None) -> CrashRow:
 def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -> CrashRow:
     """Return a verdict with the released codes and keys. The reports and the JUnit cases read only this."""
     outcome = verdict.kind.row_outcome
-    if evidence.is_blamed_for_later_failure:
+    if any(harm.cause is Diagnosis.BREAKS_LATER_REQUESTS for harm in verdict.harms):
         outcome = choose_worst([outcome, CrashOutcome.FAILED])
     files = usual.describe_effects(verdict.stray_files or ()) if usual and outcome is CrashOutcome.ONCE else []
     requests = [evidence.request] if evidence.request else []

@@ -226,7 +226,7 @@ def say(*words):
         ([insert, say("order 3", "eur 50"), say("order 3")], ["repeated 1", "altered 1"]),
         ([insert, say("order 3", "eur 50"), say("order 4", "eur 50")], ["repeated 1"]),  # a stamp
         ([effect(3, item="order", total=0), say("order 3", "eur 50")], ["altered 3"]),
-        ([say("order 3", "eur 0")], ["missing 3"]),
+        ([say("order 3", "eur 0")], ["missing 3", "altered 1"]),
     ],
 )
 def test_an_effect_with_other_content_is_undecided(crashed, differences):

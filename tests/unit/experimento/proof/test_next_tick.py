@@ -21,8 +21,8 @@ BATCH = call("http", "POST crm.test/batch", line=4, content=["rows", "7"])
 EMPTY_BATCH = BATCH._replace(content=["rows"], item="empty")
 
 
-def judge_ticks(usual_effects, idle_effects, effects, trial=Trial.CHILD_KILL, locks=()):
-    evidence, usual = make_trial(usual_effects, effects, trial, next_tick=NextTick(TASK, 300, locks))
+def judge_ticks(usual_effects, idle_effects, effects, trial=Trial.CHILD_KILL, locks=(), **fields):
+    evidence, usual = make_trial(usual_effects, effects, trial, next_tick=NextTick(TASK, 300, locks), **fields)
     idle, _usual = make_trial(usual_effects, idle_effects)
     evidence = replace(evidence, observation=replace(evidence.observation, next_ticks=1))
     return judge_trial(evidence, replace(usual, idle_tick=Baseline(idle.observation, frozenset())))
@@ -94,3 +94,37 @@ def test_a_mail_whose_answer_was_lost_may_be_repeated_at_a_stored_time(column, o
     crash = replace(evidence.crash, point=replace(evidence.point, effect=failed, fault=Fault.ANSWER_LOST))
     evidence = replace(evidence, crash=crash, fault_log=[evidence.fault_log[0]._replace(process="p", number=1)])
     assert judge_trial(evidence, usual).error.outcome == outcome
+
+
+def stamp(effect, column, **leases):
+    """Let an update also store the present time."""
+    (row,) = effect.changes
+    return effect._replace(changes=[row._replace(after={**row.after, column: ()}, leases=leases)])
+
+
+CLAIM = update("sync", "state", 0, 5, line=7)
+RELEASE = stamp(update("sync", "state", 5, 9, line=8), "updated_at")
+
+
+@pytest.mark.parametrize("trial", [Trial.CHILD_KILL, Trial.TASK_ERROR])
+@pytest.mark.parametrize(
+    ("claim", "is_in_idle_tick", "later_failure", "outcome"),
+    [
+        (stamp(CLAIM, "started_at"), False, "", "unknown"),
+        (stamp(CLAIM, "updated_at"), False, "", "lost"),  # every write of the row renews it
+        (stamp(CLAIM, "updated_at"), True, "", "unknown"),
+        (stamp(CLAIM, "updated_at"), False, "no mail", "unknown"),
+        (CLAIM, True, "", "lost"),  # nothing tells its age
+    ],
+)
+def test_a_dated_claim_may_lapse_before_the_real_tick(claim, is_in_idle_tick, later_failure, outcome, trial):
+    idle = [claim, RELEASE] if is_in_idle_tick else []
+    row = judge_ticks([claim, MAIL, RELEASE], idle, [claim], trial, later_failure=later_failure)
+    assert row.outcome == outcome
+
+
+@pytest.mark.parametrize(("lease", "is_blamed"), [(60, False), (86_400, True)])
+def test_a_lease_breaks_later_requests_only_if_it_outlasts_the_interval(lease, is_blamed):
+    claim = stamp(CLAIM, "until", until=lease)
+    row = judge_ticks([claim, MAIL, RELEASE], [], [claim], later_failure="no mail")
+    assert any(finding.diagnosis.value == "breaks_later_requests" for finding in row.findings) is is_blamed
