@@ -12,7 +12,7 @@ from experimento.causes.model import Fact
 from experimento.proof.compare.claims import Claims, list_places, name_key
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.model import Analysis, Verdict
-from experimento.proof.judge.occasion import find_task_occasion
+from experimento.proof.judge.occasion import ORDINARY_DELAY, find_task_occasion
 from experimento.proof.model.evidence import Evidence, Observation
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.mechanism import Mechanism
@@ -87,14 +87,22 @@ def may_claim_lapse(analysis: Analysis, usual: UsualRequest) -> bool:
     retaken_sites = set(sites - Counter(effect.site for effect in analysis.usual_effects))
     idle_sites = {owned.effect.site for owned in usual.idle_tick.recording.effects} if usual.idle_tick else set()
     usual_claims = Claims(analysis.usual_effects)
+    shared_places = {write.place for write in usual_claims.writes}
     stamp_sites = {(write.name, write.effect.site) for write in usual_claims.writes if write.is_stamp}
     stamp_counts = Counter(name for name, _site in stamp_sites)
     for stamp in analysis.claims.list_claim_stamps(usual_claims):
-        is_on_task = stamp.effect.site in idle_sites - retaken_sites or analysis.evidence.later_failure
+        is_routine = stamp.effect.site in idle_sites - retaken_sites
+        is_on_task = is_routine or stamp.place in shared_places or analysis.evidence.later_failure
         is_own_column = stamp.row and stamp.row.before and stamp_counts[stamp.name] == 1
         if is_on_task or is_own_column:
             return True
     return False
+
+
+def choose_claim_wait(analysis: Analysis) -> float:
+    """Return the seconds after which a claim may let later requests work again; 0 if it is not worth waiting."""
+    tick = analysis.evidence.next_tick
+    return tick.interval if tick and analysis.may_claim_lapse and tick.interval <= ORDINARY_DELAY else 0.0
 
 
 def add_stale_locks(verdict: Verdict, evidence: Evidence) -> Verdict:

@@ -8,7 +8,8 @@ from celery_accounting.effects.record import Operation
 from celery_accounting.faults import Fault
 from experimento.causes.trials import Trial
 from experimento.proof.compare.usual import Baseline
-from experimento.proof.judge.verdict import judge_trial
+from experimento.proof.judge.continuation import choose_claim_wait
+from experimento.proof.judge.verdict import CRASH_POLICY, analyze, judge_trial
 from experimento.proof.model.points import NextEffect
 from experimento.proof.model.row import NextTick, StaleLock
 from experimento.proof.wording import list_main_differences
@@ -119,8 +120,14 @@ RELEASE = stamp(update("sync", "state", 5, 9, line=8), "updated_at")
 )
 def test_a_dated_claim_may_lapse_before_the_real_tick(claim, is_in_idle_tick, later_failure, outcome, trial):
     idle = [claim, RELEASE] if is_in_idle_tick else []
-    row = judge_ticks([claim, MAIL, RELEASE], idle, [claim], trial, later_failure=later_failure)
+    on_own_row = claim._replace(changes=[claim.changes[0]._replace(row="own")])
+    row = judge_ticks([claim, MAIL, RELEASE], idle, [on_own_row], trial, later_failure=later_failure)
     assert row.outcome == outcome
+
+
+def test_any_time_may_date_a_claim_on_a_row_that_all_requests_share():
+    claim = stamp(CLAIM, "updated_at")
+    assert judge_ticks([claim, MAIL, RELEASE], [], [claim]).outcome == "unknown"
 
 
 @pytest.mark.parametrize(("lease", "is_blamed"), [(60, False), (86_400, True)])
@@ -128,3 +135,12 @@ def test_a_lease_breaks_later_requests_only_if_it_outlasts_the_interval(lease, i
     claim = stamp(CLAIM, "until", until=lease)
     row = judge_ticks([claim, MAIL, RELEASE], [], [claim], later_failure="no mail")
     assert any(finding.diagnosis.value == "breaks_later_requests" for finding in row.findings) is is_blamed
+
+
+@pytest.mark.parametrize(
+    ("claim", "interval", "wait"),
+    [(stamp(CLAIM, "since"), 300, 300), (stamp(CLAIM, "since"), 86_400, 0), (CLAIM, 300, 0)],
+)
+def test_a_blocked_proof_waits_one_short_interval_for_a_dated_claim(claim, interval, wait):
+    evidence, usual = make_trial([claim, MAIL, RELEASE], [claim], next_tick=NextTick(TASK, interval))
+    assert choose_claim_wait(analyze(evidence, CRASH_POLICY, usual)) == wait
