@@ -13,7 +13,7 @@ from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Fact
 from experimento.diagnosis.crash_table import LONGEST_CELL, choose_tone, describe_outcome, link_causes, list_accepted
 from experimento.diagnosis.model import DiagnosisReport
-from experimento.diagnosis.risk_text import quote
+from experimento.diagnosis.risk_text import format_task_names, quote
 from experimento.output.document import (
     Details,
     Document,
@@ -208,12 +208,27 @@ def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Ite
             lines_by_note[_("un error que persiste agota los reintentos")].append(exhausted[line])
         else:
             lines_by_note[note].append(_("si falla: {effect}", effect=line))
+    for note, exceptions in _collect_losing_exceptions(report.error_rows).items():
+        advice = _('reintente {errors}; con `[app] lost_work = "high"`, esto es un hallazgo', errors=exceptions)
+        lines_by_note[note].insert(0, advice)
     for call in report.hanging_calls:
         lines_by_note[describe_hanging_call()].append(_format_line(call))
     for note, lines in lines_by_note.items():
         distinct = list(dict.fromkeys(lines))
         title: Text = [Styled(_("Nota"), bold=True), " · ", quote(note)]
         yield Item(title, [*map(quote, _shorten(distinct) if is_brief else distinct)], Tone.NEUTRAL)
+
+
+def _collect_losing_exceptions(rows: Sequence[CrashRow]) -> dict[str, str]:
+    """Return the exceptions to retry, for each note about work that one outside error loses."""
+    names_by_note = defaultdict(set)
+    for row in rows:
+        is_noted_loss = row.outcome is CrashOutcome.NOTED and row.point.loses_accepted_work(
+            lacks_effects=bool(row.effects)
+        )
+        if is_noted_loss and row.error and row.error.outcome is ErrorOutcome.FAILED:
+            names_by_note[describe_noted_error(row)].add(row.error.exception or row.error.exception_name)
+    return {note: format_task_names(sorted(names)) for note, names in names_by_note.items()}
 
 
 def _find_unretried_errors(rows: Sequence[CrashRow]) -> dict[CrashPoint, str]:

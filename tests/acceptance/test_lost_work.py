@@ -1,11 +1,15 @@
 """`lost_work = "high"`: one failed mail, call or child process, and each way to retry it or to record it."""
 
+import re
+
 import pytest
 
+from experimento.diagnosis.model import choose_exit_code
+from experimento.diagnosis.render import render_text
 from experimento.exits import Exit
 from tests.support.races.cases import Case
 from tests.support.races.deployment import deploy_races, prove_variant
-from tests.support.recordings import mark_recorded
+from tests.support.recordings import load_recording, mark_recorded
 
 pytestmark = pytest.mark.extended
 HELPERS = """
@@ -84,3 +88,12 @@ def test_lost_work_fails_the_proof_unless_it_is_retried_or_recorded(request, nam
             assert not result.truth["work"][row.request]
         if row.error and row.error.outcome == "recorded":
             assert result.truth["work"][row.request]["insert"]
+
+
+def test_a_file_without_the_key_keeps_its_note_which_names_the_key_and_the_exception(tmp_path):
+    recording = load_recording("races/lost-one_mail", tmp_path)
+    file = tmp_path / "experiment.toml"
+    file.write_text(file.read_text().replace('lost_work = "high"', ""))
+    report = recording.replay()
+    assert choose_exit_code(report) is Exit.MET
+    assert re.search(r'reintente `ConnectionRefusedError`.*lost_work = "high"', render_text(report, None))
